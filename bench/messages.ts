@@ -189,7 +189,7 @@ function measure([, name, make]: Kind): { bytes: number; ms: number } {
   const payload = make(sender);
   const channel = sender.node.mesh.registerChannel({ name, onGossip: () => null });
   const longestMs = watch(receiver);
-  sender.node.input(() => channel.neighbours(fixedGossipData(payload)));
+  sender.node.input(() => channel.sendToRandomNeighbours(fixedGossipData(payload)));
   network.run(2_000);
   return { bytes: payload.length, ms: longestMs() };
 }

@@ -53,7 +53,7 @@ export type DnsQueryVerdict =
 export const createDnsErrorResponse = (rcode: Rcode): DnsResponseContent => ({
   rcode,
   authoritative: false,
-  chain: [],
+  cnameChain: [],
   records: [],
   authorities: [],
   additionals: [],
@@ -101,7 +101,7 @@ export function encodeDnsResponse(
   const answers: Buffer[] = [];
   let remainingBytes = limitBytes - DNS_HEADER_BYTES - query.question.length - sizeOf(opt);
   let isTruncated = false;
-  for (const record of [...content.chain, ...rotateRandomly(content.records, random)]) {
+  for (const record of [...content.cnameChain, ...rotateRandomly(content.records, random)]) {
     const bytes = encodeRecord(record);
     isTruncated = bytes.length > remainingBytes;
     if (isTruncated) break;

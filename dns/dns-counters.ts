@@ -48,34 +48,34 @@ export class DnsCounters {
     loop: 0,
     overload: 0,
   };
-  #forwarded = 0;
+  #forwardedCount = 0;
 
   /** Records an answered query. */
-  answered(type: string, rcode: string): void {
+  countAnswer(type: string, rcode: string): void {
     const counted = COUNTED_TYPES.has(type) ? type : OTHER_TYPES;
     const key = `${counted} ${rcode}`;
     const count = (this.#queries.get(key)?.count ?? 0) + 1;
     this.#queries.set(key, { type: counted, rcode, count });
   }
 
-  drop(reason: DnsDropReason): void {
+  countDrop(reason: DnsDropReason): void {
     this.#drops[reason]++;
   }
 
-  upstreamFailed(reason: DnsUpstreamFailure): void {
+  countUpstreamFailure(reason: DnsUpstreamFailure): void {
     this.#upstreamFailures[reason]++;
   }
 
-  forwarded(): void {
-    this.#forwarded++;
+  countForwarded(): void {
+    this.#forwardedCount++;
   }
 
-  read(): DnsCounterSnapshot {
+  snapshot(): DnsCounterSnapshot {
     return {
       queries: [...this.#queries.values()],
       drops: { ...this.#drops },
       upstreamFailures: { ...this.#upstreamFailures },
-      forwarded: this.#forwarded,
+      forwarded: this.#forwardedCount,
     };
   }
 }

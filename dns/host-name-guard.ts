@@ -23,11 +23,11 @@ export const isHostAddressEntry = ({ containerId }: GuardedEntry): boolean =>
   HOST_IDS.includes(containerId);
 
 export class HostNameGuard {
-  readonly #suffix: string;
+  readonly #domainSuffix: string;
   readonly #owners: () => HostNameOwners;
 
   constructor(domain: string, owners: () => HostNameOwners) {
-    this.#suffix = `.${domain}`;
+    this.#domainSuffix = `.${domain}`;
     this.#owners = owners;
   }
 
@@ -51,6 +51,6 @@ export class HostNameGuard {
 
   #labelOf(hostname: string): string | null {
     const name = canonicalizeDomainName(hostname);
-    return name.endsWith(this.#suffix) ? name.slice(0, -this.#suffix.length) : null;
+    return name.endsWith(this.#domainSuffix) ? name.slice(0, -this.#domainSuffix.length) : null;
   }
 }

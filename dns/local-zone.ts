@@ -28,7 +28,7 @@ export interface DnsZoneAnswer {
   readonly rcode: 'NOERROR' | 'NXDOMAIN';
   readonly authoritative: boolean;
   /** The CNAME records that were followed to reach `records`, in order. */
-  readonly chain: readonly DnsZoneRecord[];
+  readonly cnameChain: readonly DnsZoneRecord[];
   /** The answer records. They are rotated in each response for load balancing. */
   readonly records: readonly DnsZoneRecord[];
   readonly authorities: readonly DnsZoneRecord[];
@@ -51,7 +51,7 @@ export interface DnsZoneOptions {
 }
 
 export interface DnsZoneDeps {
-  readonly table: DnsNameTable;
+  readonly nameTable: DnsNameTable;
   /**
    * Returns the overlay's subnets. This server is authoritative for reverse lookups of addresses in
    * them.
@@ -117,7 +117,7 @@ export class LocalDnsZone {
     // Queries for the root are forwarded too.
     if (type === 'DS' || name === ROOT_DOMAIN) return FORWARD;
     if (isWithinDomain(name, this.#options.domain)) return this.#resolveLocal(name, type);
-    if (isSingleLabel(name)) return this.#resolveShort(name, type);
+    if (isSingleLabel(name)) return this.#resolveSingleLabel(name, type);
     if (REVERSE_TREES.some(({ root }) => isWithinDomain(name, root))) {
       return this.#resolveReverse(name, type);
     }
@@ -127,24 +127,29 @@ export class LocalDnsZone {
   #resolveLocal(name: string, type: string): DnsZoneAnswer {
     const { domain } = this.#options;
     const isApex = name === domain;
-    const entries = [...this.#deps.table.lookUp(name)];
-    if (entries.length === 0 && !isApex && !this.#deps.table.hasNamesBelow(name)) {
-      return this.#negative('NXDOMAIN', domain);
+    const entries = [...this.#deps.nameTable.lookUp(name)];
+    if (entries.length === 0 && !isApex && !this.#deps.nameTable.hasNamesBelow(name)) {
+      return this.#buildNegativeAnswer('NXDOMAIN', domain);
     }
-    if (isApex && type === 'SOA') return this.#positive([this.#soa(null)]);
-    const chain: DnsZoneRecord[] = [];
-    const end = type === 'CNAME' ? entries : this.#followCnames(entries, chain);
-    const owner = chain.length === 0 ? null : (chain.at(-1)?.data as string);
+    if (isApex && type === 'SOA') return this.#buildPositiveAnswer([this.#soa(null)]);
+    const cnameChain: DnsZoneRecord[] = [];
+    const end = type === 'CNAME' ? entries : this.#followCnames(entries, cnameChain);
+    const owner = cnameChain.length === 0 ? null : (cnameChain.at(-1)?.data as string);
     const records = this.#recordsOf(end, type, owner);
-    if (records.length === 0) return { ...this.#negative('NOERROR', domain), chain };
-    return { ...this.#positive(records), chain, additionals: this.#srvTargetAddresses(records) };
+    if (records.length === 0)
+      return { ...this.#buildNegativeAnswer('NOERROR', domain), cnameChain };
+    return {
+      ...this.#buildPositiveAnswer(records),
+      cnameChain,
+      additionals: this.#srvTargetAddresses(records),
+    };
   }
 
   /**
    * Resolves a single-label name such as `web` by appending the local domain. The response uses the
    * name as it was queried, without the domain.
    */
-  #resolveShort(name: string, type: string): DnsZoneLookupResult {
+  #resolveSingleLabel(name: string, type: string): DnsZoneLookupResult {
     const answer = this.#resolveLocal(`${name}${this.#options.domain}`, type);
     if (answer.rcode === 'NOERROR') return { ...answer, authorities: [] };
     if (DELEGATION_TYPES.has(type)) return FORWARD;
@@ -153,21 +158,24 @@ export class LocalDnsZone {
   }
 
   #resolveReverse(name: string, type: string): DnsZoneLookupResult {
-    const entries = [...this.#deps.table.lookUpReverse(name)].sort(compareNameEntriesForDisplay);
+    const entries = [...this.#deps.nameTable.lookUpReverse(name)].sort(
+      compareNameEntriesForDisplay,
+    );
     // Prefer a name that the user chose to the automatic name of a container or host.
     const first =
       entries.find(
         ({ containerId, isAutomatic }) =>
           !isAutomatic && containerId !== HOST_DNS_PSEUDO_CONTAINER_ID,
       ) ?? entries[0];
-    const zone = this.#reverseZone(name);
+    const zone = this.#findReverseZone(name);
     if (first !== undefined) {
       const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#classAndTtl() };
-      if (type === 'PTR' || type === 'ANY') return this.#positive([record as DnsZoneRecord]);
-      return this.#negative('NOERROR', zone?.owner ?? name);
+      if (type === 'PTR' || type === 'ANY')
+        return this.#buildPositiveAnswer([record as DnsZoneRecord]);
+      return this.#buildNegativeAnswer('NOERROR', zone?.owner ?? name);
     }
     if (zone === null) return FORWARD;
-    return this.#negative(zone.isNode ? 'NOERROR' : 'NXDOMAIN', zone.owner);
+    return this.#buildNegativeAnswer(zone.isNode ? 'NOERROR' : 'NXDOMAIN', zone.owner);
   }
 
   /**
@@ -178,7 +186,7 @@ export class LocalDnsZone {
    * length, rounded up to a whole octet for IPv4 or a whole nibble for IPv6. `isNode` is true if
    * `name` is a valid partial address, such as `32.10.in-addr.arpa.`.
    */
-  #reverseZone(name: string): { readonly owner: string; readonly isNode: boolean } | null {
+  #findReverseZone(name: string): { readonly owner: string; readonly isNode: boolean } | null {
     const tree = REVERSE_TREES.find(({ root }) => isWithinDomain(name, root) && name !== root);
     if (tree === undefined) return null;
     const { root, labelBits, radix, labels: most } = tree;
@@ -222,7 +230,7 @@ export class LocalDnsZone {
         ...this.#classAndTtl(),
       } as DnsZoneRecord);
       owner = alias.data;
-      at = [...this.#deps.table.lookUp(alias.data.toLowerCase())];
+      at = [...this.#deps.nameTable.lookUp(alias.data.toLowerCase())];
     }
     return [];
   }
@@ -267,7 +275,7 @@ export class LocalDnsZone {
     const addressTypes: readonly DnsRecordType[] = ['A', 'AAAA'];
     const found: DnsZoneRecord[] = [];
     for (const target of new Set(targets)) {
-      const entries = [...this.#deps.table.lookUp(target.toLowerCase())];
+      const entries = [...this.#deps.nameTable.lookUp(target.toLowerCase())];
       for (const type of addressTypes) {
         for (const record of this.#recordsOf(entries, type, target)) found.push(record);
       }
@@ -277,20 +285,20 @@ export class LocalDnsZone {
     return found;
   }
 
-  #positive(records: readonly DnsZoneRecord[]): DnsZoneAnswer {
+  #buildPositiveAnswer(records: readonly DnsZoneRecord[]): DnsZoneAnswer {
     return {
       kind: 'answer',
       rcode: 'NOERROR',
       authoritative: true,
-      chain: [],
+      cnameChain: [],
       records,
       authorities: [],
       additionals: [],
     };
   }
 
-  #negative(rcode: DnsZoneAnswer['rcode'], owner: string): DnsZoneAnswer {
-    return { ...this.#positive([]), rcode, authorities: [this.#soa(owner)] };
+  #buildNegativeAnswer(rcode: DnsZoneAnswer['rcode'], owner: string): DnsZoneAnswer {
+    return { ...this.#buildPositiveAnswer([]), rcode, authorities: [this.#soa(owner)] };
   }
 
   #soa(owner: string | null): DnsZoneRecord {
@@ -300,7 +308,7 @@ export class LocalDnsZone {
     const data = {
       mname: owner === null || isWithinDomain(owner, domain) ? below('ns') : owner,
       rname: below('hostmaster'),
-      serial: this.#deps.table.revision >>> 0,
+      serial: this.#deps.nameTable.revision >>> 0,
       ...SOA_TIMERS,
       minimum: ttlSeconds,
     };

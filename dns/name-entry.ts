@@ -95,11 +95,11 @@ export function isNewerNameEntry(received: DnsNameEntry, known: DnsNameEntry): b
   return received.tombstone > known.tombstone;
 }
 
-type Order = (a: DnsNameEntry, b: DnsNameEntry) => number;
+type NameEntryComparator = (a: DnsNameEntry, b: DnsNameEntry) => number;
 
 const compareTexts = (a: string, b: string): number => (a === b ? 0 : a < b ? -1 : 1);
 
-const orderWithin: Order = (a, b) =>
+const orderWithin: NameEntryComparator = (a, b) =>
   a.origin - b.origin ||
   compareTexts(getWireContainerId(a), getWireContainerId(b)) ||
   compareTexts(a.type, b.type) ||
@@ -109,9 +109,9 @@ const orderWithin: Order = (a, b) =>
  * Compares DNS entries in the order in which they are sent in gossip messages. Names are compared
  * case-sensitively, so upper case sorts first.
  */
-export const compareNameEntriesInWireOrder: Order = (a, b) =>
+export const compareNameEntriesInWireOrder: NameEntryComparator = (a, b) =>
   compareTexts(a.hostname, b.hostname) || orderWithin(a, b);
 
 /** Compares entries for display, sorting names case-insensitively. */
-export const compareNameEntriesForDisplay: Order = (a, b) =>
+export const compareNameEntriesForDisplay: NameEntryComparator = (a, b) =>
   compareTexts(a.hostname.toLowerCase(), b.hostname.toLowerCase()) || orderWithin(a, b);

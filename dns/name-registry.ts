@@ -101,7 +101,7 @@ export class DnsNameRegistry {
    */
   publishesSignedNames: (peer: PeerName) => boolean = () => false;
   /** Called after local names are registered or removed. */
-  onOwnChanged: () => void = () => {};
+  onLocalEntriesChanged: () => void = () => {};
   readonly table: DnsNameTable;
   readonly #options: DnsNameRegistryOptions;
   readonly #deps: DnsNameRegistryDeps;
@@ -109,17 +109,17 @@ export class DnsNameRegistry {
    * DNS entries that are set aside until the peer that registered them appears in the topology. At
    * most MAX_PENDING_DNS_ENTRIES entries are kept for all peers together.
    */
-  readonly #pending = new Map<PeerName, PendingEntries>();
+  readonly #pendingByOrigin = new Map<PeerName, PendingEntries>();
   #pendingCount = 0;
   /**
    * Maps each peer that has left the topology to the time at which its DNS entries will be removed.
    * Only peers that have entries in the name table are included.
    */
-  readonly #leaving = new Map<PeerName, number>();
+  readonly #removalAtMsByPeer = new Map<PeerName, number>();
   /** The clock skew that last caused gossip to be rejected, and the time of that rejection. */
-  #skew: { readonly seconds: number; readonly atMs: number } | null = null;
-  #checkedMs = Number.NEGATIVE_INFINITY;
-  #expiredMs = Number.NEGATIVE_INFINITY;
+  #lastClockSkew: { readonly seconds: number; readonly atMs: number } | null = null;
+  #peersCheckedAtMs = Number.NEGATIVE_INFINITY;
+  #lastExpiryAtMs = Number.NEGATIVE_INFINITY;
   readonly #counters = {
     'names-clock-skew': 0,
     'names-unusable': 0,
@@ -150,11 +150,11 @@ export class DnsNameRegistry {
   }
 
   /** Returns the local peer's live entries. */
-  own(): readonly DnsNameEntry[] {
+  listLocalEntries(): readonly DnsNameEntry[] {
     return [...this.table.entriesOf(this.#options.localPeer)].filter(isLiveNameEntry);
   }
 
-  isLocal(hostname: string): boolean {
+  isInLocalDomain(hostname: string): boolean {
     return isWithinDomain(canonicalizeDomainName(hostname), this.#options.domain);
   }
 
@@ -193,12 +193,12 @@ export class DnsNameRegistry {
       version: known === undefined ? 0 : known.version + (isChanged ? 1 : 0),
       tombstone: 0,
     };
-    const fresh = next.version > MAX_NAME_ENTRY_VERSION ? this.#respell(next) : next;
-    const { refused, changed } = this.table.merge([fresh]);
-    if (refused > 0) {
+    const fresh = next.version > MAX_NAME_ENTRY_VERSION ? this.#flipLetterCase(next) : next;
+    const { refusedCount, changedEntries } = this.table.merge([fresh]);
+    if (refusedCount > 0) {
       throw new RequestError('names-full', 'too many names are registered on this host', 409);
     }
-    if (changed.length > 0) this.onOwnChanged();
+    if (changedEntries.length > 0) this.onLocalEntriesChanged();
     // Broadcast even if nothing changed, so that registering a name again re-announces it.
     this.onBroadcast([fresh]);
     return fresh;
@@ -206,7 +206,7 @@ export class DnsNameRegistry {
 
   /** Removes the local entries that match the filter, and returns their tombstones. */
   remove(filter: DnsEntryFilter): readonly DnsNameEntry[] {
-    const tombstone = this.#nowS();
+    const tombstone = this.#nowSeconds();
     const { hostname, containerId, record } = filter;
     const name = hostname === undefined ? undefined : canonicalizeDomainName(hostname);
     const dead = this.#localCandidates(name, containerId)
@@ -219,7 +219,7 @@ export class DnsNameRegistry {
       .map((entry) => ({ ...entry, tombstone, version: entry.version + 1 }));
     this.table.merge(dead);
     if (dead.length > 0) {
-      this.onOwnChanged();
+      this.onLocalEntriesChanged();
       this.onBroadcast(dead);
     }
     return dead;
@@ -234,7 +234,7 @@ export class DnsNameRegistry {
     message: DnsGossipMessage & { readonly unusable: number },
     nowMs: number,
   ): { readonly news: readonly DnsNameEntry[]; readonly relayed: readonly DnsNameEntry[] } | null {
-    const nowS = this.#nowS();
+    const nowS = this.#nowSeconds();
     this.#counters['names-unusable'] += message.unusable;
     if (Math.abs(message.timestamp - nowS) > MAX_CLOCK_SKEW_S) {
       this.#counters['names-clock-skew']++;
@@ -244,7 +244,7 @@ export class DnsNameRegistry {
         origin !== this.#options.localPeer && !this.publishesSignedNames(origin);
       if (!message.entries.some(isNeeded)) return null;
       const skewS = message.timestamp - nowS;
-      this.#skew = { seconds: skewS, atMs: nowMs };
+      this.#lastClockSkew = { seconds: skewS, atMs: nowMs };
       const text = 'rejecting DNS names from a peer because of clock skew';
       this.#deps.warn('clock-skew', text, { skewS, limitS: MAX_CLOCK_SKEW_S });
       return null;
@@ -254,7 +254,7 @@ export class DnsNameRegistry {
     const corrected: DnsNameEntry[] = [];
     for (const entry of message.entries) {
       if (entry.origin === this.#options.localPeer) {
-        const correction = this.#correct(entry, nowS);
+        const correction = this.#correctOwnEntry(entry, nowS);
         const isRespelled = correction !== null && correction.hostname !== entry.hostname;
         const current = [
           ...(isRespelled || correction === null ? [entry] : []),
@@ -279,7 +279,7 @@ export class DnsNameRegistry {
   }
 
   /** Replaces all of a host's entries with the names from its signed records. */
-  replace(origin: PeerName, entries: readonly DnsNameEntry[]): void {
+  replaceEntriesOf(origin: PeerName, entries: readonly DnsNameEntry[]): void {
     const wanted = new Map(entries.map((entry) => [computeNameEntryKey(entry), entry]));
     const changes = [...wanted.values()].filter((entry) => {
       const known = this.table.find(entry);
@@ -290,12 +290,12 @@ export class DnsNameRegistry {
         known.isAutomatic !== entry.isAutomatic
       );
     });
-    const tombstone = this.#nowS();
+    const tombstone = this.#nowSeconds();
     const removals = [...this.table.entriesOf(origin)]
       .filter((known) => isLiveNameEntry(known) && !wanted.has(computeNameEntryKey(known)))
       .map((known) => ({ ...known, version: known.version + 1, tombstone }));
     // Apply the removals first, because they make room if the host is at its limit.
-    this.#put([...removals, ...changes], true);
+    this.#storeEntries([...removals, ...changes], true);
   }
 
   /** Returns whether the peer is in the topology. */
@@ -307,8 +307,8 @@ export class DnsNameRegistry {
    * Returns how many seconds a peer's clock is ahead of the local clock, or null if no names are
    * being rejected because of clock skew.
    */
-  clockSkewS(nowMs: number): number | null {
-    const skew = this.#skew;
+  clockSkewSeconds(nowMs: number): number | null {
+    const skew = this.#lastClockSkew;
     return skew === null || nowMs - skew.atMs > SKEW_WARNING_MS ? null : skew.seconds;
   }
 
@@ -316,18 +316,18 @@ export class DnsNameRegistry {
   handlePeerGone(name: PeerName, nowMs: number): void {
     // Names from signed records are removed when the record store drops those records.
     if (!this.table.hasEntriesOf(name) || this.publishesSignedNames(name)) return;
-    this.#leaving.set(name, nowMs + UNREACHABLE_PEER_DNS_RETENTION_MS);
+    this.#removalAtMsByPeer.set(name, nowMs + UNREACHABLE_PEER_DNS_RETENTION_MS);
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs - this.#checkedMs >= CHECK_INTERVAL_MS) {
-      this.#checkedMs = nowMs;
+    if (nowMs - this.#peersCheckedAtMs >= CHECK_INTERVAL_MS) {
+      this.#peersCheckedAtMs = nowMs;
       this.#checkPending(nowMs);
-      this.#checkLeaving(nowMs);
+      this.#removeDepartedPeers(nowMs);
     }
-    if (nowMs - this.#expiredMs < EXPIRE_INTERVAL_MS) return;
-    this.#expiredMs = nowMs;
-    this.table.expire(this.#nowS());
+    if (nowMs - this.#lastExpiryAtMs < EXPIRE_INTERVAL_MS) return;
+    this.#lastExpiryAtMs = nowMs;
+    this.table.expireTombstones(this.#nowSeconds());
   }
 
   /**
@@ -336,10 +336,13 @@ export class DnsNameRegistry {
    * is due when old deletion markers (tombstones) must be purged.
    */
   nextTimeout(): TimerDeadline {
-    if (this.#pending.size > 0 || this.#leaving.size > 0) {
-      return { atMs: this.#checkedMs + CHECK_INTERVAL_MS, reason: 'check pending DNS entries' };
+    if (this.#pendingByOrigin.size > 0 || this.#removalAtMsByPeer.size > 0) {
+      return {
+        atMs: this.#peersCheckedAtMs + CHECK_INTERVAL_MS,
+        reason: 'check pending DNS entries',
+      };
     }
-    return { atMs: this.#expiredMs + EXPIRE_INTERVAL_MS, reason: 'expire DNS tombstones' };
+    return { atMs: this.#lastExpiryAtMs + EXPIRE_INTERVAL_MS, reason: 'expire DNS tombstones' };
   }
 
   /**
@@ -352,13 +355,13 @@ export class DnsNameRegistry {
   ): readonly DnsNameEntry[] {
     const { table } = this;
     if (containerId !== undefined) return [...table.entriesOfContainer(containerId)];
-    if (name === undefined) return this.own();
+    if (name === undefined) return this.listLocalEntries();
     return [...table.lookUpWithHidden(name)].filter(
       ({ origin }) => origin === this.#options.localPeer,
     );
   }
 
-  #nowS(): number {
+  #nowSeconds(): number {
     return Math.floor(this.#deps.clock.wallMs() / 1000);
   }
 
@@ -383,7 +386,7 @@ export class DnsNameRegistry {
    * date, typically because it dates from before a restart. Returns a corrected entry to broadcast,
    * or null if no correction is needed.
    */
-  #correct(entry: DnsNameEntry, nowS: number): DnsNameEntry | null {
+  #correctOwnEntry(entry: DnsNameEntry, nowS: number): DnsNameEntry | null {
     const known = this.table.find(entry);
     if (known === undefined) {
       if (!isLiveNameEntry(entry)) return null;
@@ -400,7 +403,7 @@ export class DnsNameRegistry {
     const differs = known.version === entry.version && known.tombstone !== entry.tombstone;
     if (!isBehind && !differs) return null;
     if (entry.version < MAX_NAME_ENTRY_VERSION) return { ...known, version: entry.version + 1 };
-    if (isLiveNameEntry(known)) return isLiveNameEntry(entry) ? null : this.#respell(known);
+    if (isLiveNameEntry(known)) return isLiveNameEntry(entry) ? null : this.#flipLetterCase(known);
     return isLiveNameEntry(entry) ? { ...known, version: MAX_NAME_ENTRY_VERSION } : null;
   }
 
@@ -410,7 +413,7 @@ export class DnsNameRegistry {
    * updated. The name table treats the new spelling as a separate entry, but DNS lookups ignore
    * case.
    */
-  #respell(entry: DnsNameEntry): DnsNameEntry {
+  #flipLetterCase(entry: DnsNameEntry): DnsNameEntry {
     const { hostname } = entry;
     for (let at = 0; at < hostname.length; at++) {
       const letter = hostname[at] as string;
@@ -441,7 +444,7 @@ export class DnsNameRegistry {
       this.#counters['names-old-tombstones']++;
       return [];
     });
-    return this.#put(wanted, false);
+    return this.#storeEntries(wanted, false);
   }
 
   /**
@@ -449,16 +452,19 @@ export class DnsNameRegistry {
    * local domain. If `isAuthoritative` is true, the entries replace existing entries regardless of
    * version.
    */
-  #put(entries: readonly DnsNameEntry[], isAuthoritative: boolean): readonly DnsNameEntry[] {
-    const { changed, refused } = this.table.merge(entries, isAuthoritative);
-    this.#noteOtherDomain(changed);
-    if (refused > 0) {
-      this.#counters['names-refused'] += refused;
+  #storeEntries(
+    entries: readonly DnsNameEntry[],
+    isAuthoritative: boolean,
+  ): readonly DnsNameEntry[] {
+    const { changedEntries, refusedCount } = this.table.merge(entries, isAuthoritative);
+    this.#noteOtherDomain(changedEntries);
+    if (refusedCount > 0) {
+      this.#counters['names-refused'] += refusedCount;
       this.#deps.warn('names-full', 'rejecting DNS names because a peer has too many entries', {
-        refused,
+        refused: refusedCount,
       });
     }
-    return changed;
+    return changedEntries;
   }
 
   /**
@@ -467,7 +473,7 @@ export class DnsNameRegistry {
    */
   #noteOtherDomain(entries: readonly DnsNameEntry[]): void {
     const foreign = entries.filter(
-      (entry) => isLiveNameEntry(entry) && !this.isLocal(entry.hostname),
+      (entry) => isLiveNameEntry(entry) && !this.isInLocalDomain(entry.hostname),
     );
     const [first] = foreign;
     if (first === undefined) return;
@@ -483,10 +489,10 @@ export class DnsNameRegistry {
    * connection, names may arrive before the topology does.
    */
   #addPending(entry: DnsNameEntry, nowMs: number): void {
-    let pending = this.#pending.get(entry.origin);
+    let pending = this.#pendingByOrigin.get(entry.origin);
     if (pending === undefined) {
       pending = { entries: new Map(), sinceMs: nowMs };
-      this.#pending.set(entry.origin, pending);
+      this.#pendingByOrigin.set(entry.origin, pending);
     }
     const key = computeNameEntryKey(entry);
     const before = pending.entries.get(key);
@@ -495,26 +501,26 @@ export class DnsNameRegistry {
     if (before === undefined) this.#pendingCount++;
     this.#counters['names-pending']++;
     while (this.#pendingCount > MAX_PENDING_DNS_ENTRIES) {
-      const [oldest] = this.#pending.keys();
+      const [oldest] = this.#pendingByOrigin.keys();
       this.#dropPending(oldest as PeerName);
     }
   }
 
   #dropPending(origin: PeerName): void {
-    const count = this.#pending.get(origin)?.entries.size ?? 0;
+    const count = this.#pendingByOrigin.get(origin)?.entries.size ?? 0;
     this.#pendingCount -= count;
     this.#counters['names-pending-dropped'] += count;
-    this.#pending.delete(origin);
+    this.#pendingByOrigin.delete(origin);
   }
 
   #checkPending(nowMs: number): void {
     const news: DnsNameEntry[] = [];
-    for (const [origin, pending] of this.#pending) {
+    for (const [origin, pending] of this.#pendingByOrigin) {
       if (this.publishesSignedNames(origin)) this.#dropPending(origin);
       else if (this.isKnownPeer(origin)) {
-        this.#pending.delete(origin);
+        this.#pendingByOrigin.delete(origin);
         this.#pendingCount -= pending.entries.size;
-        news.push(...this.#merge([...pending.entries.values()], this.#nowS()));
+        news.push(...this.#merge([...pending.entries.values()], this.#nowSeconds()));
       } else if (nowMs - pending.sinceMs > PENDING_ENTRY_LIFETIME_MS) {
         this.#dropPending(origin);
       }
@@ -522,11 +528,11 @@ export class DnsNameRegistry {
     if (news.length > 0) this.onPendingAccepted(news);
   }
 
-  #checkLeaving(nowMs: number): void {
-    for (const [origin, atMs] of this.#leaving) {
+  #removeDepartedPeers(nowMs: number): void {
+    for (const [origin, atMs] of this.#removalAtMsByPeer) {
       const isBack = this.isKnownPeer(origin);
       if (!isBack && nowMs < atMs) continue;
-      this.#leaving.delete(origin);
+      this.#removalAtMsByPeer.delete(origin);
       if (isBack) continue;
       // Remove the departed peer's entries from the table, but set them aside in case the peer
       // returns soon. Neighbours that have already sent these entries to this host would not send

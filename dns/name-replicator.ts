@@ -43,10 +43,10 @@ export class DnsNameReplicator {
    * keyed by `computeNameEntryKey`. The total number of names is limited by the size of the name
    * table.
    */
-  readonly #records: Map<string, DnsNameEntry>[] = [];
+  readonly #entriesByRecord: Map<string, DnsNameEntry>[] = [];
   /**
-   * Maps the key of each local DNS name to the index in #records of the signed record that contains
-   * it.
+   * Maps the key of each local DNS name to the index in #entriesByRecord of the signed record that
+   * contains it.
    */
   readonly #recordIndexes = new Map<string, number>();
 
@@ -55,24 +55,24 @@ export class DnsNameReplicator {
     records.subscribe(HOST_RECORD_TYPE.names, {
       decode: (content, { origin }) => decodeDnsNameEntries(content, origin),
       onRecords: (host, entryLists) => {
-        if (names.isKnownPeer(host)) names.replace(host, entryLists.flat());
+        if (names.isKnownPeer(host)) names.replaceEntriesOf(host, entryLists.flat());
         else names.table.dropPeer(host);
       },
     });
-    this.write(names.own());
+    this.publishChanges(names.listLocalEntries());
   }
 
   /** Republishes each signed record that is affected by the given changes to local DNS names. */
-  write(changed: readonly DnsNameEntry[]): void {
+  publishChanges(changed: readonly DnsNameEntry[]): void {
     const touched = new Set<number>();
     for (const entry of changed) {
       const identity = computeNameEntryKey(entry);
       const recordIndex = this.#recordIndexes.get(identity);
       const known =
-        recordIndex === undefined ? undefined : this.#records[recordIndex]?.get(identity);
+        recordIndex === undefined ? undefined : this.#entriesByRecord[recordIndex]?.get(identity);
       if (isLiveNameEntry(entry) ? known?.version === entry.version : known === undefined) continue;
       const number = recordIndex ?? this.#findFreeRecord();
-      const recordEntries = this.#records[number] as Map<string, DnsNameEntry>;
+      const recordEntries = this.#entriesByRecord[number] as Map<string, DnsNameEntry>;
       if (isLiveNameEntry(entry)) {
         recordEntries.set(identity, entry);
         this.#recordIndexes.set(identity, number);
@@ -83,14 +83,16 @@ export class DnsNameReplicator {
       touched.add(number);
     }
     for (const number of touched) {
-      const names = this.#records[number]?.values() ?? [];
+      const names = this.#entriesByRecord[number]?.values() ?? [];
       this.#store.publish(HOST_RECORD_TYPE.names, number, encodeDnsNameEntries(names));
     }
   }
 
   #findFreeRecord(): number {
-    const number = this.#records.findIndex(({ size }) => size < MAX_DNS_NAMES_PER_SIGNED_RECORD);
-    return number >= 0 ? number : this.#records.push(new Map()) - 1;
+    const number = this.#entriesByRecord.findIndex(
+      ({ size }) => size < MAX_DNS_NAMES_PER_SIGNED_RECORD,
+    );
+    return number >= 0 ? number : this.#entriesByRecord.push(new Map()) - 1;
   }
 }
 

@@ -45,16 +45,16 @@ const TOMBSTONES_PER_EVICTION = 1000;
 /** Maximum number of address records to remember for hosts that have disappeared. */
 const MAX_LAST_SEEN_ENTRIES = 5_000;
 
-type Entries = Map<string, DnsNameEntry>;
+type EntriesByKey = Map<string, DnsNameEntry>;
 
 export interface NameMergeResult {
   /** The entries that were added or updated. */
-  readonly changed: readonly DnsNameEntry[];
+  readonly changedEntries: readonly DnsNameEntry[];
   /**
    * Number of entries that were rejected because a size limit was reached, either for the peer that
    * registered them or for the whole table.
    */
-  readonly refused: number;
+  readonly refusedCount: number;
 }
 
 export class DnsNameTable {
@@ -68,13 +68,13 @@ export class DnsNameTable {
    * `computeNameEntryKey`. The table holds at most MAX_DNS_ENTRIES_PER_PEER entries for each peer,
    * and at most MAX_REMOTE_DNS_ENTRIES for all remote peers together.
    */
-  readonly #byOrigin = new Map<PeerName, Entries>();
+  readonly #byOrigin = new Map<PeerName, EntriesByKey>();
   /** An index of the entries that have not been deleted, keyed by lower-case DNS name. */
-  readonly #byName = new Map<string, Entries>();
+  readonly #byName = new Map<string, EntriesByKey>();
   /** Live A and AAAA entries, keyed by reverse lookup name. */
-  readonly #byReverse = new Map<string, Entries>();
+  readonly #byReverseName = new Map<string, EntriesByKey>();
   /** The local peer's live entries, keyed by container ID. */
-  readonly #byContainer = new Map<string, Entries>();
+  readonly #byContainer = new Map<string, EntriesByKey>();
   readonly localPeer: PeerName | null;
   /** Hides records that misuse a certified host name. Null in a network without a password. */
   readonly guard: HostNameGuard | null;
@@ -91,9 +91,9 @@ export class DnsNameTable {
   /**
    * Number of deleted entries (tombstones) stored for each peer. Peers that have none are omitted.
    */
-  readonly #tombstones = new Map<PeerName, number>();
+  readonly #tombstoneCountByPeer = new Map<PeerName, number>();
   /** The last A records of the peers that were dropped, oldest first. They are never served. */
-  #lastSeen: readonly DnsNameEntry[] = [];
+  #droppedPeerEntries: readonly DnsNameEntry[] = [];
   #size = 0;
   #revision = 0;
 
@@ -120,7 +120,7 @@ export class DnsNameTable {
 
   get tombstoneCount(): number {
     let count = 0;
-    for (const ofOrigin of this.#tombstones.values()) count += ofOrigin;
+    for (const ofOrigin of this.#tombstoneCountByPeer.values()) count += ofOrigin;
     return count;
   }
 
@@ -132,7 +132,7 @@ export class DnsNameTable {
   /**
    * Maps each peer that has DNS entries to the value of `revision` when its entries last changed.
    */
-  get origins(): ReadonlyMap<PeerName, number> {
+  get revisionByOrigin(): ReadonlyMap<PeerName, number> {
     return this.#revisions;
   }
 
@@ -149,7 +149,7 @@ export class DnsNameTable {
    * a dot.
    */
   lookUp(name: string): Iterable<DnsNameEntry> {
-    return this.#visible(this.lookUpWithHidden(name));
+    return this.#filterVisible(this.lookUpWithHidden(name));
   }
 
   /** Like `lookUp`, but includes the entries that `guard` hides. */
@@ -159,7 +159,7 @@ export class DnsNameTable {
 
   /** Like `all`, but omits the entries that `guard` hides. */
   allVisible(): Iterable<DnsNameEntry> {
-    return this.#visible(this.all());
+    return this.#filterVisible(this.all());
   }
 
   /** Invalidates all cached lookups. Call this when the certified host names may have changed. */
@@ -168,7 +168,7 @@ export class DnsNameTable {
     this.onChange(null);
   }
 
-  #visible(entries: Iterable<DnsNameEntry>): Iterable<DnsNameEntry> {
+  #filterVisible(entries: Iterable<DnsNameEntry>): Iterable<DnsNameEntry> {
     const { guard } = this;
     return guard === null ? entries : [...entries].filter((entry) => guard.allows(entry));
   }
@@ -191,7 +191,7 @@ export class DnsNameTable {
    * with `in-addr.arpa.` or `ip6.arpa.`.
    */
   lookUpReverse(name: string): Iterable<DnsNameEntry> {
-    return this.#visible(this.#byReverse.get(name)?.values() ?? []);
+    return this.#filterVisible(this.#byReverseName.get(name)?.values() ?? []);
   }
 
   /**
@@ -200,7 +200,7 @@ export class DnsNameTable {
    */
   merge(received: readonly DnsNameEntry[], isAuthoritative = false): NameMergeResult {
     const changed = new Map<string, DnsNameEntry>();
-    let refused = 0;
+    let refusedCount = 0;
     for (const entry of received) {
       const identity = computeNameEntryKey(entry);
       const known = this.#byOrigin.get(entry.origin)?.get(identity);
@@ -212,29 +212,29 @@ export class DnsNameTable {
         (known === undefined && !this.#hasRoom(entry.origin)) ||
         !this.#hasRoomForParents(entry)
       ) {
-        refused++;
+        refusedCount++;
         continue;
       }
       this.#put(identity, entry, known);
       changed.set(identity, entry);
     }
-    return { changed: [...changed.values()], refused };
+    return { changedEntries: [...changed.values()], refusedCount };
   }
 
   /** Removes all entries of a peer, without leaving tombstones. */
   dropPeer(origin: PeerName): void {
     const entries = this.#byOrigin.get(origin);
     if (entries === undefined) return;
-    this.#lastSeen = [
-      ...this.#lastSeen.filter((entry) => entry.origin !== origin),
+    this.#droppedPeerEntries = [
+      ...this.#droppedPeerEntries.filter((entry) => entry.origin !== origin),
       ...[...entries.values()].filter((entry) => entry.type === 'A' && isLiveNameEntry(entry)),
     ].slice(-MAX_LAST_SEEN_ENTRIES);
     for (const [identity, entry] of entries) this.#drop(identity, entry);
   }
 
   /** The A records that peers had when they were dropped, unless they have published since. */
-  get lastSeen(): readonly DnsNameEntry[] {
-    return this.#lastSeen.filter(({ origin }) => !this.hasEntriesOf(origin));
+  get droppedPeerEntries(): readonly DnsNameEntry[] {
+    return this.#droppedPeerEntries.filter(({ origin }) => !this.hasEntriesOf(origin));
   }
 
   hasEntriesOf(origin: PeerName): boolean {
@@ -246,7 +246,7 @@ export class DnsNameTable {
    * once every peer has had time to learn of the deletion. Tombstones with a timestamp far in the
    * future are also removed, because they come from a peer with a wrong clock.
    */
-  expire(nowS: number): void {
+  expireTombstones(nowS: number): void {
     for (const entries of this.#byOrigin.values()) {
       for (const [identity, entry] of entries) {
         const ageS = nowS - entry.tombstone;
@@ -266,7 +266,7 @@ export class DnsNameTable {
     if (!isFull()) return true;
     // Return early if there is nothing to evict, to avoid scanning all of the peer's entries on
     // every insert.
-    if (!this.#tombstones.has(origin)) return false;
+    if (!this.#tombstoneCountByPeer.has(origin)) return false;
     this.#evictTombstones(origin);
     return !isFull();
   }
@@ -296,7 +296,7 @@ export class DnsNameTable {
   }
 
   #put(identity: string, entry: DnsNameEntry, known: DnsNameEntry | undefined): void {
-    if (known !== undefined) this.#forget(identity, known);
+    if (known !== undefined) this.#removeFromIndexes(identity, known);
     let entries = this.#byOrigin.get(entry.origin);
     if (entries === undefined) {
       entries = new Map();
@@ -304,14 +304,14 @@ export class DnsNameTable {
     }
     entries.set(identity, entry);
     this.#size++;
-    if (isLiveNameEntry(entry)) this.#index(identity, entry);
+    if (isLiveNameEntry(entry)) this.#addToIndexes(identity, entry);
     else this.#countTombstones(entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
     this.onChange(isLiveNameEntry(entry) ? entry : null);
   }
 
   #drop(identity: string, entry: DnsNameEntry): void {
-    this.#forget(identity, entry);
+    this.#removeFromIndexes(identity, entry);
     const entries = this.#byOrigin.get(entry.origin);
     entries?.delete(identity);
     this.#revisions.set(entry.origin, ++this.#revision);
@@ -322,7 +322,7 @@ export class DnsNameTable {
   }
 
   /** Removes an entry from counts and indexes. The caller removes it from #byOrigin. */
-  #forget(identity: string, entry: DnsNameEntry): void {
+  #removeFromIndexes(identity: string, entry: DnsNameEntry): void {
     this.#size--;
     if (!isLiveNameEntry(entry)) {
       this.#countTombstones(entry.origin, -1);
@@ -330,25 +330,25 @@ export class DnsNameTable {
     }
     const name = canonicalizeDomainName(entry.hostname);
     if (removeFrom(this.#byName, name, identity)) this.#countSubdomain(name, -1);
-    if (isAddress(entry)) removeFrom(this.#byReverse, toReverseLookupName(entry), identity);
+    if (isAddress(entry)) removeFrom(this.#byReverseName, toReverseLookupName(entry), identity);
     if (entry.origin === this.localPeer) {
       removeFrom(this.#byContainer, entry.containerId, identity);
     }
   }
 
-  #index(identity: string, entry: DnsNameEntry): void {
+  #addToIndexes(identity: string, entry: DnsNameEntry): void {
     const name = canonicalizeDomainName(entry.hostname);
     if (addTo(this.#byName, name, identity, entry)) this.#countSubdomain(name, 1);
-    if (isAddress(entry)) addTo(this.#byReverse, toReverseLookupName(entry), identity, entry);
+    if (isAddress(entry)) addTo(this.#byReverseName, toReverseLookupName(entry), identity, entry);
     if (entry.origin === this.localPeer) {
       addTo(this.#byContainer, entry.containerId, identity, entry);
     }
   }
 
   #countTombstones(origin: PeerName, step: 1 | -1): void {
-    const count = (this.#tombstones.get(origin) ?? 0) + step;
-    if (count === 0) this.#tombstones.delete(origin);
-    else this.#tombstones.set(origin, count);
+    const count = (this.#tombstoneCountByPeer.get(origin) ?? 0) + step;
+    if (count === 0) this.#tombstoneCountByPeer.delete(origin);
+    else this.#tombstoneCountByPeer.set(origin, count);
   }
 
   #countSubdomain(name: string, step: 1 | -1): void {
@@ -367,7 +367,7 @@ const isAddress = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 
 
 /** Adds an entry to an index under `key`. Returns true if it is the first entry with that key. */
 function addTo(
-  index: Map<string, Entries>,
+  index: Map<string, EntriesByKey>,
   key: string,
   identity: string,
   entry: DnsNameEntry,
@@ -382,7 +382,7 @@ function addTo(
 }
 
 /** Removes an entry from an index. Returns true if it was the last entry stored under `key`. */
-function removeFrom(index: Map<string, Entries>, key: string, identity: string): boolean {
+function removeFrom(index: Map<string, EntriesByKey>, key: string, identity: string): boolean {
   const entries = index.get(key);
   entries?.delete(identity);
   return entries?.size === 0 && index.delete(key);

@@ -19,54 +19,60 @@ const ERROR_REFILL_MS = 100;
 
 export type DnsAccessDecision = 'serve' | 'stranger' | 'flood';
 
-interface Source {
+interface ClientLimits {
   isServed: boolean;
-  readonly queries: TokenBucket;
+  readonly queryBucket: TokenBucket;
   /** Rate limiter for error responses, created on the first error. */
-  errors: TokenBucket | null;
+  errorBucket: TokenBucket | null;
 }
 
 export class DnsQueryLimiter {
   readonly #isServed: (address: string) => boolean;
   /** Rate limiter state by client address. */
-  readonly #sources = new LRUCache<string, Source>({ max: MAX_SOURCES });
+  readonly #limitsByClient = new LRUCache<string, ClientLimits>({ max: MAX_SOURCES });
 
   /**
    * Creates the limiter.
    * @param isServed Returns whether a client address may use the DNS server. A true result is
-   *   cached until `forget` is called. A false result is not cached.
+   *   cached until `clear` is called. A false result is not cached.
    */
   constructor(isServed: (address: string) => boolean) {
     this.#isServed = isServed;
   }
 
   admit(address: string, nowMs: number): DnsAccessDecision {
-    const source = this.#sourceOf(address, nowMs);
+    const source = this.#limitsOf(address, nowMs);
     // Recheck a client that was refused before, because this host may since have joined the
     // client's network.
     source.isServed ||= this.#isServed(address);
     if (!source.isServed) return 'stranger';
-    return source.queries.tryTake(nowMs) ? 'serve' : 'flood';
+    return source.queryBucket.tryTake(nowMs) ? 'serve' : 'flood';
   }
 
   /** Returns whether the rate limit allows another error response to the client. */
   allowErrorResponse(address: string, nowMs: number): boolean {
-    const source = this.#sourceOf(address, nowMs);
-    source.errors ??= new TokenBucket({ capacity: ERROR_BURST, refillMs: ERROR_REFILL_MS }, nowMs);
-    return source.errors.tryTake(nowMs);
+    const source = this.#limitsOf(address, nowMs);
+    source.errorBucket ??= new TokenBucket(
+      { capacity: ERROR_BURST, refillMs: ERROR_REFILL_MS },
+      nowMs,
+    );
+    return source.errorBucket.tryTake(nowMs);
   }
 
   /** Clears all per-client state. Call this when the host's addresses change. */
-  forget(): void {
-    this.#sources.clear();
+  clear(): void {
+    this.#limitsByClient.clear();
   }
 
-  #sourceOf(address: string, nowMs: number): Source {
-    let source = this.#sources.get(address);
+  #limitsOf(address: string, nowMs: number): ClientLimits {
+    let source = this.#limitsByClient.get(address);
     if (source === undefined) {
-      const queries = new TokenBucket({ capacity: QUERY_BURST, refillMs: QUERY_REFILL_MS }, nowMs);
-      source = { isServed: this.#isServed(address), queries, errors: null };
-      this.#sources.set(address, source);
+      const queryBucket = new TokenBucket(
+        { capacity: QUERY_BURST, refillMs: QUERY_REFILL_MS },
+        nowMs,
+      );
+      source = { isServed: this.#isServed(address), queryBucket, errorBucket: null };
+      this.#limitsByClient.set(address, source);
     }
     return source;
   }

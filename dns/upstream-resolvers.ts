@@ -26,19 +26,19 @@ const SILENT_FAILURES = 3;
  */
 const PROBE_DOMAIN = 'weave-loop-probe.example.com.';
 
-interface Server {
+interface UpstreamState {
   readonly address: string;
   /**
    * The DNS name that was queried in the last loop-detection probe to this resolver. Empty before
    * the first probe.
    */
   probeName: string;
-  probedMs: number;
-  hasReturned: boolean;
-  failedMs: number | null;
+  probedAtMs: number;
+  hasProbeLoopedBack: boolean;
+  failedAtMs: number | null;
   /** Number of failures since the last response. */
-  failures: number;
-  isLoop: boolean;
+  consecutiveFailures: number;
+  causesLoop: boolean;
 }
 
 export interface ResolverLoopProbe {
@@ -58,7 +58,7 @@ export class UpstreamResolvers {
    * The state of each upstream resolver. The size of the list is limited by the number of servers
    * in resolv.conf.
    */
-  #servers: Server[] = [];
+  #servers: UpstreamState[] = [];
 
   constructor(deps: UpstreamResolversDeps) {
     this.#deps = deps;
@@ -66,33 +66,36 @@ export class UpstreamResolvers {
 
   /** The upstream resolvers that do not cause a forwarding loop, in configuration order. */
   get addresses(): readonly string[] {
-    return this.#servers.filter(({ isLoop }) => !isLoop).map(({ address }) => address);
+    return this.#servers.filter(({ causesLoop }) => !causesLoop).map(({ address }) => address);
   }
 
-  get loops(): readonly string[] {
-    return this.#servers.filter(({ isLoop }) => isLoop).map(({ address }) => address);
+  get loopingAddresses(): readonly string[] {
+    return this.#servers.filter(({ causesLoop }) => causesLoop).map(({ address }) => address);
   }
 
   /** The servers that have failed to answer several consecutive queries. */
-  get silent(): readonly string[] {
+  get unresponsiveAddresses(): readonly string[] {
     return this.#servers
-      .filter(({ isLoop, failures }) => !isLoop && failures >= SILENT_FAILURES)
+      .filter(
+        ({ causesLoop, consecutiveFailures }) =>
+          !causesLoop && consecutiveFailures >= SILENT_FAILURES,
+      )
       .map(({ address }) => address);
   }
 
   /** Replaces the list of servers, keeping the state of those that remain. */
-  set(addresses: readonly string[]): void {
+  setAddresses(addresses: readonly string[]): void {
     const before = this.#servers;
     this.#servers = [...new Set(addresses)].map(
       (address) =>
         before.find((server) => server.address === address) ?? {
           address,
           probeName: '',
-          probedMs: Number.NEGATIVE_INFINITY,
-          hasReturned: false,
-          failedMs: null,
-          failures: 0,
-          isLoop: false,
+          probedAtMs: Number.NEGATIVE_INFINITY,
+          hasProbeLoopedBack: false,
+          failedAtMs: null,
+          consecutiveFailures: 0,
+          causesLoop: false,
         },
     );
   }
@@ -101,17 +104,18 @@ export class UpstreamResolvers {
    * Returns the loop-detection queries that should be sent now. The caller must send each query and
    * report its result to `noteProbeEnd`.
    */
-  startProbes(nowMs: number): readonly ResolverLoopProbe[] {
+  startLoopProbes(nowMs: number): readonly ResolverLoopProbe[] {
     const due = this.#servers.filter(
-      ({ probeName, probedMs, failedMs, isLoop }) =>
+      ({ probeName, probedAtMs, failedAtMs, causesLoop }) =>
         probeName === '' ||
-        (nowMs - probedMs >= PROBE_INTERVAL_MS && (isLoop || (failedMs ?? probedMs) > probedMs)),
+        (nowMs - probedAtMs >= PROBE_INTERVAL_MS &&
+          (causesLoop || (failedAtMs ?? probedAtMs) > probedAtMs)),
     );
     return due.map((server) => {
       const id = Buffer.from(this.#deps.random.bytes(8)).toString('hex');
       server.probeName = `${id}.${PROBE_DOMAIN}`;
-      server.probedMs = nowMs;
-      server.hasReturned = false;
+      server.probedAtMs = nowMs;
+      server.hasProbeLoopedBack = false;
       return { address: server.address, name: server.probeName };
     });
   }
@@ -125,16 +129,16 @@ export class UpstreamResolvers {
   noteProbeEnd({ address, name }: ResolverLoopProbe, isAnswered: boolean): void {
     const server = this.#find(address);
     if (server?.probeName !== name) return;
-    const isLoop = !isAnswered && (server.hasReturned || server.isLoop);
-    if (isLoop && !server.isLoop) this.#deps.onLoop(address);
-    server.isLoop = isLoop;
+    const isLoop = !isAnswered && (server.hasProbeLoopedBack || server.causesLoop);
+    if (isLoop && !server.causesLoop) this.#deps.onLoop(address);
+    server.causesLoop = isLoop;
   }
 
   /** Returns the usable servers in query order, with recently failed servers last. */
-  order(nowMs: number): readonly string[] {
-    const isPenalised = ({ failedMs }: Server): boolean =>
-      failedMs !== null && nowMs - failedMs < PENALTY_MS;
-    const usable = this.#servers.filter(({ isLoop }) => !isLoop);
+  listInQueryOrder(nowMs: number): readonly string[] {
+    const isPenalised = ({ failedAtMs }: UpstreamState): boolean =>
+      failedAtMs !== null && nowMs - failedAtMs < PENALTY_MS;
+    const usable = this.#servers.filter(({ causesLoop }) => !causesLoop);
     return [...usable.filter((s) => !isPenalised(s)), ...usable.filter(isPenalised)].map(
       ({ address }) => address,
     );
@@ -143,36 +147,36 @@ export class UpstreamResolvers {
   noteAnswer(address: string): void {
     const server = this.#find(address);
     if (server === undefined) return;
-    server.failedMs = null;
-    server.failures = 0;
+    server.failedAtMs = null;
+    server.consecutiveFailures = 0;
   }
 
   /** Moves a slow resolver to the end of the query order. Its failure count is not incremented. */
   noteSlow(address: string, nowMs: number): void {
     const server = this.#find(address);
-    if (server !== undefined) server.failedMs = nowMs;
+    if (server !== undefined) server.failedAtMs = nowMs;
   }
 
   noteFailure(address: string, nowMs: number): void {
     const server = this.#find(address);
     if (server === undefined) return;
-    server.failedMs = nowMs;
-    server.failures++;
+    server.failedAtMs = nowMs;
+    server.consecutiveFailures++;
   }
 
   /**
    * Returns whether an incoming query is one of this server's own loop-detection probes. If it is,
    * this method also records that the probed resolver forwarded the query back to this host.
    */
-  noteQuery(name: string): boolean {
+  detectOwnLoopProbe(name: string): boolean {
     if (!name.endsWith(PROBE_DOMAIN)) return false;
     const server = this.#servers.find(({ probeName }) => probeName === name);
     if (server === undefined) return false;
-    server.hasReturned = true;
+    server.hasProbeLoopedBack = true;
     return true;
   }
 
-  #find(address: string): Server | undefined {
+  #find(address: string): UpstreamState | undefined {
     return this.#servers.find((server) => server.address === address);
   }
 }

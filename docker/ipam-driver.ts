@@ -25,7 +25,7 @@ export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
   readonly client: Pick<
     IpamClient,
-    'allocate' | 'claim' | 'explain' | 'freeIfOwnedBy' | 'findOwner'
+    'allocate' | 'claim' | 'listProblems' | 'freeIfOwnedBy' | 'findOwner'
   >;
 }
 
@@ -294,7 +294,7 @@ export class IpamDriver {
     } catch (error) {
       if (!signal.aborted) throw error;
       const reasons = this.#addresses.client
-        .explain()
+        .listProblems()
         .map(({ message }) => message)
         .join('; ');
       const text = `timed out after ${REQUEST_TIMEOUT_MS / 1000} s waiting for an address from ${formatCidr(wanted)}`;

@@ -21,9 +21,9 @@ import { TokenBucket } from '../core/token-bucket.js';
 import type {
   ForwardingTables,
   LinkTraffic,
-  OverlayConnectionParams,
-  OverlayEvent,
   PairKey,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../mesh/overlay-transport.js';
 import { ActivePeerTracker } from './active-peer-tracker.js';
 import { DataPlaneCounters } from './counters.js';
@@ -147,7 +147,7 @@ export class DataPlane {
    * Events waiting to be returned by `pollEvent`. A remote peer cannot flood this queue, because
    * replies to probes are rate-limited.
    */
-  readonly #events: OverlayEvent[] = [];
+  readonly #events: TransportEvent[] = [];
   /**
    * Copies learnt MAC addresses to the eBPF map of the kernel fast path. It is null if the fast
    * path is not in use.
@@ -281,7 +281,7 @@ export class DataPlane {
    * Creates the UDP link for a new peer connection. Emits a `failed` event if the connection's
    * addresses or cipher cannot be used.
    */
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.#links.prepare(peering);
   }
 
@@ -573,7 +573,7 @@ export class DataPlane {
     this.#links.disableUdpGso(peer);
   }
 
-  pollEvent(): OverlayEvent | null {
+  pollEvent(): TransportEvent | null {
     return this.#events.shift() ?? null;
   }
 

@@ -11,8 +11,8 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { SocketAddress } from '../core/socket-address.js';
 import type {
   LinkTraffic,
-  OverlayConnectionParams,
-  OverlayEvent,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../mesh/overlay-transport.js';
 import type { DataPlaneCounters } from './counters.js';
 import type { DatagramPort } from './datagram-and-tap-ports.js';
@@ -47,7 +47,7 @@ export interface LinkSupervisorDeps {
   readonly datagramBuilder: OutboundDatagramBuilder;
   readonly log: Logger;
   readonly preciseMs: () => number;
-  readonly onEvent: (event: OverlayEvent) => void;
+  readonly onEvent: (event: TransportEvent) => void;
   /** Called before a link is added to the forwarding table or removed from it. */
   readonly onLinksChange: () => void;
 }
@@ -101,7 +101,7 @@ export class LinkSupervisor {
     return [...this.#links.values()].filter((link) => link.remotePeer === peer);
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     if (this.#links.has(peering.connId)) return;
     const { connId } = peering;
     try {

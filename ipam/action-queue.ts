@@ -19,9 +19,9 @@ export class IpamActionQueue {
    * only holds the actions that one call produces.
    */
   #actions: IpamAction[] = [];
-  #next = 0;
-  #unsaved = false;
-  #broadcasting = false;
+  #nextIndex = 0;
+  #hasUnsavedChanges = false;
+  #isBroadcastQueued = false;
   readonly #gossipData: GossipData;
   readonly #takeChange: () => IpamStateDelta;
 
@@ -31,8 +31,8 @@ export class IpamActionQueue {
   }
 
   /** Marks the state as changed, so that the next poll returns a `persist` action. */
-  save(): void {
-    this.#unsaved = true;
+  requestSave(): void {
+    this.#hasUnsavedChanges = true;
   }
 
   unicast(destination: PeerName, payload: Uint8Array): void {
@@ -41,16 +41,16 @@ export class IpamActionQueue {
 
   /** Queues a broadcast of the local state, unless one is already queued. */
   broadcast(): void {
-    if (this.#broadcasting) return;
-    this.#broadcasting = true;
+    if (this.#isBroadcastQueued) return;
+    this.#isBroadcastQueued = true;
     this.#actions.push({ type: 'broadcast', data: this.#gossipData });
   }
 
-  complete(id: IpamRequestId, result: IpamResult): void {
+  completeRequest(id: IpamRequestId, result: IpamResult): void {
     this.#actions.push({ type: 'complete', id, result });
   }
 
-  arrived(strays: readonly AddressInPeerRangeStatus[]): void {
+  reportConflictCheckDone(strays: readonly AddressInPeerRangeStatus[]): void {
     this.#actions.push({ type: 'arrived', strays });
   }
 
@@ -59,18 +59,18 @@ export class IpamActionQueue {
   }
 
   poll(): IpamAction | null {
-    if (this.#unsaved) {
-      this.#unsaved = false;
+    if (this.#hasUnsavedChanges) {
+      this.#hasUnsavedChanges = false;
       return { type: 'persist', change: this.#takeChange() };
     }
-    const action = this.#actions[this.#next];
+    const action = this.#actions[this.#nextIndex];
     if (action === undefined) {
       this.#actions = [];
-      this.#next = 0;
+      this.#nextIndex = 0;
       return null;
     }
-    this.#next++;
-    if (action.type === 'broadcast') this.#broadcasting = false;
+    this.#nextIndex++;
+    if (action.type === 'broadcast') this.#isBroadcastQueued = false;
     return action;
   }
 }

@@ -34,33 +34,33 @@ const AGREE_TIMEOUT_MS = 60_000;
 
 export interface AddressConflictCheckInputs {
   /** Number of other peers in the topology. */
-  readonly contacts: number;
+  readonly otherPeerCount: number;
   /**
    * Returns whether the choice of IPAM ring is final. This is true if all connected peers use the
    * same ring, or if the other peers will adopt this host's ring.
    */
-  readonly isAgreed: () => boolean;
+  readonly isRingAgreed: () => boolean;
   readonly isConfirmed: boolean;
   /**
    * Number of addresses in use on this host that are waiting for their owning peer to transfer
    * them. Addresses that the owner has already refused to transfer are not counted.
    */
-  readonly undecided: number;
+  readonly pendingTransferCount: number;
 }
 
 export class AddressConflictCheck {
   #phase: 'alone' | 'meeting' | 'joined' = 'alone';
-  #sinceMs = 0;
+  #startedAtMs = 0;
   /**
    * The time at which the first stage of the conflict check finished or timed out, or null if it is
    * still running. In that stage, peers agree on one IPAM ring and confirm this host's address
    * ranges.
    */
-  #settledMs: number | null = null;
+  #firstStageEndedAtMs: number | null = null;
   /** Time of the next timeout, or null if none is pending. */
-  #nextMs: number | null = null;
+  #nextCheckAtMs: number | null = null;
 
-  get isOver(): boolean {
+  get isFinished(): boolean {
     return this.#phase === 'joined';
   }
 
@@ -69,34 +69,35 @@ export class AddressConflictCheck {
    * if the check is unfinished or had already completed.
    */
   update(
-    { contacts, isAgreed, isConfirmed, undecided }: AddressConflictCheckInputs,
+    { otherPeerCount, isRingAgreed, isConfirmed, pendingTransferCount }: AddressConflictCheckInputs,
     nowMs: number,
   ): boolean {
-    this.#nextMs = null;
-    if (contacts === 0) {
+    this.#nextCheckAtMs = null;
+    if (otherPeerCount === 0) {
       this.#phase = 'alone';
       return false;
     }
     if (this.#phase === 'joined') return false;
     if (this.#phase === 'alone') {
       this.#phase = 'meeting';
-      this.#sinceMs = nowMs;
-      this.#settledMs = null;
+      this.#startedAtMs = nowMs;
+      this.#firstStageEndedAtMs = null;
     }
     // Compare the clock with the same deadlines that the timer is set to. With fractional times,
     // `(since + timeout) - since` can be less than `timeout`, and the timer would fire forever.
-    const confirmByMs = this.#sinceMs + CONFIRM_TIMEOUT_MS;
-    const agreeByMs = this.#sinceMs + AGREE_TIMEOUT_MS;
-    const isSettled = ((isConfirmed || nowMs >= confirmByMs) && isAgreed()) || nowMs >= agreeByMs;
+    const confirmByMs = this.#startedAtMs + CONFIRM_TIMEOUT_MS;
+    const agreeByMs = this.#startedAtMs + AGREE_TIMEOUT_MS;
+    const isSettled =
+      ((isConfirmed || nowMs >= confirmByMs) && isRingAgreed()) || nowMs >= agreeByMs;
     if (!isSettled) {
-      this.#settledMs = null;
-      this.#nextMs = nowMs < confirmByMs ? confirmByMs : agreeByMs;
+      this.#firstStageEndedAtMs = null;
+      this.#nextCheckAtMs = nowMs < confirmByMs ? confirmByMs : agreeByMs;
       return false;
     }
-    this.#settledMs ??= nowMs;
-    const transferByMs = this.#settledMs + TRANSFER_TIMEOUT_MS;
-    if (undecided > 0 && nowMs < transferByMs) {
-      this.#nextMs = transferByMs;
+    this.#firstStageEndedAtMs ??= nowMs;
+    const transferByMs = this.#firstStageEndedAtMs + TRANSFER_TIMEOUT_MS;
+    if (pendingTransferCount > 0 && nowMs < transferByMs) {
+      this.#nextCheckAtMs = transferByMs;
       return false;
     }
     this.#phase = 'joined';
@@ -104,6 +105,6 @@ export class AddressConflictCheck {
   }
 
   nextTimeout(): TimerDeadline | null {
-    return this.#nextMs === null ? null : { atMs: this.#nextMs, reason: 'arrival' };
+    return this.#nextCheckAtMs === null ? null : { atMs: this.#nextCheckAtMs, reason: 'arrival' };
   }
 }

@@ -17,17 +17,17 @@ export interface AllocationPauseInputs {
   /** Whether another host may have the same peer name. */
   readonly isCloned: boolean;
   /** Peers that own ranges in the IPAM ring. */
-  readonly owners: ReadonlySet<PeerName>;
+  readonly rangeOwners: ReadonlySet<PeerName>;
   /**
    * How long a peer must be unreachable before its ranges are taken over automatically, or null if
    * automatic takeover is disabled.
    */
   readonly reclaimAfterMs: number | null;
   /** Connected peers that have not yet confirmed that this peer owns its address ranges. */
-  readonly awaited: ReadonlySet<PeerName>;
+  readonly unconfirmedPeers: ReadonlySet<PeerName>;
   hasConfirmed(peer: PeerName): boolean;
   /** The peers in the topology. The set is replaced, not modified, when they change. */
-  readonly known: ReadonlySet<PeerName>;
+  readonly knownPeers: ReadonlySet<PeerName>;
   /**
    * Returns the time at which a peer that owns address ranges became unreachable, or null if that
    * peer is still connected to the mesh.
@@ -37,7 +37,7 @@ export interface AllocationPauseInputs {
    * Returns the peers that may vote on taking over an unreachable peer's address ranges. `lostAtMs`
    * is the time at which that peer became unreachable.
    */
-  electorate(lostAtMs: number): readonly PeerName[];
+  takeoverVoters(lostAtMs: number): readonly PeerName[];
 }
 
 export class AllocationPauseTracker {
@@ -52,7 +52,8 @@ export class AllocationPauseTracker {
   #lastMajorityMs = 0;
   #wasCloned = false;
   /** The last result of #isCutOff, which is too expensive to compute for every message. */
-  #cutOff: { readonly view: AllocationPauseInputs; readonly result: boolean } | null = null;
+  #cachedCutOffResult: { readonly view: AllocationPauseInputs; readonly result: boolean } | null =
+    null;
   /** The time at which the first handshakes for the local ranges began. */
   #firstCheckMs: number | null = null;
   #wasConfirmed = false;
@@ -91,14 +92,14 @@ export class AllocationPauseTracker {
   /** Re-evaluates whether allocation is paused. Returns whether the pause reason changed. */
   update(view: AllocationPauseInputs, nowMs: number): boolean {
     const before = this.#reason;
-    this.#reason = this.#next(view, nowMs);
+    this.#reason = this.#computeReason(view, nowMs);
     if (this.#reason === 'checking') this.#firstCheckMs ??= nowMs;
     if (this.#reason === null && this.#firstCheckMs !== null) this.#wasConfirmed = true;
     return this.#reason !== before;
   }
 
-  #next(view: AllocationPauseInputs, nowMs: number): AllocationPauseReason | null {
-    const { owners, reclaimAfterMs, awaited } = view;
+  #computeReason(view: AllocationPauseInputs, nowMs: number): AllocationPauseReason | null {
+    const { rangeOwners, reclaimAfterMs, unconfirmedPeers } = view;
     const isCutOff = this.#isCutOff(view);
     if (!isCutOff) this.#lastMajorityMs = nowMs;
     if (view.isCloned) {
@@ -110,7 +111,7 @@ export class AllocationPauseTracker {
       this.requireConfirmation(nowMs, 0);
     }
     // A peer that owns no ranges cannot allocate anyway, so there is nothing to pause.
-    if (!owners.has(this.#localPeer)) return null;
+    if (!rangeOwners.has(this.#localPeer)) return null;
     const majorityMissingMs = nowMs - this.#lastMajorityMs;
     if (reclaimAfterMs !== null && majorityMissingMs >= reclaimAfterMs / 2) {
       // This peer has been cut off from most other peers for so long that they may take over its
@@ -119,9 +120,9 @@ export class AllocationPauseTracker {
       this.requireConfirmation(nowMs, 0);
       return 'isolated';
     }
-    if (awaited.size > 0) return 'checking';
+    if (unconfirmedPeers.size > 0) return 'checking';
     if (this.#confirmDeadlineMs === null) return null;
-    const others = [...owners].filter((peer) => peer !== this.#localPeer);
+    const others = [...rangeOwners].filter((peer) => peer !== this.#localPeer);
     const isConfirmed = others.some((peer) => view.hasConfirmed(peer));
     const isOver = nowMs >= this.#confirmDeadlineMs && reclaimAfterMs === null;
     if (others.length > 0 && !isOver && (!isConfirmed || (reclaimAfterMs !== null && isCutOff))) {
@@ -137,15 +138,17 @@ export class AllocationPauseTracker {
    */
   #isCutOff(view: AllocationPauseInputs): boolean {
     if (view.reclaimAfterMs === null) return false;
-    const last = this.#cutOff;
-    if (last?.view.known === view.known && last.view.owners === view.owners) return last.result;
-    const isLost = (peer: PeerName): boolean => peer !== this.#localPeer && !view.known.has(peer);
-    const lossTimes = new Set([...view.owners].filter(isLost).map(view.goneSinceMs));
+    const last = this.#cachedCutOffResult;
+    if (last?.view.knownPeers === view.knownPeers && last.view.rangeOwners === view.rangeOwners)
+      return last.result;
+    const isLost = (peer: PeerName): boolean =>
+      peer !== this.#localPeer && !view.knownPeers.has(peer);
+    const lossTimes = new Set([...view.rangeOwners].filter(isLost).map(view.goneSinceMs));
     const result = [...lossTimes].some((lostAtMs) => {
-      const voters = view.electorate(lostAtMs ?? Number.POSITIVE_INFINITY);
+      const voters = view.takeoverVoters(lostAtMs ?? Number.POSITIVE_INFINITY);
       return 2 * voters.filter(isLost).length > voters.length;
     });
-    this.#cutOff = { view, result };
+    this.#cachedCutOffResult = { view, result };
     return result;
   }
 }

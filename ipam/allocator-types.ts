@@ -121,13 +121,13 @@ export interface IpamDeps {
    * workload has an address outside the allocation range, another workload may claim that address
    * immediately. If this callback is omitted, all workloads are assumed to be running.
    */
-  readonly hasEnded?: (ident: string) => boolean;
+  readonly hasWorkloadExited?: (ident: string) => boolean;
   /**
    * The host keys that are used to sign and verify IPAM messages. Null if the network has no
    * password, in which case every peer is trusted.
    */
   readonly keys?: MemberKeyring | null | undefined;
-  readonly isSigned?: SignatureVerifier | undefined;
+  readonly verifySignature?: SignatureVerifier | undefined;
 }
 
 /** Options that relax the safety checks for removing a dead peer. See peers/rmpeer-check.ts. */
@@ -334,12 +334,12 @@ export interface IpamStateDelta {
    * The new allocator state apart from the individual allocations, or null if that part of the
    * state has not changed.
    */
-  readonly head: Omit<IpamSnapshot, 'owned'> | null;
+  readonly stateWithoutAllocations: Omit<IpamSnapshot, 'owned'> | null;
   /**
    * The allocations that have changed, keyed by owner ID (for example, a container ID). A null
    * value means that the owner has no addresses left.
    */
-  readonly holders: ReadonlyMap<string, StoredAllocation | null>;
+  readonly changedAllocations: ReadonlyMap<string, StoredAllocation | null>;
   /**
    * Returns the allocator's complete state at the time of the call. The result may include changes
    * that were made after this `IpamStateDelta` was created.
@@ -601,7 +601,7 @@ export interface IpamStateMachine extends GossipChannel {
    * Handles the permanent removal of a workload. Its addresses are released if they were requested
    * with the `watched` option.
    */
-  workloadGone(ident: string, nowMs: number): void;
+  handleWorkloadRemoved(ident: string, nowMs: number): void;
 
   /**
    * Leaves the network permanently. Cancels pending requests and transfers all of this peer's
@@ -638,9 +638,9 @@ export interface IpamStateMachine extends GossipChannel {
    * Whether the address conflict check is still running. The host must not send traffic until it
    * finishes.
    */
-  readonly isArriving: boolean;
+  readonly isCheckingConflicts: boolean;
   /**
    * Returns all problems and blocked requests, with their causes.
    */
-  explain(nowMs: number): readonly Problem[];
+  listProblems(nowMs: number): readonly Problem[];
 }

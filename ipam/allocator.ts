@@ -85,7 +85,7 @@ export class Allocator implements IpamStateMachine {
    * Provides a hash of the IPAM state. Neighbours compare hashes, and only exchange the state if
    * the hashes differ. There is only one hash, because the IPAM ring is always sent as a whole.
    */
-  readonly parts: DigestSyncState = {
+  readonly digestSync: DigestSyncState = {
     digests: () => new Map([[0, this.#sender.digestState()]]),
     stateOf: () => this.#gossipData,
   };
@@ -95,47 +95,50 @@ export class Allocator implements IpamStateMachine {
   readonly #allocationState: AllocationState;
   readonly #requests: PendingAddressRequests;
   readonly #departures: PeerDepartureHandler;
-  readonly #local: LocalRanges;
+  readonly #localRanges: LocalRanges;
   readonly #sender: IpamMessageSender;
   readonly #handshakes: RangeHandshakeManager;
-  readonly #pause: AllocationPauseTracker;
+  readonly #pauseTracker: AllocationPauseTracker;
   readonly #conflictCheck = new AddressConflictCheck();
-  readonly #unmanaged = new UnmanagedAddresses();
+  readonly #unmanagedAddresses = new UnmanagedAddresses();
   readonly #tuning: IpamTuning;
   readonly #outbox: IpamActionQueue;
   readonly #ringGossip: RingGossip;
   readonly #gossipData: GossipData;
-  readonly #election: InitialRingConsensus;
+  readonly #ringConsensus: InitialRingConsensus;
   #uid: bigint;
   /**
    * The shortest `--ipalloc-reclaim-after` delay that peers may have on record for this peer. After
    * the option is raised or removed, the former value applies until they have heard the new one.
    */
   #announcedReclaimMs: number | null;
-  #nextId = 1;
+  #nextRequestId = 1;
   #tickAtMs: number | null = null;
   #nowMs = 0;
   /**
    * Whether pending requests should be retried, because a peer's message has arrived or an address
    * has been released since the last attempt.
    */
-  #hasUpdates = false;
-  /** The last results of #exemptRange and #asksWhilePaused. */
-  #whilePaused: { range: AddressRange | null; asks: boolean } = { range: null, asks: false };
+  #shouldRetryRequests = false;
+  /** The last results of #rangeExemptFromPause and #mayRequestSpaceWhilePaused. */
+  #lastPauseExemptions: { range: AddressRange | null; asks: boolean } = {
+    range: null,
+    asks: false,
+  };
   /** The address conflict that was last logged, or null if there is none. */
   #loggedConflict: string | null = null;
   /**
    * A string that summarises the last state written to disk, excluding the individual allocations.
    * It is compared with the current state to find out whether another write is needed.
    */
-  #storedKey = '';
+  #storedStateFingerprint = '';
 
   constructor(options: IpamOptions, deps: IpamDeps, tuning: IpamTuning = DEFAULT_IPAM_TUNING) {
     this.#options = options;
     this.#uid = options.uid;
     this.#announcedReclaimMs = options.reclaimAfterMs;
     const { localPeer } = options;
-    const count = (event: string): void => {
+    const countEvent = (event: string): void => {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
     };
     this.#gossipData = new IpamGossipUpdate(() => this.#sender.encodeState(this.#nowMs));
@@ -151,26 +154,32 @@ export class Allocator implements IpamStateMachine {
     const signatures = new IpamSignatures(localPeer, deps);
     const peers = new IpamPeerTable(options, mesh);
     const claims = new ClaimTable(universe);
-    const pause = new AllocationPauseTracker(localPeer);
-    const election = this.#makeElection();
+    const pauseTracker = new AllocationPauseTracker(localPeer);
+    const ringConsensus = this.#createRingConsensus();
     const allocationState = new AllocationState(
       { localPeer, universe, tuning },
-      { claims, unmanaged: this.#unmanaged, outbox, count },
+      { claims, unmanagedAddresses: this.#unmanagedAddresses, outbox, countEvent },
     );
     const { ring, conflicts } = allocationState;
-    const conflictReporter = new RingConflictReporter({ ring, conflicts, peers, outbox, count });
-    const local = new LocalRanges(localPeer, allocationState, mesh);
+    const conflictReporter = new RingConflictReporter({
+      ring,
+      conflicts,
+      peers,
+      outbox,
+      countEvent,
+    });
+    const localRanges = new LocalRanges(localPeer, allocationState, mesh);
     const sender = new IpamMessageSender({
-      local,
+      localRanges,
       peers,
       claims,
-      election,
+      ringConsensus,
       signatures,
       outbox,
       tuning,
     });
     const departures = new PeerDepartureHandler(
-      { localPeer, takeOverIncrement: tuning.takeOverIncrement },
+      { localPeer, takeoverVersionIncrement: tuning.takeoverVersionIncrement },
       {
         peers,
         allocationState,
@@ -178,13 +187,13 @@ export class Allocator implements IpamStateMachine {
         random,
         signatures,
         sender,
-        onTaken: () => this.#ringChanged(this.#nowMs, true),
+        onRangesTakenOver: () => this.#handleRingChanged(this.#nowMs, true),
       },
     );
     const handshakes = new RangeHandshakeManager(tuning, {
       random,
       mesh,
-      local,
+      localRanges,
       claims,
       peers,
       signatures,
@@ -198,18 +207,18 @@ export class Allocator implements IpamStateMachine {
       outbox,
       handshakes,
       random,
-      election,
-      pause,
-      local,
-      exemptRange: () => this.#exemptRange(),
-      asksWhilePaused: () => this.#asksWhilePaused(),
-      hasEnded: deps.hasEnded ?? (() => false),
-      count,
+      ringConsensus,
+      pauseTracker,
+      localRanges,
+      rangeExemptFromPause: () => this.#rangeExemptFromPause(),
+      mayRequestSpaceWhilePaused: () => this.#mayRequestSpaceWhilePaused(),
+      hasWorkloadExited: deps.hasWorkloadExited ?? (() => false),
+      countEvent,
     });
     this.#ringGossip = new RingGossip(localPeer, {
       peers,
       allocationState,
-      election,
+      ringConsensus,
       requests,
       outbox,
       handshakes,
@@ -217,16 +226,16 @@ export class Allocator implements IpamStateMachine {
       sender,
       departures,
       conflictReporter,
-      pause,
+      pauseTracker,
       tuning,
-      onRingChanged: (nowMs, isDisputed) => this.#ringChanged(nowMs, isDisputed),
-      count,
+      onRingChanged: (nowMs, isDisputed) => this.#handleRingChanged(nowMs, isDisputed),
+      countEvent,
     });
     this.#peers = peers;
-    this.#pause = pause;
-    this.#election = election;
+    this.#pauseTracker = pauseTracker;
+    this.#ringConsensus = ringConsensus;
     this.#allocationState = allocationState;
-    this.#local = local;
+    this.#localRanges = localRanges;
     this.#sender = sender;
     this.#departures = departures;
     this.#handshakes = handshakes;
@@ -252,18 +261,21 @@ export class Allocator implements IpamStateMachine {
       this.#uid = BigInt(snapshot.uid);
       if ((snapshot.reclaimAfterMs ?? Infinity) < (this.#announcedReclaimMs ?? Infinity))
         this.#announcedReclaimMs = snapshot.reclaimAfterMs;
-      else if (snapshot.reclaimAfterMs !== this.#announcedReclaimMs) this.#outbox.save();
+      else if (snapshot.reclaimAfterMs !== this.#announcedReclaimMs) this.#outbox.requestSave();
     }
-    this.#election.begin(this.#uid, outcome === 'restored' ? (snapshot?.vote ?? null) : null);
+    this.#ringConsensus.initPaxosNode(
+      this.#uid,
+      outcome === 'restored' ? (snapshot?.vote ?? null) : null,
+    );
     const restored = !this.#allocationState.ring.isEmpty;
-    if (restored) this.#election.end();
+    if (restored) this.#ringConsensus.end();
     else if (init.mode === 'seed' && init.peers.length > 0) this.#createRing(init.peers);
-    this.#pause.start(nowMs);
-    if (restored) this.#pause.requireConfirmation(nowMs, this.#tuning.startHoldMs);
+    this.#pauseTracker.start(nowMs);
+    if (restored) this.#pauseTracker.requireConfirmation(nowMs, this.#tuning.startHoldMs);
     for (const { ident, cidr, watched } of preClaims) {
-      this.#allocationState.adopt(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
+      this.#allocationState.adoptAddress(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
     }
-    if (preClaims.length > 0) this.#outbox.save();
+    if (preClaims.length > 0) this.#outbox.requestSave();
     this.handlePeersChanged(nowMs);
     return outcome;
   }
@@ -271,7 +283,7 @@ export class Allocator implements IpamStateMachine {
   allocate(request: AllocateAddressRequest, nowMs: number): IpamRequestId {
     const subnet = request.subnet ?? this.#options.defaultSubnet;
     const what = `Allocate request for ${request.ident}`;
-    return this.#request(what, nowMs, (id) =>
+    return this.#startRequest(what, nowMs, (id) =>
       this.#requests.allocate(id, { ...request, subnet }, nowMs),
     );
   }
@@ -280,26 +292,26 @@ export class Allocator implements IpamStateMachine {
     const what = `Claim request for ${request.ident}`;
     const { address } = request.cidr;
     // If the address is already allocated, the unmanaged device is a duplicate and stays reported.
-    if (this.findOwner(address) === null) this.#unmanaged.forget(address);
-    return this.#request(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
+    if (this.findOwner(address) === null) this.#unmanagedAddresses.forget(address);
+    return this.#startRequest(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
   }
 
   adopt({ ident, cidr, watched }: ExistingAllocation, nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#unmanaged.forget(cidr.address);
-    this.#allocationState.adopt(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
-    this.#outbox.save();
+    this.#unmanagedAddresses.forget(cidr.address);
+    this.#allocationState.adoptAddress(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
+    this.#outbox.requestSave();
     this.#requests.claimStranded(nowMs);
     this.#finishInput(nowMs);
   }
 
   prime(nowMs: number): IpamRequestId {
-    return this.#request('Prime request', nowMs, (id) => this.#requests.prime(id));
+    return this.#startRequest('Prime request', nowMs, (id) => this.#requests.prime(id));
   }
 
   takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): IpamRequestId {
     this.handlePeersChanged(nowMs);
-    return this.#request('Takeover', nowMs, (id) =>
+    return this.#startRequest('Takeover', nowMs, (id) =>
       this.#departures.takeOver(peer, id, options, nowMs),
     );
   }
@@ -315,30 +327,30 @@ export class Allocator implements IpamStateMachine {
       const text = `Free: address ${formatIpv4(address)} not found for ${ident}`;
       throw new RequestError('ipam-not-found', text);
     }
-    this.#released(nowMs);
+    this.#handleAddressesReleased(nowMs);
   }
 
   freeAll(ident: string, nowMs: number): void {
-    if (this.#allocationState.owned.cidrsOf(ident).length === 0) {
+    if (this.#allocationState.allocations.cidrsOf(ident).length === 0) {
       throw new RequestError('ipam-not-found', `Delete: no addresses for ${ident}`);
     }
     this.#releaseAll(ident);
-    this.#released(nowMs);
+    this.#handleAddressesReleased(nowMs);
   }
 
   lookup(ident: string, subnet: NumericIpv4Cidr | null): readonly NumericIpv4Cidr[] {
     const range = cidrToHostRange(subnet ?? this.#options.defaultSubnet);
-    return this.#allocationState.owned
+    return this.#allocationState.allocations
       .cidrsOf(ident)
       .filter(({ address }) => rangeContains(range, address));
   }
 
   list(): readonly OwnedAddresses[] {
-    return this.#allocationState.owned.list();
+    return this.#allocationState.allocations.list();
   }
 
   findOwner(address: Ipv4): string | null {
-    return this.#allocationState.owned.findOwner(address) ?? null;
+    return this.#allocationState.allocations.findOwner(address) ?? null;
   }
 
   nextFree(after: Ipv4, count: number): readonly Ipv4[] {
@@ -346,8 +358,10 @@ export class Allocator implements IpamStateMachine {
   }
 
   recordUnmanaged(unmanaged: UnmanagedAddressStatus, nowMs: number): boolean {
-    const isNew = !this.#unmanaged.list.some(({ address }) => address === unmanaged.address);
-    const isCredible = this.#unmanaged.note(unmanaged, nowMs);
+    const isNew = !this.#unmanagedAddresses.list.some(
+      ({ address }) => address === unmanaged.address,
+    );
+    const isCredible = this.#unmanagedAddresses.record(unmanaged, nowMs);
     if (!isNew) return isCredible;
     const fields = { address: formatIpv4(unmanaged.address), mac: formatMac(unmanaged.mac) };
     if (isCredible) {
@@ -366,11 +380,11 @@ export class Allocator implements IpamStateMachine {
   }
 
   unmanagedAddresses(): readonly UnmanagedAddressStatus[] {
-    return this.#unmanaged.list;
+    return this.#unmanagedAddresses.list;
   }
 
   forgetUnmanaged(address: Ipv4, nowMs: number): void {
-    this.#unmanaged.forget(address);
+    this.#unmanagedAddresses.forget(address);
     this.#requests.retry(nowMs);
     this.#finishInput(nowMs);
   }
@@ -380,20 +394,20 @@ export class Allocator implements IpamStateMachine {
     this.#finishInput(nowMs);
   }
 
-  workloadGone(ident: string, nowMs: number): void {
+  handleWorkloadRemoved(ident: string, nowMs: number): void {
     this.#requests.cancelRequestsFor(ident);
-    if (!this.#allocationState.owned.isWatched(ident)) return;
+    if (!this.#allocationState.allocations.isWatched(ident)) return;
     this.#releaseAll(ident);
-    this.#released(nowMs);
+    this.#handleAddressesReleased(nowMs);
   }
 
   leave(nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#local.markLeaving();
+    this.#localRanges.markLeaving();
     this.#requests.cancelAll();
     const successor = this.#departures.leave(nowMs);
     if (successor === null) return;
-    this.#outbox.save();
+    this.#outbox.requestSave();
     // Tell the successor which addresses are still in use before it learns of its new ranges.
     this.#handshakes.sendToAll(nowMs);
     this.#outbox.broadcast();
@@ -407,7 +421,7 @@ export class Allocator implements IpamStateMachine {
     const owners = this.#allocationState.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
-    this.#handshakes.updateTopology(this.#peers.known, nowMs);
+    this.#handshakes.updateTopology(this.#peers.knownPeers, nowMs);
     this.#updatePause(nowMs);
   }
 
@@ -415,8 +429,8 @@ export class Allocator implements IpamStateMachine {
     this.#nowMs = nowMs;
     this.#outbox.log('warn', 'process was stalled or suspended; reconfirming IP ranges with peers');
     const { stallHoldMs, startHoldMs } = this.#tuning;
-    this.#pause.requireConfirmation(nowMs, isCertain ? stallHoldMs : startHoldMs);
-    this.#handshakes.renew(nowMs);
+    this.#pauseTracker.requireConfirmation(nowMs, isCertain ? stallHoldMs : startHoldMs);
+    this.#handshakes.restartAllHandshakes(nowMs);
     this.#finishInput(nowMs);
   }
 
@@ -448,7 +462,7 @@ export class Allocator implements IpamStateMachine {
     if (this.#tickAtMs === null) return;
     this.#nowMs = nowMs;
     this.#requests.handleTimeout(nowMs);
-    this.#election.handleTimeout(nowMs);
+    this.#ringConsensus.handleTimeout(nowMs);
     this.#handshakes.handleTimeout(nowMs);
     this.#updatePause(nowMs);
     if (nowMs < this.#tickAtMs) return;
@@ -456,8 +470,8 @@ export class Allocator implements IpamStateMachine {
     this.handlePeersChanged(nowMs);
     const { conflicts } = this.#allocationState;
     conflicts.expire(nowMs);
-    this.#unmanaged.expire(nowMs);
-    if (this.#election.awaiting) this.#election.repeat();
+    this.#unmanagedAddresses.expire(nowMs);
+    if (this.#ringConsensus.isAwaitingResult) this.#ringConsensus.proposeAgain();
     this.#requests.handleTick(nowMs);
     this.#departures.handleTick(nowMs);
     this.#handshakes.handleTick(nowMs);
@@ -467,7 +481,7 @@ export class Allocator implements IpamStateMachine {
 
   nextTimeout(): TimerDeadline | null {
     if (this.#tickAtMs === null) return null;
-    const others = Math.min(this.#election.nextRepeatMs, this.#handshakes.nextTimeoutMs());
+    const others = Math.min(this.#ringConsensus.nextRepeatMs, this.#handshakes.nextTimeoutMs());
     const next = this.#requests.nextTimeout(Math.min(this.#tickAtMs, others));
     return earliestTimeout(next, this.#conflictCheck.nextTimeout());
   }
@@ -477,97 +491,101 @@ export class Allocator implements IpamStateMachine {
   }
 
   status(nowMs: number): IpamStatus {
-    return buildIpamStatus(this.#statusParts(), nowMs);
+    return buildIpamStatus(this.#statusInputs(), nowMs);
   }
 
   localConflicts(): LocalConflictStatus {
-    return buildLocalConflictStatus(this.#statusParts());
+    return buildLocalConflictStatus(this.#statusInputs());
   }
 
   gauges(): IpamGauges {
-    return buildIpamGauges(this.#statusParts());
+    return buildIpamGauges(this.#statusInputs());
   }
 
-  get isArriving(): boolean {
-    const { owned, ring } = this.#allocationState;
-    return !this.#conflictCheck.isOver && owned.heldWithin([ring.range]).length > 0;
+  get isCheckingConflicts(): boolean {
+    const { allocations, ring } = this.#allocationState;
+    return !this.#conflictCheck.isFinished && allocations.allocatedWithin([ring.range]).length > 0;
   }
 
-  explain(nowMs: number): readonly Problem[] {
-    return explainIpamProblems(this.#statusParts(), this.status(nowMs), nowMs);
+  listProblems(nowMs: number): readonly Problem[] {
+    return explainIpamProblems(this.#statusInputs(), this.status(nowMs), nowMs);
   }
 
   #takeChange(): IpamStateDelta {
-    const parts = this.#snapshotParts();
+    const parts = this.#snapshotInputs();
     const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs}`;
-    const isChanged = key !== this.#storedKey;
-    this.#storedKey = key;
+    const isChanged = key !== this.#storedStateFingerprint;
+    this.#storedStateFingerprint = key;
     return {
-      head: isChanged ? snapshotWithoutAllocations(parts) : null,
-      holders: this.#allocationState.owned.takeChanged(),
-      snapshot: () => takeIpamSnapshot(this.#snapshotParts()),
+      stateWithoutAllocations: isChanged ? snapshotWithoutAllocations(parts) : null,
+      changedAllocations: this.#allocationState.allocations.takeChanged(),
+      snapshot: () => takeIpamSnapshot(this.#snapshotInputs()),
     };
   }
 
-  #snapshotParts(): IpamSnapshotInputs {
+  #snapshotInputs(): IpamSnapshotInputs {
     return {
       localPeer: this.#options.localPeer,
       uid: this.#uid,
       allocationState: this.#allocationState,
-      vote: this.#election.votes,
+      vote: this.#ringConsensus.encodedVotes,
       reclaimAfterMs: this.#announcedReclaimMs,
     };
   }
 
-  #statusParts(): IpamStatusInputs {
+  #statusInputs(): IpamStatusInputs {
     return {
       options: this.#options,
       peers: this.#peers,
       allocationState: this.#allocationState,
       requests: this.#requests,
-      election: this.#election,
-      pause: this.#pause,
+      ringConsensus: this.#ringConsensus,
+      pauseTracker: this.#pauseTracker,
       handshakes: this.#handshakes,
-      unmanagedAddresses: this.#unmanaged,
+      unmanagedAddresses: this.#unmanagedAddresses,
     };
   }
 
-  #request(what: string, nowMs: number, run: (id: IpamRequestId) => void): IpamRequestId {
+  #startRequest(what: string, nowMs: number, run: (id: IpamRequestId) => void): IpamRequestId {
     this.#nowMs = nowMs;
-    const id = this.#nextId++;
-    if (this.#local.isLeaving) this.#complete(id, 'ipam-leaving', `${what} cancelled`);
+    const id = this.#nextRequestId++;
+    if (this.#localRanges.isLeaving) this.#failRequest(id, 'ipam-leaving', `${what} cancelled`);
     else if (this.#requests.isFull) {
-      this.#complete(id, 'ipam-too-many-requests', `${what} rejected: too many pending requests`);
+      this.#failRequest(
+        id,
+        'ipam-too-many-requests',
+        `${what} rejected: too many pending requests`,
+      );
     } else run(id);
     this.#finishInput(nowMs);
     return id;
   }
 
-  #complete(id: IpamRequestId, code: string, text: string): void {
-    this.#outbox.complete(id, { status: 'failed', code, text });
+  #failRequest(id: IpamRequestId, code: string, text: string): void {
+    this.#outbox.completeRequest(id, { status: 'failed', code, text });
   }
 
-  #makeElection(): InitialRingConsensus {
+  #createRingConsensus(): InitialRingConsensus {
     const { localPeer, init } = this.#options;
     return new InitialRingConsensus(
       { localPeer, init },
       {
         targetCount: () => this.#peers.targetCount(),
-        onClaims: () => {
-          this.#outbox.save();
+        onAcceptorStateChanged: () => {
+          this.#outbox.requestSave();
           this.#outbox.broadcast();
         },
-        onAsk: () => this.#outbox.broadcast(),
+        onBroadcastNeeded: () => this.#outbox.broadcast(),
         nowMs: () => this.#nowMs,
         onAgreed: (peers) => this.#createRing(peers),
-        onGuess: (quorum) => this.#outbox.log('info', 'assuming quorum', { quorum }),
+        onQuorumAssumed: (quorum) => this.#outbox.log('info', 'assuming quorum', { quorum }),
       },
     );
   }
 
   #createRing(peers: readonly PeerName[]): void {
     this.#allocationState.createRing(peers);
-    this.#ringChanged(this.#nowMs, true);
+    this.#handleRingChanged(this.#nowMs, true);
     this.#outbox.broadcast();
   }
 
@@ -576,14 +594,14 @@ export class Allocator implements IpamStateMachine {
    * `isDisputed` is true, the connected peers are asked to confirm again that this peer owns its
    * address ranges.
    */
-  #ringChanged(nowMs: number, isDisputed: boolean): void {
-    this.#election.end();
-    this.#outbox.save();
+  #handleRingChanged(nowMs: number, isDisputed: boolean): void {
+    this.#ringConsensus.end();
+    this.#outbox.requestSave();
     const owners = this.#allocationState.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
-    if (isDisputed) this.#handshakes.renew(nowMs);
-    else this.#handshakes.retry(nowMs);
+    if (isDisputed) this.#handshakes.restartAllHandshakes(nowMs);
+    else this.#handshakes.retryUnfinished(nowMs);
     this.#updatePause(nowMs);
     // The owners of stranded addresses must receive this host's claims before the conflict check
     // times out.
@@ -597,41 +615,41 @@ export class Allocator implements IpamStateMachine {
    */
   #updatePause(nowMs: number): void {
     const peers = this.#peers;
-    if (this.#handshakes.takeHasUpdates()) this.#hasUpdates = true;
-    const isChanged = this.#pause.update(
+    if (this.#handshakes.takeHasUpdates()) this.#shouldRetryRequests = true;
+    const isChanged = this.#pauseTracker.update(
       {
         isCloned: peers.isCloned(),
-        owners: this.#allocationState.ring.owners(),
+        rangeOwners: this.#allocationState.ring.owners(),
         reclaimAfterMs: this.#announcedReclaimMs,
-        awaited: this.#handshakes.awaited,
+        unconfirmedPeers: this.#handshakes.unconfirmedPeers,
         hasConfirmed: (peer) => this.#handshakes.hasConfirmed(peer),
-        known: peers.known,
+        knownPeers: peers.knownPeers,
         goneSinceMs: (peer) => peers.goneSinceMs(peer),
-        electorate: (lostAtMs) => peers.electorate(lostAtMs),
+        takeoverVoters: (lostAtMs) => peers.takeoverVoters(lostAtMs),
       },
       nowMs,
     );
-    const { reason } = this.#pause;
+    const { reason } = this.#pauseTracker;
     if (reason === null && this.#announcedReclaimMs !== peers.reclaimAfterMs) {
       this.#announcedReclaimMs = peers.reclaimAfterMs;
-      this.#outbox.save();
+      this.#outbox.requestSave();
     }
     // Other peers may be using addresses that this peer owns. Transfer those addresses to them
     // before retrying local requests, which could otherwise allocate the same addresses.
-    if (reason === null && this.#hasUpdates) this.#transferUsedAddresses();
+    if (reason === null && this.#shouldRetryRequests) this.#transferUsedAddresses();
     if (isChanged && reason === null) this.#requests.retry(nowMs);
     // Log a warning when allocation pauses, unless the reason is 'checking'. That pause occurs
     // whenever a peer connects, and normally lasts only milliseconds.
     if (isChanged && reason !== null && reason !== 'checking') {
       this.#outbox.log('warn', 'address allocation paused', { why: reason });
     }
-    if (reason === null && this.#hasUpdates) {
-      this.#hasUpdates = false;
-      this.#ringGossip.answerRequests(nowMs);
+    if (reason === null && this.#shouldRetryRequests) {
+      this.#shouldRetryRequests = false;
+      this.#ringGossip.answerDeferredSpaceRequests(nowMs);
       this.#requests.retry(nowMs);
     }
     this.#serveWhilePaused(nowMs);
-    if (!this.#conflictCheck.isOver || this.#peers.known.size === 1)
+    if (!this.#conflictCheck.isFinished || this.#peers.knownPeers.size === 1)
       this.#updateConflictCheck(nowMs);
   }
 
@@ -640,18 +658,18 @@ export class Allocator implements IpamStateMachine {
    * become usable or this host may now ask for one.
    */
   #serveWhilePaused(nowMs: number): void {
-    const before = this.#whilePaused;
-    const range = this.#exemptRange();
-    const asks = this.#asksWhilePaused();
-    this.#whilePaused = { range, asks };
+    const before = this.#lastPauseExemptions;
+    const range = this.#rangeExemptFromPause();
+    const asks = this.#mayRequestSpaceWhilePaused();
+    this.#lastPauseExemptions = { range, asks };
     if (this.#requests.size === 0) return;
-    this.#handshakes.expedite(nowMs);
+    this.#handshakes.skipInitialDelay(nowMs);
     if (range !== before.range || asks !== before.asks) this.#requests.retry(nowMs);
   }
 
   /** Returns the donated range that is usable before all handshakes have finished, or null. */
-  #exemptRange(): AddressRange | null {
-    return this.#pause.reason === 'checking' ? this.#handshakes.confirmedDonation : null;
+  #rangeExemptFromPause(): AddressRange | null {
+    return this.#pauseTracker.reason === 'checking' ? this.#handshakes.confirmedDonation : null;
   }
 
   /**
@@ -659,40 +677,44 @@ export class Allocator implements IpamStateMachine {
    * than keep waiting for all peers to confirm its stored ranges. Donations permanently add entries
    * to the IPAM ring, so a host takes only one, and only while the ring has plenty of room.
    */
-  #asksWhilePaused(): boolean {
+  #mayRequestSpaceWhilePaused(): boolean {
     return (
       this.#handshakes.isLargeNetwork &&
-      this.#nowMs >= this.#pause.firstCheckSinceMs + this.#tuning.askInsteadAfterMs &&
+      this.#nowMs >= this.#pauseTracker.firstCheckSinceMs + this.#tuning.askInsteadAfterMs &&
       !this.#requests.hasReceivedSpace &&
       this.#allocationState.ring.entries.length < MAX_RING_ENTRIES / 4
     );
   }
 
   #updateConflictCheck(nowMs: number): void {
-    const { owned, ring } = this.#allocationState;
-    const shared = new Set(this.#handshakes.shared.list().map(({ address }) => address));
-    const undecided = [...owned.stranded].filter(
+    const { allocations, ring } = this.#allocationState;
+    const shared = new Set(
+      this.#handshakes.remoteUsage.listDuplicates().map(({ address }) => address),
+    );
+    const undecided = [...allocations.addressesInPeerRanges].filter(
       ([address, { duplicate }]) => !duplicate && !shared.has(address),
     );
     const isOver = this.#conflictCheck.update(
       {
-        contacts: this.#peers.known.size - 1,
-        isAgreed: () =>
+        otherPeerCount: this.#peers.knownPeers.size - 1,
+        isRingAgreed: () =>
           !this.#handshakes.isVoteOpen && isRingAgreed(this.#handshakes.evidence, nowMs),
-        isConfirmed: this.#handshakes.awaited.size === 0,
-        undecided: undecided.length,
+        isConfirmed: this.#handshakes.unconfirmedPeers.size === 0,
+        pendingTransferCount: undecided.length,
       },
       nowMs,
     );
     if (!isOver) return;
     // Report the addresses that local workloads must replace because other peers own them. If there
     // is no IPAM ring yet, no peer owns any address, so the list is empty.
-    this.#outbox.arrived(ring.isEmpty ? [] : listLocalAddressesInPeerRanges(this.#allocationState));
+    this.#outbox.reportConflictCheckDone(
+      ring.isEmpty ? [] : listLocalAddressesInPeerRanges(this.#allocationState),
+    );
   }
 
   /** Logs an address conflict once when it starts and once when it ends. */
   #reportConflict(): void {
-    const conflict = describeAddressConflict(this.#statusParts());
+    const conflict = describeAddressConflict(this.#statusInputs());
     if ((conflict === null) === (this.#loggedConflict === null)) return;
     this.#loggedConflict = conflict;
     if (conflict === null) this.#outbox.log('info', 'address conflict resolved');
@@ -704,11 +726,12 @@ export class Allocator implements IpamStateMachine {
    * them. Addresses that are also allocated on this host are not transferred.
    */
   #transferUsedAddresses(): void {
-    const given = [...this.#handshakes.shared.strays()].flatMap(({ peer, ranges }) =>
-      this.#allocationState.transferUsed(peer, ranges) ? [peer] : [],
+    const given = [...this.#handshakes.remoteUsage.listUsedOutsideOwnRanges()].flatMap(
+      ({ peer, ranges }) =>
+        this.#allocationState.transferUsedAddresses(peer, ranges) ? [peer] : [],
     );
     if (given.length === 0) return;
-    this.#outbox.save();
+    this.#outbox.requestSave();
     this.#outbox.broadcast();
     // Also send the IPAM ring by unicast, because a broadcast may not reach a newly connected peer
     // yet.
@@ -716,7 +739,7 @@ export class Allocator implements IpamStateMachine {
   }
 
   #releaseAll(ident: string): void {
-    for (const { address } of [...this.#allocationState.owned.cidrsOf(ident)]) {
+    for (const { address } of [...this.#allocationState.allocations.cidrsOf(ident)]) {
       this.#allocationState.release(ident, address);
     }
   }
@@ -725,12 +748,12 @@ export class Allocator implements IpamStateMachine {
    * Handles the release of addresses: persists the change, notifies peers and retries pending
    * requests.
    */
-  #released(nowMs: number): void {
+  #handleAddressesReleased(nowMs: number): void {
     this.#nowMs = nowMs;
     // Another peer may also be using one of the released addresses. Set this flag so that ownership
     // of such an address is transferred to that peer.
-    this.#hasUpdates = true;
-    this.#outbox.save();
+    this.#shouldRetryRequests = true;
+    this.#outbox.requestSave();
     this.#handshakes.notifyDuplicateOwners(nowMs);
     this.#requests.retry(nowMs);
     this.#finishInput(nowMs);
@@ -738,6 +761,7 @@ export class Allocator implements IpamStateMachine {
 
   #finishInput(nowMs: number): void {
     this.#updatePause(nowMs);
-    if (!this.#local.isLeaving && this.#allocationState.reportFree(nowMs)) this.#outbox.save();
+    if (!this.#localRanges.isLeaving && this.#allocationState.updateFreeCounts(nowMs))
+      this.#outbox.requestSave();
   }
 }

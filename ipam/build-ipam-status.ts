@@ -32,16 +32,16 @@ export interface IpamStatusInputs {
   readonly peers: IpamPeerTable;
   readonly allocationState: AllocationState;
   readonly requests: PendingAddressRequests;
-  readonly election: InitialRingConsensus;
-  readonly pause: AllocationPauseTracker;
+  readonly ringConsensus: InitialRingConsensus;
+  readonly pauseTracker: AllocationPauseTracker;
   readonly handshakes: RangeHandshakeManager;
   readonly unmanagedAddresses: UnmanagedAddresses;
 }
 
 export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamStatus {
-  const { options, peers, allocationState, requests, election } = inputs;
+  const { options, peers, allocationState, requests, ringConsensus } = inputs;
   const { ring, space, conflicts } = allocationState;
-  const { awaiting } = election;
+  const { isAwaitingResult } = ringConsensus;
   const { stranded, duplicates, moved, conflict } = buildLocalConflictStatus(inputs);
   return {
     summary: summarize(inputs),
@@ -49,11 +49,11 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
     universeAddresses: cidrSize(options.universe),
     defaultSubnet: options.defaultSubnet,
     activeAddresses: space.usedCount,
-    vote: awaiting
+    vote: isAwaitingResult
       ? {
-          elector: election.isElector,
-          knownNodes: election.knownNodes,
-          quorum: election.quorum,
+          elector: ringConsensus.isElector,
+          knownNodes: ringConsensus.knownNodeCount,
+          quorum: ringConsensus.quorum,
         }
       : null,
     entries: ring.ranges().map((range) => ({
@@ -61,12 +61,12 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
       size: rangeSize(range),
       peer: range.peer,
       nickname: peers.nicknameOf(range.peer),
-      known: peers.known.has(range.peer),
+      known: peers.knownPeers.has(range.peer),
       version: range.version,
     })),
     owners: listOwners(inputs, nowMs),
-    pendingClaims: [...requests.claims.values()].map(({ ident, cidr }) => ({ ident, cidr })),
-    pendingAllocates: [...requests.allocates.values()].map(({ ident, subnet }) => ({
+    pendingClaims: [...requests.claimRequests.values()].map(({ ident, cidr }) => ({ ident, cidr })),
+    pendingAllocates: [...requests.allocateRequests.values()].map(({ ident, subnet }) => ({
       ident,
       subnet,
     })),
@@ -76,7 +76,7 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
     moved,
     unmanaged: listUnmanaged(inputs),
     conflict,
-    pauseReason: inputs.pause.reason,
+    pauseReason: inputs.pauseTracker.reason,
   };
 }
 
@@ -91,11 +91,11 @@ export function buildLocalConflictStatus(inputs: IpamStatusInputs): LocalConflic
 
 export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
   const { options, peers, allocationState, requests } = inputs;
-  const { ring, space, owned, conflicts } = allocationState;
+  const { ring, space, allocations, conflicts } = allocationState;
   const unreachable = new Set<PeerName>();
   let lost = 0;
   for (const range of ring.ranges()) {
-    if (peers.known.has(range.peer)) continue;
+    if (peers.knownPeers.has(range.peer)) continue;
     unreachable.add(range.peer);
     lost += rangeSize(range);
   }
@@ -105,32 +105,33 @@ export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
     max: universe,
     unreachableCount: unreachable.size,
     unreachablePercentage: (100 * lost) / universe,
-    pendingAllocates: requests.allocates.size,
-    pendingClaims: requests.claims.size,
+    pendingAllocates: requests.allocateRequests.size,
+    pendingClaims: requests.claimRequests.size,
     conflicts: conflicts.size,
-    stranded: owned.stranded.size,
+    stranded: allocations.addressesInPeerRanges.size,
     duplicates: listDuplicates(inputs).length,
     ringEntries: ring.entries.length,
   };
 }
 
 function summarize(inputs: IpamStatusInputs): string {
-  const { peers, allocationState, requests, election, pause } = inputs;
+  const { peers, allocationState, requests, ringConsensus, pauseTracker } = inputs;
   const { ring } = allocationState;
   const conflict = describeAddressConflict(inputs);
   if (conflict !== null) return `${conflict} - see 'weave ipam check'`;
   if (!ring.isEmpty) {
-    if (![...ring.owners()].some((peer) => peers.known.has(peer))) {
+    if (![...ring.owners()].some((peer) => peers.knownPeers.has(peer))) {
       return "all IP ranges owned by unreachable peers - see 'weave ipam check'";
     }
     // Allocation can be paused for several reasons, but the summary only mentions isolation from
     // other peers. That is the only pause that persists and needs an operator's attention.
-    if (pause.reason === 'isolated') return 'allocation paused: most range owners are unreachable';
-    return requests.allocates.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
+    if (pauseTracker.reason === 'isolated')
+      return 'allocation paused: most range owners are unreachable';
+    return requests.allocateRequests.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
   }
-  if (!election.awaiting) return 'idle';
-  if (!election.isElector) return 'priming';
-  return `awaiting consensus (quorum: ${election.quorum}, known: ${election.knownNodes})`;
+  if (!ringConsensus.isAwaitingResult) return 'idle';
+  if (!ringConsensus.isElector) return 'priming';
+  return `awaiting consensus (quorum: ${ringConsensus.quorum}, known: ${ringConsensus.knownNodeCount})`;
 }
 
 function listOwners(
@@ -152,19 +153,19 @@ function listOwners(
       nickname: peers.nicknameOf(peer),
       addresses: count,
       free: peer === localPeer ? space.freeCount : (free.get(peer) ?? 0),
-      reachable: peers.known.has(peer),
-      unreachableMs: peers.goneMs(peer, nowMs),
+      reachable: peers.knownPeers.has(peer),
+      unreachableMs: peers.absentForMs(peer, nowMs),
       isAbsenceExpected: peers.isAbsenceExpected(peer),
     }));
 }
 
 export function listLocalAddressesInPeerRanges({
-  owned,
+  allocations,
   ring,
 }: AllocationState): AddressInPeerRangeStatus[] {
-  return [...owned.stranded.keys()].map((address) => ({
-    ident: owned.findOwner(address) ?? formatIpv4(address),
-    cidr: owned.cidrOf(address) as NumericIpv4Cidr,
+  return [...allocations.addressesInPeerRanges.keys()].map((address) => ({
+    ident: allocations.findOwner(address) ?? formatIpv4(address),
+    cidr: allocations.cidrOf(address) as NumericIpv4Cidr,
     owner: ring.ownerOf(address),
   }));
 }
@@ -180,7 +181,7 @@ export function describeAddressConflict(inputs: IpamStatusInputs): string | null
   const others = [...new Set([...duplicates.map(({ peer }) => peer), ...conflicts.peers])];
   if (others.length === 0) return null;
   const [first] = duplicates;
-  const [refusal] = conflicts.refusals;
+  const [refusal] = conflicts.rejectedRings;
   const more = duplicates.length > 1 ? ` and ${duplicates.length - 1} more` : '';
   const reason =
     first !== undefined
@@ -220,18 +221,18 @@ const isMigration = (
  */
 function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
   const { allocationState, handshakes, unmanagedAddresses } = inputs;
-  const { owned, ring } = allocationState;
-  const shared = handshakes.shared.list();
-  const denied = [...owned.stranded]
+  const { allocations, ring } = allocationState;
+  const shared = handshakes.remoteUsage.listDuplicates();
+  const denied = [...allocations.addressesInPeerRanges]
     .filter(([, { duplicate }]) => duplicate)
     .map(([address]) => ({ address, peer: ring.ownerOf(address), ident: '' }));
   const known = new Set([...shared, ...denied].map(({ address }) => address));
   const unknown = unmanagedAddresses.list
-    .filter(({ address }) => owned.findOwner(address) !== undefined && !known.has(address))
+    .filter(({ address }) => allocations.findOwner(address) !== undefined && !known.has(address))
     .map(({ address, mac }) => ({ address, peer: UNKNOWN_PEER, ident: `MAC ${formatMac(mac)}` }));
   return [...shared, ...denied, ...unknown].map(({ address, peer, ident }) => ({
-    cidr: owned.cidrOf(address) as NumericIpv4Cidr,
-    ident: owned.findOwner(address) ?? formatIpv4(address),
+    cidr: allocations.cidrOf(address) as NumericIpv4Cidr,
+    ident: allocations.findOwner(address) ?? formatIpv4(address),
     peer,
     peerIdent: ident,
   }));
@@ -242,7 +243,7 @@ function listUnmanaged({
   unmanagedAddresses,
 }: IpamStatusInputs): readonly UnmanagedAddressStatus[] {
   return unmanagedAddresses.list.filter(
-    ({ address }) => allocationState.owned.findOwner(address) === undefined,
+    ({ address }) => allocationState.allocations.findOwner(address) === undefined,
   );
 }
 

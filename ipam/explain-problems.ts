@@ -90,7 +90,7 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason }: IpamStatus): Pr
         ),
       ];
     case 'checking': {
-      const names = [...inputs.handshakes.awaited]
+      const names = [...inputs.handshakes.unconfirmedPeers]
         .slice(0, 8)
         .map((peer) => inputs.peers.describe(peer));
       return [
@@ -125,11 +125,11 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason }: IpamStatus): Pr
  */
 function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): Problem[] {
   const { peers, allocationState } = inputs;
-  const view = { peers, owners: allocationState.ring.owners() };
+  const view = { peers, rangeOwners: allocationState.ring.owners() };
   const absent = status.owners.filter(
     ({ reachable, isAbsenceExpected }) => !reachable && !isAbsenceExpected,
   );
-  if (absent.length > 0 && peers.known.size <= 1) {
+  if (absent.length > 0 && peers.knownPeers.size <= 1) {
     // If allocation is paused because this host is isolated, `explainPause` already reports the
     // problem.
     return status.pauseReason === 'isolated' ? [] : [explainIsolation(inputs, absent)];
@@ -217,7 +217,7 @@ function describeDistribution(
       end: Math.min(part.end, range.end),
     });
     const left = free.get(part.peer) ?? 0;
-    const known = peers.known.has(part.peer) ? `about ${left} free` : 'unreachable';
+    const known = peers.knownPeers.has(part.peer) ? `about ${left} free` : 'unreachable';
     const who = `at ${escapeUnprintable(peers.describe(part.peer))} (${known})`;
     sizes.set(who, (sizes.get(who) ?? 0) + size);
   }
@@ -261,7 +261,7 @@ function explainConflicts({ peers }: IpamStatusInputs, status: IpamStatus): Prob
 }
 
 function explainRefusals({ allocationState, peers }: IpamStatusInputs, nowMs: number): Problem[] {
-  return allocationState.conflicts.refusals.map(({ peer, text, sinceMs }) => {
+  return allocationState.conflicts.rejectedRings.map(({ peer, text, sinceMs }) => {
     const who = escapeUnprintable(peers.describe(peer));
     const since = formatDuration(nowMs - sinceMs);
     return createFault(

@@ -34,7 +34,7 @@ import type { IpamTuning } from './tuning.js';
 export interface RingGossipDeps {
   readonly peers: IpamPeerTable;
   readonly allocationState: AllocationState;
-  readonly election: InitialRingConsensus;
+  readonly ringConsensus: InitialRingConsensus;
   readonly requests: PendingAddressRequests;
   readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakeManager;
@@ -43,14 +43,14 @@ export interface RingGossipDeps {
   readonly departures: PeerDepartureHandler;
   readonly conflictReporter: RingConflictReporter;
   /** While allocation is paused, no addresses may be given to other peers either. */
-  readonly pause: Pick<AllocationPauseTracker, 'reason'>;
+  readonly pauseTracker: Pick<AllocationPauseTracker, 'reason'>;
   readonly tuning: IpamTuning;
   /**
    * Called when the IPAM ring changes. If `isDisputed` is true, the connected peers must be asked
    * to confirm again that this peer owns its address ranges.
    */
   readonly onRingChanged: (nowMs: number, isDisputed: boolean) => void;
-  readonly count: (event: string) => void;
+  readonly countEvent: (event: string) => void;
 }
 
 /**
@@ -75,12 +75,12 @@ export class IpamGossipUpdate implements GossipData {
 
 /** Another peer's broadcast, relayed unchanged. A later broadcast from that peer replaces it. */
 export class RelayedIpamBroadcast extends IpamGossipUpdate {
-  readonly heldBytes: number;
+  readonly bufferedBytes: number;
 
   constructor(payload: Uint8Array) {
     const copy = new Uint8Array(payload);
     super(() => copy);
-    this.heldBytes = copy.length;
+    this.bufferedBytes = copy.length;
   }
 }
 
@@ -90,7 +90,7 @@ type StateWithRing = IpamGossipState & { readonly ring: ReceivedRing };
  * How an IPAM message arrived. `gossip` comes directly from a neighbour, `broadcast` may have been
  * relayed by other peers, and `unicast` was addressed to this peer alone.
  */
-type Delivery = 'gossip' | 'broadcast' | 'unicast';
+type GossipDeliveryKind = 'gossip' | 'broadcast' | 'unicast';
 
 export class RingGossip {
   readonly #localPeer: PeerName;
@@ -125,7 +125,7 @@ export class RingGossip {
     if (!handshakes.isLargeNetwork || state.ring?.peer !== source) return null;
     const isV3 = (peer: PeerName): boolean =>
       peers.v3Peers.has(peer) || this.#deps.signatures.hasKey(peer);
-    return [...peers.known].every(isV3) ? new RelayedIpamBroadcast(payload) : null;
+    return [...peers.knownPeers].every(isV3) ? new RelayedIpamBroadcast(payload) : null;
   }
 
   /**
@@ -134,17 +134,17 @@ export class RingGossip {
    */
   handleUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = this.#decode(() => decodeIpamUnicast(payload));
-    const { requests, count, peers, handshakes, signatures } = this.#deps;
+    const { requests, countEvent, peers, handshakes, signatures } = this.#deps;
     switch (message?.type) {
       case undefined:
-        count('ipam-unicasts-unknown');
+        countEvent('ipam-unicasts-unknown');
         return;
       case 'space-request':
-        count('ipam-space-requests-received');
+        countEvent('ipam-space-requests-received');
         this.#handleSpaceRequest(message.range, source, nowMs);
         return;
       case 'denied':
-        count('ipam-space-requests-denied');
+        countEvent('ipam-space-requests-denied');
         requests.handleDenied(message.range, source, nowMs);
         return;
       case 'ring-update': {
@@ -156,13 +156,13 @@ export class RingGossip {
       }
       case 'handshake':
         if (!signatures.verifyHandshake(source, payload, nowMs)) {
-          count('ipam-messages-forged');
+          countEvent('ipam-messages-forged');
           return;
         }
         peers.learnV3Peers(new Set([source]), source);
-        if (handshakes.handle(source, message.handshake, nowMs))
+        if (handshakes.handleMessage(source, message.handshake, nowMs))
           peers.learnReclaimDelay(source, message.handshake.reclaimAfterMs);
-        else count('ipam-handshakes-refused');
+        else countEvent('ipam-handshakes-refused');
     }
   }
 
@@ -170,18 +170,24 @@ export class RingGossip {
     try {
       return decode();
     } catch (error) {
-      this.#deps.count('ipam-messages-malformed');
+      this.#deps.countEvent('ipam-messages-malformed');
       throw error;
     }
   }
 
-  #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
-    const { peers, allocationState, election, handshakes, signatures, count } = this.#deps;
+  #handleState(
+    state: IpamGossipState,
+    sender: PeerName,
+    delivery: GossipDeliveryKind,
+    nowMs: number,
+  ): void {
+    const { peers, allocationState, ringConsensus, handshakes, signatures, countEvent } =
+      this.#deps;
     // Reject a message in the Weave Net 2 format if its sender has a host key. Only version 3 peers
     // have host keys, so the message must be forged. Broadcasts are exempt, because a Weave Net 2
     // peer that relays a broadcast replaces the payload with its own state.
     if (state.v3 === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
-      count('ipam-messages-forged');
+      countEvent('ipam-messages-forged');
       return;
     }
     peers.learnNicknames(state.nicknames);
@@ -191,14 +197,14 @@ export class RingGossip {
       // replaces the payload with its own state.
       const speaker = delivery === 'broadcast' ? null : sender;
       const isNew = peers.learnV3Peers(state.v3.v3Peers, speaker);
-      if (isNew) handshakes.retry(nowMs);
+      if (isNew) handshakes.retryUnfinished(nowMs);
     }
     const claim = state.v3?.claim ?? null;
     const writer = state.ring?.peer ?? UNKNOWN_PEER;
     if (claim !== null && handshakes.isNewClaim(writer, claim)) {
       if (signatures.verifyClaim(writer, claim, nowMs))
         handshakes.handleClaim(writer, claim, nowMs);
-      else count('ipam-messages-forged');
+      else countEvent('ipam-messages-forged');
     }
     const hasRing = !allocationState.ring.isEmpty;
     if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, delivery, nowMs);
@@ -216,15 +222,15 @@ export class RingGossip {
       if (hasRing && isAddressed && !(handshakes.isEnabled && state.v3 !== null)) {
         this.#deps.sender.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
-      else if (state.paxos !== null) election.handleVotes(state.paxos, sender);
-      else if (isAddressed && election.isElector) election.start();
+      else if (state.paxos !== null) ringConsensus.handleVotes(state.paxos, sender);
+      else if (isAddressed && ringConsensus.isElector) ringConsensus.start();
     }
   }
 
   #handleRing(
     { ring, v3: v3Fields }: StateWithRing,
     sender: PeerName,
-    delivery: Delivery,
+    delivery: GossipDeliveryKind,
     nowMs: number,
   ): void {
     const { allocationState, onRingChanged, handshakes, signatures } = this.#deps;
@@ -240,7 +246,7 @@ export class RingGossip {
       localRing.seeds.length > 0 &&
       ring.seeds.length > 0;
     if (!isSameRange(ring, localRing.range) && handshakes.isEnabled) {
-      this.#deps.conflictReporter.refuseRange(writer, ring, nowMs);
+      this.#deps.conflictReporter.reportRangeMismatch(writer, ring, nowMs);
       return;
     }
     if (!isOther || !handshakes.isEnabled) {
@@ -248,7 +254,7 @@ export class RingGossip {
       return;
     }
     if (preferredRing(handshakes.evidence, nowMs) === id) this.#adoptRing(ring, writer, nowMs);
-    else if (isLegacy && handshakes.evidence.claims.legacyRings.has(localRing.id))
+    else if (isLegacy && handshakes.evidence.claims.legacyRingIds.has(localRing.id))
       this.#mergeRing(ring, sender, nowMs);
     if (allocationState.ring.id === id) onRingChanged(nowMs, true);
   }
@@ -258,21 +264,21 @@ export class RingGossip {
    * created independently and the other ring has been chosen as the one to keep.
    */
   #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
-    const { allocationState, outbox, peers, count } = this.#deps;
+    const { allocationState, outbox, peers, countEvent } = this.#deps;
     try {
       validateIpamRing(ring);
     } catch (error) {
-      this.#refuse(error, ring, writer, nowMs);
+      this.#rejectRing(error, ring, writer, nowMs);
       return;
     }
     allocationState.adoptRing(ring);
-    count('ipam-rings-adopted');
+    countEvent('ipam-rings-adopted');
     outbox.log(
       'warn',
       'IPAM was initialised independently on two groups of peers; adopting the IPAM ring of the other group',
       {
         peer: peers.describe(writer),
-        kept: `${allocationState.owned.addressCount}`,
+        kept: `${allocationState.allocations.addressCount}`,
       },
     );
   }
@@ -291,11 +297,11 @@ export class RingGossip {
       const plan = planRingMerge(ring, { evidence, space, v3Peers: peers.v3Peers, tuning }, nowMs);
       conflictReporter.reportMerge(plan, ring.peer, nowMs);
       handshakes.handleMergePlan(plan, nowMs);
-      if (plan.merged !== null) allocationState.installRing(plan.merged);
-      const isChanged = isCorrected || plan.merged !== null;
+      if (plan.mergedRing !== null) allocationState.installRing(plan.mergedRing);
+      const isChanged = isCorrected || plan.mergedRing !== null;
       if (isChanged || plan.isDisputed) this.#deps.onRingChanged(nowMs, plan.isDisputed);
     } catch (error) {
-      this.#refuse(error, ring, sender, nowMs);
+      this.#rejectRing(error, ring, sender, nowMs);
     }
   }
 
@@ -320,37 +326,37 @@ export class RingGossip {
     return true;
   }
 
-  #refuse(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
+  #rejectRing(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
     if (!(error instanceof ProtocolError)) throw error;
     const peer = ring.peer === UNKNOWN_PEER ? sender : ring.peer;
-    this.#deps.conflictReporter.refuseRing(peer, ring, error, nowMs);
+    this.#deps.conflictReporter.reportRejectedRing(peer, ring, error, nowMs);
   }
 
   /**
    * Answers other peers' requests for free addresses that had to be postponed and can now be
    * served.
    */
-  answerRequests(nowMs: number): void {
-    for (const { peer, range } of this.#deps.handshakes.takeRequests()) {
+  answerDeferredSpaceRequests(nowMs: number): void {
+    for (const { peer, range } of this.#deps.handshakes.takeReadySpaceRequests()) {
       this.#handleSpaceRequest(range, peer, nowMs);
     }
   }
 
   #handleSpaceRequest(range: AddressRange, source: PeerName, nowMs: number): void {
-    const { allocationState, outbox, count, pause, handshakes } = this.#deps;
+    const { allocationState, outbox, countEvent, pauseTracker, handshakes } = this.#deps;
     if (allocationState.ring.isEmpty || source === this.#localPeer) return;
-    if (pause.reason !== null) {
-      handshakes.defer(source, range, nowMs);
+    if (pauseTracker.reason !== null) {
+      handshakes.deferSpaceRequest(source, range, nowMs);
       return;
     }
-    if (!handshakes.mayGive(source, range, nowMs)) return;
+    if (!handshakes.mayDonate(source, range, nowMs)) return;
     const given = allocationState.donate(range, source);
     if (given === null) {
       outbox.unicast(source, encodeIpamUnicast({ type: 'denied', range }));
     } else {
-      handshakes.noteGiven(source, given, nowMs);
-      count('ipam-ranges-granted');
-      outbox.save();
+      handshakes.noteDonated(source, given, nowMs);
+      countEvent('ipam-ranges-granted');
+      outbox.requestSave();
       outbox.log('debug', 'donated IP range to peer', {
         range: formatRangeAsCidr(given),
         peer: formatPeerName(source),

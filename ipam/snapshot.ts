@@ -23,7 +23,10 @@ export interface IpamSnapshotInputs {
 }
 
 export function takeIpamSnapshot(inputs: IpamSnapshotInputs): IpamSnapshot {
-  return { ...snapshotWithoutAllocations(inputs), owned: inputs.allocationState.owned.snapshot() };
+  return {
+    ...snapshotWithoutAllocations(inputs),
+    owned: inputs.allocationState.allocations.snapshot(),
+  };
 }
 
 /** Returns a snapshot of everything except the allocations. */
@@ -53,9 +56,14 @@ export function mergeIpamChanges(
   later: IpamStateDelta,
 ): IpamStateDelta {
   if (earlier === null) return later;
-  const holders = earlier.holders as Map<string, StoredAllocation | null>;
-  for (const [ident, allocation] of later.holders) holders.set(ident, allocation);
-  return { head: later.head ?? earlier.head, holders, snapshot: later.snapshot };
+  const changedAllocations = earlier.changedAllocations as Map<string, StoredAllocation | null>;
+  for (const [ident, allocation] of later.changedAllocations)
+    changedAllocations.set(ident, allocation);
+  return {
+    stateWithoutAllocations: later.stateWithoutAllocations ?? earlier.stateWithoutAllocations,
+    changedAllocations,
+    snapshot: later.snapshot,
+  };
 }
 
 /**

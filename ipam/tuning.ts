@@ -11,7 +11,7 @@ export interface IpamTuning {
    * Minimum interval between updates of the free-address counts that this peer publishes in the
    * IPAM ring. A count is updated immediately if it falls to zero or rises from zero.
    */
-  readonly freeReportMs: number;
+  readonly freeCountUpdateIntervalMs: number;
   /**
    * After a restart, how long to pause allocation while waiting for another peer to confirm that
    * this peer still owns its address ranges.
@@ -44,7 +44,7 @@ export interface IpamTuning {
    * Number of recently freed addresses that are only reused as a last resort. ARP caches, DNS
    * records and network policies on other hosts may still associate them with their previous owner.
    */
-  readonly restingAddresses: number;
+  readonly maxRecentlyFreedAddresses: number;
   /**
    * Maximum size of the address block that is transferred to a peer that requests one specific
    * address. The block consists of that address and its free neighbours.
@@ -54,23 +54,23 @@ export interface IpamTuning {
    * The amount that is added to the version of each IPAM ring entry that is taken over from a dead
    * peer.
    */
-  readonly takeOverIncrement: number;
+  readonly takeoverVersionIncrement: number;
   /** Resolves an ownership conflict between two v3 peers. */
-  readonly resolve: (conflict: RingConflict) => RingConflictResolution;
+  readonly resolveRingConflict: (conflict: RingConflict) => RingConflictResolution;
 }
 
 export const DEFAULT_IPAM_TUNING: IpamTuning = {
-  freeReportMs: 30_000,
+  freeCountUpdateIntervalMs: 30_000,
   startHoldMs: 5_000,
   stallHoldMs: 10 * 60_000,
   handshakeEnabled: true,
   handshakeBatchSize: 16,
   handshakeBatchMs: 25,
   askInsteadAfterMs: 1_500,
-  restingAddresses: 1024,
+  maxRecentlyFreedAddresses: 1024,
   claimBlockSize: 16,
-  takeOverIncrement: TAKEOVER_VERSION_INCREMENT,
-  resolve: resolveRingConflictBetweenV3Peers,
+  takeoverVersionIncrement: TAKEOVER_VERSION_INCREMENT,
+  resolveRingConflict: resolveRingConflictBetweenV3Peers,
 };
 
 /** Interval of the allocator's periodic tick, which drives retries and repeated proposals. */

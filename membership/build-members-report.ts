@@ -14,7 +14,7 @@ export function buildMembersReport(
   passwordFile: string | null,
 ): MembershipReport {
   const { members, mesh, store } = deps;
-  const { keys, legacyPeers, nicknameOf } = readMemberDirectory(deps);
+  const { certifiedKeys, legacyPeers, nicknameOf } = readMemberDirectory(deps);
   const identify = (name: PeerName) => ({
     Peer: formatPeerName(name),
     NickName: escapeUnprintable(nicknameOf(name)),
@@ -27,7 +27,7 @@ export function buildMembersReport(
     Status: members.status,
     DemotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
     PasswordFile: passwordFile,
-    Hosts: keys.map((key) => ({
+    Hosts: certifiedKeys.map((key) => ({
       ...identify(key.name),
       Fingerprint: fingerprintOf(key),
       Role: key.isAdmin ? 'admin' : 'worker',

@@ -26,8 +26,8 @@ export class HostNaming {
    * Returns whether a joining host must not get this name. That includes every name in a rule,
    * because its workload may only be stopped, and the host would gain the workload's access.
    */
-  isWithheld(label: string, peer: PeerName): boolean {
-    if (this.#isInUse(label, peer) || this.#isInRules(label)) return true;
+  isNameWithheld(label: string, peer: PeerName): boolean {
+    if (this.#isInUse(label, peer) || this.#isUsedInAccessRules(label)) return true;
     return this.legacyPeersNamed(label).some((other) => other !== peer);
   }
 
@@ -63,7 +63,7 @@ export class HostNaming {
     }
     const former = members.hostNames.nameOf(peer);
     members.rename(peer, name);
-    const hasRules = former !== null && former !== name && this.#isInRules(former);
+    const hasRules = former !== null && former !== name && this.#isUsedInAccessRules(former);
     return { formerNameInRules: hasRules ? former : null };
   }
 
@@ -80,7 +80,7 @@ export class HostNaming {
     );
   }
 
-  #isInRules(label: string): boolean {
+  #isUsedInAccessRules(label: string): boolean {
     return this.#members
       .policies('rule')
       .some(

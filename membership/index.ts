@@ -7,8 +7,11 @@ export { createNodeMembership } from './kubernetes-node-membership.js';
 export { loadOrCreateHostKey } from './load-host-key.js';
 export { readMemberDirectory } from './member-directory.js';
 export { MembershipMonitor } from './membership-monitor.js';
-export { type ConfiguredPassword, MembersStore } from './membership-store.js';
+export { type ConfiguredPassword, MembershipStore } from './membership-store.js';
 export { findForkWarning, findNetworkRejectionReason } from './membership-warnings.js';
 export { RejoinService } from './rejoin-service.js';
-export { MemberService, type MemberServiceDeps } from './removal-and-rotation-service.js';
+export {
+  RemovalAndRotationService,
+  type RemovalAndRotationServiceDeps,
+} from './removal-and-rotation-service.js';
 export { type PeerRemovalResult, removePeer } from './remove-peer.js';

@@ -82,7 +82,7 @@ export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port
   readonly expiresAtMs: number;
 }
 
-interface Waiting {
+interface QueuedJoinConnection {
   readonly connection: JoinClientConnection;
   /**
    * Starts the join protocol on this connection. `early` holds the bytes that the client sent while
@@ -98,7 +98,7 @@ export class JoinService {
   readonly #deps: JoinServiceDeps;
   /** A rate-limited log for events that unauthenticated clients can trigger. */
   readonly #log: RateLimitedLog;
-  readonly #file: DurableFile<IssuedJoinToken[]>;
+  readonly #tokenFile: DurableFile<IssuedJoinToken[]>;
   #tokens: JoinTokenRegistry | null = null;
   /**
    * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
@@ -109,24 +109,27 @@ export class JoinService {
    * Join connections that the rate limiter has not let through yet, by connection ID. BOUNDED by
    * the size of the rate limiter's queue.
    */
-  readonly #waiting = new Map<number, Waiting>();
+  readonly #queuedConnections = new Map<number, QueuedJoinConnection>();
   #nextConnId = 0;
   #acceptTimer: NodeJS.Timeout | null = null;
-  #joined = 0;
-  #refused = 0;
+  #joinedCount = 0;
+  #refusedCount = 0;
 
   constructor(options: JoinServiceOptions, deps: JoinServiceDeps) {
     this.#options = options;
     this.#deps = deps;
     this.#log = new RateLimitedLog(deps.env);
-    this.#file = new DurableFile(
+    this.#tokenFile = new DurableFile(
       { path: `${options.dbPrefix}${StateFileName.joinTokens}`, schema: tokensSchema },
       deps.env,
     );
   }
 
   get counters(): Readonly<Record<string, number>> {
-    return { 'hosts-joined-by-token': this.#joined, 'join-attempts-refused': this.#refused };
+    return {
+      'hosts-joined-by-token': this.#joinedCount,
+      'join-attempts-refused': this.#refusedCount,
+    };
   }
 
   /**
@@ -134,7 +137,7 @@ export class JoinService {
    * recognised by their first bytes, `JOIN_GREETING`.
    */
   get protocol(): JoinProtocol {
-    return { greeting: JOIN_GREETING, open: (connection) => this.#open(connection) };
+    return { greeting: JOIN_GREETING, open: (connection) => this.#acceptConnection(connection) };
   }
 
   /**
@@ -143,7 +146,7 @@ export class JoinService {
    * @throws {RequestError} If an admin token is requested for several hosts, or if the token cannot
    *   be stored. Such a token would stop working when the router restarts.
    */
-  issue(limits: JoinTokenLimits): JoinTokenDetails {
+  issueToken(limits: JoinTokenLimits): JoinTokenDetails {
     const { members, saveMembers, env } = this.#deps;
     if (limits.isAdmin && limits.uses !== 1) {
       throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
@@ -168,12 +171,12 @@ export class JoinService {
       );
     }
     const wallMs = env.clock.wallMs();
-    const tokens = this.#load();
+    const tokens = this.#loadTokens();
     const token = tokens.issue(limits, wallMs, members?.tokenEpoch ?? '');
     try {
       // The token is valid only in the current epoch, so the epoch must survive a restart too.
       saveMembers();
-      this.#file.replaceSync([...tokens.list()]);
+      this.#tokenFile.replaceSync([...tokens.list()]);
     } catch (error) {
       throw new RequestError(
         'state-unwritable',
@@ -192,37 +195,37 @@ export class JoinService {
     };
   }
 
-  #load(): JoinTokenRegistry {
-    this.#tokens ??= new JoinTokenRegistry(this.#file.load() ?? [], this.#deps.env.random);
+  #loadTokens(): JoinTokenRegistry {
+    this.#tokens ??= new JoinTokenRegistry(this.#tokenFile.load() ?? [], this.#deps.env.random);
     return this.#tokens;
   }
 
-  #open(connection: JoinClientConnection): JoinClientHandler {
+  #acceptConnection(connection: JoinClientConnection): JoinClientHandler {
     const { remoteAddr } = connection;
     const connId = this.#nextConnId++;
     const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS);
     let serve: ((chunk: Uint8Array) => void) | null = null;
     const start = (early: Uint8Array): void => {
-      serve = this.#receive(connection);
+      serve = this.#startJoinProtocol(connection);
       if (early.length > 0) serve(early);
     };
-    this.#waiting.set(connId, { connection, start });
+    this.#queuedConnections.set(connId, { connection, start });
     const rejected = this.#rateLimiter.add({ connId, remoteAddr, localAddr: '' });
     if (rejected !== null) {
-      this.#refused++;
-      this.#waiting.get(rejected.connId)?.connection.close();
-      this.#waiting.delete(rejected.connId);
+      this.#refusedCount++;
+      this.#queuedConnections.get(rejected.connId)?.connection.close();
+      this.#queuedConnections.delete(rejected.connId);
     }
-    this.#admit();
+    this.#startQueuedConnections();
     return {
       handleBytes: (chunk) => {
         if (serve !== null) serve(chunk);
-        else if (!this.#rateLimiter.hold(connId, chunk)) connection.close();
+        else if (!this.#rateLimiter.bufferEarlyBytes(connId, chunk)) connection.close();
       },
       handleClosed: () => {
         clearTimeout(timer);
         this.#rateLimiter.remove(connId);
-        this.#waiting.delete(connId);
+        this.#queuedConnections.delete(connId);
       },
     };
   }
@@ -231,7 +234,7 @@ export class JoinService {
    * Starts the join protocol on as many waiting connections as the rate limit allows, and sets a
    * timer for the rest.
    */
-  #admit(): void {
+  #startQueuedConnections(): void {
     const nowMs = this.#deps.env.clock.nowMs();
     if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
     this.#acceptTimer = null;
@@ -240,28 +243,31 @@ export class JoinService {
       next !== null;
       next = this.#rateLimiter.take(nowMs)
     ) {
-      const { connId } = next.caller;
-      const waiting = this.#waiting.get(connId);
-      this.#waiting.delete(connId);
-      waiting?.start(next.early);
+      const { connId } = next.connection;
+      const waiting = this.#queuedConnections.get(connId);
+      this.#queuedConnections.delete(connId);
+      waiting?.start(next.earlyBytes);
     }
     const next = this.#rateLimiter.nextTimeout(nowMs);
     if (next === null) return;
-    this.#acceptTimer = setTimeout(() => this.#admit(), Math.ceil(next.atMs - nowMs)).unref();
+    this.#acceptTimer = setTimeout(
+      () => this.#startQueuedConnections(),
+      Math.ceil(next.atMs - nowMs),
+    ).unref();
   }
 
   /**
    * Starts the server side of the join protocol for a connection. Returns the function that handles
    * the bytes received on that connection.
    */
-  #receive(connection: JoinClientConnection): (chunk: Uint8Array) => void {
+  #startJoinProtocol(connection: JoinClientConnection): (chunk: Uint8Array) => void {
     const { clock, random } = this.#deps.env;
     const { remoteAddr } = connection;
     const { identity } = this.#options;
     const issuer: JoinTokenIssuer = {
       identity,
       find: (id) => {
-        const token = this.#find(id);
+        const token = this.#findToken(id);
         return typeof token === 'number' ? token : fromHex(token.secret);
       },
       admit: (id, host) => this.#admitHost(id, host, remoteAddr),
@@ -273,21 +279,21 @@ export class JoinService {
       if (exchange.result === null) return;
       connection.close();
       if (exchange.result === 'joined') {
-        this.#joined++;
+        this.#joinedCount++;
         this.#rateLimiter.refundToken(remoteAddr, clock.nowMs());
         return;
       }
-      this.#refused++;
+      this.#refusedCount++;
       const text = 'rejected a request to join the network with a token';
       this.#log.info('refused', text, { remoteAddr }, clock.nowMs());
     };
   }
 
-  #find(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
+  #findToken(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
     const { members } = this.#deps;
     const { clock } = this.#deps.env;
     try {
-      const token = this.#load().find(id, clock.wallMs(), members?.tokenEpoch ?? '');
+      const token = this.#loadTokens().find(id, clock.wallMs(), members?.tokenEpoch ?? '');
       const isVoid = typeof token !== 'number' && members?.isAdmin === false;
       return isVoid ? JoinRejectionCode.replaced : token;
     } catch (error) {
@@ -310,13 +316,13 @@ export class JoinService {
   ): ReturnType<JoinTokenIssuer['admit']> {
     // Check the token again. Since the client's first message, the token may have expired or been
     // used up by another host.
-    const token = this.#find(id);
+    const token = this.#findToken(id);
     if (typeof token === 'number') return token;
     const refusal = this.#checkIdentity(host, token);
     if (refusal !== null) return refusal;
-    const tokens = this.#load();
+    const tokens = this.#loadTokens();
     const unused = tokens.list();
-    tokens.use(id);
+    tokens.consumeUse(id);
     if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
     const grant = this.#certify(host, token);
     if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
@@ -385,7 +391,7 @@ export class JoinService {
   #saveTokens(tokens: readonly IssuedJoinToken[]): boolean {
     const { log, random } = this.#deps.env;
     try {
-      this.#file.replaceSync([...tokens]);
+      this.#tokenFile.replaceSync([...tokens]);
       this.#tokens = new JoinTokenRegistry(tokens, random);
       return true;
     } catch (error) {

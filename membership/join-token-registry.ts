@@ -105,7 +105,7 @@ export class JoinTokenRegistry {
   }
 
   /** Consumes one use of a token that `find` has accepted. */
-  use(id: Uint8Array): void {
+  consumeUse(id: Uint8Array): void {
     const token = this.#tokens.get(toHex(id));
     if (token === undefined || token.usesLeft === null) return;
     this.#tokens.set(token.id, { ...token, usesLeft: token.usesLeft - 1 });

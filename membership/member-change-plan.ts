@@ -22,10 +22,10 @@ import {
  * The hosts, access rules and route approvals that remain valid after a password rotation. The keys
  * are the strings returned by `formatEntryId`.
  */
-export type KeptEntries = ReadonlyMap<string, ListedEntry>;
+export type KeptTrustEntries = ReadonlyMap<string, ListedEntry>;
 
-export interface ChangeIntent {
-  readonly remove: ReadonlySet<PeerName>;
+export interface MemberChangeIntent {
+  readonly peersToRemove: ReadonlySet<PeerName>;
   /**
    * Whether to force a password rotation. Removing only worker hosts does not normally need one,
    * because workers do not know the password.
@@ -35,78 +35,81 @@ export interface ChangeIntent {
    * A cutoff, as a Unix time in milliseconds. Hosts, rules and route approvals that were first seen
    * after this time are dropped. Infinity means that there is no cutoff.
    */
-  readonly sinceMs: number;
+  readonly cutoffMs: number;
   /**
    * The hosts, rules and route approvals that the user agreed to keep when previewing the change,
    * or null if there was no preview.
    */
-  readonly approved: KeptEntries | null;
+  readonly approvedEntries: KeptTrustEntries | null;
 }
 
-export interface ChangePlanDeps extends MemberDirectoryDeps {
+export interface MemberChangePlanDeps extends MemberDirectoryDeps {
   /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
-  readonly nodeOf: (peer: string) => string | null;
+  readonly kubernetesNodeOf: (peer: string) => string | null;
   /** Returns a warning for each name of a rule's target that ends with the given hosts. */
   readonly describeEndingNames: (hosts: ReadonlySet<PeerName>) => readonly string[];
 }
 
-export interface ChangePlan {
+export interface MemberChangePlan {
   readonly summary: MembersChangeSummary;
-  readonly kept: KeptEntries;
+  readonly keptEntries: KeptTrustEntries;
   /**
    * The peer names of all hosts that this change removes: members that are left without a valid
    * key, and removed Weave Net 2 hosts, which have no key.
    */
   readonly removedNames: readonly PeerName[];
   /** The other hosts that are still members of the network after the change. */
-  readonly remaining: ReadonlyMap<PeerName, ListedHost>;
+  readonly remainingHosts: ReadonlyMap<PeerName, ListedHost>;
 }
 
-type Entry = MemberSummary | PolicySummary;
-type Fate = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadowed';
+type MemberOrPolicy = MemberSummary | PolicySummary;
+type EntryOutcome = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadowed';
 
-const isHost = (entry: Entry): entry is MemberSummary => 'keyId' in entry;
+const isHost = (entry: MemberOrPolicy): entry is MemberSummary => 'keyId' in entry;
 
 /**
  * Returns a unique ID for a host, rule or route approval. A host's ID includes both its peer name
  * and its key, because the same key can be certified for several peer names.
  */
-export const formatEntryId = (entry: Entry): string =>
+export const formatEntryId = (entry: MemberOrPolicy): string =>
   isHost(entry)
     ? `host ${entry.name} ${Buffer.from(entry.publicKey).toString('base64')}`
     : formatPolicyKey(entry);
 
-export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePlan {
-  const { members, mesh, nodeOf } = deps;
-  const { remove, approved } = intent;
+export function planChange(
+  intent: MemberChangeIntent,
+  deps: MemberChangePlanDeps,
+): MemberChangePlan {
+  const { members, mesh, kubernetesNodeOf } = deps;
+  const { peersToRemove, approvedEntries } = intent;
   const directory = readMemberDirectory(deps);
   // Find the hosts to remove that have no certificate, even if they once had one. They
   // authenticate with the network password, so removing them requires a password rotation.
-  const keyless = [...remove].filter(
+  const keyless = [...peersToRemove].filter(
     (name) =>
       members.store.holderOf(name) === null &&
       (members.revocationReasonOf(name) !== 'removed' || directory.legacyPeers.includes(name)),
   );
   const rotates =
-    intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...remove]);
-  const keys = directory.keys.filter(({ name }) => name !== members.name);
+    intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...peersToRemove]);
+  const keys = directory.certifiedKeys.filter(({ name }) => name !== members.name);
   const policies = rotates
     ? [...members.policies('rule'), ...members.policies('route')].filter(
         (policy) => policy.isActive,
       )
     : [];
 
-  const fates = new Map<Entry, Fate>();
+  const fates = new Map<MemberOrPolicy, EntryOutcome>();
   const keptNames = new Set<PeerName>();
-  const decide = (entry: Entry): Fate => {
-    if (isHost(entry) && remove.has(entry.name)) return 'removed';
+  const decide = (entry: MemberOrPolicy): EntryOutcome => {
+    if (isHost(entry) && peersToRemove.has(entry.name)) return 'removed';
     // An admin host that has left the network still knows the password, so it can only be removed
     // by rotating the password.
     const hasLeft = isHost(entry) && mesh.hasLeftPermanently(entry.name);
     if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
     if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
-    if (entry.firstSeenMs > intent.sinceMs) return 'too-new';
-    if (rotates && approved?.has(formatEntryId(entry)) === false) return 'unapproved';
+    if (entry.firstSeenMs > intent.cutoffMs) return 'too-new';
+    if (rotates && approvedEntries?.has(formatEntryId(entry)) === false) return 'unapproved';
     return 'kept';
   };
   // If several host keys have the same peer name, only the first acceptable key is kept. The keys
@@ -117,36 +120,39 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   }
 
   const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
-  const select = (fate: Fate): Entry[] => newestFirst.filter((entry) => fates.get(entry) === fate);
-  const describe = (entry: Entry): ListedEntry => describeEntry(entry, directory);
+  const select = (fate: EntryOutcome): MemberOrPolicy[] =>
+    newestFirst.filter((entry) => fates.get(entry) === fate);
+  const describe = (entry: MemberOrPolicy): ListedEntry => describeEntry(entry, directory);
   const describeHosts = (hosts: readonly MemberSummary[]): ListedHost[] =>
     hosts.map((key) => describeKey(key, directory));
   const keptKeys = select('kept').filter(isHost);
   const removedKeys = select('removed').filter(isHost);
   const tokens = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
   // A host keeps the name that the preview showed, even if a stolen admin has renamed it since.
-  const kept = new Map(
+  const keptEntries = new Map(
     select('kept').map((entry) => [
       formatEntryId(entry),
-      approved?.get(formatEntryId(entry)) ?? describe(entry),
+      approvedEntries?.get(formatEntryId(entry)) ?? describe(entry),
     ]),
   );
-  const remaining = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
+  const remainingHosts = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
   const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
 
   const rotation = {
     isNewCa: !members.isAdmin,
-    kept: [...kept.values()],
+    kept: [...keptEntries.values()],
     tooNew: select('too-new').map(describe),
     addedAfterPreview: select('unapproved').map(describe),
-    removedAfterPreview: [...(approved ?? [])].flatMap(([id, entry]) =>
-      kept.has(id) ? [] : entry,
+    removedAfterPreview: [...(approvedEntries ?? [])].flatMap(([id, entry]) =>
+      keptEntries.has(id) ? [] : entry,
     ),
-    unknownEntries: members.unknownEntries,
-    demoted: [...remaining.values()].filter(
-      ({ role, peer }) => role === 'admin' && nodeOf(peer) === null,
+    unknownEntries: members.unknownEntryCount,
+    demoted: [...remainingHosts.values()].filter(
+      ({ role, peer }) => role === 'admin' && kubernetesNodeOf(peer) === null,
     ),
-    disconnected: directory.legacyPeers.filter((name) => !remove.has(name)).map(describeLegacy),
+    disconnected: directory.legacyPeers
+      .filter((name) => !peersToRemove.has(name))
+      .map(describeLegacy),
   };
   const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
   const removedNames = new Set([...droppedNames, ...keyless]);
@@ -158,7 +164,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
       removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
       departed: describeHosts(select('departed').filter(isHost)),
       sameToken: describeHosts(keptKeys.filter(({ tokenId }) => tokens.has(tokenId ?? ''))),
-      unreachable: listUnreachable(remaining, mesh),
+      unreachable: listUnreachable(remainingHosts, mesh),
       aftermath: [
         ...deps.describeEndingNames(removedNames),
         ...(rotates ? describeRenames(members, keptNames) : []),
@@ -166,9 +172,9 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
       ],
       rotation: rotates ? rotation : null,
     },
-    kept,
+    keptEntries,
     removedNames: [...removedNames],
-    remaining,
+    remainingHosts,
   };
 }
 
@@ -177,7 +183,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
  * have renamed them, so that other rules apply to them.
  */
 function describeRenames(
-  members: ChangePlanDeps['members'],
+  members: MemberChangePlanDeps['members'],
   kept: ReadonlySet<PeerName>,
 ): string[] {
   const firstNames = new Map<PeerName, string>();
@@ -195,39 +201,39 @@ function describeRenames(
 }
 
 export const listUnreachable = (
-  hosts: ChangePlan['remaining'],
-  mesh: Pick<ChangePlanDeps['mesh'], 'canReach'>,
+  hosts: MemberChangePlan['remainingHosts'],
+  mesh: Pick<MemberChangePlanDeps['mesh'], 'canReach'>,
 ): ListedHost[] => [...hosts].flatMap(([name, host]) => (mesh.canReach(name) ? [] : host));
 
-function describeEntry(entry: Entry, directory: MemberDirectory): ListedEntry {
+function describeEntry(entry: MemberOrPolicy, directory: MemberDirectory): ListedEntry {
   if (isHost(entry)) return describeKey(entry, directory);
   return {
     type: entry.type,
-    text: formatPolicyText(entry, directory.labelOf),
-    author: directory.labelOf(entry.author),
+    text: formatPolicyText(entry, directory.displayNameOf),
+    author: directory.displayNameOf(entry.author),
     firstSeen: new Date(entry.firstSeenMs).toISOString(),
   };
 }
 
-function describeKey(key: MemberSummary, { labelOf }: MemberDirectory): ListedHost {
+function describeKey(key: MemberSummary, { displayNameOf }: MemberDirectory): ListedHost {
   return {
     type: 'host',
     peer: formatPeerName(key.name),
-    label: labelOf(key.name),
+    label: displayNameOf(key.name),
     ...(key.hostName !== null && { hostName: key.hostName }),
     role: key.isAdmin ? 'admin' : 'worker',
     status: key.status,
     fingerprint: fingerprintOf(key),
-    author: labelOf(key.admittedBy),
+    author: displayNameOf(key.admittedBy),
     firstSeen: new Date(key.firstSeenMs).toISOString(),
   };
 }
 
-function describeLegacyPeer(name: PeerName, { labelOf }: MemberDirectory): ListedHost {
+function describeLegacyPeer(name: PeerName, { displayNameOf }: MemberDirectory): ListedHost {
   return {
     type: 'host',
     peer: formatPeerName(name),
-    label: labelOf(name),
+    label: displayNameOf(name),
     role: 'admin',
     status: 'active',
     fingerprint: null,

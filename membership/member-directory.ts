@@ -28,7 +28,7 @@ export interface MemberDirectoryDeps extends Pick<RemovePeerDeps, 'ipam'> {
 /** The known hosts at one point in time. */
 export interface MemberDirectory {
   /** All host keys that have a certificate and have not been revoked. */
-  readonly keys: readonly MemberSummary[];
+  readonly certifiedKeys: readonly MemberSummary[];
   /**
    * The peers that have no certificate. They are assumed to be Weave Net 2 routers, which
    * authenticate using only the network password.
@@ -39,7 +39,7 @@ export interface MemberDirectory {
   /**
    * Returns a display name for the host that is safe to print and that other hosts cannot spoof.
    */
-  labelOf(name: PeerName): string;
+  displayNameOf(name: PeerName): string;
 }
 
 /**
@@ -53,8 +53,8 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
     name: peer,
     nickname,
   }));
-  const keys = members.list();
-  const certified = new Set([members.name, ...keys.map(({ name }) => name)]);
+  const certifiedKeys = members.list();
+  const certified = new Set([members.name, ...certifiedKeys.map(({ name }) => name)]);
   const revoked = new Set([...members.store.revocations.values()].map(({ name }) => name));
   // An offline Weave Net 2 host has no certificate and is not in the topology. It can only be found
   // among the owners of IPAM address ranges.
@@ -94,10 +94,10 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
 
   let label: HostLabeler | undefined;
   return {
-    keys,
+    certifiedKeys,
     legacyPeers,
     nicknameOf: (name) => nicknames.get(name) ?? '',
-    labelOf: (name) => {
+    displayNameOf: (name) => {
       label ??= createHostLabeler(new Map(entries));
       return label(formatPeerName(name));
     },
@@ -114,7 +114,7 @@ const RULE_TEXT = /^([\w.:/-]+) \[([\w.:/-]+)\](?::([\d-]+)\/(\w+))?$/;
  */
 export function formatPolicyText(
   { type, text }: Pick<PolicyEntry, 'type' | 'text'>,
-  labelOf: MemberDirectory['labelOf'],
+  labelOf: MemberDirectory['displayNameOf'],
 ): string {
   const [, network, gateway] = (type === 'route' && ROUTE_TEXT.exec(text)) || [];
   if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;

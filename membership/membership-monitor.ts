@@ -54,7 +54,7 @@ interface TrustState {
   readonly policies: ReadonlyMap<string, PolicyEntry>;
 }
 
-interface Change {
+interface MembershipChangeEvent {
   /** The host that the event is about. Its name is displayed in front of `text`. */
   readonly subject: PeerName;
   readonly text: string;
@@ -64,7 +64,7 @@ interface Change {
 export class MembershipMonitor {
   readonly #deps: MembershipMonitorDeps;
   /** The contents of the trust store when events were last generated. */
-  #reported: TrustState;
+  #lastReportedState: TrustState;
   #events: NetworkEvent[] = [];
   #hasUnreportedChanges = false;
   #areWarningsStale = true;
@@ -73,7 +73,7 @@ export class MembershipMonitor {
   constructor(deps: MembershipMonitorDeps) {
     const { members } = deps;
     this.#deps = deps;
-    this.#reported = readTrustState(members, members.list());
+    this.#lastReportedState = readTrustState(members, members.list());
     this.#saveAdminCaKey();
     members.subscribe(() => {
       this.#hasUnreportedChanges = true;
@@ -113,19 +113,25 @@ export class MembershipMonitor {
 
   #createEvents(directory: MemberDirectory): void {
     const { members, env } = this.#deps;
-    const before = this.#reported;
+    const before = this.#lastReportedState;
     const wallMs = env.clock.wallMs();
-    const now = readTrustState(members, directory.keys);
-    this.#reported = now;
+    const now = readTrustState(members, directory.certifiedKeys);
+    this.#lastReportedState = now;
     this.#hasUnreportedChanges = false;
 
     const add = (subject: PeerName, text: string): void => {
-      const host = directory.labelOf(subject);
+      const host = directory.displayNameOf(subject);
       this.#events.push({ atSeconds: Math.floor(wallMs / 1000), level: 'ok', host, text });
     };
     const rotatedBy = members.rotatedBy ?? members.name;
     if (now.caKey !== before.caKey) add(rotatedBy, 'changed the network password');
-    const comparison = { before, now, members, rotatedBy, labelOf: directory.labelOf };
+    const comparison = {
+      before,
+      after: now,
+      members,
+      rotatedBy,
+      displayNameOf: directory.displayNameOf,
+    };
     const kinds = [
       ['removals', findRemovals(comparison)],
       ['admissions', findAdmissions(comparison)],
@@ -138,7 +144,7 @@ export class MembershipMonitor {
         for (const { subject, text } of changes) add(subject, text);
         continue;
       }
-      const authors = changes.map(({ author }) => directory.labelOf(author));
+      const authors = changes.map(({ author }) => directory.displayNameOf(author));
       const by = joinLabels(authors, MAX_NAMED_AUTHORS);
       add(members.name, `learned of ${changes.length} ${kind} by ${by}`);
       this.#pausedUntilMs = env.clock.nowMs() + SUMMARY_PAUSE_MS;
@@ -162,23 +168,29 @@ function readTrustState(members: NetworkMembership, keys: readonly MemberSummary
   };
 }
 
-interface Comparison extends Pick<MemberDirectory, 'labelOf'> {
+interface TrustStateComparison extends Pick<MemberDirectory, 'displayNameOf'> {
   readonly before: TrustState;
-  readonly now: TrustState;
+  readonly after: TrustState;
   readonly members: NetworkMembership;
   /** The admin host that last rotated the password. Defaults to the local host if unknown. */
   readonly rotatedBy: PeerName;
 }
 
-function findAdmissions({ before, now, members, rotatedBy, labelOf }: Comparison): Change[] {
-  return [...now.keys.values()].flatMap((key) => {
+function findAdmissions({
+  before,
+  after,
+  members,
+  rotatedBy,
+  displayNameOf,
+}: TrustStateComparison): MembershipChangeEvent[] {
+  return [...after.keys.values()].flatMap((key) => {
     const { name, isAdmin, admittedBy } = key;
     const known = before.keys.get(identify(key));
     if (known === undefined) {
       const text =
         admittedBy === name && isAdmin
           ? 'became an admin by using the password'
-          : `was admitted as ${isAdmin ? 'an admin' : 'a worker'} by ${labelOf(admittedBy)}`;
+          : `was admitted as ${isAdmin ? 'an admin' : 'a worker'} by ${displayNameOf(admittedBy)}`;
       return { subject: name, text, author: admittedBy };
     }
     // Do not report a promotion for the host that rotated the password. A rotation records every
@@ -188,7 +200,7 @@ function findAdmissions({ before, now, members, rotatedBy, labelOf }: Comparison
     const text =
       author === name
         ? 'became an admin by using the password'
-        : `was made an admin by ${labelOf(author)}`;
+        : `was made an admin by ${displayNameOf(author)}`;
     return { subject: name, text, author };
   });
 }
@@ -202,8 +214,13 @@ function findPromoter({ name, publicKey }: MemberSummary, members: NetworkMember
   return promotion?.type === 'certificate' ? promotion.author : name;
 }
 
-function findRenames({ before, now, members, rotatedBy }: Comparison): Change[] {
-  return [...now.keys].flatMap(([id, { name, publicKey, hostName }]) => {
+function findRenames({
+  before,
+  after,
+  members,
+  rotatedBy,
+}: TrustStateComparison): MembershipChangeEvent[] {
+  return [...after.keys].flatMap(([id, { name, publicKey, hostName }]) => {
     const former = before.keys.get(id)?.hostName ?? hostName;
     if (former === hostName) return [];
     const author = members.store.findCertificate(name, publicKey)?.records.at(-1)?.author;
@@ -211,28 +228,37 @@ function findRenames({ before, now, members, rotatedBy }: Comparison): Change[] 
   });
 }
 
-function findRemovals({ before, now, rotatedBy, labelOf }: Comparison): Change[] {
-  const revoked = [...now.revocations.values()]
+function findRemovals({
+  before,
+  after,
+  rotatedBy,
+  displayNameOf,
+}: TrustStateComparison): MembershipChangeEvent[] {
+  const revoked = [...after.revocations.values()]
     .filter(({ keyId }) => !before.revocations.has(keyId))
     // A host that has just joined receives all earlier removals, but not the names of those hosts.
-    .filter(({ name }) => before.keys.size > 1 || labelOf(name) !== formatPeerName(name))
+    .filter(({ name }) => before.keys.size > 1 || displayNameOf(name) !== formatPeerName(name))
     .map(({ name, reason, author }) => {
       const action = reason === 'removed' ? 'was removed' : 'had its old key revoked';
-      return { subject: name, text: `${action} by ${labelOf(author)}`, author };
+      return { subject: name, text: `${action} by ${displayNameOf(author)}`, author };
     });
   const unlisted = [...before.keys.values()]
-    .filter((key) => !now.keys.has(identify(key)) && !now.revocations.has(key.keyId))
+    .filter((key) => !after.keys.has(identify(key)) && !after.revocations.has(key.keyId))
     .map(({ name }) => {
-      const text = `lost its certificate when ${labelOf(rotatedBy)} changed the password`;
+      const text = `lost its certificate when ${displayNameOf(rotatedBy)} changed the password`;
       return { subject: name, text, author: rotatedBy };
     });
   return [...revoked, ...unlisted];
 }
 
-function findPolicyChanges(type: PolicyEntry['type'], comparison: Comparison): Change[] {
-  const { before, now, rotatedBy, labelOf } = comparison;
-  const describe = (entry: PolicyEntry): string => `${type} ${formatPolicyText(entry, labelOf)}`;
-  const changed = [...now.policies].flatMap(([key, entry]) => {
+function findPolicyChanges(
+  type: PolicyEntry['type'],
+  comparison: TrustStateComparison,
+): MembershipChangeEvent[] {
+  const { before, after, rotatedBy, displayNameOf } = comparison;
+  const describe = (entry: PolicyEntry): string =>
+    `${type} ${formatPolicyText(entry, displayNameOf)}`;
+  const changed = [...after.policies].flatMap(([key, entry]) => {
     const known = before.policies.get(key);
     // A password rotation resets all versions to zero, which does not count as a change. Any other
     // new version is reported, even if the entry was changed and then reverted between two polls.
@@ -244,7 +270,7 @@ function findPolicyChanges(type: PolicyEntry['type'], comparison: Comparison): C
     return { subject: entry.author, text: `${verb} ${describe(entry)}`, author: entry.author };
   });
   const dropped = [...before.policies].flatMap(([key, entry]) => {
-    if (entry.type !== type || !entry.isActive || now.policies.has(key)) return [];
+    if (entry.type !== type || !entry.isActive || after.policies.has(key)) return [];
     const text = `dropped ${describe(entry)} by changing the password`;
     return { subject: rotatedBy, text, author: rotatedBy };
   });

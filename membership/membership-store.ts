@@ -60,7 +60,7 @@ export interface ConfiguredPassword {
   readonly passwordFile: string | null;
 }
 
-export interface MembersStoreOptions extends ConfiguredPassword {
+export interface MembershipStoreOptions extends ConfiguredPassword {
   readonly dbPrefix: string;
   /** Returns the shell command that discards the state at `dbPrefix`, for use in advice. */
   readonly resetCommand?: () => string;
@@ -75,7 +75,7 @@ export interface MembersStoreOptions extends ConfiguredPassword {
   readonly isKubernetesNode?: boolean;
 }
 
-export class MembersStore {
+export class MembershipStore {
   /** Whether the network is encrypted, and therefore has members. */
   readonly isEncrypted: boolean;
   /**
@@ -84,7 +84,7 @@ export class MembersStore {
   members: NetworkMembership | null = null;
   /** The token that this host joined with, if a clone of this host can use it too. */
   reusableToken: ReusableToken | null = null;
-  readonly #options: MembersStoreOptions;
+  readonly #options: MembershipStoreOptions;
   readonly #env: Env;
   readonly #file: DurableFile<MembersFileContent>;
   /** The file to which background saves write. It is then renamed to replace the state file. */
@@ -98,7 +98,7 @@ export class MembersStore {
   /** The join that `members` includes, until it has been saved and its file has been deleted. */
   #unsavedJoin: PendingJoin | null = null;
 
-  constructor(options: MembersStoreOptions, env: Env) {
+  constructor(options: MembershipStoreOptions, env: Env) {
     const { dbPrefix, password, passwordFile, isMember = false } = options;
     this.isEncrypted = password !== null || isMember;
     this.#options = options;
@@ -141,12 +141,13 @@ export class MembersStore {
     const hostKey = loadOrCreateHostKey(dbPrefix, this.#env);
     const options = { name, hostKey, password: this.#password, grant: join?.grant ?? null };
     // After a restart within this process, the state in memory may be newer than the file.
-    const state = this.members === null ? this.#loadState(options) : this.#content(this.members);
+    const state =
+      this.members === null ? this.#loadState(options) : this.#buildFileContent(this.members);
     const members = this.#restore(options, state);
     this.members = members;
     this.reusableToken = toHex(members.psk) === state?.psk ? state.reusableToken : null;
     if (join !== null && join.grant?.caKey === members.caKey) this.#finishJoin(join);
-    this.update();
+    this.handleMembershipChanged();
     return members;
   }
 
@@ -169,7 +170,7 @@ export class MembersStore {
   /**
    * Handles a change of the membership: schedules a save, and updates the file and the warnings.
    */
-  update(): void {
+  handleMembershipChanged(): void {
     const { members } = this;
     if (members === null) return;
     this.#saver.markChanged();
@@ -202,7 +203,7 @@ export class MembersStore {
    * @throws {WeaveError} With code `state-unwritable`.
    */
   saveSync(): void {
-    if (this.members !== null) this.#saveSync(this.#content(this.members));
+    if (this.members !== null) this.#saveSync(this.#buildFileContent(this.members));
   }
 
   /**
@@ -214,7 +215,7 @@ export class MembersStore {
     this.#saveSync({ ...rotation.state, reusableToken: null });
     this.reusableToken = null;
     rotation.apply();
-    this.update();
+    this.handleMembershipChanged();
   }
 
   /**
@@ -238,7 +239,7 @@ export class MembersStore {
       throw error;
     }
     this.#finishJoin(join);
-    this.update();
+    this.handleMembershipChanged();
     return true;
   }
 
@@ -261,7 +262,7 @@ export class MembersStore {
     this.#lastWrittenPassword = null;
     this.#env.health.set('password file', null);
     if (password !== null && kind === 'current' && !members.isAdmin) members.setPassword(password);
-    this.update();
+    this.handleMembershipChanged();
     return true;
   }
 
@@ -269,7 +270,7 @@ export class MembersStore {
     return this.#password !== null && decodeUtf8(this.#password.text) === this.members?.password();
   }
 
-  #content(members: NetworkMembership): MembersFileContent {
+  #buildFileContent(members: NetworkMembership): MembersFileContent {
     return { ...members.state(), reusableToken: this.reusableToken };
   }
 
@@ -350,7 +351,7 @@ export class MembersStore {
     if (this.members === null) return;
     const join = this.#unsavedJoin;
     const synchronousSaves = this.#synchronousSaves;
-    await this.#stagingFile.replace(this.#content(this.members));
+    await this.#stagingFile.replace(this.#buildFileContent(this.members));
     if (synchronousSaves !== this.#synchronousSaves) {
       // Newer state has been saved in the meantime, and must not be overwritten.
       rmSync(this.#stagingFile.path, { force: true });

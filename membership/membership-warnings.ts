@@ -53,7 +53,7 @@ export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>
  */
 export function listMembershipWarnings(
   members: Pick<NetworkMembership, 'name' | 'isAdmin' | 'status' | 'isPasswordExposed'>,
-  { keys, labelOf }: Pick<MemberDirectory, 'keys' | 'labelOf'>,
+  { certifiedKeys, displayNameOf }: Pick<MemberDirectory, 'certifiedKeys' | 'displayNameOf'>,
   hasNewName = false,
 ): Problem[] {
   const former = {
@@ -63,9 +63,9 @@ export function listMembershipWarnings(
   const localProblem = explainLocalMemberStatus(members.status, hasNewName ? undefined : former);
   if (localProblem !== null) return [localProblem];
   const warnings: Problem[] = [];
-  const denied = keys.filter(({ status }) => status === 'denied').map(({ name }) => name);
+  const denied = certifiedKeys.filter(({ status }) => status === 'denied').map(({ name }) => name);
   if (denied.length > 0) {
-    const hosts = joinLabels(denied.map(labelOf), MAX_NAMED);
+    const hosts = joinLabels(denied.map(displayNameOf), MAX_NAMED);
     const peers = denied.slice(0, MAX_NAMED).map(formatPeerName).join(' ');
     warnings.push(
       createWarning(
@@ -76,9 +76,9 @@ export function listMembershipWarnings(
       ),
     );
   }
-  const unsupported = keys.filter(({ status }) => status === 'unsupported');
+  const unsupported = certifiedKeys.filter(({ status }) => status === 'unsupported');
   if (unsupported.length > 0) {
-    const labels = unsupported.map(({ name }) => labelOf(name));
+    const labels = unsupported.map(({ name }) => displayNameOf(name));
     warnings.push(
       createWarning(
         'certificate-unsupported',
@@ -98,7 +98,7 @@ export function listMembershipWarnings(
       ),
     );
   }
-  if (keys.length > MANY_MEMBERS) {
+  if (certifiedKeys.length > MANY_MEMBERS) {
     warnings.push(
       createWarning(
         'many-members',

@@ -25,7 +25,7 @@ import {
 } from '../core/peer-target-address.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../mesh/members/trust-record.js';
-import type { MembersStore } from './membership-store.js';
+import type { MembershipStore } from './membership-store.js';
 
 /** How long a cloned VM waits before retrying a failed request for a certificate. */
 const CLONE_RETRY_MS = 15_000;
@@ -43,7 +43,7 @@ export interface RejoinServiceOptions {
 
 export interface RejoinServiceDeps {
   readonly env: Env;
-  readonly store: MembersStore;
+  readonly store: MembershipStore;
   /** Adds a connection target, and immediately retries all connections that have failed. */
   readonly connect: (peer: string) => Promise<void>;
   /** Restarts the router, so that it uses the host key and peer name stored in `join`. */

@@ -23,15 +23,15 @@ import { formatProblem } from '../core/problem.js';
 import { explainLocalMemberStatus } from '../health/connection-problems.js';
 import type { MemberSummary, PolicySummary } from '../mesh/members/membership-types.js';
 import {
-  type ChangePlan,
-  type ChangePlanDeps,
   formatEntryId,
-  type KeptEntries,
+  type KeptTrustEntries,
   listUnreachable,
+  type MemberChangePlan,
+  type MemberChangePlanDeps,
   planChange,
 } from './member-change-plan.js';
 import { readMemberDirectory } from './member-directory.js';
-import type { MembersStore } from './membership-store.js';
+import type { MembershipStore } from './membership-store.js';
 import { type RemovePeerDeps, removePeer } from './remove-peer.js';
 
 const POLL_MS = 50;
@@ -46,10 +46,10 @@ const RELEASE_TIMEOUT_MS = 5_000;
 const MAX_PREVIEWS = 8;
 const MAX_NAMED_ADMINS = 5;
 
-export type MemberServiceDeps = ChangePlanDeps &
+export type RemovalAndRotationServiceDeps = MemberChangePlanDeps &
   RemovePeerDeps & {
     readonly env: Pick<Env, 'clock' | 'random'>;
-    readonly membersStore: Pick<MembersStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
+    readonly membersStore: Pick<MembershipStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
     /** Returns the neighbours that have confirmed the last change made on this host. */
     readonly confirmations: () => readonly PeerName[];
     /**
@@ -67,18 +67,18 @@ interface OwnCertificateChange {
   readonly hostName: string | null;
 }
 
-export class MemberService {
-  readonly #deps: MemberServiceDeps;
+export class RemovalAndRotationService {
+  readonly #deps: RemovalAndRotationServiceDeps;
   /** The entries that each pending preview listed. `kept` is null if it showed no rotation. */
-  readonly #previews = new LRUCache<string, { readonly kept: KeptEntries | null }>({
+  readonly #previews = new LRUCache<string, { readonly kept: KeptTrustEntries | null }>({
     max: MAX_PREVIEWS,
   });
   /** This host's name at the time of each preview, whose entries list only the other hosts. */
-  readonly #previewedOwnNames = new WeakMap<KeptEntries, string | null>();
+  readonly #previewedOwnNames = new WeakMap<KeptTrustEntries, string | null>();
   /** The removed Weave Net 2 hosts that still own addresses. No revocation records them. */
-  readonly #unreleased = new Set<PeerName>();
+  readonly #removedPeersWithAddresses = new Set<PeerName>();
 
-  constructor(deps: MemberServiceDeps) {
+  constructor(deps: RemovalAndRotationServiceDeps) {
     this.#deps = deps;
   }
 
@@ -88,21 +88,27 @@ export class MemberService {
    *   member, `member-invalid` or `member-is-node` if a host cannot be removed, or
    *   `preview-expired` if the preview ID is unknown.
    */
-  async change(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
+  async changeMembers(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
     const { members } = this.#deps;
     const { force = false, since, dryRun = false, previewId } = request;
-    const remove = new Set(request.remove.map(parseName));
+    const peersToRemove = new Set(request.remove.map(parseName));
     if (!force) this.assertAdmin();
     // Another admin can influence these checks, so they must not block a confirmed change.
-    if (previewId === undefined) this.#validate(remove, force);
-    const approved = previewId === undefined ? null : this.#takePreview(previewId);
+    if (previewId === undefined) this.#validate(peersToRemove, force);
+    const approvedEntries = previewId === undefined ? null : this.#takePreview(previewId);
     const mustRotate =
-      remove.size === 0 || since !== undefined || approved !== null || !members.isAdmin;
-    const sinceMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
-    const plan = planChange({ remove, mustRotate, sinceMs, approved }, this.#deps);
+      peersToRemove.size === 0 ||
+      since !== undefined ||
+      approvedEntries !== null ||
+      !members.isAdmin;
+    const cutoffMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
+    const plan = planChange({ peersToRemove, mustRotate, cutoffMs, approvedEntries }, this.#deps);
     const isRotationUnconfirmed =
-      previewId !== undefined && approved === null && plan.summary.rotation !== null;
-    const own = { force, hostName: (approved && this.#previewedOwnNames.get(approved)) ?? null };
+      previewId !== undefined && approvedEntries === null && plan.summary.rotation !== null;
+    const own = {
+      force,
+      hostName: (approvedEntries && this.#previewedOwnNames.get(approvedEntries)) ?? null,
+    };
     return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan, own);
   }
 
@@ -112,17 +118,22 @@ export class MemberService {
    * @throws If the new state cannot be saved. Nothing has changed in that case.
    */
   rotateTo(password: string, removedPeers: readonly string[]): void {
-    const remove = new Set(removedPeers.map(parseName));
-    const intent = { remove, mustRotate: true, sinceMs: Number.POSITIVE_INFINITY, approved: null };
-    this.#rotate(planChange(intent, this.#deps).kept, password);
+    const peersToRemove = new Set(removedPeers.map(parseName));
+    const intent = {
+      peersToRemove,
+      mustRotate: true,
+      cutoffMs: Number.POSITIVE_INFINITY,
+      approvedEntries: null,
+    };
+    this.#rotate(planChange(intent, this.#deps).keptEntries, password);
   }
 
   /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
   assertAdmin(): void {
     const { members, mesh } = this.#deps;
     if (members.isAdmin) return;
-    const { keys, labelOf } = readMemberDirectory(this.#deps);
-    const admins = keys
+    const { certifiedKeys, displayNameOf } = readMemberDirectory(this.#deps);
+    const admins = certifiedKeys
       .filter(
         ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
       )
@@ -132,8 +143,12 @@ export class MemberService {
     const advice =
       admins.length === 0
         ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
-        : `Run this command on an admin: ${joinLabels(admins.map(labelOf), MAX_NAMED_ADMINS)}.`;
-    throw new RequestError('not-admin', `${labelOf(members.name)} is a worker. ${advice}`, 403);
+        : `Run this command on an admin: ${joinLabels(admins.map(displayNameOf), MAX_NAMED_ADMINS)}.`;
+    throw new RequestError(
+      'not-admin',
+      `${displayNameOf(members.name)} is a worker. ${advice}`,
+      403,
+    );
   }
 
   /**
@@ -143,9 +158,10 @@ export class MemberService {
   async releasePendingAddresses(): Promise<void> {
     const { members, mesh, ipam } = this.#deps;
     // A host that has been given the new password is no longer removed.
-    for (const name of this.#unreleased) if (mesh.canReach(name)) this.#unreleased.delete(name);
+    for (const name of this.#removedPeersWithAddresses)
+      if (mesh.canReach(name)) this.#removedPeersWithAddresses.delete(name);
     if (!members.isAdmin) return;
-    const names = new Set([...this.#listRemovedHere(), ...this.#unreleased]);
+    const names = new Set([...this.#listRemovedHere(), ...this.#removedPeersWithAddresses]);
     for (const { peer } of ipam?.client.status().owners ?? []) {
       // A removed host may have rejoined with a new key, and then keeps its addresses.
       if (!names.has(peer) || members.store.holderOf(peer) !== null) continue;
@@ -167,7 +183,7 @@ export class MemberService {
   }
 
   #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
-    const { members, nodeOf } = this.#deps;
+    const { members, kubernetesNodeOf } = this.#deps;
     if (remove.has(members.name)) {
       const text =
         "a host cannot remove itself; run this command on another admin, or run 'weave reset' on this host";
@@ -175,7 +191,7 @@ export class MemberService {
     }
     for (const name of remove) {
       // A removed node would read the new password from the Kubernetes Secret and rejoin.
-      const node = nodeOf(formatPeerName(name));
+      const node = kubernetesNodeOf(formatPeerName(name));
       if (node === null) continue;
       const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
       throw new RequestError('member-is-node', text, 409);
@@ -186,15 +202,15 @@ export class MemberService {
     throw new RequestError('not-member', text, 409);
   }
 
-  #preview({ summary, kept }: ChangePlan): MembersChangePreview {
+  #preview({ summary, keptEntries }: MemberChangePlan): MembersChangePreview {
     const previewId = toHex(this.#deps.env.random.bytes(8));
-    this.#previews.set(previewId, { kept: summary.rotation === null ? null : kept });
+    this.#previews.set(previewId, { kept: summary.rotation === null ? null : keptEntries });
     const { hostNames, name } = this.#deps.members;
-    this.#previewedOwnNames.set(kept, hostNames.nameOf(name));
+    this.#previewedOwnNames.set(keptEntries, hostNames.nameOf(name));
     return { ...summary, isApplied: false, previewId };
   }
 
-  #takePreview(previewId: string): KeptEntries | null {
+  #takePreview(previewId: string): KeptTrustEntries | null {
     const preview = this.#previews.get(previewId);
     this.#previews.delete(previewId);
     if (preview !== undefined) return preview.kept;
@@ -204,9 +220,9 @@ export class MemberService {
   }
 
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
-  async #apply(plan: ChangePlan, own: OwnCertificateChange): Promise<MembersChangeResult> {
+  async #apply(plan: MemberChangePlan, own: OwnCertificateChange): Promise<MembersChangeResult> {
     const { members, membersStore, mesh, storeInSecret } = this.#deps;
-    const { summary, kept, removedNames, remaining } = plan;
+    const { summary, keptEntries, removedNames, remainingHosts } = plan;
     const faults: string[] = [];
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
@@ -217,20 +233,20 @@ export class MemberService {
       const password = members.generatePassword();
       const secret =
         storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
-      this.#rotate(kept, password, own);
+      this.#rotate(keptEntries, password, own);
       const passwordFile = secret ?? membersStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
     // After a forced rotation, this host is alone and cannot safely take over any addresses.
     const isAlone = summary.rotation?.isNewCa === true;
-    const confirmations = isAlone ? 0 : await this.#awaitConfirmations(remaining);
-    const released = isAlone ? [] : await this.#releaseAll(removedNames);
+    const confirmations = isAlone ? 0 : await this.#awaitConfirmations(remainingHosts);
+    const released = isAlone ? [] : await this.#releaseAddressesOfAll(removedNames);
     return {
       ...summary,
       ...saved,
       isApplied: true,
-      unreachable: listUnreachable(remaining, mesh),
-      members: remaining.size + 1,
+      unreachable: listUnreachable(remainingHosts, mesh),
+      members: remainingHosts.size + 1,
       confirmations,
       addresses: released.reduce<number>(
         (sum, result) => sum + (typeof result === 'number' ? result : 0),
@@ -250,7 +266,7 @@ export class MemberService {
     }
   }
 
-  #rotate(kept: KeptEntries, password: string, own?: OwnCertificateChange): void {
+  #rotate(kept: KeptTrustEntries, password: string, own?: OwnCertificateChange): void {
     const { members, membersStore } = this.#deps;
     const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
     const hostNameOf = (member: MemberSummary): string | null => {
@@ -270,7 +286,7 @@ export class MemberService {
   }
 
   /** Waits for the remaining neighbours to confirm the change, and returns how many have. */
-  async #awaitConfirmations(remaining: ChangePlan['remaining']): Promise<number> {
+  async #awaitConfirmations(remaining: MemberChangePlan['remainingHosts']): Promise<number> {
     const { mesh, confirmations, env } = this.#deps;
     const neighbours = mesh
       .status()
@@ -286,7 +302,7 @@ export class MemberService {
   }
 
   /** Releases the addresses of removed hosts. Only hosts that were ever seen need any work. */
-  #releaseAll(names: readonly PeerName[]): Promise<(number | string)[]> {
+  #releaseAddressesOfAll(names: readonly PeerName[]): Promise<(number | string)[]> {
     const { mesh, ipam } = this.#deps;
     const { peers, connections } = mesh.status();
     // A stolen admin can certify thousands of hosts that never existed.
@@ -295,7 +311,9 @@ export class MemberService {
       ...peers.map(({ name }) => name),
       ...connections.flatMap(({ peer }) => peer?.name ?? []),
     ]);
-    return Promise.all(names.filter((name) => seen.has(name)).map((name) => this.#release(name)));
+    return Promise.all(
+      names.filter((name) => seen.has(name)).map((name) => this.#releaseAddressesOf(name)),
+    );
   }
 
   /**
@@ -303,7 +321,7 @@ export class MemberService {
    * Returns the number of addresses on success, and otherwise a message for the user. It never
    * throws, because the reply may carry the only readable copy of the new password.
    */
-  async #release(name: PeerName): Promise<number | string> {
+  async #releaseAddressesOf(name: PeerName): Promise<number | string> {
     const { env } = this.#deps;
     const peer = formatPeerName(name);
     for (const untilMs = env.clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
@@ -311,7 +329,7 @@ export class MemberService {
         return await this.#takeOverAddresses(name);
       } catch (error) {
         if (env.clock.nowMs() < untilMs) continue;
-        if (!this.#listRemovedHere().includes(name)) this.#unreleased.add(name);
+        if (!this.#listRemovedHere().includes(name)) this.#removedPeersWithAddresses.add(name);
         return error instanceof RequestError
           ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
           : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;
@@ -326,7 +344,7 @@ export class MemberService {
   async #takeOverAddresses(name: PeerName): Promise<number> {
     const removal = { force: false, isDeleted: true };
     const { addresses } = await removePeer(formatPeerName(name), removal, this.#deps);
-    this.#unreleased.delete(name);
+    this.#removedPeersWithAddresses.delete(name);
     return addresses;
   }
 }

@@ -73,7 +73,7 @@ export interface SessionAdmissionMeshView {
    * Names of the transports (such as fastdp and sleeve) that this router offers, in order of
    * preference.
    */
-  readonly overlays: readonly string[];
+  readonly transportNames: readonly string[];
 }
 
 const NEW_PASSWORD = createLocalCloseReason(
@@ -101,9 +101,9 @@ export type AdmissionEvent =
   | { readonly type: 'name-held' };
 
 export interface AdmissionControlDeps {
-  readonly table: SessionTable;
-  readonly view: SessionAdmissionMeshView;
-  readonly names: PeerNameConflictResolver;
+  readonly sessionTable: SessionTable;
+  readonly meshView: SessionAdmissionMeshView;
+  readonly nameConflicts: PeerNameConflictResolver;
   readonly counters: MeshCounters;
   /**
    * Called when membership messages are waiting to be sent. The callback must arrange for `flush`
@@ -117,20 +117,20 @@ export interface AdmissionControlDeps {
     admission: PeerAdmittedDecision,
     nowMs: number,
   ) => void;
-  readonly close: (session: Session, reason: CloseReason, nowMs: number) => void;
+  readonly closeSession: (session: Session, reason: CloseReason, nowMs: number) => void;
   /** Performs the actions that a session's connection has queued, such as writing or closing. */
-  readonly drain: (session: Session, nowMs: number) => void;
+  readonly drainActions: (session: Session, nowMs: number) => void;
   /** Probes an existing session for liveness when its peer opens a second connection. */
-  readonly probe: (existing: Session | undefined, nowMs: number) => void;
+  readonly probeSession: (existing: Session | undefined, nowMs: number) => void;
 }
 
 export class AdmissionControl {
   readonly #options: MeshOptions;
   readonly #deps: AdmissionControlDeps;
   /** The membership exchange, or null if the network has no password and any host may join. */
-  readonly #exchange: MembershipExchange | null;
+  readonly #membershipExchange: MembershipExchange | null;
   /** The sessions with membership messages that `flush` still has to send. */
-  readonly #unflushed = new Set<Session>();
+  readonly #sessionsToFlush = new Set<Session>();
   /** The sessions that are waiting for the result of the duplicate name check. */
   readonly #awaitingNameCheck = new Map<Session, PeerHandshakeInfo>();
   #hasMembersChanged = false;
@@ -144,7 +144,7 @@ export class AdmissionControl {
     this.#deps = deps;
     const { members } = options;
     this.#tokenEpoch = members?.tokenEpoch ?? '';
-    this.#exchange = members === null ? null : this.#makeExchange(members);
+    this.#membershipExchange = members === null ? null : this.#makeExchange(members);
     if (members !== null) precomputeCpaceGenerator(members);
   }
 
@@ -159,12 +159,12 @@ export class AdmissionControl {
     return new MembershipExchange({
       members,
       send: (connId, payload) => {
-        const session = this.#deps.table.get(connId);
+        const session = this.#deps.sessionTable.get(connId);
         session?.connection.send(CONTROL_TAG.members, payload);
-        if (session !== undefined) this.#unflushed.add(session);
+        if (session !== undefined) this.#sessionsToFlush.add(session);
       },
       isNameFree: (connId, nowMs) => {
-        const session = this.#deps.table.get(connId);
+        const session = this.#deps.sessionTable.get(connId);
         return session !== undefined && this.#checkName(session, nowMs);
       },
       onDecided: (connId, rejection, nowMs) =>
@@ -182,18 +182,18 @@ export class AdmissionControl {
     do {
       const hasChanged = this.#hasMembersChanged;
       this.#hasMembersChanged = false;
-      this.#exchange?.settle(nowMs);
-      for (const session of this.#unflushed) {
-        this.#unflushed.delete(session);
-        this.#deps.drain(session, nowMs);
+      this.#membershipExchange?.processPending(nowMs);
+      for (const session of this.#sessionsToFlush) {
+        this.#sessionsToFlush.delete(session);
+        this.#deps.drainActions(session, nowMs);
       }
       if (hasChanged) this.#handleMembersChanged(members, nowMs);
     } while (this.#hasMembersChanged);
   }
 
   /** Returns the neighbours that have confirmed the last membership change made on this host. */
-  confirmations(): readonly PeerName[] {
-    return this.#exchange?.confirmations() ?? [];
+  membershipConfirmations(): readonly PeerName[] {
+    return this.#membershipExchange?.confirmations() ?? [];
   }
 
   /**
@@ -202,7 +202,8 @@ export class AdmissionControl {
    */
   isTrusted({ connId, connection }: Session): boolean {
     return (
-      connection.introduction?.hostKey === null || this.#exchange?.isCertified(connId) === true
+      connection.introduction?.hostKey === null ||
+      this.#membershipExchange?.isCertified(connId) === true
     );
   }
 
@@ -212,17 +213,17 @@ export class AdmissionControl {
    */
   beginAdmission(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     const { name, hostKey } = introduction;
-    if (this.#exchange === null || hostKey === null) {
-      this.#decide(session, introduction, nowMs);
+    if (this.#membershipExchange === null || hostKey === null) {
+      this.#decideAdmission(session, introduction, nowMs);
       return;
     }
     session.connection.startMembershipCheck();
-    this.#exchange.meet(session.connId, { name, publicKey: hostKey }, nowMs);
+    this.#membershipExchange.startExchange(session.connId, { name, publicKey: hostKey }, nowMs);
   }
 
   handleMembershipMessage(session: Session, message: Uint8Array, nowMs: number): void {
     try {
-      this.#exchange?.handleMessage(session.connId, message, nowMs);
+      this.#membershipExchange?.handleMessage(session.connId, message, nowMs);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       this.#deps.counters.add('members-failed');
@@ -240,21 +241,21 @@ export class AdmissionControl {
     rejection: MembershipRejection | null,
     nowMs: number,
   ): void {
-    const session = this.#deps.table.get(connId);
+    const session = this.#deps.sessionTable.get(connId);
     const introduction = session?.connection.introduction ?? null;
     if (session === undefined || introduction === null) return;
     session.connection.endMembershipCheck();
-    if (rejection === null) this.#decide(session, introduction, nowMs);
+    if (rejection === null) this.#decideAdmission(session, introduction, nowMs);
     else session.connection.close(closeReasonForRejection(introduction, rejection), nowMs);
-    this.#unflushed.add(session);
+    this.#sessionsToFlush.add(session);
   }
 
   #handleMembersChanged(members: NetworkMembership, nowMs: number): void {
     if (this.#hasCaKeyChanged) {
       this.#hasCaKeyChanged = false;
       // Legacy sessions were authenticated only by the old password, which a removed host knows.
-      for (const session of [...this.#deps.table.all()]) {
-        if (session.connection.isLegacy) this.#deps.close(session, NEW_PASSWORD, nowMs);
+      for (const session of [...this.#deps.sessionTable.all()]) {
+        if (session.connection.isLegacy) this.#deps.closeSession(session, NEW_PASSWORD, nowMs);
       }
     }
     if (members.tokenEpoch !== this.#tokenEpoch) {
@@ -279,11 +280,12 @@ export class AdmissionControl {
    */
   #takeOverName(members: NetworkMembership, nowMs: number): void {
     this.#nameTakeoverAtMs = null;
-    const isConnected = [...this.#deps.table.admitted()].some(
+    const isConnected = [...this.#deps.sessionTable.admitted()].some(
       ({ established, introduction: { name, hostKey } }) =>
         established && (hostKey === null || members.hasAdminCertificate(name)),
     );
-    if (isConnected && !this.#deps.names.isInDoubt(true, nowMs)) members.takeOverName();
+    if (isConnected && !this.#deps.nameConflicts.mayHaveConflict(true, nowMs))
+      members.takeOverName();
     if (!this.#wasAdmitted) this.#deps.onEvent({ type: 'name-held' });
     this.#scheduleNameTakeover(members, nowMs);
   }
@@ -298,7 +300,7 @@ export class AdmissionControl {
     this.#awaitingNameCheck.delete(session);
     if (this.#isImpostor(introduction)) {
       session.connection.refuse(impostorReason(introduction), nowMs);
-      this.#unflushed.add(session);
+      this.#sessionsToFlush.add(session);
       return false;
     }
     if (!this.#waitForNameCheck(introduction, nowMs)) return true;
@@ -306,31 +308,31 @@ export class AdmissionControl {
     return false;
   }
 
-  #decide(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
+  #decideAdmission(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     const { name, connLimit, ciphers } = this.#options;
-    const { names, view } = this.#deps;
-    const { uid } = names.own(nowMs);
+    const { nameConflicts, meshView } = this.#deps;
+    const { uid } = nameConflicts.ownClaim(nowMs);
     if (!this.#checkName(session, nowMs)) return;
-    const existing = this.#deps.table.byPeer(introduction.name);
+    const existing = this.#deps.sessionTable.byPeer(introduction.name);
     const decision = decideAdmission(
-      { ...introduction, ...session, inTheClear: isDataUnencrypted(session, introduction) },
+      { ...introduction, ...session, isDataUnencrypted: isDataUnencrypted(session, introduction) },
       {
-        self: { name, nickname: view.nickname(), uid },
-        known: view.isKnown(introduction.name),
-        topologyFull: view.isTopologyFull(introduction.name),
-        existing:
+        localPeer: { name, nickname: meshView.nickname(), uid },
+        isPeerKnown: meshView.isKnown(introduction.name),
+        isTopologyFull: meshView.isTopologyFull(introduction.name),
+        existingConnection:
           existing === undefined
             ? null
             : describeExisting(existing, introduction, session, this.#options.maxVersion >= 3),
-        connectionCount: this.#deps.table.admittedCount,
+        connectionCount: this.#deps.sessionTable.admittedCount,
         connLimit,
         // `needsLink` may recalculate the routes, which is expensive. Its result only matters once
         // the connection limit is reached, so skip the call until then.
         needsLink:
           connLimit > 0 &&
-          this.#deps.table.admittedCount >= connLimit &&
-          view.needsLink(introduction.name, introduction.uid),
-        overlays: view.overlays,
+          this.#deps.sessionTable.admittedCount >= connLimit &&
+          meshView.needsLink(introduction.name, introduction.uid),
+        transportNames: meshView.transportNames,
         ciphers,
       },
     );
@@ -339,20 +341,20 @@ export class AdmissionControl {
       return;
     }
     if (decision.closes !== null && existing !== undefined) {
-      this.#deps.close(existing, closeReasonForDuplicateConnection(introduction), nowMs);
+      this.#deps.closeSession(existing, closeReasonForDuplicateConnection(introduction), nowMs);
     }
     if (decision.reason.code === 'duplicate-connection' && !session.outbound) {
-      this.#deps.probe(existing, nowMs);
+      this.#deps.probeSession(existing, nowMs);
     }
     const hasOurName = introduction.name === name && introduction.uid !== uid;
     session.connection.refuse(decision.reason, nowMs);
-    if (hasOurName) names.handleSameNamePeer(introduction, session, nowMs);
+    if (hasOurName) nameConflicts.handleSameNamePeer(introduction, session, nowMs);
   }
 
   /** Returns true if the peer presents another host's name and UID without that host's key. */
   #isImpostor({ name, uid, hostKey }: PeerHandshakeInfo): boolean {
-    const connectedPeer = this.#deps.table.byPeer(name)?.introduction;
-    const isKnownUid = this.#deps.view.uidOf(name) === uid;
+    const connectedPeer = this.#deps.sessionTable.byPeer(name)?.introduction;
+    const isKnownUid = this.#deps.meshView.uidOf(name) === uid;
     const known = isKnownUid ? (this.#options.members?.keyOf(name) ?? null) : null;
     const key = connectedPeer?.uid === uid ? connectedPeer.hostKey : known;
     return key !== null && (hostKey === null || !equalBytes(key, hostKey));
@@ -365,15 +367,20 @@ export class AdmissionControl {
    */
   #waitForNameCheck(newcomer: PeerHandshakeInfo, nowMs: number): boolean {
     const { name, uid } = newcomer;
-    const { names } = this.#deps;
+    const { nameConflicts } = this.#deps;
     if (name === this.#options.name || this.#options.maxVersion < 3) return false;
-    const isOther = this.#knownUids(name).some((run) => run !== uid && !names.isGone(run, nowMs));
-    return isOther && names.queryOwner(newcomer, nowMs);
+    const isOther = this.#knownUids(name).some(
+      (run) => run !== uid && !nameConflicts.hasExited(run, nowMs),
+    );
+    return isOther && nameConflicts.queryOwner(newcomer, nowMs);
   }
 
   /** Returns the UIDs that the session table and the topology have for this peer name. */
   #knownUids(name: PeerName): bigint[] {
-    const known = [this.#deps.table.byPeer(name)?.introduction.uid, this.#deps.view.uidOf(name)];
+    const known = [
+      this.#deps.sessionTable.byPeer(name)?.introduction.uid,
+      this.#deps.meshView.uidOf(name),
+    ];
     return known.filter((uid) => uid !== undefined);
   }
 
@@ -382,10 +389,11 @@ export class AdmissionControl {
    * @param answer The reply from the current owner of the name.
    */
   refuseDuplicateName(uid: bigint, answer: Uint8Array, nowMs: number): void {
-    for (const [session, introduction] of this.#waiting()) {
+    for (const [session, introduction] of this.#sessionsAwaitingNameCheck()) {
       if (introduction.uid !== uid) continue;
       const { name, namePriorityMs } = introduction;
-      const address = this.#deps.table.byPeer(name)?.remoteAddr ?? this.#deps.view.addressOf(name);
+      const address =
+        this.#deps.sessionTable.byPeer(name)?.remoteAddr ?? this.#deps.meshView.addressOf(name);
       const { nickname } = decodePeerNameMessage(answer);
       const nameOwner = `the host ${truncateForErrorMessage(nickname)} (${address || 'address unknown'})`;
       const reason = closeReasonForDuplicatePeerName(
@@ -397,7 +405,7 @@ export class AdmissionControl {
         payload: encodePeerNameInUseMessage(address, answer),
       };
       session.connection.refuse(reason, nowMs, namePriorityMs === null ? null : last);
-      this.#deps.drain(session, nowMs);
+      this.#deps.drainActions(session, nowMs);
     }
   }
 
@@ -406,20 +414,21 @@ export class AdmissionControl {
    * once the other host has stopped or has given up the name.
    */
   resumeAfterNameCheck(uid: bigint, nowMs: number): void {
-    for (const [session, introduction] of this.#waiting()) {
+    for (const [session, introduction] of this.#sessionsAwaitingNameCheck()) {
       if (introduction.uid !== uid) continue;
       for (const run of this.#knownUids(introduction.name)) {
-        if (run !== uid) this.#deps.names.handleEnded(run, nowMs);
+        if (run !== uid) this.#deps.nameConflicts.handleEnded(run, nowMs);
       }
       this.#awaitingNameCheck.delete(session);
-      if (this.#exchange?.isPending(session.connId)) this.#exchange.review(session.connId, nowMs);
-      else this.#decide(session, introduction, nowMs);
-      this.#deps.drain(session, nowMs);
+      if (this.#membershipExchange?.isPending(session.connId))
+        this.#membershipExchange.checkNeighbour(session.connId, nowMs);
+      else this.#decideAdmission(session, introduction, nowMs);
+      this.#deps.drainActions(session, nowMs);
     }
   }
 
   /** Returns the sessions whose admission is waiting for the duplicate peer name check. */
-  #waiting(): [Session, PeerHandshakeInfo][] {
+  #sessionsAwaitingNameCheck(): [Session, PeerHandshakeInfo][] {
     return [...this.#awaitingNameCheck].filter(
       ([{ connection }]) => connection.isAwaitingAdmission,
     );
@@ -430,14 +439,14 @@ export class AdmissionControl {
    * the owner is presumed dead, and the waiting peer may take the name. Weave Net 2 peers never
    * answer this query, so if the owner runs Weave Net 2, the waiting peer is refused instead.
    */
-  #handleUnanswered(uid: bigint, nowMs: number): void {
-    for (const [session, introduction] of this.#waiting()) {
-      const existing = this.#deps.table.byPeer(introduction.name);
+  #handleNameQueryTimeout(uid: bigint, nowMs: number): void {
+    for (const [session, introduction] of this.#sessionsAwaitingNameCheck()) {
+      const existing = this.#deps.sessionTable.byPeer(introduction.name);
       const isLegacy = existing !== undefined && existing.introduction.namePriorityMs === null;
       if (introduction.uid !== uid || !isLegacy) continue;
-      this.#deps.probe(existing, nowMs);
+      this.#deps.probeSession(existing, nowMs);
       session.connection.refuse(closeReasonForDuplicateConnection(introduction), nowMs);
-      this.#deps.drain(session, nowMs);
+      this.#deps.drainActions(session, nowMs);
     }
     this.resumeAfterNameCheck(uid, nowMs);
   }
@@ -451,12 +460,13 @@ export class AdmissionControl {
   /** Discards the admission state of a closed session. */
   forget(session: Session): void {
     this.#awaitingNameCheck.delete(session);
-    this.#exchange?.forget(session.connId);
+    this.#membershipExchange?.forget(session.connId);
   }
 
   handleTimeout(nowMs: number): void {
     const { members } = this.#options;
-    for (const uid of this.#deps.names.takeUnanswered(nowMs)) this.#handleUnanswered(uid, nowMs);
+    for (const uid of this.#deps.nameConflicts.takeUnanswered(nowMs))
+      this.#handleNameQueryTimeout(uid, nowMs);
     if (members !== null && nowMs >= (this.#nameTakeoverAtMs ?? Infinity)) {
       this.#takeOverName(members, nowMs);
     }
@@ -465,7 +475,10 @@ export class AdmissionControl {
   nextTimeout(): TimerDeadline | null {
     const atMs = this.#nameTakeoverAtMs;
     return earliestTimeout(
-      earliestTimeout(this.#exchange?.nextTimeout() ?? null, this.#deps.names.nextTimeout()),
+      earliestTimeout(
+        this.#membershipExchange?.nextTimeout() ?? null,
+        this.#deps.nameConflicts.nextTimeout(),
+      ),
       atMs === null ? null : { atMs, reason: 'peer name takeover' },
     );
   }
@@ -476,16 +489,18 @@ export class AdmissionControl {
    * admitted without waiting.
    */
   handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
-    const { names } = this.#deps;
+    const { nameConflicts } = this.#deps;
     const { introduction } = session.connection;
     if (introduction === null) return;
     if (!isAdmitted(session)) {
       // Any host with the pre-shared key can claim a UID, so keep a query that is still needed.
-      const isNeeded = this.#waiting().some(([, { uid }]) => uid === introduction.uid);
-      if (!isNeeded) names.forget(introduction.uid);
+      const isNeeded = this.#sessionsAwaitingNameCheck().some(
+        ([, { uid }]) => uid === introduction.uid,
+      );
+      if (!isNeeded) nameConflicts.forget(introduction.uid);
     } else if (CLOSED_BY_PEER.has(reason.code)) {
-      names.handleEnded(introduction.uid, nowMs);
-      for (const [, { name, uid }] of this.#waiting()) {
+      nameConflicts.handleEnded(introduction.uid, nowMs);
+      for (const [, { name, uid }] of this.#sessionsAwaitingNameCheck()) {
         if (name === introduction.name) this.resumeAfterNameCheck(uid, nowMs);
       }
     }
@@ -493,16 +508,16 @@ export class AdmissionControl {
 }
 
 function describeExisting(
-  { connId, introduction, establishedMs }: AdmittedSession,
-  { uid, connections }: PeerHandshakeInfo,
-  { outbound, openedMs }: Session,
+  { connId, introduction, establishedAtMs }: AdmittedSession,
+  { uid, openConnectionIds }: PeerHandshakeInfo,
+  { outbound, openedAtMs }: Session,
   hasAsked: boolean,
-): AdmissionMeshState['existing'] {
+): AdmissionMeshState['existingConnection'] {
   const { connectionUid } = introduction;
-  const old = { connectionUid, establishedMs };
+  const old = { connectionUid, establishedMs: establishedAtMs };
   const isLost =
     (hasAsked && uid !== introduction.uid) ||
-    (!outbound && hasInitiatorLostConnection(old, connections, openedMs));
+    (!outbound && hasInitiatorLostConnection(old, openConnectionIds, openedAtMs));
   return { connId, connectionUid, isLost };
 }
 

@@ -17,7 +17,7 @@ import type { Dialer, DialTargetStatus } from './peer/dialer.js';
 import { selectProtocolVersionRange } from './peer/handshake.js';
 import type { RefusedConnection } from './peer/refused-connection-log.js';
 import type { AdmittedSession } from './peer/session-table.js';
-import type { PeerStateTracker } from './records/peer-presence-tracker.js';
+import type { PeerPresenceTracker } from './records/peer-presence-tracker.js';
 import type { SessionManager } from './session-manager.js';
 import { formatLinkAddress } from './topology/link-address.js';
 import type { PeerEntry, PeerTable } from './topology/peer-table.js';
@@ -32,17 +32,17 @@ export interface MeshStatusSources {
   readonly topology: Topology;
   readonly sessions: SessionManager;
   readonly dialer: Dialer;
-  readonly peerStates: PeerStateTracker;
+  readonly peerStates: PeerPresenceTracker;
   readonly gossip: Gossip;
-  readonly overlays: TransportSelector;
-  readonly direct: readonly DirectLinkStatus[];
+  readonly transports: TransportSelector;
+  readonly directLinks: readonly DirectLinkStatus[];
   /** The reason for each avoided link, by peer. */
-  readonly avoided: ReadonlyMap<PeerName, string>;
+  readonly avoidedLinks: ReadonlyMap<PeerName, string>;
   /**
-   * A message that explains why data traffic to some peers is paused (see `Mesh.dataHold`), or null
+   * A message that explains why data traffic to some peers is paused (see `Mesh.dataHoldReason`), or null
    * if no traffic is paused.
    */
-  readonly dataHold: string | null;
+  readonly dataHoldReason: string | null;
   readonly counters: MeshCounters;
   readonly nowMs: number;
   readonly wallMs: number;
@@ -83,8 +83,8 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     ),
     connections: connectionStatuses(source).map((status) => withCertifiedName(status, options)),
     routes: routeStatus(options, source),
-    avoidedLinks: [...source.avoided].map(([peer, reason]) => ({ peer, reason })),
-    holePunchFailures: source.direct.flatMap(({ peer, fault }) =>
+    avoidedLinks: [...source.avoidedLinks].map(([peer, reason]) => ({ peer, reason })),
+    holePunchFailures: source.directLinks.flatMap(({ peer, fault }) =>
       fault === null ? [] : [{ peer, fault }],
     ),
     terminationCount: sessions.terminationCount,
@@ -148,8 +148,8 @@ function connectionStatuses(source: MeshStatusSources): ConnectionStatus[] {
 function sessionStatus(session: AdmittedSession, source: MeshStatusSources): ConnectionStatus {
   const { peers } = source.topology.table;
   const { name, nickname, sessionKey, version, namePriorityMs, ipv6Range } = session.introduction;
-  const choice = source.overlays.choice(session.connId);
-  const isHeld = !session.established && source.dataHold !== null;
+  const choice = source.transports.selectedTransport(session.connId);
+  const isHeld = !session.established && source.dataHoldReason !== null;
   return {
     state: session.established ? 'established' : 'pending',
     address: session.remoteAddr,
@@ -158,13 +158,13 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
     // handshake.
     peer: { name, nickname: peers.get(name)?.nickname ?? nickname },
     encrypted: sessionKey !== null,
-    overlay: choice?.overlay ?? null,
+    overlay: choice?.transportName ?? null,
     overlayReason: choice?.reason ?? null,
-    transportError: choice?.fault ?? null,
+    transportError: choice?.fallbackReason ?? null,
     ...(choice?.isPreferredSilent && { isPreferredTransportSilent: true }),
     attributes: choice?.attributes ?? {},
     lastError: isHeld
-      ? { code: 'addresses-first', text: source.dataHold }
+      ? { code: 'addresses-first', text: source.dataHoldReason }
       : session.lastTransportError,
     retryAt: null,
     protocolVersion: version,
@@ -222,13 +222,13 @@ function targetStatus(
  */
 function expectedAbsenceReason(
   peer: PeerName,
-  peerStates: PeerStateTracker,
+  peerStates: PeerPresenceTracker,
 ): ConnectionStatus['lastError'] {
-  const state = peerStates.stateOf(peer);
+  const state = peerStates.presenceOf(peer);
   if (state === 'here' || state === 'missing') return null;
   const text =
     state === 'stopped'
-      ? `the peer's router was stopped ${formatDuration(peerStates.silentMs(peer))} ago`
+      ? `the peer's router was stopped ${formatDuration(peerStates.msSinceAnnouncement(peer))} ago`
       : 'the peer has left the network';
   return { code: `peer-${state}`, text };
 }
@@ -240,14 +240,15 @@ function refusalStatus({ address, code, text }: RefusedConnection): ConnectionSt
 
 function routeStatus(
   options: MeshOptions,
-  { topology: { routes }, direct, avoided }: MeshStatusSources,
+  { topology: { routes }, directLinks, avoidedLinks }: MeshStatusSources,
 ): RouteStatus {
   const { unicast, broadcast } = routes.routes;
   // The tables grow with the network and few callers need them, so they are listed only on access.
   return {
     get unicast() {
       const hops = new Map(unicast);
-      for (const { peer, isOpen } of direct) if (isOpen && !avoided.has(peer)) hops.set(peer, peer);
+      for (const { peer, isOpen } of directLinks)
+        if (isOpen && !avoidedLinks.has(peer)) hops.set(peer, peer);
       return [
         { dest: options.name, via: UNKNOWN_PEER },
         ...[...hops].map(([dest, via]) => ({ dest, via })),
@@ -260,15 +261,15 @@ function routeStatus(
 }
 
 function countersOf(source: MeshStatusSources): Record<string, number> {
-  const { topology, sessions, dialer, gossip, overlays, counters } = source;
+  const { topology, sessions, dialer, gossip, transports, counters } = source;
   return {
     ...counters.all(),
     ...topology.table.counters,
     ...dialer.counters,
     ...gossip.counters,
-    ...overlays.counters,
-    'route-recalculations': topology.routes.recalculations,
-    'gossip-broadcasts-unrouted': topology.routes.walksRefused,
+    ...transports.counters,
+    'route-recalculations': topology.routes.recalculationCount,
+    'gossip-broadcasts-unrouted': topology.routes.skippedBroadcastCount,
     'inbound-connections-queued': sessions.waitingCount,
   };
 }

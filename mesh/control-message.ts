@@ -58,7 +58,7 @@ export const GOSSIP_TAGS = {
   broadcast: CONTROL_TAG.gossipBroadcast,
 } as const;
 
-export interface OverlayControlMessage {
+export interface TransportControlMessage {
   /**
    * Selects the data transport (such as fastdp or sleeve) that the message is for. The value is an
    * index into the list of transports that both peers support.
@@ -109,12 +109,12 @@ export interface TaggedControlMessage {
  * Encodes a control message for a data transport such as sleeve. Take care: an out-of-range
  * transport index crashes Weave Net 2 routers.
  */
-export function encodeOverlayControl(message: OverlayControlMessage): Uint8Array {
+export function encodeOverlayControl(message: TransportControlMessage): Uint8Array {
   return concatBytes(Uint8Array.of(message.forwarderIndex, message.subTag), message.data);
 }
 
 /** Decodes a control message for a data transport. Returns null if the message is too short. */
-export function decodeOverlayControl(payload: Uint8Array): OverlayControlMessage | null {
+export function decodeOverlayControl(payload: Uint8Array): TransportControlMessage | null {
   const [forwarderIndex, subTag] = payload;
   if (forwarderIndex === undefined || subTag === undefined) return null;
   return { forwarderIndex, subTag, data: payload.subarray(2) };

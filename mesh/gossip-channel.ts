@@ -19,7 +19,7 @@ export interface GossipData {
    * Encodes the data in a more compact format. This format is used only for neighbours that support
    * digest comparison, because they can request any state that they are missing.
    */
-  encodeShort?(): Iterable<Uint8Array>;
+  encodeCompact?(): Iterable<Uint8Array>;
   /**
    * Whether this is a large update, most of which the neighbours probably have already. If a
    * neighbour supports digest comparison, the two routers compare hashes of their state instead of
@@ -35,7 +35,7 @@ export interface GossipData {
    * Returns the data that should be forwarded to the given neighbour, leaving out anything that was
    * received from that neighbour. Returns null if nothing remains.
    */
-  newTo?(neighbour: PeerName): GossipData | null;
+  filterForNeighbour?(neighbour: PeerName): GossipData | null;
   /** Merges this data with other data from the same channel. May modify and return `this`. */
   merge(other: GossipData): GossipData;
   /**
@@ -43,7 +43,7 @@ export interface GossipData {
    * undefined for data that is always small. The gossip layer uses it to limit the total size of
    * its send queues.
    */
-  readonly heldBytes?: number;
+  readonly bufferedBytes?: number;
 }
 
 /**
@@ -66,9 +66,9 @@ export interface DigestSyncState {
    * Returns the number of parts. Steady growth indicates a download
    * (gossip/initial-sync-tracker.ts).
    */
-  count?(): number;
+  partCount?(): number;
   /** Called when a neighbour's digests show that it has the same state as this router. */
-  onMatch?(): void;
+  onDigestsMatch?(): void;
 }
 
 export interface GossipChannel {
@@ -94,20 +94,20 @@ export interface GossipChannel {
    * at most a few milliseconds to process. Channels whose payloads are always small omit this
    * function.
    */
-  readonly cut?: (payload: Uint8Array) => Iterable<Uint8Array>;
+  readonly splitPayload?: (payload: Uint8Array) => Iterable<Uint8Array>;
   /** Returns the complete state, for periodic gossip and new connections. */
   completeState(): GossipData | null;
   /**
    * Gives access to the channel's state in separately hashed parts, so that neighbours can exchange
    * only the parts that differ. If this is undefined, the complete state is always sent.
    */
-  readonly parts?: DigestSyncState | undefined;
+  readonly digestSync?: DigestSyncState | undefined;
   /**
    * Whether the channel decides for itself when to compare state hashes (digests) with a new
    * neighbour. By default, the gossip layer starts the comparison as soon as the neighbour
    * connects.
    */
-  readonly startsOwnComparison?: boolean;
+  readonly startsOwnDigestSync?: boolean;
 }
 
 /** A channel with optional handlers. Messages that have no handler are ignored. */
@@ -122,14 +122,14 @@ export interface GossipSender {
   unicast(destination: PeerName, payload: Uint8Array): boolean;
   broadcast(data: GossipData): void;
   /** Sends data to a random subset of neighbours. */
-  neighbours(data: GossipData): void;
+  sendToRandomNeighbours(data: GossipData): void;
 }
 
 /** A no-op sender for channels that are not registered yet. */
 export const NOOP_GOSSIP_SENDER: GossipSender = {
   unicast: () => false,
   broadcast: () => {},
-  neighbours: () => {},
+  sendToRandomNeighbours: () => {},
 };
 
 /** A gossip sender with the additional operations that the topology channel needs. */
@@ -138,7 +138,7 @@ export interface TopologyGossipSender extends GossipSender {
    * Sends data to one neighbour over its control connection. This works even before data traffic
    * can flow to that neighbour.
    */
-  neighbour(peer: PeerName, data: GossipData): void;
+  sendToNeighbour(peer: PeerName, data: GossipData): void;
   /**
    * Sends data to random neighbours. A large update (see `GossipData.isBulk`) is not sent to
    * neighbours that support digest comparison. Instead, this router compares digests with at most
@@ -149,10 +149,10 @@ export interface TopologyGossipSender extends GossipSender {
    * Starts a digest comparison with the given neighbours, or with all neighbours if `peers` is
    * null.
    */
-  compare(peers: Iterable<PeerName> | null): void;
+  compareDigests(peers: Iterable<PeerName> | null): void;
   /**
    * Asks a neighbour for the state parts with the given keys (see `DigestSyncState`). The
    * neighbour must support digest comparison.
    */
-  fetch(peer: PeerName, keys: ReadonlySet<number>): void;
+  requestStateParts(peer: PeerName, keys: ReadonlySet<number>): void;
 }

@@ -6,7 +6,7 @@
 
 import type { PeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
-import type { OverlayAttributes } from './overlay-transport.js';
+import type { TransportAttributes } from './overlay-transport.js';
 import type { HolePunchFailure } from './pair/hole-punch-manager.js';
 
 export interface PeerConnectionStatus {
@@ -63,7 +63,7 @@ export interface ConnectionStatus {
   readonly transportError: string | null;
   /** Present if the preferred transport is unused because its heartbeats do not get through. */
   readonly isPreferredTransportSilent?: true;
-  readonly attributes: OverlayAttributes;
+  readonly attributes: TransportAttributes;
   /** Why the last attempt or session ended, as a stable code and a human-readable message. */
   readonly lastError: { readonly code: string; readonly text: string } | null;
   /** Wall clock time of the next attempt, or null if none is scheduled. */

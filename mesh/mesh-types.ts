@@ -45,7 +45,7 @@ export interface MeshOptions {
    * The largest network size at which this router connects to every host. Defaults to
    * DEFAULT_FULL_MESH_LIMIT.
    */
-  readonly eager?: number;
+  readonly fullMeshLimit?: number;
   readonly trustedSubnets: readonly Cidr[];
   /**
    * Returns whether an IP address is in the overlay network. Such addresses are never used to
@@ -69,10 +69,10 @@ export interface MeshDeps {
    */
   readonly keys?: MemberKeyring;
   /** The current evidence about this host's identity. By default, there is none. */
-  readonly evidence?: LocalIdentityEvidence | undefined;
+  readonly identityEvidence?: LocalIdentityEvidence | undefined;
   /** Replaces the gossip layer, so that a benchmark can answer on behalf of many hosts. */
   readonly createGossip?: ((deps: GossipDeps) => Gossip) | undefined;
-  readonly isSigned?: SignatureVerifier;
+  readonly verifySignature?: SignatureVerifier;
   /**
    * The clock for measuring how long expensive work takes (see RouteScheduler). Protocol timers use
    * the `nowMs` argument of each method instead.
@@ -82,7 +82,7 @@ export interface MeshDeps {
    * The overlay transports in order of preference, such as fastdp before sleeve. Must not be empty.
    * The mesh sets their `onEvent` callbacks.
    */
-  readonly overlays: readonly OverlayTransport[];
+  readonly transports: readonly OverlayTransport[];
   readonly log: Logger;
 }
 

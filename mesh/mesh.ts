@@ -4,10 +4,10 @@
  * `pollAction` returns what to write, dial and close.
  * Source: docs/reference/wire-protocol.md 3 to 9.
  *
- *   sockets ──> sessions ── admitted ──> topology.linkAdded, gossip, overlays
+ *   sockets ──> sessions ── admitted ──> topology.addLink, gossip, overlays
  *                        ── message ───> gossip or overlays
- *                        ── ended ─────> topology.linkRemoved, gossip, overlays, dialer
- *   overlays ── established, held ─────> link avoidance, topology.linkEstablished
+ *                        ── ended ─────> topology.removeLink, gossip, overlays, dialer
+ *   overlays ── established, held ─────> link avoidance, topology.setLinkEstablished
  *   pollAction <── writes and closes, then dials, then gossip and datagrams for writable sockets
  *
  * A component calls the components that were constructed before it directly. It notifies later ones
@@ -52,8 +52,8 @@ import {
 } from './peer/session-table.js';
 import {
   type AnnouncedHostState,
-  type PeerState,
-  PeerStateTracker,
+  type PeerPresence,
+  PeerPresenceTracker,
 } from './records/peer-presence-tracker.js';
 import { RecordStore } from './records/record-store.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.js';
@@ -73,7 +73,7 @@ import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology, type TopologyEvent } from './topology/topology.js';
 import {
-  type OverlayPeerEvent,
+  type TransportPeerEvent,
   TransportSelector,
   type TransportSelectorAction,
 } from './transport-selector.js';
@@ -92,7 +92,7 @@ const INTERNAL_ERROR = createLocalCloseReason(
 type MeshEvent =
   | SessionEvent
   | TopologyEvent
-  | OverlayPeerEvent
+  | TransportPeerEvent
   /** A host has raised the limit for the version of its topology entry. */
   | { readonly type: 'version-limit-raised' }
   /** The owner of a peer name has answered a query about a connecting host with the same name. */
@@ -105,17 +105,17 @@ type MeshEvent =
   | { readonly type: 'peer-states-changed' };
 
 /** Adds the handshake features that the mesh announces, and drops the ciphers it cannot use. */
-function completeOptions(options: MeshOptions, deps: MeshDeps, eager: number): MeshOptions {
+function completeOptions(options: MeshOptions, deps: MeshDeps, fullMeshLimit: number): MeshOptions {
   const isV3 = options.maxVersion >= 3;
   const hasTcpFallback =
-    isV3 && deps.overlays.some((overlay) => overlay.handleDatagram !== undefined);
+    isV3 && deps.transports.some((overlay) => overlay.handleDatagram !== undefined);
   return {
     ...options,
     // Protocol 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
     ciphers: options.ciphers.filter((cipher) => isV3 || cipher === 'nacl'),
     extraFeatures: {
       ...options.extraFeatures,
-      ...(options.discovery && { [FULL_MESH_LIMIT_FEATURE_KEY]: `${eager}` }),
+      ...(options.discovery && { [FULL_MESH_LIMIT_FEATURE_KEY]: `${fullMeshLimit}` }),
       ...(hasTcpFallback && { [TCP_FALLBACK_FEATURE_KEY]: '1' }),
     },
   };
@@ -134,14 +134,14 @@ export class Mesh {
    * explains the delay, or null if traffic may flow. The code that sets this callback must call
    * `onPending` whenever the result changes.
    */
-  dataHold: () => string | null = () => null;
+  dataHoldReason: () => string | null = () => null;
   readonly #options: MeshOptions;
   readonly #counters = new MeshCounters();
   readonly #sessionTable = new SessionTable();
   readonly #topology: Topology;
-  readonly #avoidance: LinkAvoidance;
+  readonly #linkAvoidance: LinkAvoidance;
   readonly #topologySender: TopologyGossipSender;
-  readonly #peerStates: PeerStateTracker;
+  readonly #peerStates: PeerPresenceTracker;
   /** The state that this router announces to its neighbours when it stops. */
   #shutdownState: AnnouncedHostState = 'stopped';
   /**
@@ -149,15 +149,15 @@ export class Mesh {
    * shutdown, because peers would attribute the announcement to that host.
    */
   #hasLostName = false;
-  readonly #evidence: LocalIdentityEvidence;
+  readonly #identityEvidence: LocalIdentityEvidence;
   readonly #nameConflicts: PeerNameConflictResolver;
   readonly #sessions: SessionManager;
   readonly #neighbours: NeighbourManager;
   readonly #gossip: Gossip;
   readonly #sessionGossip: SessionGossipAdapter;
-  readonly #overlays: TransportSelector;
+  readonly #transports: TransportSelector;
   readonly #sessionTransports: SessionTransportManager;
-  readonly #relayed: RelayedPeerManager;
+  readonly #relayedPeers: RelayedPeerManager;
   /** The channel that replicates trust records, or null without a password or protocol 3. */
   readonly #trustRecords: TrustRecordChannel | null;
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
@@ -170,8 +170,8 @@ export class Mesh {
   #nextAction = 0;
   #gossipAtMs: number | null = null;
   /** The number of revoked host keys when a resynchronisation was last scheduled. */
-  #revokedKeys: number;
-  #stopping = false;
+  #revokedKeyCount: number;
+  #isStopping = false;
   /**
    * The `nowMs` argument of the most recent call. Methods without that argument, such as
    * `pollAction`, use it as the current time.
@@ -179,20 +179,22 @@ export class Mesh {
   #nowMs = 0;
 
   constructor(options: MeshOptions, deps: MeshDeps) {
-    assert(deps.overlays.length > 0, 'the mesh requires at least one overlay');
+    assert(deps.transports.length > 0, 'the mesh requires at least one overlay');
     const { name, nickname, uid, shortId, members, discovery, connLimit } = options;
     const { random, clock } = deps;
-    const eager = discovery ? (options.eager ?? DEFAULT_FULL_MESH_LIMIT) : Number.POSITIVE_INFINITY;
-    const chosen = new LinkSelector({ self: name, eager, connLimit }, deps);
-    this.#options = completeOptions(options, deps, chosen.eager);
-    this.#revokedKeys = members?.store.revocations.size ?? 0;
-    this.#evidence = deps.evidence ?? { isCopied: false, isKeyNew: false };
+    const fullMeshLimit = discovery
+      ? (options.fullMeshLimit ?? DEFAULT_FULL_MESH_LIMIT)
+      : Number.POSITIVE_INFINITY;
+    const linkSelector = new LinkSelector({ localPeer: name, fullMeshLimit, connLimit }, deps);
+    this.#options = completeOptions(options, deps, linkSelector.fullMeshLimit);
+    this.#revokedKeyCount = members?.store.revocations.size ?? 0;
+    this.#identityEvidence = deps.identityEvidence ?? { isCopied: false, isKeyNew: false };
     const isV3 = options.maxVersion >= 3;
     const keys = isV3 ? (deps.keys ?? members) : null;
     const log = new RateLimitedLog(deps);
     const counters = this.#counters;
     const sessionTable = this.#sessionTable;
-    const count = (event: string): void => counters.add(event);
+    const countEvent = (event: string): void => counters.add(event);
     const nowMs = (): number => this.#nowMs;
     const onPending = (): void => this.onPending();
     const onEvent = (event: MeshEvent): void => this.#dispatch(event, this.#nowMs);
@@ -200,10 +202,10 @@ export class Mesh {
 
     // The replicated state: records and the peer table.
     const records = new RecordStore({
-      self: name,
-      count,
+      localPeer: name,
+      countEvent,
       keys,
-      isSigned: deps.isSigned,
+      verifySignature: deps.verifySignature,
       roles: members,
       isPresent: (peer) => this.topology.peers.has(peer),
       nowMs: () => clock?.nowMs() ?? this.#nowMs,
@@ -213,18 +215,18 @@ export class Mesh {
     const versionLimits =
       keys &&
       new TopologyVersionLimits({
-        self: name,
+        localPeer: name,
         records,
         hasKey: (host) => keys.keyOf(host) !== null,
-        onRaised: () => onEvent({ type: 'version-limit-raised' }),
+        onLimitChanged: () => onEvent({ type: 'version-limit-raised' }),
       });
     const topology = new Topology(
-      { self: { name, nickname: this.displayName(name, nickname), uid, shortId } },
+      { localPeer: { name, nickname: this.displayName(name, nickname), uid, shortId } },
       {
         displayName: (peer, announced) => this.displayName(peer, announced),
         random,
         clock,
-        members: versionLimits,
+        versionLimits,
         onEvent,
       },
     );
@@ -232,26 +234,26 @@ export class Mesh {
     const peerTable = topology.table;
 
     // Sessions, and the transports that they carry.
-    const overlays = new TransportSelector({ overlays: deps.overlays, onPending });
-    this.#overlays = overlays;
+    const overlays = new TransportSelector({ overlays: deps.transports, onPending });
+    this.#transports = overlays;
     this.#nameConflicts = new PeerNameConflictResolver(options, {
       hostKey: (isV3 && members?.hostKey) || null,
       keyOf: (peer) => members?.keyOf(peer) ?? null,
-      isCopied: () => this.#evidence.isCopied,
+      isCopied: () => this.#identityEvidence.isCopied,
       rivalKeys: () => members?.rivalKeys() ?? [],
       uid: () => peerTable.self.uid,
       // Count only connections that have carried data. A neighbour that has just completed the
       // handshake may still refuse this host.
-      isAlone: () => [...sessionTable.admitted()].every(({ established }) => !established),
+      hasNoConnections: () => [...sessionTable.admitted()].every(({ established }) => !established),
       hasOnlyLegacyNeighbours: () =>
         sessionTable.legacySessions().length === sessionTable.admittedCount,
-      onAnswer: (uid, kept) => onEvent({ type: 'name-checked', uid, kept }),
+      onOwnerReply: (uid, kept) => onEvent({ type: 'name-checked', uid, kept }),
       onConflict: (challenge, holder) => this.#stopIfIdentityLost(challenge, holder),
     });
     const sessions = new SessionManager(this.#options, {
       table: sessionTable,
-      view: this.#createAdmissionView(),
-      names: this.#nameConflicts,
+      meshView: this.#createAdmissionView(),
+      nameConflicts: this.#nameConflicts,
       random,
       counters,
       log,
@@ -260,36 +262,36 @@ export class Mesh {
       onEvent,
     });
     this.#sessions = sessions;
-    const avoidance = new LinkAvoidance(name, {
+    const linkAvoidance = new LinkAvoidance(name, {
       topology,
       records,
       log,
       nowMs,
-      directPeers: () => this.#relayed.direct?.open ?? [],
+      holePunchedPeers: () => this.#relayedPeers.holePuncher?.peersWithOpenLink ?? [],
       onChange: () => onEvent({ type: 'avoided-links-changed' }),
     });
-    this.#avoidance = avoidance;
+    this.#linkAvoidance = linkAvoidance;
     this.#sessionTransports = new SessionTransportManager(this.#options, {
-      overlays,
+      transports: overlays,
       sessions,
-      avoidance,
-      count,
-      dataHold: () => this.dataHold(),
-      onSeen: () => onEvent({ type: 'address-observed' }),
+      linkAvoidance,
+      countEvent,
+      dataHoldReason: () => this.dataHoldReason(),
+      onAddressObserved: () => onEvent({ type: 'address-observed' }),
     });
 
     // Peers that have no session: relaying to them, and dialling them.
-    this.#relayed = new RelayedPeerManager(this.#options, {
+    this.#relayedPeers = new RelayedPeerManager(this.#options, {
       random,
-      overlays,
+      transports: overlays,
       sessions: sessionTable,
-      avoidance,
+      linkAvoidance,
       nowMs,
-      count,
-      onUnlinked: (peer) => onEvent({ type: 'direct-link-closed', peer }),
+      countEvent,
+      onDirectLinkClosed: (peer) => onEvent({ type: 'direct-link-closed', peer }),
     });
-    this.#peerStates = new PeerStateTracker({
-      self: name,
+    this.#peerStates = new PeerPresenceTracker({
+      localPeer: name,
       nowMs,
       records,
       uidOf: (peer) => peerTable.peers.get(peer)?.uid ?? 0n,
@@ -298,43 +300,44 @@ export class Mesh {
     });
     this.#neighbours = new NeighbourManager(this.#options, {
       random,
-      chosen,
+      linkSelector,
       sessions,
       topology: peerTable,
       peerStates: this.#peerStates,
       nowMs,
-      count,
+      countEvent,
       canReach: (peer) => this.canReach(peer),
-      onTargets: onAction,
+      onTargetsChanged: onAction,
     });
 
     // Gossip, and the mesh's own channels.
     const { createGossip = (gossipDeps) => new Gossip({ localPeer: name }, gossipDeps) } = deps;
     const gossip = createGossip({
-      routes: () => topology.routes.forGossip(this.#nowMs),
-      fewLinked: () => listPoorlyConnectedNeighbours(peerTable.self, peerTable.peers),
-      connectionTo: (peer) => sessionTable.byPeer(peer)?.connId,
+      routes: () => topology.routes.routesForGossip(this.#nowMs),
+      poorlyConnectedNeighbours: () =>
+        listPoorlyConnectedNeighbours(peerTable.self, peerTable.peers),
+      connIdOf: (peer) => sessionTable.byPeer(peer)?.connId,
       onError: (connId, message, error, nowMs) =>
-        this.#sessionGossip.handleInvalid(connId, message, error, nowMs),
+        this.#sessionGossip.handleInvalidMessage(connId, message, error, nowMs),
     });
     this.#gossip = gossip;
     this.#sessionGossip = new SessionGossipAdapter({
-      self: name,
+      localPeer: name,
       gossip,
       sessions,
       counters,
       log,
-      onPending,
+      onMessagesPending: onPending,
     });
     this.#topologySender = gossip.register(topology.channel);
-    topology.awaitsMore = () => gossip.hasMore;
+    topology.hasUnprocessedChunks = () => gossip.hasUnprocessedChunks;
     records.sender = this.#sessionGossip.register(records);
     this.#trustRecords =
       members !== null && isV3
         ? new TrustRecordChannel(members, () => this.#keylessNeighbours())
         : null;
-    const { pairing, direct } = this.#relayed;
-    for (const component of [this.#nameConflicts, pairing, direct, this.#trustRecords]) {
+    const { keyExchange, holePuncher } = this.#relayedPeers;
+    for (const component of [this.#nameConflicts, keyExchange, holePuncher, this.#trustRecords]) {
       if (component !== null) component.sender = gossip.register(component);
     }
   }
@@ -351,13 +354,13 @@ export class Mesh {
 
   /** Returns true if unicast gossip currently has a route to the peer. */
   canReach(peer: PeerName): boolean {
-    const routes = this.#topology.routes.forGossip(this.#nowMs);
+    const routes = this.#topology.routes.routesForGossip(this.#nowMs);
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
   /** Returns whether the peer is in the topology and, if not, why it is absent. */
-  peerState(peer: PeerName): PeerState {
-    return this.#peerStates.stateOf(peer);
+  peerState(peer: PeerName): PeerPresence {
+    return this.#peerStates.presenceOf(peer);
   }
 
   /**
@@ -397,7 +400,10 @@ export class Mesh {
    */
   mayHaveNameConflict(nowMs: number): boolean {
     if (this.#options.members?.status === 'shadowed') return true;
-    return this.#nameConflicts.isInDoubt(this.#sessionTable.legacySessions().length > 0, nowMs);
+    return this.#nameConflicts.mayHaveConflict(
+      this.#sessionTable.legacySessions().length > 0,
+      nowMs,
+    );
   }
 
   /** Returns true if `--min-protocol-version` allows connections to Weave Net 2. */
@@ -409,7 +415,7 @@ export class Mesh {
    * Returns true if this host is behind NAT, based on the source addresses that neighbours observe.
    */
   isBehindNat(): boolean {
-    return this.#relayed.isBehindNat();
+    return this.#relayedPeers.isBehindNat();
   }
 
   /**
@@ -424,7 +430,7 @@ export class Mesh {
    * that this host signed.
    */
   membershipConfirmations(): readonly PeerName[] {
-    return this.#sessions.admission.confirmations();
+    return this.#sessions.admission.membershipConfirmations();
   }
 
   /** Returns whether the trust records have matched a neighbour's under the current CA key. */
@@ -522,13 +528,13 @@ export class Mesh {
    */
   handleBlocked(connId: number): void {
     const session = this.#sessionTable.get(connId);
-    if (session !== undefined) session.blocked = true;
+    if (session !== undefined) session.isWriteBlocked = true;
   }
 
   handleWritable(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
     const session = this.#sessionTable.get(connId);
-    if (session !== undefined) session.blocked = false;
+    if (session !== undefined) session.isWriteBlocked = false;
   }
 
   /**
@@ -544,14 +550,14 @@ export class Mesh {
     this.#sessions.handleTimeout(nowMs);
     this.#neighbours.dialer.handleTimeout(nowMs);
     this.#topology.handleTimeout(nowMs);
-    this.#avoidance.handleTimeout(nowMs);
+    this.#linkAvoidance.handleTimeout(nowMs);
     this.#gossip.handleTimeout(nowMs);
-    this.#relayed.direct?.handleTimeout(nowMs);
+    this.#relayedPeers.holePuncher?.handleTimeout(nowMs);
     this.records.handleTimeout(nowMs);
     this.#neighbours.closeUnusedLinks(nowMs);
     if (this.#gossipAtMs !== null && nowMs >= this.#gossipAtMs) {
       this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
-      this.#peerStates.noteReturns();
+      this.#peerStates.clearReturnedHosts();
       this.#gossip.spreadCompleteState();
       this.#neighbours.saveNeighbours();
     }
@@ -560,9 +566,9 @@ export class Mesh {
   nextTimeout(): TimerDeadline | null {
     let next = earliestTimeout(this.#neighbours.nextTimeout(), this.#topology.nextTimeout());
     next = earliestTimeout(next, this.#sessions.nextTimeout(this.#nowMs));
-    next = earliestTimeout(next, this.#relayed.direct?.nextTimeout() ?? null);
+    next = earliestTimeout(next, this.#relayedPeers.holePuncher?.nextTimeout() ?? null);
     next = earliestTimeout(next, this.records.nextTimeout());
-    next = earliestTimeout(next, this.#avoidance.nextTimeout());
+    next = earliestTimeout(next, this.#linkAvoidance.nextTimeout());
     next = earliestTimeout(next, this.#trustRecords?.nextTimeout() ?? null);
     next = earliestTimeout(next, this.#gossip.nextTimeout(this.#nowMs));
     if (this.#gossipAtMs === null) return next;
@@ -584,7 +590,7 @@ export class Mesh {
       this.#nextAction = 0;
       this.#processPending();
       if (this.#actions.length > 0) continue;
-      const dial = this.#stopping ? null : this.#neighbours.dialer.pollAction();
+      const dial = this.#isStopping ? null : this.#neighbours.dialer.pollAction();
       if (dial !== null) return dial;
       if (this.#sessionGossip.sendNext(this.#nowMs)) continue;
       if (!this.#sessionTransports.sendNextDatagram(this.#nowMs)) return null;
@@ -637,7 +643,7 @@ export class Mesh {
    * are dialled unless they appear in the topology. Call this before `start`.
    */
   rememberNeighbours(peers: readonly KnownPeer[]): void {
-    this.#neighbours.dialer.remember(peers);
+    this.#neighbours.dialer.restoreNeighbours(peers);
   }
 
   /**
@@ -647,7 +653,7 @@ export class Mesh {
    */
   handleNetworkChange(lost: ReadonlySet<string>, rerouted: readonly number[], nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#sessions.closeLost(lost, nowMs);
+    this.#sessions.closeOnLostAddresses(lost, nowMs);
     for (const connId of rerouted) this.#sessions.probe(connId, nowMs);
     this.#neighbours.dialer.retryNow(nowMs);
   }
@@ -656,11 +662,11 @@ export class Mesh {
    * Tests the session and the data path to a neighbour, and takes them down if it does not respond.
    * Does nothing if the peer has no link to this host.
    */
-  testLink(peer: PeerName, nowMs: number): void {
+  probeLink(peer: PeerName, nowMs: number): void {
     this.#nowMs = nowMs;
     const connId = this.#sessionTable.byPeer(peer)?.connId;
     if (connId === undefined) return;
-    this.#overlays.testPath(connId);
+    this.#transports.testPath(connId);
     this.#sessions.probe(connId, nowMs);
     this.onPending();
   }
@@ -679,8 +685,8 @@ export class Mesh {
   handleCloned(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.closeAfterClone(nowMs);
-    this.#relayed.handleCloned();
-    this.#topology.renewSelf(nowMs);
+    this.#relayedPeers.handleCloned();
+    this.#topology.renewUid(nowMs);
     this.#nameConflicts.start(nowMs);
     this.#peerStates.publishState('here');
     this.#neighbours.dialer.retryNow(nowMs);
@@ -689,7 +695,7 @@ export class Mesh {
   /** Closes all sessions and stops accepting and dialling. */
   stop(nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#stopping = true;
+    this.#isStopping = true;
     this.#neighbours.saveTargets();
     if (!this.#hasLostName) this.#announceShutdown(nowMs);
     this.#sessions.stop(nowMs);
@@ -706,10 +712,10 @@ export class Mesh {
       dialer: this.#neighbours.dialer,
       peerStates: this.#peerStates,
       gossip: this.#gossip,
-      overlays: this.#overlays,
-      direct: this.#relayed.direct?.status() ?? [],
-      avoided: this.#avoidance.avoided,
-      dataHold: this.#sessionTransports.dataHold,
+      transports: this.#transports,
+      directLinks: this.#relayedPeers.holePuncher?.status() ?? [],
+      avoidedLinks: this.#linkAvoidance.avoidedLinks,
+      dataHoldReason: this.#sessionTransports.dataHoldReason,
       counters: this.#counters,
       nowMs,
       wallMs,
@@ -730,10 +736,10 @@ export class Mesh {
         this.#handleMessage(event.session, event.tag, event.payload, nowMs);
         break;
       case 'renew-key':
-        this.#overlays.renewKey(event.connId, event.epoch, event.key);
+        this.#transports.renewKey(event.connId, event.epoch, event.key);
         break;
       case 'use-new-key':
-        this.#overlays.useNewKey(event.connId);
+        this.#transports.useNewKey(event.connId);
         break;
       case 'ended':
         this.#handleEnded(event.session, event.reason, event.superseded, nowMs);
@@ -742,7 +748,7 @@ export class Mesh {
         this.#handleMembersChanged();
         break;
       case 'hosts-removed':
-        this.#topology.repeatSelf(nowMs);
+        this.#topology.republishOwnEntry(nowMs);
         break;
       case 'name-held':
         this.#stopIfIdentityLost('other-key');
@@ -755,44 +761,44 @@ export class Mesh {
         this.#nameConflicts.handleRival(event.rival, nowMs);
         break;
       case 'forwarding-changed':
-        this.#relayed.handleForwarding(event.tables, nowMs);
-        this.records.reviewSoon();
+        this.#relayedPeers.handleForwarding(event.tables, nowMs);
+        this.records.scheduleRecheck();
         for (const listener of this.#peersChangedListeners) listener();
         break;
       case 'addresses-learnt':
-        this.#neighbours.dialer.refreshSoon(nowMs);
+        this.#neighbours.dialer.scheduleTargetRefresh(nowMs);
         break;
       case 'version-limit-raised':
-        this.#topology.compareSoon(nowMs);
+        this.#topology.scheduleDigestSync(nowMs);
         break;
       case 'peer-removed':
-        this.records.reviewSoon();
-        if (!this.#relayed.linger(event.peer)) this.#forgetPeer(event.peer);
+        this.records.scheduleRecheck();
+        if (!this.#relayedPeers.retainIfDirectlyLinked(event.peer)) this.#forgetPeer(event.peer);
         break;
       case 'direct-link-closed':
         if (!this.topology.peers.has(event.peer)) this.#forgetPeer(event.peer);
         break;
       case 'peer-states-changed':
-        this.#relayed.direct?.retainPeers((peer) => !this.isExpectedAbsent(peer));
-        this.#neighbours.dialer.refreshSoon(nowMs);
+        this.#relayedPeers.holePuncher?.retainPeers((peer) => !this.isExpectedAbsent(peer));
+        this.#neighbours.dialer.scheduleTargetRefresh(nowMs);
         break;
       case 'avoided-links-changed':
-        this.#relayed.handleAvoidedChanged();
+        this.#relayedPeers.handleAvoidedChanged();
         break;
       case 'address-observed':
-        this.#relayed.handleSeen(nowMs);
+        this.#relayedPeers.handleAddressObserved(nowMs);
         break;
       case 'pair-wanted':
-        this.#relayed.pairing?.requestKey(event.peer, nowMs);
+        this.#relayedPeers.keyExchange?.requestKey(event.peer, nowMs);
         break;
       case 'pair-too-big':
-        this.#relayed.pairing?.reportMtu(event.source, event.destination, event.mtu);
+        this.#relayedPeers.keyExchange?.reportMtu(event.source, event.destination, event.mtu);
         break;
       case 'branches-wanted':
-        this.#overlays.setBranches(event.source, this.routes.branches(event.source));
+        this.#transports.setBranches(event.source, this.routes.broadcastBranches(event.source));
         break;
       case 'active':
-        this.#relayed.direct?.noteActive(event.peer, nowMs);
+        this.#relayedPeers.holePuncher?.noteTraffic(event.peer, nowMs);
         this.#neighbours.noteTraffic(event.peer, nowMs);
         break;
       default:
@@ -801,9 +807,9 @@ export class Mesh {
   }
 
   #forgetPeer(peer: PeerName): void {
-    this.#overlays.forgetPeer(peer);
-    this.#neighbours.handleGone(peer, this.#nowMs);
-    this.#relayed.pairing?.forget(peer);
+    this.#transports.forgetPeer(peer);
+    this.#neighbours.handlePeerGone(peer, this.#nowMs);
+    this.#relayedPeers.keyExchange?.forget(peer);
     for (const listener of this.#peerGoneListeners) listener(peer);
   }
 
@@ -812,12 +818,12 @@ export class Mesh {
     return {
       shortId: () => table.self.shortId,
       nickname: () => table.self.nickname,
-      isKnown: (name) => table.peers.has(name) || this.#neighbours.dialer.knows(name),
+      isKnown: (name) => table.peers.has(name) || this.#neighbours.dialer.isKnownNeighbour(name),
       uidOf: (name) => table.peers.get(name)?.uid || undefined,
       addressOf: (name) => findPeerAddress(name, table.peers.values()),
-      isTopologyFull: (name) => table.full && !table.peers.has(name),
+      isTopologyFull: (name) => table.isFull && !table.peers.has(name),
       needsLink: (name, uid) => this.#neighbours.needsLink(name, uid),
-      overlays: this.#overlays.names,
+      transportNames: this.#transports.transportNames,
     };
   }
 
@@ -825,8 +831,8 @@ export class Mesh {
     this.#actions.push({ type: 'members-changed' });
     this.topology.refreshNicknames();
     this.rename(this.topology.self.nickname, this.#nowMs);
-    this.#relayed.handleMembersChanged();
-    this.records.reviewSoon();
+    this.#relayedPeers.handleMembersChanged();
+    this.records.scheduleRecheck();
     this.#compareAfterRelease();
     this.#stopIfIdentityLost('records-changed');
   }
@@ -838,8 +844,8 @@ export class Mesh {
    */
   #compareAfterRelease(): void {
     const count = this.#options.members?.store.revocations.size ?? 0;
-    if (count === this.#revokedKeys || this.#gossipAtMs === null) return;
-    this.#revokedKeys = count;
+    if (count === this.#revokedKeyCount || this.#gossipAtMs === null) return;
+    this.#revokedKeyCount = count;
     this.#gossipAtMs = Math.min(this.#gossipAtMs, this.#nowMs + RELEASE_DELAY_MS);
   }
 
@@ -856,9 +862,9 @@ export class Mesh {
     challenge: IdentityChallenge,
     holder: PeerNameOwner = { nickname: this.topology.self.nickname, address: '' },
   ): boolean {
-    if (this.#stopping) return true;
+    if (this.#isStopping) return true;
     const { members } = this.#options;
-    const obsolete = decideIdentityChange(challenge, members, this.#evidence);
+    const obsolete = decideIdentityChange(challenge, members, this.#identityEvidence);
     if (obsolete === null) return false;
     this.#hasLostName = obsolete === 'name';
     this.#actions.push(this.#hasLostName ? { type: 'name-lost', holder } : { type: 'key-revoked' });
@@ -871,7 +877,7 @@ export class Mesh {
   #handleAdmitted(session: AdmittedSession, cipher: DataCipher, nowMs: number): void {
     const { connId, remoteAddr, outbound, introduction } = session;
     const { name, nickname, uid, shortId } = introduction;
-    const digests = introduction.digests && this.#options.maxVersion >= 3;
+    const digests = introduction.supportsDigestSync && this.#options.maxVersion >= 3;
     const link = {
       name,
       nickname,
@@ -879,20 +885,20 @@ export class Mesh {
       shortId,
       remoteTcpAddr: remoteAddr,
       outbound,
-      ipv4: findPublicIpv4(introduction.addresses),
+      publicIpv4: findPublicIpv4(introduction.advertisedEndpoints),
     };
-    const needsFullState = this.#topology.linkAdded({ ...link, comparesDigests: digests }, nowMs);
+    const needsFullState = this.#topology.addLink({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
     this.#gossip.syncNewConnection(connId, outbound, needsFullState);
     this.#neighbours.handleAdmitted(session, nowMs);
-    this.#relayed.direct?.forget(name);
+    this.#relayedPeers.holePuncher?.forget(name);
     this.#sessionTransports.open(session, cipher);
   }
 
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
     if (tag === CONTROL_TAG.overlayControl)
-      this.#overlays.handleControl(session.connId, payload, nowMs);
-    else if (tag === CONTROL_TAG.datagram) this.#overlays.handleDatagram(session.connId, payload);
+      this.#transports.handleControl(session.connId, payload, nowMs);
+    else if (tag === CONTROL_TAG.datagram) this.#transports.handleDatagram(session.connId, payload);
     else if (tag === CONTROL_TAG.forget) this.#neighbours.handleForget(session, payload);
     else this.#sessionGossip.handleMessage(session, tag, payload, nowMs);
   }
@@ -900,21 +906,21 @@ export class Mesh {
   #handleEnded(session: Session, reason: CloseReason, superseded: boolean, nowMs: number): void {
     const { connId } = session;
     if (isAdmitted(session)) {
-      if (!superseded) this.#topology.linkRemoved(session.introduction.name, nowMs);
+      if (!superseded) this.#topology.removeLink(session.introduction.name, nowMs);
       this.#sessionTransports.close(
         connId,
         this.#neighbours.isForgotten(session.introduction.name),
       );
-      this.#avoidance.handleClosed(session.introduction.name, nowMs);
+      this.#linkAvoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
     }
     this.#neighbours.handleEnded(session, reason, nowMs);
   }
 
-  #handleOverlay(action: TransportSelectorAction, nowMs: number): void {
+  #handleTransportAction(action: TransportSelectorAction, nowMs: number): void {
     if (!('connId' in action)) this.#dispatch(action, nowMs);
-    else if (this.#relayed.direct?.handleOverlay(action, nowMs) !== true) {
-      this.#sessionTransports.handle(action, nowMs);
+    else if (this.#relayedPeers.holePuncher?.handleTransportAction(action, nowMs) !== true) {
+      this.#sessionTransports.handleTransportAction(action, nowMs);
     }
   }
 
@@ -923,15 +929,15 @@ export class Mesh {
    * transport events.
    */
   #processPending(): void {
-    this.#sessionTransports.settle(this.#nowMs);
-    this.#avoidance.settle(this.#nowMs);
+    this.#sessionTransports.releaseHeldConnections(this.#nowMs);
+    this.#linkAvoidance.reviewIfRoutesChanged(this.#nowMs);
     this.#sessions.admission.flush(this.#nowMs);
-    this.#trustRecords?.settle(this.#nowMs);
+    this.#trustRecords?.sendPending(this.#nowMs);
     for (;;) {
       if (this.#sessions.startNextInbound(this.#nowMs)) continue;
-      const action = this.#overlays.pollAction();
+      const action = this.#transports.pollAction();
       if (action === null) return;
-      this.#handleOverlay(action, this.#nowMs);
+      this.#handleTransportAction(action, this.#nowMs);
     }
   }
 
@@ -939,7 +945,7 @@ export class Mesh {
     this.#peerStates.publishState(this.#shutdownState);
     const hostRecords = this.records.recordsFrom(this.#options.name, HOST_RECORD_TYPE.host);
     for (const payload of encodeSignedRecords(hostRecords)) {
-      this.#sessionGossip.sendAtOnce(this.records.name, payload, nowMs);
+      this.#sessionGossip.sendImmediately(this.records.name, payload, nowMs);
     }
   }
 }

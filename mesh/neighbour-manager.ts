@@ -13,7 +13,7 @@ import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.j
 import type { ResolvedTarget } from './peer/configured-peers.js';
 import { Dialer } from './peer/dialer.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
-import type { PeerDepartureKind, PeerStateTracker } from './records/peer-presence-tracker.js';
+import type { PeerDepartureKind, PeerPresenceTracker } from './records/peer-presence-tracker.js';
 import type { SessionManager } from './session-manager.js';
 import type { LinkSelector } from './topology/link-selector.js';
 import type { PeerTable } from './topology/peer-table.js';
@@ -29,81 +29,81 @@ const FORGET = 1;
 
 export interface NeighbourManagerDeps {
   readonly random: Random;
-  readonly chosen: LinkSelector;
+  readonly linkSelector: LinkSelector;
   readonly sessions: SessionManager;
   readonly topology: PeerTable;
-  readonly peerStates: PeerStateTracker;
+  readonly peerStates: PeerPresenceTracker;
   readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
   /** Increments the counter for an event. */
-  readonly count: (event: string) => void;
-  readonly onTargets: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
+  readonly countEvent: (event: string) => void;
+  readonly onTargetsChanged: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
 }
 
 export class NeighbourManager {
   readonly dialer: Dialer;
-  readonly #self: PeerName;
+  readonly #localPeer: PeerName;
   readonly #deps: NeighbourManagerDeps;
   /**
    * A fingerprint of the configured peers and known neighbours as they were last saved (see
-   * `#targetsKey`).
+   * `#targetsFingerprint`).
    */
-  #savedTargets = '';
+  #savedTargetsFingerprint = '';
   /** The connected neighbours for which the local user has run `weave forget`. */
-  readonly #forgotten = new Set<PeerName>();
+  readonly #forgottenPeers = new Set<PeerName>();
   /** The connected neighbours whose users have run `weave forget` for this host. */
   readonly #forgottenBy = new Set<PeerName>();
 
   constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
     const {
-      name: self,
+      name: localPeer,
       port: ownPort,
       discovery,
       connLimit,
       isOverlayAddress = () => false,
     } = options;
-    const { random, chosen, sessions, peerStates, nowMs } = deps;
+    const { random, linkSelector, sessions, peerStates, nowMs } = deps;
     const { peers } = deps.topology;
-    this.#self = self;
+    this.#localPeer = localPeer;
     this.#deps = deps;
     this.dialer = new Dialer(
       { ownPort, discovery, connLimit },
       {
         random,
-        view: () => ({
+        meshState: () => ({
           connections: sessions.table.admitted(),
-          otherAddresses: (peer) => {
+          alternativeAddressesOf: (peer) => {
             const session = sessions.table.byPeer(peer);
             const remote = parseEndpointIp(session?.remoteAddr ?? '');
             if (session === undefined || remote === null) return [];
             return listAlternativeEndpoints(
               remote,
-              session.introduction.addresses,
+              session.introduction.advertisedEndpoints,
               isOverlayAddress,
             ).map(formatEndpoint);
           },
           isForgotten: (peer) => this.isForgotten(peer),
           peers,
-          self,
+          localPeer,
           connectedPeers: sessions.table.admittedPeers(),
           connectionCount: sessions.table.admittedCount,
-          chosen: chosen.choose(peers, nowMs()),
-          peerState: (peer) => peerStates.stateOf(peer),
+          linkSelection: linkSelector.selectLinks(peers, nowMs()),
+          peerState: (peer) => peerStates.presenceOf(peer),
         }),
       },
     );
   }
 
   start(nowMs: number): void {
-    this.#deps.chosen.start(nowMs);
+    this.#deps.linkSelector.start(nowMs);
   }
 
   /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
   connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     this.dialer.connect(items, replace, nowMs);
-    const texts = this.#forgotten.size === 0 ? [] : items.map(({ text }) => text);
+    const texts = this.#forgottenPeers.size === 0 ? [] : items.map(({ text }) => text);
     for (const session of this.#sessionsAt(texts)) {
-      if (!this.#forgotten.delete(session.introduction.name)) continue;
+      if (!this.#forgottenPeers.delete(session.introduction.name)) continue;
       this.#sendForget(session, REMEMBER, nowMs);
     }
     this.saveTargets();
@@ -115,7 +115,7 @@ export class NeighbourManager {
    */
   forgetMutually(texts: readonly string[], nowMs: number): void {
     for (const session of this.#sessionsAt(texts)) {
-      this.#forgotten.add(session.introduction.name);
+      this.#forgottenPeers.add(session.introduction.name);
       this.#sendForget(session, FORGET, nowMs);
     }
     this.forget(texts, nowMs);
@@ -135,7 +135,7 @@ export class NeighbourManager {
 
   /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
   isForgotten(peer: PeerName): boolean {
-    return this.#forgotten.has(peer) || this.#forgottenBy.has(peer);
+    return this.#forgottenPeers.has(peer) || this.#forgottenBy.has(peer);
   }
 
   #sendForget(session: AdmittedSession, value: number, nowMs: number): void {
@@ -145,7 +145,7 @@ export class NeighbourManager {
 
   /** Returns the sessions with the peers that the given hostnames or addresses refer to. */
   #sessionsAt(texts: readonly string[]): AdmittedSession[] {
-    const targets = texts.map((text) => this.dialer.identify(text));
+    const targets = texts.map((text) => this.dialer.matchTarget(text));
     return [...this.#deps.sessions.table.admitted()].filter(({ remoteAddr, introduction }) =>
       targets.some(
         ({ matches, peers }) => matches(remoteAddr) || peers.includes(introduction.name),
@@ -165,9 +165,9 @@ export class NeighbourManager {
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   remove(peer: PeerName, nowMs: number): boolean {
     if (this.#deps.topology.peers.has(peer)) return false;
-    const wasKnown = this.dialer.knows(peer);
+    const wasKnown = this.dialer.isKnownNeighbour(peer);
     this.#dismiss(peer, 'removed');
-    this.dialer.refresh(nowMs);
+    this.dialer.refreshTargets(nowMs);
     this.saveTargets();
     return wasKnown;
   }
@@ -177,54 +177,54 @@ export class NeighbourManager {
    * it has few links or no route to this router.
    */
   needsLink(name: PeerName, uid: bigint): boolean {
-    const { topology, canReach, chosen } = this.#deps;
+    const { topology, canReach, linkSelector } = this.#deps;
     const entry = topology.peers.get(name);
     // Accept a peer that is unknown, unreachable or has restarted. A different UID indicates a
     // restart, which means that the peer's connections in the topology are out of date.
     if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
-    const others = entry.connections.size - (entry.connections.has(this.#self) ? 1 : 0);
-    return chosen.isNeedy(name, others, topology.peers);
+    const others = entry.connections.size - (entry.connections.has(this.#localPeer) ? 1 : 0);
+    return linkSelector.needsLink(name, others, topology.peers);
   }
 
   handleAdmitted(session: AdmittedSession, nowMs: number): void {
     const { outbound, remoteAddr, target = remoteAddr, introduction } = session;
-    this.#deps.chosen.noteLink(this.#deps.topology.peers, nowMs);
+    this.#deps.linkSelector.noteLinkAdded(this.#deps.topology.peers, nowMs);
     if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
-    else this.dialer.refresh(nowMs);
+    else this.dialer.refreshTargets(nowMs);
   }
 
   handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
     const { remoteAddr, outbound, target = remoteAddr, connection } = session;
     if (isAdmitted(session) && !reason.byUs) {
-      this.#deps.chosen.noteEnded(session.introduction.name, nowMs);
+      this.#deps.linkSelector.noteLinkClosed(session.introduction.name, nowMs);
     }
     const remoteName = session.hasProvedName ? (connection.introduction?.name ?? null) : null;
-    const peer = remoteName === this.#self ? null : remoteName;
+    const peer = remoteName === this.#localPeer ? null : remoteName;
     const isLast = peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined;
     if (isLast && this.isForgotten(peer)) this.dialer.forgetNeighbour(peer);
     if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
-    else if (isAdmitted(session)) this.dialer.refresh(nowMs);
+    else if (isAdmitted(session)) this.dialer.refreshTargets(nowMs);
     // A later connection makes the two hosts ordinary neighbours again.
     if (isLast) {
-      this.#forgotten.delete(peer);
+      this.#forgottenPeers.delete(peer);
       this.#forgottenBy.delete(peer);
     }
   }
 
   /** Records that local workloads are exchanging frames with workloads on the peer. */
   noteTraffic(peer: PeerName, nowMs: number): void {
-    if (this.#deps.chosen.noteTraffic(peer, nowMs)) this.dialer.refresh(nowMs);
+    if (this.#deps.linkSelector.noteTraffic(peer, nowMs)) this.dialer.refreshTargets(nowMs);
   }
 
   /** Handles a peer that has left the topology. */
-  handleGone(peer: PeerName, nowMs: number): void {
-    this.#deps.chosen.forget(peer);
+  handlePeerGone(peer: PeerName, nowMs: number): void {
+    this.#deps.linkSelector.forget(peer);
     // Refresh the dial targets, so that the peer is redialled if it was a neighbour.
-    this.dialer.refreshSoon(nowMs);
+    this.dialer.scheduleTargetRefresh(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
-    return earliestTimeout(this.dialer.nextTimeout(), this.#deps.chosen.nextTimeout());
+    return earliestTimeout(this.dialer.nextTimeout(), this.#deps.linkSelector.nextTimeout());
   }
 
   /**
@@ -232,24 +232,24 @@ export class NeighbourManager {
    * check is due.
    */
   closeUnusedLinks(nowMs: number): void {
-    const { chosen, sessions, topology, count } = this.#deps;
-    if (nowMs < (chosen.nextTimeout()?.atMs ?? Infinity)) return;
+    const { linkSelector, sessions, topology, countEvent } = this.#deps;
+    if (nowMs < (linkSelector.nextTimeout()?.atMs ?? Infinity)) return;
     const eagerOf = (peer: PeerName): number =>
-      sessions.table.byPeer(peer)?.introduction.eager ?? Number.POSITIVE_INFINITY;
-    for (const neighbour of chosen.review(topology.peers, eagerOf, nowMs)) {
+      sessions.table.byPeer(peer)?.introduction.fullMeshLimit ?? Number.POSITIVE_INFINITY;
+    for (const neighbour of linkSelector.findUnneededLinks(topology.peers, eagerOf, nowMs)) {
       const session = sessions.table.byPeer(neighbour);
       if (session === undefined) continue;
-      count('links-unused');
+      countEvent('links-unused');
       sessions.close(session, UNUSED, nowMs);
     }
     // In a large network, this router connects to only some peers, and that selection changes over
     // time. Refresh the dial targets to follow it.
-    if (topology.peers.size > chosen.eager) this.dialer.refresh(nowMs);
+    if (topology.peers.size > linkSelector.fullMeshLimit) this.dialer.refreshTargets(nowMs);
   }
 
   saveTargets(): void {
-    this.#savedTargets = this.#targetsKey();
-    this.#deps.onTargets({
+    this.#savedTargetsFingerprint = this.#targetsFingerprint();
+    this.#deps.onTargetsChanged({
       type: 'targets-changed',
       texts: this.dialer.configuredTargets(),
       neighbours: this.dialer
@@ -263,11 +263,11 @@ export class NeighbourManager {
    * change, to reduce disk writes.
    */
   saveNeighbours(): void {
-    if (this.#targetsKey() !== this.#savedTargets) this.saveTargets();
+    if (this.#targetsFingerprint() !== this.#savedTargetsFingerprint) this.saveTargets();
   }
 
   /** Returns a fingerprint of the known neighbours and configured peers, for detecting changes. */
-  #targetsKey(): string {
+  #targetsFingerprint(): string {
     const neighbours = this.dialer
       .knownPeers()
       .map(({ name, address }) => `${name} ${address} ${this.isForgotten(name)}`);
@@ -275,6 +275,6 @@ export class NeighbourManager {
   }
 
   #dismiss(peer: PeerName, what: PeerDepartureKind): void {
-    if (!this.#deps.topology.peers.has(peer)) this.#deps.peerStates.dismiss(peer, what);
+    if (!this.#deps.topology.peers.has(peer)) this.#deps.peerStates.recordDeparture(peer, what);
   }
 }

@@ -2,7 +2,7 @@
  * The interface between the mesh and a data path such as fastdp. The mesh knows nothing about the
  * data path's sockets, devices or threads. All arguments must be structured-cloneable, because the
  * data path may run on another thread. Methods never throw or block, and results arrive as
- * `OverlayEvent`s.
+ * `TransportEvent`s.
  */
 import type { Endpoint } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
@@ -17,7 +17,7 @@ export const DEFAULT_TRANSPORT_NAME = 'sleeve';
 export type DataCipher = 'none' | 'nacl' | 'aes-256-gcm' | 'aegis-256';
 
 /** The immutable properties of an admitted connection that overlay transports need. */
-export interface OverlayConnectionParams {
+export interface TransportConnectionParams {
   /** A local connection ID that is unique within this process and never reused. */
   readonly connId: number;
   readonly localPeer: PeerName;
@@ -136,7 +136,7 @@ export interface PairKey {
 }
 
 /** Attributes shown after the overlay transport's name in status output, sorted by key. */
-export type OverlayAttributes = Readonly<Record<string, string | number | boolean>>;
+export type TransportAttributes = Readonly<Record<string, string | number | boolean>>;
 
 /** The cost of a link without known problems. A link with a lower RTT costs the same. */
 export const GOOD_LINK_COST_MS = 40;
@@ -165,7 +165,7 @@ export interface LinkTraffic {
   readonly bytes: number;
 }
 
-export type OverlayEvent =
+export type TransportEvent =
   /**
    * The kernel fast path or a lane has carried traffic. The event repeats several times per second.
    */
@@ -200,7 +200,7 @@ export type OverlayEvent =
   | {
       readonly type: 'attributes';
       readonly connId: number;
-      readonly attributes: OverlayAttributes;
+      readonly attributes: TransportAttributes;
       /** The path MTU to the neighbour, if the overlay transport has discovered it. */
       readonly pathMtu?: number;
     }
@@ -267,7 +267,7 @@ export interface OverlayTransport {
    * Creates the transport's state for a connection. Datagrams from the peer are ignored until
    * `confirm` is called.
    */
-  prepare(peering: OverlayConnectionParams): void;
+  prepare(peering: TransportConnectionParams): void;
   /**
    * Notifies the transport that the connection has been added to the topology. The transport may
    * now send heartbeats and accept datagrams from the peer.
@@ -324,5 +324,5 @@ export interface OverlayTransport {
    * The callback through which the transport reports events. The mesh sets it once, before it calls
    * any method.
    */
-  onEvent: (event: OverlayEvent) => void;
+  onEvent: (event: TransportEvent) => void;
 }

@@ -27,13 +27,13 @@ import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGEST_CHANNEL_NAME]);
 
 export interface SessionGossipAdapterDeps {
-  readonly self: PeerName;
+  readonly localPeer: PeerName;
   readonly gossip: Gossip;
   readonly sessions: SessionManager;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
   /** Called when there are messages to send. */
-  readonly onPending: () => void;
+  readonly onMessagesPending: () => void;
 }
 
 export class SessionGossipAdapter {
@@ -45,25 +45,25 @@ export class SessionGossipAdapter {
 
   /**
    * Registers a gossip channel for a component that may send at any time, and not only while the
-   * mesh is handling an event. The returned sender calls `onPending` after each message, so that
+   * mesh is handling an event. The returned sender calls `onMessagesPending` after each message, so that
    * the message is sent promptly.
    */
   register(channel: PartialGossipChannel): GossipSender {
-    const { gossip, onPending } = this.#deps;
+    const { gossip, onMessagesPending } = this.#deps;
     const sender = gossip.register(channel);
     return {
       unicast: (destination, payload) => {
         const sent = sender.unicast(destination, payload);
-        onPending();
+        onMessagesPending();
         return sent;
       },
       broadcast: (data) => {
         sender.broadcast(data);
-        onPending();
+        onMessagesPending();
       },
-      neighbours: (data) => {
-        sender.neighbours(data);
-        onPending();
+      sendToRandomNeighbours: (data) => {
+        sender.sendToRandomNeighbours(data);
+        onMessagesPending();
       },
     };
   }
@@ -77,7 +77,7 @@ export class SessionGossipAdapter {
       const source = (message.kind === 'gossip' && session.introduction?.name) || message.source;
       this.#deps.gossip.handleMessage(connId, { ...message, source }, nowMs);
     } catch (error) {
-      this.handleInvalid(connId, null, error, nowMs);
+      this.handleInvalidMessage(connId, null, error, nowMs);
     }
   }
 
@@ -86,7 +86,7 @@ export class SessionGossipAdapter {
    * @param message The message, or null if its envelope could not be decoded.
    * @throws {unknown} The given error, if it is an internal error rather than bad input.
    */
-  handleInvalid(
+  handleInvalidMessage(
     connId: number,
     message: GossipMessage | null,
     error: unknown,
@@ -122,8 +122,8 @@ export class SessionGossipAdapter {
    * Sends a message to all neighbours immediately, bypassing the queues. This is used during
    * shutdown.
    */
-  sendAtOnce(channel: string, payload: Uint8Array, nowMs: number): void {
-    const { sessions, self: source } = this.#deps;
+  sendImmediately(channel: string, payload: Uint8Array, nowMs: number): void {
+    const { sessions, localPeer: source } = this.#deps;
     const message = encodeGossip({ channel, source, payload });
     for (const session of [...sessions.table.admitted()]) {
       sessions.send(session, CONTROL_TAG.gossip, message, nowMs);
@@ -135,8 +135,8 @@ export class SessionGossipAdapter {
     const { gossip, sessions } = this.#deps;
     for (const connId of gossip.pendingConnections()) {
       const session = sessions.table.get(connId);
-      if (session === undefined || session.blocked) continue;
-      const message = gossip.next(connId);
+      if (session === undefined || session.isWriteBlocked) continue;
+      const message = gossip.takeNextMessage(connId);
       if (message === null) continue;
       sessions.send(session, GOSSIP_TAGS[message.kind], encodeGossip(message), nowMs);
       return true;

@@ -105,8 +105,8 @@ export interface SessionManagerDeps {
   readonly random: Random;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
-  readonly view: SessionAdmissionMeshView;
-  readonly names: PeerNameConflictResolver;
+  readonly meshView: SessionAdmissionMeshView;
+  readonly nameConflicts: PeerNameConflictResolver;
   /**
    * Called when membership messages are waiting to be sent. The callback must arrange for
    * `admission.flush` to be called soon.
@@ -122,15 +122,18 @@ export class SessionManager {
   readonly table: SessionTable;
   readonly #options: MeshOptions;
   readonly #deps: SessionManagerDeps;
-  readonly #gate = new AcceptRateLimiter();
+  readonly #acceptLimiter = new AcceptRateLimiter();
   readonly #refusals = new RefusedConnectionLog();
   readonly admission: AdmissionControl;
   /** The last close reason for each peer. */
-  readonly #lastEnds = new LRUCache<PeerName, { readonly code: string; readonly text: string }>({
+  readonly #lastCloseReasons = new LRUCache<
+    PeerName,
+    { readonly code: string; readonly text: string }
+  >({
     max: MAX_REMEMBERED_ENDS,
   });
   #terminationCount = 0;
-  #stopping = false;
+  #isStopping = false;
 
   constructor(options: MeshOptions, deps: SessionManagerDeps) {
     this.#options = options;
@@ -138,16 +141,17 @@ export class SessionManager {
     this.table = deps.table;
     this.admission = new AdmissionControl(options, {
       ...deps,
+      sessionTable: deps.table,
       onAdmit: (...decision) => this.#admit(...decision),
-      close: (session, reason, nowMs) => this.close(session, reason, nowMs),
-      drain: (session, nowMs) => this.#drain(session, nowMs),
-      probe: (existing, nowMs) => this.#probe(existing, nowMs),
+      closeSession: (session, reason, nowMs) => this.close(session, reason, nowMs),
+      drainActions: (session, nowMs) => this.#drainActions(session, nowMs),
+      probeSession: (existing, nowMs) => this.#probe(existing, nowMs),
     });
   }
 
   /** The number of inbound connections queued by the rate limiter. */
   get waitingCount(): number {
-    return this.#gate.waitingCount;
+    return this.#acceptLimiter.waitingCount;
   }
 
   /** The number of admitted sessions that have ended since startup. */
@@ -157,7 +161,7 @@ export class SessionManager {
 
   /** Returns the error that ended the last session with a peer, unless a newer session works. */
   lastErrorOf(peer: PeerName): { readonly code: string; readonly text: string } | null {
-    return this.#lastEnds.peek(peer) ?? null;
+    return this.#lastCloseReasons.peek(peer) ?? null;
   }
 
   /** Returns the recently refused inbound connections. */
@@ -167,14 +171,14 @@ export class SessionManager {
 
   /** Returns warnings about problems that need an administrator's attention. */
   warnings(nowMs: number): readonly Problem[] {
-    return this.#deps.names.warnings(nowMs);
+    return this.#deps.nameConflicts.warnings(nowMs);
   }
 
   /** Queues an accepted connection. Its handshake starts when the rate limiter allows. */
   handleAccepted(socket: NewTcpConnection): void {
     this.#deps.counters.add('connections-accepted');
-    const evicted = this.#stopping ? socket : this.#gate.add(socket);
-    if (evicted !== null) this.#reject(evicted.connId, 'accept-rate');
+    const evicted = this.#isStopping ? socket : this.#acceptLimiter.add(socket);
+    if (evicted !== null) this.#closeRejectedSocket(evicted.connId, 'accept-rate');
   }
 
   /**
@@ -182,31 +186,31 @@ export class SessionManager {
    * address.
    */
   handleDialed(socket: NewTcpConnection, direct: boolean, nowMs: number): void {
-    if (this.#stopping) this.#reject(socket.connId, 'shutting-down');
+    if (this.#isStopping) this.#closeRejectedSocket(socket.connId, 'shutting-down');
     else this.#open(socket, true, direct, nowMs);
   }
 
   /** Handles received bytes. The chunk is copied, and unknown connection IDs are ignored. */
   handleBytes(connId: number, chunk: Uint8Array, nowMs: number): void {
-    if (!this.#gate.hold(connId, chunk)) {
-      this.#gate.remove(connId);
-      this.#reject(connId, 'accept-early-bytes');
+    if (!this.#acceptLimiter.bufferEarlyBytes(connId, chunk)) {
+      this.#acceptLimiter.remove(connId);
+      this.#closeRejectedSocket(connId, 'accept-early-bytes');
     }
     const session = this.table.get(connId);
     if (session === undefined) return;
     session.connection.handleBytes(chunk, nowMs);
-    this.#drain(session, nowMs);
-    const excess = this.table.noteHeld(session);
+    this.#drainActions(session, nowMs);
+    const excess = this.table.updateBufferedBytes(session);
     if (excess !== null) this.close(excess, INPUT_MEMORY, nowMs);
   }
 
   /** Handles a closed socket. `error` is null if the peer closed the connection cleanly. */
   handleSocketClosed(connId: number, error: Error | null, nowMs: number): void {
-    this.#gate.remove(connId);
+    this.#acceptLimiter.remove(connId);
     const session = this.table.get(connId);
     if (session === undefined) return;
     session.connection.handleSocketClosed(error, nowMs);
-    this.#drain(session, nowMs);
+    this.#drainActions(session, nowMs);
   }
 
   /**
@@ -214,25 +218,26 @@ export class SessionManager {
    * join protocol takes over the socket.
    */
   handleJoinClient(connId: number, nowMs: number): void {
-    this.#gate.remove(connId);
+    this.#acceptLimiter.remove(connId);
     const session = this.table.get(connId);
     if (session !== undefined) this.close(session, JOIN_CLIENT, nowMs);
   }
 
   /** Starts the session for one queued inbound connection. Returns false if none may start yet. */
   startNextInbound(nowMs: number): boolean {
-    const next = this.#stopping ? null : this.#gate.take(nowMs);
+    const next = this.#isStopping ? null : this.#acceptLimiter.take(nowMs);
     if (next === null) return false;
-    this.#open(next.caller, false, true, nowMs);
-    if (next.early.length > 0) this.handleBytes(next.caller.connId, next.early, nowMs);
+    this.#open(next.connection, false, true, nowMs);
+    if (next.earlyBytes.length > 0)
+      this.handleBytes(next.connection.connId, next.earlyBytes, nowMs);
     return true;
   }
 
   handleTimeout(nowMs: number): void {
     this.admission.handleTimeout(nowMs);
-    for (const session of this.table.takeDue(nowMs)) {
+    for (const session of this.table.takeAllIfDeadlinePassed(nowMs)) {
       session.connection.handleTimeout(nowMs);
-      this.#drain(session, nowMs);
+      this.#drainActions(session, nowMs);
     }
   }
 
@@ -241,20 +246,23 @@ export class SessionManager {
    * @param lastInputMs The time of the most recent event, which is used as the current time.
    */
   nextTimeout(lastInputMs: number): TimerDeadline | null {
-    const next = earliestTimeout(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
+    const next = earliestTimeout(
+      this.#acceptLimiter.nextTimeout(lastInputMs),
+      this.table.nextTimeout(),
+    );
     return earliestTimeout(next, this.admission.nextTimeout());
   }
 
   /** Sends a message if the session is admitted and still running. */
   send(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
     session.connection.send(tag, payload);
-    this.#drain(session, nowMs);
+    this.#drainActions(session, nowMs);
   }
 
   /** Continues a rekey once all overlay transports can decrypt with the new key. */
   handleKeyReady(session: Session, epoch: number, nowMs: number): void {
     session.connection.handleKeyReady(epoch, nowMs);
-    this.#drain(session, nowMs);
+    this.#drainActions(session, nowMs);
   }
 
   /**
@@ -268,11 +276,11 @@ export class SessionManager {
     nowMs: number,
   ): void {
     session.established = true;
-    session.establishedMs ??= nowMs;
-    this.#deps.names.noteMember();
+    session.establishedAtMs ??= nowMs;
+    this.#deps.nameConflicts.noteMember();
     session.lastTransportError =
       udpFault === null ? null : { code: 'over-tcp', text: `over TCP: ${udpFault}` };
-    this.#lastEnds.delete(session.introduction.name);
+    this.#lastCloseReasons.delete(session.introduction.name);
     if (udpFault === null) {
       this.#log(session, 'connection established', { overlay }, nowMs);
       return;
@@ -282,12 +290,12 @@ export class SessionManager {
   }
 
   /** Marks the session as not carrying data in both directions. The session stays open. */
-  handleHeld(session: AdmittedSession, reason: string, nowMs: number): void {
+  handleDataHeld(session: AdmittedSession, reason: string, nowMs: number): void {
     session.established = false;
     // The default `reason` suggests that a firewall blocks the UDP ports. That is unlikely if this
     // session has carried data before, so report a different error in that case.
     session.lastTransportError =
-      session.establishedMs === null
+      session.establishedAtMs === null
         ? { code: 'no-datagrams', text: reason }
         : { code: 'data-path-lost', text: 'the data path has stopped working' };
     const { connId, remoteAddr, introduction } = session;
@@ -303,7 +311,7 @@ export class SessionManager {
    * Logs a switch to a different overlay transport. `fault` says why the preferred transport is not
    * in use.
    */
-  handleSwitched(
+  handleTransportSwitched(
     session: AdmittedSession,
     overlay: string,
     fault: string | null,
@@ -315,14 +323,14 @@ export class SessionManager {
 
   close(session: Session, reason: CloseReason, nowMs: number): void {
     session.connection.close(reason, nowMs);
-    this.#drain(session, nowMs);
+    this.#drainActions(session, nowMs);
   }
 
   /**
    * Closes the sessions whose local address is in `lost`, the set of addresses removed from this
    * host.
    */
-  closeLost(lost: ReadonlySet<string>, nowMs: number): void {
+  closeOnLostAddresses(lost: ReadonlySet<string>, nowMs: number): void {
     for (const session of [...this.table.all()]) {
       const ip = parseEndpointIp(session.localAddr);
       if (ip === null || !lost.has(ip)) continue;
@@ -349,31 +357,31 @@ export class SessionManager {
 
   /** Ends all sessions. New inbound and outbound connections are rejected afterwards. */
   stop(nowMs: number): void {
-    this.#stopping = true;
+    this.#isStopping = true;
     const reason = createLocalCloseReason('shutting-down', 'this router is shutting down');
     for (const session of [...this.table.all()]) this.close(session, reason, nowMs);
   }
 
   #open(socket: NewTcpConnection, outbound: boolean, mayBeUnknown: boolean, nowMs: number): void {
-    const { random, view } = this.#deps;
+    const { random, meshView } = this.#deps;
     const { name, minVersion, maxVersion, members } = this.#options;
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
-    const { uid, namePriorityMs } = this.#deps.names.own(nowMs);
+    const { uid, namePriorityMs } = this.#deps.nameConflicts.ownClaim(nowMs);
     const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
     const connection = new Connection(
       {
         ...socket,
         outbound,
-        identity: { name, nickname: view.nickname(), uid, shortId: view.shortId() },
+        identity: { name, nickname: meshView.nickname(), uid, shortId: meshView.shortId() },
         credentials: members,
         minVersion,
         maxVersion,
         trustsRemote,
-        overlays: view.overlays,
+        transportNames: meshView.transportNames,
         ciphers,
         extraFeatures: {
           ...extraFeatures,
-          ...(maxVersion === 3 ? this.#deps.names.introduce(nowMs) : {}),
+          ...(maxVersion === 3 ? this.#deps.nameConflicts.buildHandshakeFeatures(nowMs) : {}),
           ...buildAddressListHandshakeField(socket.ownAddresses ?? [], this.#options.port),
         },
         // List the open connections in the handshake only if protocol 3 is enabled. With a lower
@@ -391,13 +399,13 @@ export class SessionManager {
       trustsRemote,
       connection,
       introduction: null,
-      openedMs: nowMs,
+      openedAtMs: nowMs,
       established: false,
-      establishedMs: null,
+      establishedAtMs: null,
       lastTransportError: null,
       observedEndpoint: null,
-      blocked: false,
-      heldBytes: 0,
+      isWriteBlocked: false,
+      bufferedBytes: 0,
       ownNamePriorityMs: maxVersion === 3 ? namePriorityMs : null,
     };
     this.table.add(session);
@@ -410,7 +418,7 @@ export class SessionManager {
       );
     }
     connection.start(nowMs);
-    this.#drain(session, nowMs);
+    this.#drainActions(session, nowMs);
   }
 
   /** Returns the feature map entry that lists this router's open connections. */
@@ -425,7 +433,7 @@ export class SessionManager {
    * Performs the actions that a session's connection has queued. Call this after every call that
    * may change the connection.
    */
-  #drain(session: Session, nowMs: number): void {
+  #drainActions(session: Session, nowMs: number): void {
     const { counters, onAction, onEvent } = this.#deps;
     for (;;) {
       const action = session.connection.pollAction();
@@ -472,18 +480,19 @@ export class SessionManager {
   #admit(
     session: Session,
     introduction: PeerHandshakeInfo,
-    { cipher, replaces }: PeerAdmittedDecision,
+    { cipher, replacedConnectionReason }: PeerAdmittedDecision,
     nowMs: number,
   ): void {
     const { counters, onEvent } = this.#deps;
     const replaced = this.table.byPeer(introduction.name);
     counters.add('handshakes-ok');
-    if (!session.outbound) this.#gate.refundToken(session.remoteAddr, nowMs);
+    if (!session.outbound) this.#acceptLimiter.refundToken(session.remoteAddr, nowMs);
     const admitted = this.table.admit(session, introduction);
     // Close the old session with this peer only after the new one is in the table. In the opposite
     // order, the peer would briefly drop out of the topology.
-    if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
-    session.lastTransportError = this.#lastEnds.peek(introduction.name) ?? null;
+    if (replaced !== undefined && replacedConnectionReason !== null)
+      this.close(replaced, replacedConnectionReason, nowMs);
+    session.lastTransportError = this.#lastCloseReasons.peek(introduction.name) ?? null;
     this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
     this.admission.handleAdmitted(introduction);
     onEvent({ type: 'admitted', session: admitted, cipher });
@@ -499,9 +508,9 @@ export class SessionManager {
    * carried data.
    */
   #handleNameTaken(session: Session, payload: Uint8Array, nowMs: number): void {
-    if (session.establishedMs !== null || !this.admission.isTrusted(session)) return;
+    if (session.establishedAtMs !== null || !this.admission.isTrusted(session)) return;
     try {
-      this.#deps.names.handleRefusal(payload, nowMs);
+      this.#deps.nameConflicts.handleRefusal(payload, nowMs);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
     }
@@ -529,7 +538,7 @@ export class SessionManager {
       this.#terminationCount++;
       const { name } = session.introduction;
       superseded = this.table.byPeer(name) !== undefined;
-      this.#rememberEnd(name, reason);
+      this.#rememberCloseReason(name, reason);
     } else {
       counters.add(`handshakes-failed-${reason.code}`);
       this.#noteRefusal(session, reason, nowMs);
@@ -540,13 +549,13 @@ export class SessionManager {
   }
 
   /** Closes a socket that has no session. */
-  #reject(connId: number, code: string): void {
+  #closeRejectedSocket(connId: number, code: string): void {
     this.#deps.counters.add(`connections-rejected-${code}`);
     this.#deps.onAction({ type: 'close', connId, code, graceful: false });
   }
 
-  #rememberEnd(peer: PeerName, { code, text }: CloseReason): void {
-    if (!BENIGN_CODES.has(code)) this.#lastEnds.set(peer, { code, text });
+  #rememberCloseReason(peer: PeerName, { code, text }: CloseReason): void {
+    if (!BENIGN_CODES.has(code)) this.#lastCloseReasons.set(peer, { code, text });
   }
 
   #noteRefusal(session: Session, reason: CloseReason, nowMs: number): void {
@@ -556,7 +565,7 @@ export class SessionManager {
     if (session.outbound || !hasSentData || BENIGN_CODES.has(reason.code)) return;
     const { code, text } = reason;
     const refusal = { address: session.remoteAddr, code, text };
-    this.#refusals.note(computeRateLimitKey(session.remoteAddr), refusal, nowMs);
+    this.#refusals.record(computeRateLimitKey(session.remoteAddr), refusal, nowMs);
   }
 
   #log(

@@ -3,7 +3,7 @@
  * passes their events to the session and the topology. A link is only used for routing when both
  * ends report it as established.
  *
- *   open ─> established ─> avoidance.setWorking            `dataHold` delays this
+ *   open ─> established ─> linkAvoidance.setLinkWorking    `dataHoldReason` delays this
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
@@ -16,51 +16,54 @@ import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
 import type { SessionManager } from './session-manager.js';
-import { SessionDatagramQueues, TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
+import { TCP_FALLBACK_FEATURE_KEY, TcpFallbackQueues } from './tcp-fallback-queues.js';
 import type { LinkAvoidance } from './topology/link-avoidance.js';
 import type {
-  OverlayPeerEvent,
+  TransportPeerEvent,
   TransportSelector,
   TransportSelectorAction,
 } from './transport-selector.js';
 
 const TCP_COST: LinkCost = { ms: LAST_RESORT_COST_MS, reason: 'blocked-udp' };
 
-type Options = Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress' | 'extraFeatures'>;
+type SessionTransportOptions = Pick<
+  MeshOptions,
+  'name' | 'ciphers' | 'isOverlayAddress' | 'extraFeatures'
+>;
 type EstablishedAction = Extract<TransportSelectorAction, { type: 'established' }>;
 
 export interface SessionTransportManagerDeps {
-  readonly overlays: TransportSelector;
+  readonly transports: TransportSelector;
   readonly sessions: SessionManager;
-  readonly avoidance: LinkAvoidance;
+  readonly linkAvoidance: LinkAvoidance;
   /** Increments the counter for an event. */
-  readonly count: (event: string) => void;
+  readonly countEvent: (event: string) => void;
   /**
    * Returns a message that explains why data traffic to newly connected peers must wait, or null if
-   * it may flow (see `Mesh.dataHold`).
+   * it may flow (see `Mesh.dataHoldReason`).
    */
-  readonly dataHold: () => string | null;
+  readonly dataHoldReason: () => string | null;
   /**
    * Called when a neighbour reports the source address from which it receives this host's
    * datagrams.
    */
-  readonly onSeen: () => void;
+  readonly onAddressObserved: () => void;
 }
 
 export class SessionTransportManager {
-  readonly #options: Options;
+  readonly #options: SessionTransportOptions;
   readonly #deps: SessionTransportManagerDeps;
   /**
-   * Connections that are ready for data traffic but are being delayed by the `dataHold` callback.
+   * Connections that are ready for data traffic but are being delayed by the `dataHoldReason` callback.
    * Maps each connection ID to the action that was delayed. The size of the map is limited by
    * the number of sessions.
    */
-  readonly #withheld = new Map<number, EstablishedAction>();
-  readonly #datagrams = new SessionDatagramQueues();
+  readonly #heldConnections = new Map<number, EstablishedAction>();
+  readonly #tcpFallbackQueues = new TcpFallbackQueues();
   readonly #isWritable = (connId: number): boolean =>
-    this.#deps.sessions.table.get(connId)?.blocked === false;
+    this.#deps.sessions.table.get(connId)?.isWriteBlocked === false;
 
-  constructor(options: Options, deps: SessionTransportManagerDeps) {
+  constructor(options: SessionTransportOptions, deps: SessionTransportManagerDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -69,18 +72,18 @@ export class SessionTransportManager {
    * A message that explains why data traffic on some working connections is being delayed, or null
    * if none is delayed.
    */
-  get dataHold(): string | null {
-    return this.#withheld.size === 0 ? null : this.#deps.dataHold();
+  get dataHoldReason(): string | null {
+    return this.#heldConnections.size === 0 ? null : this.#deps.dataHoldReason();
   }
 
   open(session: AdmittedSession, cipher: DataCipher): void {
     const { connId, outbound, introduction } = session;
     const [local, remote] = [session.localAddr, session.remoteAddr].map(parseEndpoint);
-    const { overlays } = this.#deps;
+    const { transports } = this.#deps;
     const { isOverlayAddress = () => false } = this.#options;
     const isPinned = cipher === 'none' && introduction.sessionKey !== null;
     const hasOthers = remote !== undefined && remote !== null && !isPinned;
-    overlays.prepare(
+    transports.prepare(
       {
         connId,
         localPeer: this.#options.name,
@@ -99,63 +102,66 @@ export class SessionTransportManager {
           this.#options.extraFeatures[TCP_FALLBACK_FEATURE_KEY] === '1' &&
           introduction.features.get(TCP_FALLBACK_FEATURE_KEY) === '1',
         alternativeEndpoints: hasOthers
-          ? listAlternativeEndpoints(remote.ip, introduction.addresses, isOverlayAddress)
+          ? listAlternativeEndpoints(remote.ip, introduction.advertisedEndpoints, isOverlayAddress)
           : [],
         sessionKey: cipher === 'none' ? null : introduction.sessionKey,
       },
-      introduction.overlays,
+      introduction.transportNames,
     );
-    overlays.confirm(connId);
+    transports.confirm(connId);
   }
 
   /** Stops a connection's transports. `isFinal` is true if no reconnection is expected. */
   close(connId: number, isFinal: boolean): void {
-    this.#deps.overlays.stop(connId, isFinal);
-    this.#datagrams.discard(connId);
-    this.#withheld.delete(connId);
+    this.#deps.transports.stop(connId, isFinal);
+    this.#tcpFallbackQueues.discard(connId);
+    this.#heldConnections.delete(connId);
   }
 
   /** Sends one queued datagram. Returns false if nothing is queued for a writable socket. */
   sendNextDatagram(nowMs: number): boolean {
-    const { sessions, count } = this.#deps;
-    const next = this.#datagrams.take(this.#isWritable);
+    const { sessions, countEvent } = this.#deps;
+    const next = this.#tcpFallbackQueues.take(this.#isWritable);
     if (next === null) return false;
     const session = sessions.table.get(next.connId) as AdmittedSession;
     sessions.send(session, CONTROL_TAG.datagram, next.datagram, nowMs);
-    count('tcp-datagrams-sent');
+    countEvent('tcp-datagrams-sent');
     return true;
   }
 
-  handle(action: Exclude<TransportSelectorAction, OverlayPeerEvent>, nowMs: number): void {
-    const { sessions, avoidance, dataHold } = this.#deps;
+  handleTransportAction(
+    action: Exclude<TransportSelectorAction, TransportPeerEvent>,
+    nowMs: number,
+  ): void {
+    const { sessions, linkAvoidance, dataHoldReason } = this.#deps;
     const session = sessions.table.get(action.connId);
     if (session === undefined || !isAdmitted(session)) return;
     switch (action.type) {
       case 'seen':
         session.observedEndpoint = action.endpoint;
-        this.#deps.onSeen();
+        this.#deps.onAddressObserved();
         break;
       case 'cost':
-        avoidance.setCost(session.introduction.name, action.source, action.cost, nowMs);
+        linkAvoidance.setCost(session.introduction.name, action.source, action.cost, nowMs);
         break;
       case 'send':
         sessions.send(session, CONTROL_TAG.overlayControl, action.payload, nowMs);
         break;
       case 'datagram':
-        if (!this.#datagrams.add(action.connId, action.datagram, nowMs))
-          this.#deps.count('tcp-datagrams-dropped');
+        if (!this.#tcpFallbackQueues.add(action.connId, action.datagram, nowMs))
+          this.#deps.countEvent('tcp-datagrams-dropped');
         break;
       case 'established':
-        if (dataHold() === null) this.#establish(session, action, nowMs);
-        else this.#withheld.set(action.connId, action);
+        if (dataHoldReason() === null) this.#establish(session, action, nowMs);
+        else this.#heldConnections.set(action.connId, action);
         break;
       case 'held':
-        this.#withheld.delete(action.connId);
-        sessions.handleHeld(session, action.reason, nowMs);
-        avoidance.setWorking(session.introduction.name, false, nowMs);
+        this.#heldConnections.delete(action.connId);
+        sessions.handleDataHeld(session, action.reason, nowMs);
+        linkAvoidance.setLinkWorking(session.introduction.name, false, nowMs);
         break;
       case 'switched':
-        sessions.handleSwitched(session, action.overlay, action.fault, nowMs);
+        sessions.handleTransportSwitched(session, action.overlay, action.fault, nowMs);
         break;
       case 'key-ready':
         sessions.handleKeyReady(session, action.epoch, nowMs);
@@ -166,15 +172,15 @@ export class SessionTransportManager {
   }
 
   /**
-   * Marks the delayed connections as established once the `dataHold` callback allows data traffic.
+   * Marks the delayed connections as established once the `dataHoldReason` callback allows data traffic.
    */
-  settle(nowMs: number): void {
-    if (this.#withheld.size === 0 || this.#deps.dataHold() !== null) return;
-    for (const [connId, action] of this.#withheld) {
+  releaseHeldConnections(nowMs: number): void {
+    if (this.#heldConnections.size === 0 || this.#deps.dataHoldReason() !== null) return;
+    for (const [connId, action] of this.#heldConnections) {
       const session = this.#deps.sessions.table.get(connId);
       if (session !== undefined && isAdmitted(session)) this.#establish(session, action, nowMs);
     }
-    this.#withheld.clear();
+    this.#heldConnections.clear();
   }
 
   #establish(
@@ -182,10 +188,10 @@ export class SessionTransportManager {
     { overlay, udpFault }: EstablishedAction,
     nowMs: number,
   ): void {
-    const { sessions, avoidance } = this.#deps;
+    const { sessions, linkAvoidance } = this.#deps;
     const { name } = session.introduction;
     sessions.handleEstablished(session, overlay, udpFault ?? null, nowMs);
-    avoidance.setCost(name, 'transport', udpFault === undefined ? null : TCP_COST, nowMs);
-    avoidance.setWorking(name, true, nowMs);
+    linkAvoidance.setCost(name, 'transport', udpFault === undefined ? null : TCP_COST, nowMs);
+    linkAvoidance.setLinkWorking(name, true, nowMs);
   }
 }

@@ -30,7 +30,7 @@ interface QueuedDatagram {
   readonly queuedMs: number;
 }
 
-export class SessionDatagramQueues {
+export class TcpFallbackQueues {
   /** The datagram queues, keyed by connection ID. Empty queues are removed. */
   readonly #queues = new Map<number, { readonly entries: QueuedDatagram[]; bytes: number }>();
   #totalBytes = 0;

@@ -15,11 +15,11 @@ import { TokenBucket } from '../core/token-bucket.js';
 import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
 import type {
   ForwardingTables,
-  OverlayAttributes,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
   PairKey,
+  TransportAttributes,
+  TransportConnectionParams,
+  TransportEvent,
 } from './overlay-transport.js';
 
 export type TransportSelectorAction =
@@ -38,7 +38,7 @@ export type TransportSelectorAction =
       readonly overlay: string;
       readonly udpFault?: string;
     }
-  | Extract<OverlayEvent, { type: 'datagram' }>
+  | Extract<TransportEvent, { type: 'datagram' }>
   /** No overlay transport currently works in both directions. The transports keep retrying. */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
   /** Traffic has moved to a different overlay transport. */
@@ -62,28 +62,28 @@ export type TransportSelectorAction =
    */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /** The neighbour has reported the source address from which it receives this host's datagrams. */
-  | Extract<OverlayEvent, { type: 'seen' }>
-  | Extract<OverlayEvent, { type: 'cost' }>
-  | OverlayPeerEvent;
+  | Extract<TransportEvent, { type: 'seen' }>
+  | Extract<TransportEvent, { type: 'cost' }>
+  | TransportPeerEvent;
 
 /**
  * A transport event about a peer that is not necessarily a neighbour. It is forwarded unchanged.
  */
-export type OverlayPeerEvent = Extract<
-  OverlayEvent,
+export type TransportPeerEvent = Extract<
+  TransportEvent,
   { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' }
 >;
 
 /** The overlay transport that a connection is using, for status output. */
 export interface SelectedTransport {
-  readonly overlay: string;
+  readonly transportName: string;
   /** A sentence that explains why this overlay transport was chosen. */
   readonly reason: string;
   /** Why the preferred overlay transport is not in use, or null if it is. */
-  readonly fault: string | null;
+  readonly fallbackReason: string | null;
   /** Whether the preferred transport is unused only because its heartbeats do not get through. */
   readonly isPreferredSilent: boolean;
-  readonly attributes: OverlayAttributes;
+  readonly attributes: TransportAttributes;
 }
 
 /**
@@ -96,41 +96,41 @@ const CONTROL_INTERVAL_MS = 10;
 /** Maximum size of a transport control message. The longest valid message is 66 bytes. */
 export const MAX_OVERLAY_CONTROL_MESSAGE_BYTES = 1024;
 
-interface Candidate {
-  readonly overlay: OverlayTransport;
+interface TransportCandidate {
+  readonly transport: OverlayTransport;
   /**
    * The overlay transport's state. `held` means that it is not working at the moment but keeps
    * retrying.
    */
   state: 'prepared' | 'established' | 'held' | 'failed';
   /** A message that explains why the transport has failed or is temporarily not working. */
-  fault: string;
-  attributes: OverlayAttributes;
+  error: string;
+  attributes: TransportAttributes;
   /** Whether the transport has not yet acknowledged the key passed to `renewKey`. */
   awaitsKey: boolean;
 }
 
-interface ConnectionOverlays {
+interface ConnectionTransports {
   readonly connId: number;
   /**
    * The transports that both ends support, in local preference order. Control messages refer to
    * them by index.
    */
-  readonly candidates: readonly Candidate[];
+  readonly candidates: readonly TransportCandidate[];
   readonly controlBudget: TokenBucket;
   /** Whether datagrams are encrypted. */
-  readonly hasKey: boolean;
+  readonly isEncrypted: boolean;
   /**
    * The sequence number (epoch) of the new session key that the transports are installing, or null
    * if no rekey is in progress.
    */
   newEpoch: number | null;
-  established: boolean;
+  isEstablished: boolean;
   /** Why datagrams travel over TCP, or undefined if they use UDP. */
   udpFault: string | undefined;
-  exhausted: boolean;
+  haveAllFailed: boolean;
   /** The name of the most recently used overlay transport, or null if none has been used. */
-  used: string | null;
+  lastUsedTransport: string | null;
 }
 
 /**
@@ -150,12 +150,12 @@ export function findSharedTransports(
 }
 
 export class TransportSelector {
-  readonly #overlays: readonly OverlayTransport[];
+  readonly #transports: readonly OverlayTransport[];
   /**
    * Overlay transport state by connection ID. The size of the map is limited by the number of
    * admitted connections.
    */
-  readonly #connections = new Map<number, ConnectionOverlays>();
+  readonly #connections = new Map<number, ConnectionTransports>();
   /**
    * Actions that are waiting to be returned by `pollAction`. The queue stays short, because the
    * caller drains it after every event.
@@ -181,9 +181,9 @@ export class TransportSelector {
     readonly overlays: readonly OverlayTransport[];
     readonly onPending: () => void;
   }) {
-    this.#overlays = deps.overlays;
+    this.#transports = deps.overlays;
     this.#onPending = deps.onPending;
-    for (const overlay of this.#overlays) {
+    for (const overlay of this.#transports) {
       overlay.onEvent = (event) => {
         this.#handleEvent(overlay, event);
         this.#onPending();
@@ -192,8 +192,8 @@ export class TransportSelector {
   }
 
   /** Names of the overlay transports that this router announces, in order of preference. */
-  get names(): readonly string[] {
-    return this.#overlays.map((overlay) => overlay.name);
+  get transportNames(): readonly string[] {
+    return this.#transports.map((overlay) => overlay.name);
   }
 
   /** Event counters, keyed by stable name. */
@@ -209,13 +209,13 @@ export class TransportSelector {
    * Prepares every transport that both ends of a new connection support.
    * @param peerOverlays The transports that the peer announced.
    */
-  prepare(peering: OverlayConnectionParams, peerOverlays: readonly string[]): void {
-    const common = findSharedTransports(this.names, peerOverlays);
+  prepare(peering: TransportConnectionParams, peerOverlays: readonly string[]): void {
+    const common = findSharedTransports(this.transportNames, peerOverlays);
     const candidates = common.map(
-      (name): Candidate => ({
-        overlay: this.#overlays.find((overlay) => overlay.name === name) as OverlayTransport,
+      (name): TransportCandidate => ({
+        transport: this.#transports.find((overlay) => overlay.name === name) as OverlayTransport,
         state: 'prepared',
-        fault: '',
+        error: '',
         attributes: {},
         awaitsKey: false,
       }),
@@ -228,14 +228,14 @@ export class TransportSelector {
         { capacity: OVERLAY_CONTROL_MESSAGE_BURST, refillMs: CONTROL_INTERVAL_MS },
         0,
       ),
-      hasKey: peering.sessionKey !== null,
+      isEncrypted: peering.sessionKey !== null,
       newEpoch: null,
-      established: false,
+      isEstablished: false,
       udpFault: undefined,
-      exhausted: false,
-      used: null,
+      haveAllFailed: false,
+      lastUsedTransport: null,
     });
-    for (const { overlay } of candidates) {
+    for (const { transport: overlay } of candidates) {
       // Each overlay transport gets its own copy of the key, because transports wipe their key when
       // they stop.
       overlay.prepare({ ...peering, sessionKey: peering.sessionKey?.slice() ?? null });
@@ -243,8 +243,8 @@ export class TransportSelector {
   }
 
   confirm(connId: number): void {
-    for (const { overlay, state } of this.#connections.get(connId)?.candidates ?? []) {
-      if (state !== 'failed') overlay.confirm(connId);
+    for (const { transport, state } of this.#connections.get(connId)?.candidates ?? []) {
+      if (state !== 'failed') transport.confirm(connId);
     }
   }
 
@@ -269,7 +269,7 @@ export class TransportSelector {
     const candidate = connection.candidates[message.forwarderIndex];
     if (candidate === undefined) this.#counters['overlay-control-bad-index']++;
     else if (candidate.state === 'failed') this.#counters['overlay-control-after-failure']++;
-    else candidate.overlay.handleControl(connId, message.subTag, message.data);
+    else candidate.transport.handleControl(connId, message.subTag, message.data);
   }
 
   /** Passes on a datagram that arrived over TCP. An oversized datagram is counted and dropped. */
@@ -278,7 +278,7 @@ export class TransportSelector {
       this.#counters['overlay-control-unreadable']++;
       return;
     }
-    for (const overlay of this.#overlays) overlay.handleDatagram?.(connId, datagram);
+    for (const overlay of this.#transports) overlay.handleDatagram?.(connId, datagram);
   }
 
   /**
@@ -291,10 +291,10 @@ export class TransportSelector {
     connection.newEpoch = epoch;
     const live = connection.candidates.filter(({ state }) => state !== 'failed');
     for (const candidate of live) {
-      candidate.awaitsKey = connection.hasKey && candidate.overlay.renewKey !== undefined;
+      candidate.awaitsKey = connection.isEncrypted && candidate.transport.renewKey !== undefined;
     }
-    for (const { overlay, awaitsKey } of live) {
-      if (awaitsKey) overlay.renewKey?.(connId, epoch, key.slice());
+    for (const { transport, awaitsKey } of live) {
+      if (awaitsKey) transport.renewKey?.(connId, epoch, key.slice());
     }
     this.#noteKeys(connection);
   }
@@ -304,16 +304,16 @@ export class TransportSelector {
    * that key.
    */
   useNewKey(connId: number): void {
-    const { hasKey = false, candidates = [] } = this.#connections.get(connId) ?? {};
-    for (const { overlay, state } of candidates) {
-      if (hasKey && state !== 'failed') overlay.useNewKey?.(connId);
+    const { isEncrypted = false, candidates = [] } = this.#connections.get(connId) ?? {};
+    for (const { transport, state } of candidates) {
+      if (isEncrypted && state !== 'failed') transport.useNewKey?.(connId);
     }
   }
 
   /** Makes every transport of a connection check that its path still works. */
   testPath(connId: number): void {
-    for (const { overlay, state } of this.#connections.get(connId)?.candidates ?? []) {
-      if (state !== 'failed') overlay.testPath?.(connId);
+    for (const { transport, state } of this.#connections.get(connId)?.candidates ?? []) {
+      if (state !== 'failed') transport.testPath?.(connId);
     }
   }
 
@@ -321,67 +321,69 @@ export class TransportSelector {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
     this.#connections.delete(connId);
-    for (const { overlay, state } of connection.candidates) {
-      if (state !== 'failed') overlay.stop(connId, isFinal);
+    for (const { transport, state } of connection.candidates) {
+      if (state !== 'failed') transport.stop(connId, isFinal);
     }
   }
 
   setForwarding(tables: ForwardingTables): void {
-    for (const overlay of this.#overlays) overlay.setForwarding(tables);
+    for (const overlay of this.#transports) overlay.setForwarding(tables);
   }
 
   setPairKey(peer: PeerName, key: PairKey): void {
-    for (const overlay of this.#overlays) overlay.setPairKey?.(peer, key);
+    for (const overlay of this.#transports) overlay.setPairKey?.(peer, key);
   }
 
   setPairMtu(peer: PeerName, mtu: number): void {
-    for (const overlay of this.#overlays) overlay.setPairMtu?.(peer, mtu);
+    for (const overlay of this.#transports) overlay.setPairMtu?.(peer, mtu);
   }
 
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
-    for (const overlay of this.#overlays) overlay.setBranches?.(source, branches);
+    for (const overlay of this.#transports) overlay.setBranches?.(source, branches);
   }
 
   forgetPeer(peer: PeerName): void {
-    for (const overlay of this.#overlays) overlay.forgetPeer(peer);
+    for (const overlay of this.#transports) overlay.forgetPeer(peer);
   }
 
   /**
    * Returns the overlay transport in use, or null if the connection is unknown or has no usable
    * transport.
    */
-  choice(connId: number): SelectedTransport | null {
+  selectedTransport(connId: number): SelectedTransport | null {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return null;
     const inUse = selectOverlay(connection.candidates);
     if (inUse === undefined) return null;
-    const preferred = connection.candidates.find(({ overlay }) => overlay === this.#overlays[0]);
+    const preferred = connection.candidates.find(
+      ({ transport }) => transport === this.#transports[0],
+    );
     return {
-      overlay: inUse.overlay.name,
+      transportName: inUse.transport.name,
       reason: explainChoice(connection, inUse),
-      fault: this.#fallbackReason(connection, inUse),
+      fallbackReason: this.#fallbackReason(connection, inUse),
       isPreferredSilent:
         preferred !== inUse && (preferred?.state === 'prepared' || preferred?.state === 'held'),
       attributes: { ...inUse.attributes, ...laneAttributes(connection.candidates) },
     };
   }
 
-  #handleEvent(overlay: OverlayTransport, event: OverlayEvent): void {
+  #handleEvent(overlay: OverlayTransport, event: TransportEvent): void {
     if (!('connId' in event)) {
       this.#actions.push(event);
       return;
     }
     const connection = this.#connections.get(event.connId);
-    const index = connection?.candidates.findIndex((other) => other.overlay === overlay) ?? -1;
+    const index = connection?.candidates.findIndex((other) => other.transport === overlay) ?? -1;
     const candidate = connection?.candidates[index];
     // Events from the data plane thread may still arrive after the connection has closed.
     if (connection === undefined || candidate === undefined || candidate.state === 'failed') return;
     switch (event.type) {
       case 'established':
-        this.#establish(connection, candidate, event.udpFault);
+        this.#markEstablished(connection, candidate, event.udpFault);
         break;
       case 'held':
-        this.#hold(connection, candidate, event.reason);
+        this.#markHeld(connection, candidate, event.reason);
         break;
       case 'control':
         this.#send(connection, index, event.subTag, event.data);
@@ -400,7 +402,7 @@ export class TransportSelector {
         this.#actions.push(event);
         break;
       case 'traffic':
-        for (const { overlay: other, state } of connection.candidates) {
+        for (const { transport: other, state } of connection.candidates) {
           if (state !== 'failed') other.noteTraffic?.(event.connId, event.traffic);
         }
         break;
@@ -408,25 +410,25 @@ export class TransportSelector {
         this.testPath(event.connId);
         break;
       case 'failed':
-        this.#fail(connection, candidate, event.code, event.reason);
+        this.#markFailed(connection, candidate, event.code, event.reason);
     }
     this.#noteSwitch(connection);
   }
 
   #sharePathMtu(
-    { connId, candidates }: ConnectionOverlays,
-    from: Candidate,
+    { connId, candidates }: ConnectionTransports,
+    from: TransportCandidate,
     pathMtu?: number,
   ): void {
     if (pathMtu === undefined) return;
     for (const candidate of candidates) {
       if (candidate !== from && candidate.state !== 'failed') {
-        candidate.overlay.setPathMtu?.(connId, pathMtu);
+        candidate.transport.setPathMtu?.(connId, pathMtu);
       }
     }
   }
 
-  #noteKeys(connection: ConnectionOverlays): void {
+  #noteKeys(connection: ConnectionTransports): void {
     const { connId, newEpoch: epoch, candidates } = connection;
     const isAwaited = candidates.some(({ state, awaitsKey }) => state !== 'failed' && awaitsKey);
     if (epoch === null || isAwaited) return;
@@ -434,67 +436,77 @@ export class TransportSelector {
     this.#actions.push({ type: 'key-ready', connId, epoch });
   }
 
-  #noteSwitch(connection: ConnectionOverlays): void {
+  #noteSwitch(connection: ConnectionTransports): void {
     const inUse = selectOverlay(connection.candidates);
-    if (inUse?.state !== 'established' || inUse.overlay.name === connection.used) return;
-    const isFirst = connection.used === null;
-    connection.used = inUse.overlay.name;
+    if (inUse?.state !== 'established' || inUse.transport.name === connection.lastUsedTransport)
+      return;
+    const isFirst = connection.lastUsedTransport === null;
+    connection.lastUsedTransport = inUse.transport.name;
     if (isFirst) return;
     this.#counters['overlay-switched']++;
     const fault = this.#fallbackReason(connection, inUse);
     const { connId } = connection;
-    this.#actions.push({ type: 'switched', connId, overlay: inUse.overlay.name, fault });
+    this.#actions.push({ type: 'switched', connId, overlay: inUse.transport.name, fault });
   }
 
-  #fallbackReason({ candidates }: ConnectionOverlays, inUse: Candidate): string | null {
-    const best = this.#overlays[0] as OverlayTransport;
-    if (inUse.overlay === best) return null;
-    const candidate = candidates.find(({ overlay }) => overlay === best);
+  #fallbackReason({ candidates }: ConnectionTransports, inUse: TransportCandidate): string | null {
+    const best = this.#transports[0] as OverlayTransport;
+    if (inUse.transport === best) return null;
+    const candidate = candidates.find(({ transport: overlay }) => overlay === best);
     if (candidate === undefined) return 'the peer does not support this transport';
-    return candidate.fault || 'no heartbeat received yet';
+    return candidate.error || 'no heartbeat received yet';
   }
 
-  #establish(connection: ConnectionOverlays, candidate: Candidate, udpFault?: string): void {
+  #markEstablished(
+    connection: ConnectionTransports,
+    candidate: TransportCandidate,
+    udpFault?: string,
+  ): void {
     candidate.state = 'established';
-    if (candidate.overlay.isPartial === true) return;
-    if (!connection.established) this.#counters['overlay-established']++;
+    if (candidate.transport.isPartial === true) return;
+    if (!connection.isEstablished) this.#counters['overlay-established']++;
     else if (udpFault === connection.udpFault) return;
-    connection.established = true;
+    connection.isEstablished = true;
     connection.udpFault = udpFault;
     const { connId } = connection;
     this.#actions.push({
       type: 'established',
       connId,
-      overlay: candidate.overlay.name,
+      overlay: candidate.transport.name,
       ...(udpFault !== undefined && { udpFault }),
     });
   }
 
-  #hold(connection: ConnectionOverlays, candidate: Candidate, reason: string): void {
+  #markHeld(connection: ConnectionTransports, candidate: TransportCandidate, reason: string): void {
     candidate.state = 'held';
-    candidate.fault = reason;
+    candidate.error = reason;
     this.#counters['overlay-held']++;
-    const works = ({ state, overlay }: Candidate): boolean =>
-      state === 'established' && overlay.isPartial !== true;
-    if (candidate.overlay.isPartial === true || connection.candidates.some(works)) return;
-    connection.established = false;
+    const works = ({ state, transport }: TransportCandidate): boolean =>
+      state === 'established' && transport.isPartial !== true;
+    if (candidate.transport.isPartial === true || connection.candidates.some(works)) return;
+    connection.isEstablished = false;
     this.#actions.push({ type: 'held', connId: connection.connId, reason });
   }
 
-  #fail(connection: ConnectionOverlays, candidate: Candidate, code: string, reason: string): void {
+  #markFailed(
+    connection: ConnectionTransports,
+    candidate: TransportCandidate,
+    code: string,
+    reason: string,
+  ): void {
     candidate.state = 'failed';
-    candidate.fault = reason;
+    candidate.error = reason;
     this.#counters['overlay-failed']++;
-    candidate.overlay.stop(connection.connId);
+    candidate.transport.stop(connection.connId);
     this.#noteKeys(connection);
-    const isWhole = ({ state, overlay }: Candidate): boolean =>
-      state !== 'failed' && overlay.isPartial !== true;
-    if (connection.exhausted || connection.candidates.some(isWhole)) return;
-    connection.exhausted = true;
+    const isWhole = ({ state, transport }: TransportCandidate): boolean =>
+      state !== 'failed' && transport.isPartial !== true;
+    if (connection.haveAllFailed || connection.candidates.some(isWhole)) return;
+    connection.haveAllFailed = true;
     this.#actions.push({ type: 'exhausted', connId: connection.connId, code, reason });
   }
 
-  #send({ connId }: ConnectionOverlays, index: number, subTag: number, data: Uint8Array): void {
+  #send({ connId }: ConnectionTransports, index: number, subTag: number, data: Uint8Array): void {
     const payload = encodeOverlayControl({ forwarderIndex: index, subTag, data });
     this.#actions.push({ type: 'send', connId, payload });
   }
@@ -504,8 +516,8 @@ export class TransportSelector {
  * Returns the first established overlay transport, or else the first transport that could still be
  * established.
  */
-function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
-  const candidates = all.filter(({ overlay }) => overlay.isLane !== true);
+function selectOverlay(all: readonly TransportCandidate[]): TransportCandidate | undefined {
+  const candidates = all.filter(({ transport }) => transport.isLane !== true);
   return (
     candidates.find(({ state }) => state === 'established') ??
     candidates.find(({ state }) => state === 'prepared') ??
@@ -518,21 +530,21 @@ function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
  * that carries a share of the traffic. The attributes give the number of working lanes and the
  * names of the blocked lanes.
  */
-function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
-  const namesOf = (wanted: Candidate['state']): string[] =>
-    candidates.flatMap(({ overlay, state }) =>
-      overlay.isLane === true && state === wanted ? overlay.name : [],
+function laneAttributes(candidates: readonly TransportCandidate[]): TransportAttributes {
+  const namesOf = (wanted: TransportCandidate['state']): string[] =>
+    candidates.flatMap(({ transport, state }) =>
+      transport.isLane === true && state === wanted ? transport.name : [],
     );
   const lanes = namesOf('established').length;
   const blocked = namesOf('held').join(',');
   return { ...(lanes > 0 && { lanes }), ...(blocked !== '' && { blocked }) };
 }
 
-function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string {
-  const name = inUse.overlay.name;
-  const problems = connection.candidates.flatMap(({ overlay, state, fault }) => {
-    if (state === 'failed') return [`${overlay.name} failed: ${fault}`];
-    return state === 'held' ? [`${overlay.name} is currently not working: ${fault}`] : [];
+function explainChoice(connection: ConnectionTransports, inUse: TransportCandidate): string {
+  const name = inUse.transport.name;
+  const problems = connection.candidates.flatMap(({ transport: overlay, state, error }) => {
+    if (state === 'failed') return [`${overlay.name} failed: ${error}`];
+    return state === 'held' ? [`${overlay.name} is currently not working: ${error}`] : [];
   });
   const suffix = problems.length === 0 ? '' : ` (${problems.join('; ')})`;
   if (inUse.state !== 'established') {
@@ -541,7 +553,7 @@ function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string
   const better = connection.candidates
     .slice(0, connection.candidates.indexOf(inUse))
     .filter(({ state }) => state === 'prepared')
-    .map(({ overlay }) => overlay.name);
+    .map(({ transport: overlay }) => overlay.name);
   if (better.length > 0) {
     return `${name} is in use because the preferred transport, ${better.join(', ')}, is not working yet${suffix}.`;
   }

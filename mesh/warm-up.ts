@@ -52,7 +52,12 @@ export function warmUpMesh({ ciphers }: Pick<MeshOptions, 'ciphers'>, deps: Warm
       ciphers,
       extraFeatures: {},
     };
-    return new Mesh(options, { random, clock, log: silentLogger, overlays: [createIdleOverlay()] });
+    return new Mesh(options, {
+      random,
+      clock,
+      log: silentLogger,
+      transports: [createIdleOverlay()],
+    });
   };
   const initiator = createMesh(1);
   const responder = createMesh(2);

@@ -18,7 +18,7 @@ export interface MulticastReportInput {
   }[];
 }
 
-type Group = MulticastStatusReport['Groups'][number];
+type GroupReport = MulticastStatusReport['Groups'][number];
 
 export function buildMulticastReport(
   { status, workloads }: MulticastReportInput,
@@ -38,7 +38,7 @@ export function buildMulticastReport(
       Reason === 'multicast-limit' ? [[Port, Frames]] : [],
     ),
   );
-  const groups = new Map<string, { -readonly [K in keyof Group]: Group[K] }>(
+  const groups = new Map<string, { -readonly [K in keyof GroupReport]: GroupReport[K] }>(
     status.groups.map(({ group, listeners }) => [
       group,
       {
@@ -68,7 +68,7 @@ export function buildMulticastReport(
   }
   return {
     Groups: [...groups.values()],
-    FloodedHosts: status.everything.map(({ host: peer, reason }) => ({
+    FloodedHosts: status.hostsReceivingAllGroups.map(({ host: peer, reason }) => ({
       ...host(peer),
       Reason: reason,
     })),

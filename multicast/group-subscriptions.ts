@@ -47,7 +47,7 @@ export interface GroupSubscriptionTableDeps {
 
 interface GroupRecord {
   readonly uid: bigint;
-  readonly needs: MulticastSubscription;
+  readonly subscription: MulticastSubscription;
 }
 
 export class GroupSubscriptionTable {
@@ -55,7 +55,7 @@ export class GroupSubscriptionTable {
    * Called when a remote host's multicast subscriptions change. `needs` is null if the host's
    * subscriptions are unknown, in which case it must be sent every group.
    */
-  onNeeds: (host: PeerName, needs: MulticastSubscription | null) => void = () => {};
+  onSubscriptionChanged: (host: PeerName, needs: MulticastSubscription | null) => void = () => {};
   readonly #deps: GroupSubscriptionTableDeps;
   /**
    * The latest list of multicast subscriptions that each host has published, even if the host has
@@ -66,8 +66,8 @@ export class GroupSubscriptionTable {
    * The multicast subscriptions that currently apply to each host. Subscriptions published before a
    * host's last restart are excluded.
    */
-  readonly #known = new Map<PeerName, MulticastSubscription>();
-  #pairs = 0;
+  readonly #activeSubscriptions = new Map<PeerName, MulticastSubscription>();
+  #hostGroupPairCount = 0;
 
   constructor(deps: GroupSubscriptionTableDeps) {
     this.#deps = deps;
@@ -85,18 +85,18 @@ export class GroupSubscriptionTable {
    * Returns the multicast groups that a host subscribes to. Returns null if the host has published
    * no subscriptions since it started, in which case it must be sent every group.
    */
-  of(host: PeerName): MulticastSubscription | null {
-    return this.#known.get(host) ?? null;
+  subscriptionOf(host: PeerName): MulticastSubscription | null {
+    return this.#activeSubscriptions.get(host) ?? null;
   }
 
   /** Publishes this host's multicast subscriptions to the other hosts. */
-  write(self: PeerName, needs: MulticastSubscription): void {
-    this.#known.set(self, needs);
+  publish(self: PeerName, subscription: MulticastSubscription): void {
+    this.#activeSubscriptions.set(self, subscription);
     const uid = this.#deps.uidOf(self) ?? 0n;
     this.#deps.records.publish(
       HOST_RECORD_TYPE.groups,
       0,
-      encodeMulticastSubscriptions({ uid, needs }),
+      encodeMulticastSubscriptions({ uid, subscription }),
     );
   }
 
@@ -111,27 +111,28 @@ export class GroupSubscriptionTable {
   #revalidate(host: PeerName): void {
     const record = this.#records.get(host);
     const isCurrent = record !== undefined && this.#deps.uidOf(host) === record.uid;
-    const before = this.of(host);
-    if (before === (isCurrent ? record.needs : null)) return;
-    this.#pairs -= countOf(before);
-    this.#known.delete(host);
+    const before = this.subscriptionOf(host);
+    if (before === (isCurrent ? record.subscription : null)) return;
+    this.#hostGroupPairCount -= countOf(before);
+    this.#activeSubscriptions.delete(host);
     if (isCurrent) {
-      const exceedsLimit = this.#pairs + countOf(record.needs) > MAX_PAIRS;
-      const needs = exceedsLimit ? 'network-limit' : record.needs;
-      this.#pairs += countOf(needs);
-      this.#known.set(host, needs);
+      const exceedsLimit = this.#hostGroupPairCount + countOf(record.subscription) > MAX_PAIRS;
+      const needs = exceedsLimit ? 'network-limit' : record.subscription;
+      this.#hostGroupPairCount += countOf(needs);
+      this.#activeSubscriptions.set(host, needs);
     }
-    this.onNeeds(host, this.of(host));
+    this.onSubscriptionChanged(host, this.subscriptionOf(host));
   }
 }
 
 const countOf = (needs: MulticastSubscription | null): number =>
   needs === null || typeof needs === 'string' ? 0 : needs.size;
 
-export function encodeMulticastSubscriptions({ uid, needs }: GroupRecord): Uint8Array {
+export function encodeMulticastSubscriptions({ uid, subscription }: GroupRecord): Uint8Array {
   const writer = new ByteWriter().u64be(uid);
-  if (typeof needs === 'string') return writer.u8(1).bytes(encodeUtf8(needs)).finish();
-  const groups = [...needs].sort();
+  if (typeof subscription === 'string')
+    return writer.u8(1).bytes(encodeUtf8(subscription)).finish();
+  const groups = [...subscription].sort();
   const ofFamily = (family: IpFamily): MulticastGroup[] =>
     groups.filter((group) => getMulticastGroupFamily(group) === family);
   writer.u8(0).u16be(ofFamily(4).length);
@@ -149,7 +150,7 @@ export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
   if (reader.u8() !== 0) {
     return {
       uid,
-      needs: parseReasonCode(MULTICAST_FLOOD_REASONS, decodeUtf8(reader.rest())),
+      subscription: parseReasonCode(MULTICAST_FLOOD_REASONS, decodeUtf8(reader.rest())),
     };
   }
   const groups = new Set<MulticastGroup>();
@@ -164,5 +165,5 @@ export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
   };
   for (let left = reader.u16be(); left > 0; left--) read(4);
   while (reader.remainingBytes > 0) read(6);
-  return { uid, needs: groups };
+  return { uid, subscription: groups };
 }

@@ -30,10 +30,12 @@ export interface MulticastDeps extends MulticastServiceDeps {
   readonly dataPlaneStatus: () => Promise<Pick<DataPlaneStatus, 'streams'> | null>;
   readonly listWorkloads: () => Promise<readonly LocalWorkload[]>;
   /** Returns the drop counters of the bridge ports. */
-  readonly ports: () => PortSecurityReport;
+  readonly portSecurityReport: () => PortSecurityReport;
 }
 
-export interface MulticastFeature extends RouterFeature, Pick<MulticastService, 'needEverything'> {}
+export interface MulticastFeature
+  extends RouterFeature,
+    Pick<MulticastService, 'setReceiveAllGroups'> {}
 
 /**
  * Creates the multicast feature. Call this before the mesh starts, so that no host's group
@@ -58,12 +60,12 @@ export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps)
         listeners.some((listener) => listener.workloads.length > 0),
       );
       const workloads = hasSenders || hasListeners ? await workloadNames() : [];
-      const ports = hasSenders ? deps.ports() : null;
+      const ports = hasSenders ? deps.portSecurityReport() : null;
       const section = buildMulticastReport({ status, workloads }, streams, ports, nicknameOf);
       return { extras: { Multicast: section } };
     },
     registerMetrics: registerMulticastMetrics,
-    needEverything: (component, reason) => service.needEverything(component, reason),
+    setReceiveAllGroups: (component, reason) => service.setReceiveAllGroups(component, reason),
     stop: () => service.stop(),
   };
 }

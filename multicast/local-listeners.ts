@@ -74,15 +74,15 @@ const STALL_MS = 10_000;
  */
 const OVERFLOW_MS = 60_000;
 
-interface Membership {
+interface GroupListeners {
   /** Time of the last report from each listener. */
-  readonly listeners: Map<Mac, number>;
+  readonly lastReportMsByMac: Map<Mac, number>;
   /**
    * The state of the last member queries, which are sent after the group's last listener leaves.
    * `nextMs` is the time of the next query or timeout.
    * The field is null while the group has listeners.
    */
-  search: { queriesSent: number; nextMs: number } | null;
+  lastMemberQuery: { queriesSent: number; nextMs: number } | null;
 }
 
 export class LocalMulticastListenerTable {
@@ -90,19 +90,19 @@ export class LocalMulticastListenerTable {
    * The local listeners of each multicast group. Holds at most MAX_MULTICAST_GROUPS groups and
    * MAX_LISTENERS listeners.
    */
-  readonly #groups = new Map<MulticastGroup, Membership>();
+  readonly #groups = new Map<MulticastGroup, GroupListeners>();
   #listenerCount = 0;
   /**
    * The time at which each local multicast router or querier was last seen. Holds at most
    * MAX_ROUTERS entries.
    */
-  readonly #routers = new Map<Mac, number>();
+  readonly #lastSeenMsByRouter = new Map<Mac, number>();
   /**
    * IGMP and MLD queries waiting to be returned by `pollQuery`. The caller empties the queue after
    * every event.
    */
   readonly #queries: MulticastMembershipQuery[] = [];
-  readonly #queryLimit: TokenBucket;
+  readonly #queryRateLimiter: TokenBucket;
   #incompleteReason: MulticastFloodReason | null = null;
   /** Number of startup queries sent since the table was reset. */
   #startupQueriesSent = 0;
@@ -110,7 +110,7 @@ export class LocalMulticastListenerTable {
   #sweepAtMs = 0;
 
   constructor(nowMs: number) {
-    this.#queryLimit = new TokenBucket(QUERY_LIMIT, nowMs);
+    this.#queryRateLimiter = new TokenBucket(QUERY_LIMIT, nowMs);
     this.#reset('starting', nowMs, nowMs);
   }
 
@@ -128,7 +128,7 @@ export class LocalMulticastListenerTable {
   }
 
   listenersOf(group: MulticastGroup): readonly Mac[] {
-    return [...(this.#groups.get(group)?.listeners.keys() ?? [])];
+    return [...(this.#groups.get(group)?.lastReportMsByMac.keys() ?? [])];
   }
 
   /**
@@ -136,17 +136,20 @@ export class LocalMulticastListenerTable {
    * from other hosts.
    */
   get hasRouter(): boolean {
-    return this.#routers.size > 0;
+    return this.#lastSeenMsByRouter.size > 0;
   }
 
-  handle(message: MulticastSnoopingEvent, nowMs: number): void {
+  handleMessage(message: MulticastSnoopingEvent, nowMs: number): void {
     switch (message.type) {
       case 'report':
         for (const report of message.reports) this.#handleReport(report, message.mac, nowMs);
         return;
       case 'router':
-        if (this.#routers.size < MAX_ROUTERS || this.#routers.has(message.mac)) {
-          this.#routers.set(message.mac, nowMs);
+        if (
+          this.#lastSeenMsByRouter.size < MAX_ROUTERS ||
+          this.#lastSeenMsByRouter.has(message.mac)
+        ) {
+          this.#lastSeenMsByRouter.set(message.mac, nowMs);
         }
         return;
       case 'arrived':
@@ -177,10 +180,11 @@ export class LocalMulticastListenerTable {
 
   handleTimeout(nowMs: number): void {
     if (nowMs - this.#sweepAtMs > STALL_MS) this.#reset('stalled', nowMs, nowMs);
-    if (nowMs >= this.#sweepAtMs) this.#sweep(nowMs);
+    if (nowMs >= this.#sweepAtMs) this.#expireListeners(nowMs);
     if (nowMs >= this.#queryAtMs) this.#sendGeneralQuery(nowMs);
-    for (const [group, { search }] of this.#groups) {
-      if (search !== null && nowMs >= search.nextMs) this.#queryLastMember(group, search, nowMs);
+    for (const [group, { lastMemberQuery }] of this.#groups) {
+      if (lastMemberQuery !== null && nowMs >= lastMemberQuery.nextMs)
+        this.#queryLastMember(group, lastMemberQuery, nowMs);
     }
   }
 
@@ -189,9 +193,9 @@ export class LocalMulticastListenerTable {
       { atMs: this.#queryAtMs, reason: 'general-query' },
       { atMs: this.#sweepAtMs, reason: 'listener-expiry' },
     ) as TimerDeadline;
-    for (const { search } of this.#groups.values()) {
-      if (search !== null && search.nextMs < next.atMs) {
-        next = { atMs: search.nextMs, reason: 'last-member-query' };
+    for (const { lastMemberQuery } of this.#groups.values()) {
+      if (lastMemberQuery !== null && lastMemberQuery.nextMs < next.atMs) {
+        next = { atMs: lastMemberQuery.nextMs, reason: 'last-member-query' };
       }
     }
     return next;
@@ -209,7 +213,7 @@ export class LocalMulticastListenerTable {
 
   #handleReport({ group, isLeaving }: MulticastMembershipReport, mac: Mac, nowMs: number): void {
     const known = this.#groups.get(group);
-    const hasListened = known?.listeners.has(mac) === true;
+    const hasListened = known?.lastReportMsByMac.has(mac) === true;
     if (isLeaving) {
       if (hasListened) this.#remove(known, mac, nowMs);
       return;
@@ -219,17 +223,18 @@ export class LocalMulticastListenerTable {
       this.#reset('host-limit', nowMs, nowMs + OVERFLOW_MS);
       return;
     }
-    const membership = known ?? { listeners: new Map(), search: null };
+    const membership = known ?? { lastReportMsByMac: new Map(), lastMemberQuery: null };
     if (!hasListened) this.#listenerCount++;
-    membership.listeners.set(mac, nowMs);
-    membership.search = null;
+    membership.lastReportMsByMac.set(mac, nowMs);
+    membership.lastMemberQuery = null;
     this.#groups.set(group, membership);
   }
 
-  #remove(membership: Membership, mac: Mac, nowMs: number): void {
-    membership.listeners.delete(mac);
+  #remove(membership: GroupListeners, mac: Mac, nowMs: number): void {
+    membership.lastReportMsByMac.delete(mac);
     this.#listenerCount--;
-    if (membership.listeners.size === 0) membership.search = { queriesSent: 0, nextMs: nowMs };
+    if (membership.lastReportMsByMac.size === 0)
+      membership.lastMemberQuery = { queriesSent: 0, nextMs: nowMs };
   }
 
   #queryLastMember(
@@ -246,14 +251,14 @@ export class LocalMulticastListenerTable {
       if (wasQueued) search.queriesSent++;
       search.nextMs = wasQueued
         ? nowMs + LAST_MEMBER_INTERVAL_MS
-        : this.#queryLimit.nextTokenMs(nowMs);
+        : this.#queryRateLimiter.nextTokenMs(nowMs);
     } else if (nowMs > search.nextMs + LATE_MS) search.nextMs = nowMs + LATE_MS;
     else this.#groups.delete(group);
   }
 
   /** Queues a query. Returns false if the rate limit is exceeded. */
   #queueQuery(query: MulticastMembershipQuery, nowMs: number): boolean {
-    const isAllowed = this.#queryLimit.tryTake(nowMs);
+    const isAllowed = this.#queryRateLimiter.tryTake(nowMs);
     if (isAllowed) this.#queries.push(query);
     return isAllowed;
   }
@@ -273,13 +278,13 @@ export class LocalMulticastListenerTable {
     this.#queryAtMs = nowMs + (isFirst ? STARTUP_INTERVAL_MS : QUERY_INTERVAL_MS);
   }
 
-  #sweep(nowMs: number): void {
+  #expireListeners(nowMs: number): void {
     this.#sweepAtMs = nowMs + SWEEP_MS;
-    for (const [mac, heardMs] of this.#routers) {
-      if (nowMs - heardMs > ROUTER_LIFETIME_MS) this.#routers.delete(mac);
+    for (const [mac, heardMs] of this.#lastSeenMsByRouter) {
+      if (nowMs - heardMs > ROUTER_LIFETIME_MS) this.#lastSeenMsByRouter.delete(mac);
     }
     for (const membership of this.#groups.values()) {
-      for (const [mac, heardMs] of membership.listeners) {
+      for (const [mac, heardMs] of membership.lastReportMsByMac) {
         if (nowMs - heardMs > LIFETIME_MS) this.#remove(membership, mac, nowMs);
       }
     }

@@ -46,13 +46,13 @@ export function registerMulticastMetrics(
   });
 }
 
-type Sender = MulticastStatusReport['Groups'][number]['Senders'][number];
+type GroupSenderReport = MulticastStatusReport['Groups'][number]['Senders'][number];
 
 function groupsOf(report: RouterStatusReport): MulticastStatusReport['Groups'] {
   return report.WeaveNet?.Multicast?.Groups ?? [];
 }
 
-function perStream(read: (sender: Sender) => number) {
+function perStream(read: (sender: GroupSenderReport) => number) {
   return (report: RouterStatusReport): MetricSample[] =>
     groupsOf(report).flatMap(({ Group: group, Senders }) =>
       Senders.map((sender) => [{ workload: sender.Workload, group }, read(sender)]),

@@ -56,8 +56,10 @@ export class MulticastService {
    * Requests that this host receive every multicast group, or withdraws the request if `reason` is
    * null. Each component's request is tracked separately.
    */
-  needEverything(component: string, reason: MulticastFloodReason | null): void {
-    this.#run(() => this.#table.needEverything(component, reason, this.#deps.env.clock.nowMs()));
+  setReceiveAllGroups(component: string, reason: MulticastFloodReason | null): void {
+    this.#run(() =>
+      this.#table.setReceiveAllGroups(component, reason, this.#deps.env.clock.nowMs()),
+    );
   }
 
   stop(): void {

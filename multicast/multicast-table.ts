@@ -56,7 +56,7 @@ export interface MulticastStatus {
   /** The groups that have listeners, sorted by address. */
   readonly groups: readonly MulticastGroupStatus[];
   /** The hosts that receive every group, each with a user-facing reason. */
-  readonly everything: readonly { readonly host: PeerName; readonly reason: string }[];
+  readonly hostsReceivingAllGroups: readonly { readonly host: PeerName; readonly reason: string }[];
 }
 
 interface MulticastGroupStatus {
@@ -79,13 +79,13 @@ export class MulticastTable {
   onAction: (action: MulticastAction) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #deps: MulticastTableDeps;
-  readonly #local: LocalMulticastListenerTable;
+  readonly #localListeners: LocalMulticastListenerTable;
   readonly #subscriptions: GroupSubscriptionTable;
   /**
    * Requests from other components for this host to receive every multicast group. The key is the
    * component's name and the value is its reason.
    */
-  readonly #reasons = new Map<string, MulticastFloodReason>();
+  readonly #floodReasonByComponent = new Map<string, MulticastFloodReason>();
   readonly #publishLimit: TokenBucket;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
   /**
@@ -102,10 +102,10 @@ export class MulticastTable {
   constructor(localPeer: PeerName, deps: MulticastTableDeps, nowMs: number) {
     this.#localPeer = localPeer;
     this.#deps = deps;
-    this.#local = new LocalMulticastListenerTable(nowMs);
+    this.#localListeners = new LocalMulticastListenerTable(nowMs);
     this.#publishLimit = new TokenBucket(PUBLISH_LIMIT, nowMs);
     this.#subscriptions = new GroupSubscriptionTable(deps);
-    this.#subscriptions.onNeeds = (host, needs) => {
+    this.#subscriptions.onSubscriptionChanged = (host, needs) => {
       const macs =
         needs === null || typeof needs === 'string' ? null : [...needs].map(multicastGroupToMac);
       this.onAction({ type: 'needs', host, macs });
@@ -114,8 +114,8 @@ export class MulticastTable {
 
   /** Handles an IGMP or MLD event from the local bridge. */
   handleMessage(message: MulticastSnoopingEvent, nowMs: number): void {
-    this.#local.handle(message, nowMs);
-    this.#handleLocal(nowMs);
+    this.#localListeners.handleMessage(message, nowMs);
+    this.#handleLocalListenersChanged(nowMs);
   }
 
   /**
@@ -130,16 +130,16 @@ export class MulticastTable {
    * Requests that this host receive every multicast group, or withdraws the request if `reason` is
    * null. Each component's request is tracked separately.
    */
-  needEverything(component: string, reason: MulticastFloodReason | null, nowMs: number): void {
-    if (reason === null) this.#reasons.delete(component);
-    else this.#reasons.set(component, reason);
+  setReceiveAllGroups(component: string, reason: MulticastFloodReason | null, nowMs: number): void {
+    if (reason === null) this.#floodReasonByComponent.delete(component);
+    else this.#floodReasonByComponent.set(component, reason);
     this.#schedulePublish(nowMs);
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#local.nextTimeout().atMs <= nowMs) {
-      this.#local.handleTimeout(nowMs);
-      this.#handleLocal(nowMs);
+    if (this.#localListeners.nextTimeout().atMs <= nowMs) {
+      this.#localListeners.handleTimeout(nowMs);
+      this.#handleLocalListenersChanged(nowMs);
     }
     if (this.#publishAtMs !== null && this.#publishAtMs <= nowMs) this.#publish(nowMs);
   }
@@ -147,22 +147,26 @@ export class MulticastTable {
   nextTimeout(): TimerDeadline {
     const publish =
       this.#publishAtMs === null ? null : { atMs: this.#publishAtMs, reason: 'publish-groups' };
-    return earliestTimeout(this.#local.nextTimeout(), publish) as TimerDeadline;
+    return earliestTimeout(this.#localListeners.nextTimeout(), publish) as TimerDeadline;
   }
 
   status(): MulticastStatus {
     const groups = new Map<MulticastGroup, { host: PeerName; workloads: readonly Mac[] }[]>();
-    const everything: { host: PeerName; reason: string }[] = [];
+    const hostsReceivingAllGroups: { host: PeerName; reason: string }[] = [];
     for (const host of this.#deps.hosts()) {
       const isLocal = host === this.#localPeer;
-      const needs = isLocal ? this.#localSubscription : this.#subscriptions.of(host);
-      if (needs === null) everything.push({ host, reason: NO_RECORD_REASON });
+      const needs = isLocal ? this.#localSubscription : this.#subscriptions.subscriptionOf(host);
+      if (needs === null) hostsReceivingAllGroups.push({ host, reason: NO_RECORD_REASON });
       else if (typeof needs === 'string')
-        everything.push({ host, reason: MULTICAST_FLOOD_REASONS[needs] });
-      const listed = isLocal ? this.#local.groups : typeof needs === 'string' ? [] : (needs ?? []);
+        hostsReceivingAllGroups.push({ host, reason: MULTICAST_FLOOD_REASONS[needs] });
+      const listed = isLocal
+        ? this.#localListeners.groups
+        : typeof needs === 'string'
+          ? []
+          : (needs ?? []);
       for (const group of listed) {
         const listeners = groups.get(group) ?? [];
-        listeners.push({ host, workloads: isLocal ? this.#local.listenersOf(group) : [] });
+        listeners.push({ host, workloads: isLocal ? this.#localListeners.listenersOf(group) : [] });
         groups.set(group, listeners);
       }
     }
@@ -172,13 +176,13 @@ export class MulticastTable {
         group: formatMulticastGroup(group),
         listeners,
       })),
-      everything,
+      hostsReceivingAllGroups,
     };
   }
 
   get #localSubscription(): MulticastSubscription {
-    const [reason = this.#local.incompleteReason] = this.#reasons.values();
-    return reason ?? new Set(this.#local.groups);
+    const [reason = this.#localListeners.incompleteReason] = this.#floodReasonByComponent.values();
+    return reason ?? new Set(this.#localListeners.groups);
   }
 
   #schedulePublish(nowMs: number): void {
@@ -189,13 +193,13 @@ export class MulticastTable {
    * Sends any pending IGMP and MLD queries, and schedules an update of the published subscriptions.
    * Called whenever local group membership may have changed.
    */
-  #handleLocal(nowMs: number): void {
+  #handleLocalListenersChanged(nowMs: number): void {
     this.#schedulePublish(nowMs);
-    let question = this.#local.pollQuery();
-    for (; question !== null; question = this.#local.pollQuery()) {
+    let question = this.#localListeners.pollQuery();
+    for (; question !== null; question = this.#localListeners.pollQuery()) {
       this.onAction({ type: 'ask', question });
     }
-    const isWanted = this.#local.hasRouter;
+    const isWanted = this.#localListeners.hasRouter;
     if (isWanted === this.#deliversReports) return;
     this.#deliversReports = isWanted;
     this.onAction({ type: 'hear-reports', isWanted });
@@ -204,7 +208,7 @@ export class MulticastTable {
   #publish(nowMs: number): void {
     this.#publishAtMs = null;
     // A host that has published nothing receives all groups, like a host that is starting.
-    const published = this.#subscriptions.of(this.#localPeer) ?? 'starting';
+    const published = this.#subscriptions.subscriptionOf(this.#localPeer) ?? 'starting';
     let needs = this.#localSubscription;
     if (nowMs < this.#backoffUntilMs) {
       this.#publishAtMs = this.#backoffUntilMs;
@@ -220,7 +224,7 @@ export class MulticastTable {
       this.#backoffUntilMs = nowMs + BACKOFF_MS;
       this.#publishAtMs = this.#backoffUntilMs;
     }
-    this.#subscriptions.write(this.#localPeer, needs);
+    this.#subscriptions.publish(this.#localPeer, needs);
   }
 }
 

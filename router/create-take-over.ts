@@ -94,7 +94,7 @@ function buildProbeOptions({ config, members }: RouterInstanceContext): Handshak
   return {
     minVersion: chooseMinProtocolVersion(config, password?.psk ?? null),
     maxVersion: config.maxProtocolVersion,
-    addresses: config.host,
+    sourceAddresses: config.host,
     password,
     extraFeatures: buildHandshakeFeatures(config),
     // The probe normally checks that the peer supports one of the configured ciphers. Skip that

@@ -8,7 +8,7 @@ import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
-import type { MembersStore } from '../membership/index.js';
+import type { MembershipStore } from '../membership/index.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { IdentityChange } from './peers/change-identity.js';
 import type { StateStore } from './state/state-store.js';
@@ -52,7 +52,7 @@ export interface RouterInstanceContext {
   readonly version: string;
   readonly env: Env;
   readonly store: StateStore;
-  readonly members: MembersStore;
+  readonly members: MembershipStore;
   /**
    * Collects the cleanup functions to run on shutdown. Each component registers its own function
    * when it starts.

@@ -195,7 +195,7 @@ export class RouterInstance {
       dataPlane: dataPlane.sleeve,
       dataPlaneStatus: dataPlane.status,
       listWorkloads: () => workloads.attachments.listWorkloads(),
-      ports: () => host.portSecurity.report(),
+      portSecurityReport: () => host.portSecurity.report(),
     });
     this.#use('multicast groups', multicast);
     const roundTrips = subscribeToPeerRtts(mesh, env);
@@ -227,10 +227,10 @@ export class RouterInstance {
     const { ipam, names, vms } = workloads;
     if (peers.naming !== null) peers.naming.dns = names;
 
-    const nodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
+    const kubernetesNodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
     const membership = startMembership(this.context, peers, {
       ipam,
-      nodeOf,
+      kubernetesNodeOf,
       describeEndingNames: (hosts) => allow.describeRemoval(hosts),
       ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
     });
@@ -348,7 +348,7 @@ export class RouterInstance {
     peers.peering.storeRun();
     dataPlane.storePassedTests();
     found.watch((floodMulticastReason) =>
-      multicast.needEverything('workloads', floodMulticastReason),
+      multicast.setReceiveAllGroups('workloads', floodMulticastReason),
     );
     peers.peering.watchHost();
     this.#isReady = true;

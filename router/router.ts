@@ -6,7 +6,7 @@ import { systemClock } from '../core/clock.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
-import { type ConfiguredPassword, MembersStore } from '../membership/index.js';
+import { type ConfiguredPassword, MembershipStore } from '../membership/index.js';
 import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
@@ -46,7 +46,7 @@ export class Router {
     const store = new StateStore({ dbPrefix }, deps);
     const isKubernetesNode = config.kubernetes !== null;
     const resetCommand = (): string => formatResetCommand(dbPrefix);
-    const members = new MembersStore(
+    const members = new MembershipStore(
       {
         dbPrefix,
         resetCommand,

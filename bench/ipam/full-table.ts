@@ -74,7 +74,7 @@ export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
 
 function startAllocator(dbPrefix: string): { runner: IpamRunner; client: IpamClient } {
   const localPeer = 1 as PeerName;
-  const machine = new Allocator(
+  const allocator = new Allocator(
     {
       localPeer,
       nickname: 'host1',
@@ -99,9 +99,13 @@ function startAllocator(dbPrefix: string): { runner: IpamRunner; client: IpamCli
   );
   const log = silentLogger;
   const store = new IpamFileStore({ dbPrefix }, { log });
-  const runner = new IpamRunner({ machine, store, clock: systemClock, readClocks, log });
-  runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
-  return { runner, client: new IpamClient({ machine, runner, clock: systemClock }) };
+  const runner = new IpamRunner({ allocator, store, clock: systemClock, readClocks, log });
+  runner.start(null, [], {
+    unicast: () => true,
+    broadcast: () => {},
+    sendToRandomNeighbours: () => {},
+  });
+  return { runner, client: new IpamClient({ allocator, runner, clock: systemClock }) };
 }
 
 async function fill(client: IpamClient, addresses: number): Promise<void> {

@@ -85,7 +85,7 @@ export class SimulatedAllocators {
     const merge = (payload: Uint8Array) => this.#merge(decodeIpamState(payload));
     return {
       name: IPAM_CHANNEL,
-      parts: { digests: () => new Map([[0, this.#digest()]]), stateOf: state },
+      digestSync: { digests: () => new Map([[0, this.#digest()]]), stateOf: state },
       completeState: state,
       onGossip: merge,
       onGossipBroadcast: merge,

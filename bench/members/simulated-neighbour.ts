@@ -50,7 +50,10 @@ class SharedGossip extends Gossip {
       // for each periodic digest comparison.
       randomNeighbours: () => (Math.random() < 0.5 ? [deps.router] : []),
     };
-    super({ localPeer }, { ...gossipDeps, routes: () => routes, fewLinked: () => [] });
+    super(
+      { localPeer },
+      { ...gossipDeps, routes: () => routes, poorlyConnectedNeighbours: () => [] },
+    );
     this.#deps = deps;
     for (const channel of deps.channels) this.senders.set(channel.name, super.register(channel));
   }
@@ -60,10 +63,10 @@ class SharedGossip extends Gossip {
     const ignore = (): void => {};
     return {
       ...NOOP_GOSSIP_SENDER,
-      neighbour: ignore,
+      sendToNeighbour: ignore,
       spreadLimited: ignore,
-      compare: ignore,
-      fetch: ignore,
+      compareDigests: ignore,
+      requestStateParts: ignore,
     };
   }
 
@@ -88,8 +91,8 @@ class SharedGossip extends Gossip {
     return this.#connections.values();
   }
 
-  override next(connId: number): GossipMessage | null {
-    return this.outbox.shift() ?? super.next(connId);
+  override takeNextMessage(connId: number): GossipMessage | null {
+    return this.outbox.shift() ?? super.takeNextMessage(connId);
   }
 }
 
@@ -146,7 +149,7 @@ export class SimulatedNeighbour {
 
   /** Starts a digest comparison with the router. */
   compare(channel: string): void {
-    this.#gossip?.senders.get(channel)?.compare(null);
+    this.#gossip?.senders.get(channel)?.compareDigests(null);
     this.#schedule();
   }
 

@@ -33,7 +33,7 @@ import {
 import { SimulatedNeighbour } from './simulated-neighbour.js';
 
 /** Simulated members sign their messages, but skip verification to save time. */
-const DEPS = { random: systemRandom, wallMs: Date.now, isSigned: () => true };
+const DEPS = { random: systemRandom, wallMs: Date.now, verifySignature: () => true };
 /** How long hosts wait before they announce links, or compare digests after a change. */
 const ANNOUNCE_MS = 1_000;
 /** The simulated per-hop propagation delay of a topology update. */
@@ -62,7 +62,7 @@ export class SimulatedNetwork {
    * peer, so it is given a placeholder that is never sent.
    */
   readonly #table = new PeerTable(
-    { self: { name: UNKNOWN_PEER, nickname: '', uid: 0n, shortId: null } },
+    { localPeer: { name: UNKNOWN_PEER, nickname: '', uid: 0n, shortId: null } },
     DEPS,
   );
   /** The simulated members that the router has dialled so far, keyed by underlay address. */
@@ -76,11 +76,11 @@ export class SimulatedNetwork {
     this.#trustChannel = new TrustRecordChannel(this.#trust, () => []);
     this.#records = new RecordStore({
       ...DEPS,
-      self: UNKNOWN_PEER,
+      localPeer: UNKNOWN_PEER,
       keys: this.#trust,
       isPresent: (name) => this.#isPresent(name),
       nowMs: () => systemClock.nowMs(),
-      count: () => {},
+      countEvent: () => {},
     });
     setInterval(() => this.#records.handleTimeout(systemClock.nowMs()), 100);
     this.#allocators = new SimulatedAllocators({
@@ -165,7 +165,7 @@ export class SimulatedNetwork {
     this.#trust.removeWorkers([member.name]);
     this.#gossipLastTrustRecord();
     this.#members.delete(member.name);
-    this.#records.reviewSoon();
+    this.#records.scheduleRecheck();
     await sleep(ANNOUNCE_MS);
     this.#compare(this.#trustChannel.name);
     // After a removal, every host republishes its topology entry. An update this large is not
@@ -272,11 +272,12 @@ export class SimulatedNetwork {
     const isPresent = (name: number): boolean => this.#isPresent(name as PeerName);
     return {
       name: channel.name,
-      startsOwnComparison: true,
+      startsOwnDigestSync: true,
       onGossip: (...message) => channel.onGossip(...message),
-      parts: {
-        digests: () => new Map([...channel.parts.digests()].filter(([name]) => isPresent(name))),
-        stateOf: (names) => channel.parts.stateOf(new Set([...names].filter(isPresent))),
+      digestSync: {
+        digests: () =>
+          new Map([...channel.digestSync.digests()].filter(([name]) => isPresent(name))),
+        stateOf: (names) => channel.digestSync.stateOf(new Set([...names].filter(isPresent))),
       },
     };
   }

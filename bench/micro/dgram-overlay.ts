@@ -12,9 +12,9 @@ import { DataPlane } from '../../fastdp/data-plane.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
 import type {
   ForwardingTables,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import { DiscardingTapPort } from './ports.js';
 
@@ -53,7 +53,7 @@ class DgramPort implements DatagramPort {
 
 export class DgramOverlay implements OverlayTransport {
   readonly name = 'sleeve';
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   readonly #socket = createSocket('udp4');
   readonly #plane: DataPlane;
   #timer: NodeJS.Timeout | null = null;
@@ -77,7 +77,7 @@ export class DgramOverlay implements OverlayTransport {
     this.#socket.bind(port, host);
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.#plane.prepare(peering);
     this.#flushAndSchedule();
   }

@@ -18,7 +18,7 @@ import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.js';
 import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
-import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay-transport.js';
+import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
@@ -46,7 +46,7 @@ export const aead = loadAesGcmBackend();
 export function makeBenchConnectionParams(
   cipher: DataCipher,
   outbound: boolean,
-): OverlayConnectionParams {
+): TransportConnectionParams {
   return {
     connId: 1,
     localPeer: outbound ? BENCH_LOCAL_PEER : BENCH_REMOTE_PEER,

@@ -46,7 +46,7 @@ export function createBenchmarkMesh(
     },
     {
       random: systemRandom,
-      overlays: [new DgramOverlay({ localPeer: options.name, host, port: PORT }, ciphers)],
+      transports: [new DgramOverlay({ localPeer: options.name, host, port: PORT }, ciphers)],
       log: silentLogger,
       createGossip,
     },
@@ -65,7 +65,10 @@ export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise
     members,
     extraFeatures: {},
   });
-  const tcp = new TcpTransport({ addresses: [parseIp(host)], port: PORT }, { log: silentLogger });
+  const tcp = new TcpTransport(
+    { localAddresses: [parseIp(host)], listenPort: PORT },
+    { log: silentLogger },
+  );
   const runner = new MeshRunner({
     mesh,
     tcp,

@@ -88,10 +88,10 @@ function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddr
 const RESCAN_INTERVAL_MS = 100;
 
 export class DnsClientAllowlist {
-  readonly #allowed: readonly string[];
-  #list = new BlockList();
-  #key = '';
-  #scannedMs = 0;
+  readonly #allowedCidrs: readonly string[];
+  #servedNetworks = new BlockList();
+  #networksFingerprint = '';
+  #scannedAtMs = 0;
   #hasChanged = false;
 
   /**
@@ -100,7 +100,7 @@ export class DnsClientAllowlist {
    *   networks.
    */
   constructor(allowed: readonly string[]) {
-    this.#allowed = allowed;
+    this.#allowedCidrs = allowed;
     this.refresh();
   }
 
@@ -109,35 +109,36 @@ export class DnsClientAllowlist {
    * call.
    */
   refresh(): boolean {
-    this.#scan();
+    this.#scanInterfaces();
     const hasChanged = this.#hasChanged;
     this.#hasChanged = false;
     return hasChanged;
   }
 
-  #scan(): void {
-    this.#scannedMs = performance.now();
+  #scanInterfaces(): void {
+    this.#scannedAtMs = performance.now();
     const localCidrs = listHostInterfaceAddresses().map(
       ({ address, prefixLength }) => `${address}/${prefixLength}`,
     );
     const key = localCidrs.join();
-    if (key === this.#key) return;
-    this.#key = key;
+    if (key === this.#networksFingerprint) return;
+    this.#networksFingerprint = key;
     this.#hasChanged = true;
-    this.#list = new BlockList();
-    for (const cidr of [...this.#allowed, ...localCidrs]) addCidr(this.#list, cidr);
+    this.#servedNetworks = new BlockList();
+    for (const cidr of [...this.#allowedCidrs, ...localCidrs]) addCidr(this.#servedNetworks, cidr);
   }
 
   /**
    * Returns whether a client may query the server. An unknown client triggers a rescan, because it
    * may be on a container network that was just created.
    */
-  serves(address: string): boolean {
+  isAllowed(address: string): boolean {
     const plain = address.replace(/^::ffff:(?=\d+\.)/i, '').replace(/%.*$/, '');
-    const isListed = (): boolean => this.#list.check(plain, isIPv4(plain) ? 'ipv4' : 'ipv6');
+    const isListed = (): boolean =>
+      this.#servedNetworks.check(plain, isIPv4(plain) ? 'ipv4' : 'ipv6');
     if (isListed()) return true;
-    if (performance.now() - this.#scannedMs < RESCAN_INTERVAL_MS) return false;
-    this.#scan();
+    if (performance.now() - this.#scannedAtMs < RESCAN_INTERVAL_MS) return false;
+    this.#scanInterfaces();
     return isListed();
   }
 }

@@ -1,6 +1,6 @@
 /**
  * This host's DNS server. It connects the state machines to sockets, upstream resolvers and timers.
- * `#handle` processes each query in this order:
+ * `#handleQuery` processes each query in this order:
  *
  * 1. If the client is not allowed, it gets a REFUSED response. These responses are rate-limited.
  * 2. If the client has exceeded its query rate limit, the query is dropped.
@@ -48,7 +48,7 @@ export interface DnsServerOptions {
   /** Path of the resolv.conf that lists upstream resolvers, or null to disable forwarding. */
   readonly resolvConfPath: string | null;
   /** Client CIDRs to serve in addition to this host's own networks. */
-  readonly allowed: readonly string[];
+  readonly allowedClientCidrs: readonly string[];
 }
 
 /** Domains whose queries go to particular servers, and never to the host's resolvers. */
@@ -60,7 +60,7 @@ export interface DnsForwardZone {
 
 export interface DnsServerDeps {
   /** The name table from which queries are answered. */
-  readonly table: DnsNameTable;
+  readonly nameTable: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];
   /** Returns the domains that have their own upstream servers, or null if there are none. */
   readonly forwardZone?: () => DnsForwardZone | null;
@@ -68,7 +68,7 @@ export interface DnsServerDeps {
   readonly random: Random;
   readonly log: Logger;
   /** Called when the listening addresses or the listening port change. */
-  readonly onAddresses?: (addresses: readonly string[]) => void;
+  readonly onListenAddressesChanged?: (addresses: readonly string[]) => void;
   /** Called for each answered query, with the time from receiving it to sending the response. */
   readonly onAnswered?: (durationMs: number) => void;
 }
@@ -99,7 +99,7 @@ const DNS_PORT = 53;
  */
 const MAX_QUERY_BYTES = 4096;
 
-interface Client {
+interface QueryClient {
   readonly address: string;
   readonly transport: DnsTransport;
   /**
@@ -111,10 +111,10 @@ interface Client {
 
 export class DnsServer {
   readonly #deps: DnsServerDeps;
-  readonly #options: DnsListenOptions;
+  readonly #listenOptions: DnsListenOptions;
   readonly #counters = new DnsCounters();
-  readonly #networks: DnsClientAllowlist;
-  readonly #limits: DnsQueryLimiter;
+  readonly #clientAllowlist: DnsClientAllowlist;
+  readonly #queryLimiter: DnsQueryLimiter;
   readonly #upstreams: UpstreamResolvers;
   readonly #forwarder: DnsForwarder;
   readonly #zoneUpstreams: UpstreamResolvers;
@@ -125,22 +125,22 @@ export class DnsServer {
   readonly #resolvConf: ResolvConfWatcher | null;
   readonly #resolvConfPath: string | null;
   #configuredUpstreams: readonly string[] = [];
-  #timer: PeriodicTask | null = null;
+  #refreshTimer: PeriodicTask | null = null;
 
   constructor(options: DnsServerOptions, deps: DnsServerDeps) {
     const { clock, random, log } = deps;
     this.#deps = deps;
-    this.#options = options.listen;
-    this.#networks = new DnsClientAllowlist(options.allowed);
-    this.#limits = new DnsQueryLimiter((address) => this.#networks.serves(address));
+    this.#listenOptions = options.listen;
+    this.#clientAllowlist = new DnsClientAllowlist(options.allowedClientCidrs);
+    this.#queryLimiter = new DnsQueryLimiter((address) => this.#clientAllowlist.isAllowed(address));
     this.#upstreams = new UpstreamResolvers({
       random,
-      onLoop: () => this.#counters.upstreamFailed('loop'),
+      onLoop: () => this.#counters.countUpstreamFailure('loop'),
     });
     const { upstreamTimeoutMs: timeoutMs, upstreamPort, ttlSeconds } = options;
     const createForwarder = (upstreams: UpstreamResolvers): DnsForwarder =>
       new DnsForwarder(
-        { timeoutMs, ...(upstreamPort === undefined ? {} : { port: upstreamPort }) },
+        { timeoutMs, ...(upstreamPort === undefined ? {} : { upstreamPort }) },
         { upstreams, counters: this.#counters, clock, random },
       );
     this.#forwarder = createForwarder(this.#upstreams);
@@ -151,15 +151,15 @@ export class DnsServer {
     this.#zoneForIpv6Clients = new LocalDnsZone(zone, deps);
     this.#listeners = new DnsListeners(options.listen, {
       log,
-      isServed: (client) => this.#networks.serves(client),
-      onDatagram: (message, address, send) => {
+      isClientAllowed: (client) => this.#clientAllowlist.isAllowed(client),
+      onUdpQuery: (message, address, send) => {
         const reply = (answer: Buffer | null): void => {
           if (answer !== null) send(answer);
         };
-        void this.#handle(message, { address, transport: 'udp', reply });
+        void this.#handleQuery(message, { address, transport: 'udp', reply });
       },
-      onMessage: (message, address, reply) =>
-        void this.#handle(message, { address, transport: 'tcp', reply }),
+      onTcpQuery: (message, address, reply) =>
+        void this.#handleQuery(message, { address, transport: 'tcp', reply }),
     });
     const path = options.resolvConfPath;
     this.#resolvConfPath = path;
@@ -175,11 +175,11 @@ export class DnsServer {
   async start(): Promise<void> {
     await this.#listeners.refresh();
     this.#resolvConf?.start();
-    this.#timer = new PeriodicTask(REFRESH_INTERVAL_MS, () => void this.refresh());
+    this.#refreshTimer = new PeriodicTask(REFRESH_INTERVAL_MS, () => void this.refresh());
   }
 
   async close(): Promise<void> {
-    this.#timer?.stop();
+    this.#refreshTimer?.stop();
     this.#resolvConf?.stop();
     this.#forwarder.close();
     this.#zoneForwarder.close();
@@ -188,7 +188,7 @@ export class DnsServer {
 
   /** Updates the listeners and allowed client networks to match the host's current addresses. */
   async refresh(): Promise<void> {
-    if (this.#networks.refresh()) this.#limits.forget();
+    if (this.#clientAllowlist.refresh()) this.#queryLimiter.clear();
     const describe = (): string => `${this.#listeners.addresses} ${this.port}`;
     const before = describe();
     await this.#listeners.refresh();
@@ -196,9 +196,9 @@ export class DnsServer {
     // ensures that the server never forwards queries to one of its own addresses.
     if (describe() !== before) {
       this.#setUpstreams(this.#configuredUpstreams);
-      this.#deps.onAddresses?.(this.#listeners.addresses);
+      this.#deps.onListenAddressesChanged?.(this.#listeners.addresses);
     }
-    this.#probe();
+    this.#probeForLoops();
   }
 
   /**
@@ -207,7 +207,7 @@ export class DnsServer {
    */
   #answersOnPort53(address: string): boolean {
     if (!this.#listeners.addresses.includes(address)) return false;
-    const isRedirected = this.#options.clientPort === DNS_PORT && !address.startsWith('127.');
+    const isRedirected = this.#listenOptions.clientPort === DNS_PORT && !address.startsWith('127.');
     return this.port === DNS_PORT || isRedirected;
   }
 
@@ -217,15 +217,16 @@ export class DnsServer {
   }
 
   status(): DnsServerStatus {
-    const { addresses, loops } = this.#upstreams;
+    const { addresses, loopingAddresses } = this.#upstreams;
     return {
       upstreams: addresses,
       addresses: this.#listeners.addresses,
       failures: this.#listeners.failures,
-      loops,
-      silent: this.#upstreams.silent,
-      emptyResolvConf: addresses.length + loops.length === 0 ? this.#resolvConfPath : null,
-      counts: this.#counters.read(),
+      loops: loopingAddresses,
+      silent: this.#upstreams.unresponsiveAddresses,
+      emptyResolvConf:
+        addresses.length + loopingAddresses.length === 0 ? this.#resolvConfPath : null,
+      counts: this.#counters.snapshot(),
     };
   }
 
@@ -233,20 +234,20 @@ export class DnsServer {
    * Handles a query and catches internal errors, so that a bug drops one query instead of crashing
    * the router.
    */
-  async #handle(message: Buffer, client: Client): Promise<void> {
+  async #handleQuery(message: Buffer, client: QueryClient): Promise<void> {
     const { clock, log } = this.#deps;
     const startedMs = clock.nowMs();
     try {
-      await this.#serve(message, client, startedMs);
+      await this.#serveQuery(message, client, startedMs);
     } catch (error) {
       this.#drop('fault', client);
-      if (!this.#limits.allowErrorResponse(client.address, startedMs)) return;
+      if (!this.#queryLimiter.allowErrorResponse(client.address, startedMs)) return;
       log.error('failed to handle DNS query', { code: errorCode(error), error: errorText(error) });
     }
   }
 
-  async #serve(message: Buffer, client: Client, startedMs: number): Promise<void> {
-    const admission = this.#limits.admit(client.address, startedMs);
+  async #serveQuery(message: Buffer, client: QueryClient, startedMs: number): Promise<void> {
+    const admission = this.#queryLimiter.admit(client.address, startedMs);
     if (admission === 'flood') {
       this.#drop('flood', client);
       return;
@@ -262,7 +263,9 @@ export class DnsServer {
     // A dual-stack socket reports an IPv4 client as ::ffff:a.b.c.d.
     const isIpv4 = /^(::ffff:)?[\d.]+$/.test(client.address);
     const zone = isIpv4 ? this.#zoneForIpv4Clients : this.#zoneForIpv6Clients;
-    const verdict = classifyDnsQuery(message, zone, (name) => this.#upstreams.noteQuery(name));
+    const verdict = classifyDnsQuery(message, zone, (name) =>
+      this.#upstreams.detectOwnLoopProbe(name),
+    );
     switch (verdict.kind) {
       case 'drop':
         this.#drop(verdict.reason, client);
@@ -271,20 +274,25 @@ export class DnsServer {
         await this.#forward(message, verdict.query, client, startedMs);
         return;
       case 'answer':
-        if (verdict.isError && !this.#limits.allowErrorResponse(client.address, startedMs)) {
+        if (verdict.isError && !this.#queryLimiter.allowErrorResponse(client.address, startedMs)) {
           this.#drop('error-rate', client);
           return;
         }
-        this.#answer(verdict.query, verdict.content, client, startedMs);
+        this.#sendAnswer(verdict.query, verdict.content, client, startedMs);
     }
   }
 
-  #answer(query: DnsQuery, content: DnsResponseContent, client: Client, startedMs: number): void {
+  #sendAnswer(
+    query: DnsQuery,
+    content: DnsResponseContent,
+    client: QueryClient,
+    startedMs: number,
+  ): void {
     const { clock, random } = this.#deps;
     client.reply(
       encodeDnsResponse(query, content, getMaxDnsResponseBytes(query, client.transport), random),
     );
-    this.#counters.answered(query.type, content.rcode);
+    this.#counters.countAnswer(query.type, content.rcode);
     this.#deps.onAnswered?.(clock.nowMs() - startedMs);
   }
 
@@ -292,10 +300,10 @@ export class DnsServer {
    * Sends REFUSED to a client that is not allowed, which helps diagnose misconfiguration. The
    * response is never longer than the query, so it cannot amplify traffic.
    */
-  #refuseClient(message: Buffer, client: Client, nowMs: number): void {
-    this.#counters.drop('stranger');
+  #refuseClient(message: Buffer, client: QueryClient, nowMs: number): void {
+    this.#counters.countDrop('stranger');
     const isQuery = message.length >= 12 && ((message[2] as number) & 0x80) === 0;
-    if (!isQuery || !this.#limits.allowErrorResponse(client.address, nowMs)) {
+    if (!isQuery || !this.#queryLimiter.allowErrorResponse(client.address, nowMs)) {
       client.reply(null);
       return;
     }
@@ -309,33 +317,33 @@ export class DnsServer {
   async #forward(
     message: Buffer,
     query: DnsQuery,
-    client: Client,
+    client: QueryClient,
     startedMs: number,
   ): Promise<void> {
     const answer = await this.#forwarderFor(query).forward(message, {
-      client: client.address,
+      address: client.address,
       transport: client.transport,
-      limitBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
+      maxResponseBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
     });
     if (typeof answer === 'string') {
-      this.#answer(query, createDnsErrorResponse(answer), client, startedMs);
+      this.#sendAnswer(query, createDnsErrorResponse(answer), client, startedMs);
       return;
     }
     client.reply(answer);
     const rcode = rcodeText((answer[3] as number) & 15);
-    this.#counters.answered(query.type, rcode);
+    this.#counters.countAnswer(query.type, rcode);
     this.#deps.onAnswered?.(this.#deps.clock.nowMs() - startedMs);
   }
 
   #forwarderFor({ name }: DnsQuery): DnsForwarder {
     const zone = this.#deps.forwardZone?.();
     if (!zone?.domains.some((domain) => isWithinDomain(name, domain))) return this.#forwarder;
-    this.#zoneUpstreams.set(zone.servers);
+    this.#zoneUpstreams.setAddresses(zone.servers);
     return this.#zoneForwarder;
   }
 
-  #drop(reason: DnsDropReason, client: Client): void {
-    this.#counters.drop(reason);
+  #drop(reason: DnsDropReason, client: QueryClient): void {
+    this.#counters.countDrop(reason);
     client.reply(null);
   }
 
@@ -354,15 +362,15 @@ export class DnsServer {
         { servers: ignored.join(' ') },
       );
     }
-    this.#upstreams.set(usable);
-    this.#probe();
+    this.#upstreams.setAddresses(usable);
+    this.#probeForLoops();
   }
 
-  #probe(): void {
-    for (const probe of this.#upstreams.startProbes(this.#deps.clock.nowMs())) {
+  #probeForLoops(): void {
+    for (const probe of this.#upstreams.startLoopProbes(this.#deps.clock.nowMs())) {
       const questions = [{ type: 'TXT', name: probe.name }] as const;
       const query = encode({ type: 'query', flags: RECURSION_DESIRED, questions: [...questions] });
-      void this.#forwarder.probe(probe.address, query).then((isAnswered) => {
+      void this.#forwarder.sendLoopProbe(probe.address, query).then((isAnswered) => {
         this.#upstreams.noteProbeEnd(probe, isAnswered);
       });
     }

@@ -34,7 +34,7 @@ const TC = 0x02;
 export interface DnsForwarderOptions {
   /** Timeout for each query to an upstream resolver. */
   readonly timeoutMs: number;
-  readonly port?: number;
+  readonly upstreamPort?: number;
 }
 
 export interface DnsForwarderDeps {
@@ -45,10 +45,10 @@ export interface DnsForwarderDeps {
 }
 
 export interface DnsClientInfo {
-  readonly client: string;
+  readonly address: string;
   readonly transport: DnsTransport;
   /** Maximum UDP response size that the client accepts. */
-  readonly limitBytes: number;
+  readonly maxResponseBytes: number;
 }
 
 export class DnsForwarder {
@@ -58,8 +58,8 @@ export class DnsForwarder {
    * Maps the abort controller of each pending query to the address of the client that sent it. The
    * map holds at most MAX_PENDING entries.
    */
-  readonly #pending = new Map<AbortController, string>();
-  #closed = false;
+  readonly #clientByPendingQuery = new Map<AbortController, string>();
+  #isClosed = false;
 
   constructor(options: DnsForwarderOptions, deps: DnsForwarderDeps) {
     this.#options = options;
@@ -72,23 +72,24 @@ export class DnsForwarder {
    */
   async forward(query: Buffer, forwarded: DnsClientInfo): Promise<Buffer | Rcode> {
     const { counters } = this.#deps;
-    const clientQueries = [...this.#pending.values()].filter(
-      (client) => client === forwarded.client,
+    const clientQueries = [...this.#clientByPendingQuery.values()].filter(
+      (client) => client === forwarded.address,
     );
     const isFull =
-      this.#pending.size >= MAX_PENDING || clientQueries.length >= MAX_PENDING_PER_CLIENT;
-    if (isFull || this.#closed) {
-      counters.upstreamFailed('overload');
+      this.#clientByPendingQuery.size >= MAX_PENDING ||
+      clientQueries.length >= MAX_PENDING_PER_CLIENT;
+    if (isFull || this.#isClosed) {
+      counters.countUpstreamFailure('overload');
       return 'REFUSED';
     }
-    counters.forwarded();
+    counters.countForwarded();
     const abort = new AbortController();
-    this.#pending.set(abort, forwarded.client);
+    this.#clientByPendingQuery.set(abort, forwarded.address);
     try {
       const answer = await this.#queryResolvers(query, forwarded, abort.signal);
       return answer === null ? 'SERVFAIL' : fitToClient(answer, query, forwarded);
     } finally {
-      this.#pending.delete(abort);
+      this.#clientByPendingQuery.delete(abort);
       abort.abort();
     }
   }
@@ -96,10 +97,10 @@ export class DnsForwarder {
   /**
    * Sends a loop-detection probe. Returns whether the resolver answered with NOERROR or NXDOMAIN.
    */
-  async probe(address: string, query: Buffer): Promise<boolean> {
+  async sendLoopProbe(address: string, query: Buffer): Promise<boolean> {
     try {
       const { signal } = new AbortController();
-      const rcode = rcodeOf(await this.#exchange(query, address, 'udp', signal));
+      const rcode = rcodeOf(await this.#sendUpstreamQuery(query, address, 'udp', signal));
       return rcode === RCODES.NOERROR || rcode === RCODES.NXDOMAIN;
     } catch {
       return false;
@@ -108,17 +109,23 @@ export class DnsForwarder {
 
   /** Aborts all pending queries. */
   close(): void {
-    this.#closed = true;
-    for (const abort of this.#pending.keys()) abort.abort();
+    this.#isClosed = true;
+    for (const abort of this.#clientByPendingQuery.keys()) abort.abort();
   }
 
-  #exchange(query: Buffer, address: string, transport: DnsTransport, signal: AbortSignal) {
-    const { timeoutMs, port = DNS_PORT } = this.#options;
+  #sendUpstreamQuery(query: Buffer, address: string, transport: DnsTransport, signal: AbortSignal) {
+    const { timeoutMs, upstreamPort = DNS_PORT } = this.#options;
     // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
     // responses to the others.
     const attemptQuery = Buffer.from(query);
     attemptQuery.writeUInt16BE(randomIntBelow(this.#deps.random, 0x10000), 0);
-    return queryUpstream(attemptQuery, { address, port, transport, timeoutMs, signal });
+    return queryUpstream(attemptQuery, {
+      address,
+      port: upstreamPort,
+      transport,
+      timeoutMs,
+      signal,
+    });
   }
 
   /**
@@ -135,7 +142,7 @@ export class DnsForwarder {
     // Remove the limit on abort listeners. Every attempt adds a listener, and by default Node.js
     // prints a warning if there are more than ten.
     setMaxListeners(0, signal);
-    const servers = upstreams.order(clock.nowMs());
+    const servers = upstreams.listInQueryOrder(clock.nowMs());
     // Query each server twice, in case a datagram is lost.
     let left = [...servers, ...servers];
     let errorResponse: Buffer | null = null;
@@ -174,21 +181,21 @@ export class DnsForwarder {
   async #queryResolver(
     query: Buffer,
     server: string,
-    { transport, limitBytes }: DnsClientInfo,
+    { transport, maxResponseBytes }: DnsClientInfo,
     signal: AbortSignal,
   ): Promise<Buffer | null> {
     const { upstreams, clock } = this.#deps;
     try {
-      const answer = await this.#exchange(query, server, transport, signal);
+      const answer = await this.#sendUpstreamQuery(query, server, transport, signal);
       upstreams.noteAnswer(server);
       const isTruncated = transport === 'udp' && ((answer[2] as number) & TC) !== 0;
-      if (!isTruncated || limitBytes <= DEFAULT_DNS_UDP_PAYLOAD_BYTES) return answer;
+      if (!isTruncated || maxResponseBytes <= DEFAULT_DNS_UDP_PAYLOAD_BYTES) return answer;
       // The resolver truncated its UDP response, but the client accepts more than the default 512
       // bytes. Fetch the full response over TCP.
-      return await this.#exchange(query, server, 'tcp', signal).catch(() => answer);
+      return await this.#sendUpstreamQuery(query, server, 'tcp', signal).catch(() => answer);
     } catch (error) {
       if (signal.aborted) return null;
-      this.#deps.counters.upstreamFailed(failureOf(error));
+      this.#deps.counters.countUpstreamFailure(failureOf(error));
       upstreams.noteFailure(server, clock.nowMs());
       return null;
     }
@@ -219,9 +226,9 @@ function isRetryableError(answer: Buffer): boolean {
 function fitToClient(
   answer: Buffer,
   query: Buffer,
-  { transport, limitBytes }: DnsClientInfo,
+  { transport, maxResponseBytes }: DnsClientInfo,
 ): Buffer {
-  const isTooLong = transport === 'udp' && answer.length > limitBytes;
+  const isTooLong = transport === 'udp' && answer.length > maxResponseBytes;
   const hasQuestion = answer.readUInt16BE(4) === 1;
   const keptBytes = hasQuestion ? findDnsQuestionEnd(answer) : DNS_HEADER_BYTES;
   const out = isTooLong ? answer.subarray(0, keptBytes) : answer;

@@ -43,9 +43,9 @@ export interface DnsListenOptions {
 
 export interface DnsListenersDeps {
   readonly log: Logger;
-  readonly onDatagram: DnsUdpQueryHandler;
-  readonly onMessage: DnsTcpQueryHandler;
-  readonly isServed: (client: string) => boolean;
+  readonly onUdpQuery: DnsUdpQueryHandler;
+  readonly onTcpQuery: DnsTcpQueryHandler;
+  readonly isClientAllowed: (client: string) => boolean;
 }
 
 /** Maximum number of addresses to listen on. Real hosts have a few dozen at most. */
@@ -58,7 +58,7 @@ const FALLBACK_PORT_OFFSETS = [10_000, 20_000];
 const LOOPBACK = '127.0.0.1';
 const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
 
-interface Binding {
+interface BoundAddress {
   readonly address: string;
   /** The requested port, which is 0 if the kernel chose one. */
   readonly port: number;
@@ -69,13 +69,13 @@ export class DnsListeners {
   readonly #options: DnsListenOptions;
   readonly #deps: DnsListenersDeps;
   /** The open sockets. The set holds at most MAX_ADDRESSES entries for each port. */
-  readonly #open = new Set<Binding>();
+  readonly #boundAddresses = new Set<BoundAddress>();
   /** The port that serves clients: the configured port, or a fallback port. */
   #activePort: number;
   /** The error code for each address that could not be bound on the active port. */
-  #failed = new Map<string, string>();
-  #refreshing: Promise<void> = Promise.resolve();
-  #closed = false;
+  #bindErrorByAddress = new Map<string, string>();
+  #pendingRefresh: Promise<void> = Promise.resolve();
+  #isClosed = false;
 
   constructor(options: DnsListenOptions, deps: DnsListenersDeps) {
     this.#options = options;
@@ -93,7 +93,7 @@ export class DnsListeners {
    */
   get failures(): readonly string[] {
     const port = this.#activePort;
-    const failures = [...this.#failed].map(
+    const failures = [...this.#bindErrorByAddress].map(
       ([address, code]) => `${address} port ${port}: ${describeBindError(code)}`,
     );
     if (port === this.#options.port) return failures;
@@ -106,8 +106,8 @@ export class DnsListeners {
     return this.#bindingsOn(this.#activePort)[0]?.sockets[0]?.port ?? this.#activePort;
   }
 
-  #bindingsOn(port: number): readonly Binding[] {
-    return [...this.#open].filter((binding) => binding.port === port);
+  #bindingsOn(port: number): readonly BoundAddress[] {
+    return [...this.#boundAddresses].filter((binding) => binding.port === port);
   }
 
   /**
@@ -115,14 +115,14 @@ export class DnsListeners {
    * serialised.
    */
   refresh(): Promise<void> {
-    this.#refreshing = this.#refreshing.then(() => this.#refresh());
-    return this.#refreshing;
+    this.#pendingRefresh = this.#pendingRefresh.then(() => this.#refresh());
+    return this.#pendingRefresh;
   }
 
   async close(): Promise<void> {
-    this.#closed = true;
-    await this.#refreshing;
-    for (const binding of [...this.#open]) await this.#unbind(binding);
+    this.#isClosed = true;
+    await this.#pendingRefresh;
+    for (const binding of [...this.#boundAddresses]) await this.#unbind(binding);
   }
 
   get #isWildcard(): boolean {
@@ -160,7 +160,7 @@ export class DnsListeners {
   }
 
   async #refresh(): Promise<void> {
-    if (this.#closed) return;
+    if (this.#isClosed) return;
     const wanted = this.#wantedAddresses();
     const { port } = this.#options;
     const previous = this.#activePort;
@@ -171,10 +171,10 @@ export class DnsListeners {
       if (!isPortInUse(failed)) chosen = { port: port + offset, failed };
     }
     this.#activePort = chosen.port;
-    this.#failed = chosen.failed;
+    this.#bindErrorByAddress = chosen.failed;
     // Keep the previous port until the next refresh, because the redirect still points to it.
     const ports = [port, chosen.port, previous];
-    for (const binding of [...this.#open]) {
+    for (const binding of [...this.#boundAddresses]) {
       const isNeeded = wanted.includes(binding.address) && ports.includes(binding.port);
       if (!isNeeded) await this.#unbind(binding);
     }
@@ -193,24 +193,24 @@ export class DnsListeners {
   }
 
   async #bind(address: string, port: number): Promise<void> {
-    const { onDatagram, onMessage, isServed, log } = this.#deps;
-    const tcp = await listenForDnsOverTcp(address, port, onMessage, isServed);
+    const { onUdpQuery, onTcpQuery, isClientAllowed, log } = this.#deps;
+    const tcp = await listenForDnsOverTcp(address, port, onTcpQuery, isClientAllowed);
     const binding = { address, port, sockets: [tcp] };
     try {
-      const udp = await listenForDnsOverUdp(address, tcp.port, onDatagram, (error) => {
+      const udp = await listenForDnsOverUdp(address, tcp.port, onUdpQuery, (error) => {
         log.warn('DNS socket failed; reopening it', { address, code: errorCode(error) });
         void this.#unbind(binding);
       });
       binding.sockets.push(udp);
-      this.#open.add(binding);
+      this.#boundAddresses.add(binding);
     } catch (error) {
       await tcp.close();
       throw error;
     }
   }
 
-  async #unbind(binding: Binding): Promise<void> {
-    this.#open.delete(binding);
+  async #unbind(binding: BoundAddress): Promise<void> {
+    this.#boundAddresses.delete(binding);
     await Promise.all(binding.sockets.map((socket) => socket.close()));
   }
 }

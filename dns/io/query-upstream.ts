@@ -19,14 +19,14 @@ export interface QueryUpstreamOptions {
   /** Aborts the exchange. */
   readonly signal: AbortSignal;
   /** An open UDP socket to use instead of a new one. It is closed after the exchange. */
-  readonly fd?: number;
+  readonly udpSocketFd?: number;
 }
 
 /**
  * A callback that ends an upstream query with its response or an error. Only the first call has any
  * effect.
  */
-type Finish = (result: Buffer | WeaveError) => void;
+type QueryResultCallback = (result: Buffer | WeaveError) => void;
 
 const unreachable = (error: Error): WeaveError =>
   new WeaveError('upstream-unreachable', error.message);
@@ -40,7 +40,7 @@ export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Pro
   const { transport, timeoutMs, signal } = options;
   return new Promise<Buffer>((resolve, reject) => {
     let isFinished = false;
-    const finish: Finish = (result) => {
+    const finish: QueryResultCallback = (result) => {
       if (isFinished) return;
       isFinished = true;
       clearTimeout(timer);
@@ -60,12 +60,12 @@ export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Pro
 /** Sends the query over UDP. Returns a function that closes the socket. */
 function overUdp(
   query: Buffer,
-  { address, port, fd }: QueryUpstreamOptions,
-  finish: Finish,
+  { address, port, udpSocketFd }: QueryUpstreamOptions,
+  finish: QueryResultCallback,
 ): () => void {
   const udp = DgramAsPromised.createSocket(address.includes(':') ? 'udp6' : 'udp4');
   const exchange = async (): Promise<void> => {
-    await udp.bind(fd === undefined ? {} : { fd });
+    await udp.bind(udpSocketFd === undefined ? {} : { fd: udpSocketFd });
     // Connect the UDP socket, so that it only accepts datagrams from this resolver. A connected
     // socket also reports ICMP errors such as "port unreachable". This needs the raw socket: the
     // library has no `connect`, and its `send` throws on a connected socket.
@@ -84,7 +84,7 @@ function overUdp(
 function overTcp(
   query: Buffer,
   { address, port }: QueryUpstreamOptions,
-  finish: Finish,
+  finish: QueryResultCallback,
 ): () => void {
   const socket = connect({ host: address, port });
   const length = Buffer.allocUnsafe(2);

@@ -17,7 +17,7 @@ const MAX_FILE_BYTES = 64 * 1024;
 export class ResolvConfWatcher {
   readonly #path: string;
   readonly #log: Logger;
-  readonly #onServers: (servers: readonly string[]) => void;
+  readonly #onServersChanged: (servers: readonly string[]) => void;
   #fileStamp = '';
   #lastError = '';
   #timer: PeriodicTask | null = null;
@@ -32,12 +32,12 @@ export class ResolvConfWatcher {
   ) {
     this.#path = options.path;
     this.#log = deps.log;
-    this.#onServers = deps.onServers;
+    this.#onServersChanged = deps.onServers;
   }
 
   start(intervalMs = CHECK_INTERVAL_MS): void {
-    this.check();
-    this.#timer = new PeriodicTask(intervalMs, () => this.check());
+    this.reloadIfChanged();
+    this.#timer = new PeriodicTask(intervalMs, () => this.reloadIfChanged());
   }
 
   stop(): void {
@@ -49,7 +49,7 @@ export class ResolvConfWatcher {
    * Rereads the file if it has changed. If the file cannot be read, the previous list of name
    * servers is kept and the error is logged once.
    */
-  check(): void {
+  reloadIfChanged(): void {
     try {
       const { mtimeMs, ino, size } = statSync(this.#path);
       const fileStamp = `${mtimeMs} ${ino} ${size}`;
@@ -62,7 +62,7 @@ export class ResolvConfWatcher {
       const servers = parseNameServers(text);
       this.#fileStamp = fileStamp;
       this.#lastError = '';
-      this.#onServers(servers);
+      this.#onServersChanged(servers);
     } catch (error) {
       const text = errorText(error);
       if (text === this.#lastError) return;

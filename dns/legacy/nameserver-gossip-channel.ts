@@ -51,18 +51,18 @@ const MAX_UPDATE_ENTRIES = 32;
 export class DnsGossipUpdate implements GossipData {
   readonly #entries: Map<string, DnsNameEntry>;
   /** The message's timestamp, in Unix seconds. */
-  #timestamp: number;
-  #encoded: readonly Uint8Array[] | null = null;
+  #timestampSeconds: number;
+  #encodedPayloads: readonly Uint8Array[] | null = null;
   /**
    * Whether this update is queued for only one connection. If so, `merge` may modify it in place
    * instead of making a copy.
    */
-  #isExclusive = false;
+  #hasSingleRecipient = false;
 
   constructor(entries: Iterable<DnsNameEntry>, timestamp: number) {
     this.#entries = new Map();
     for (const entry of entries) addNewer(this.#entries, entry);
-    this.#timestamp = timestamp;
+    this.#timestampSeconds = timestamp;
   }
 
   /**
@@ -70,8 +70,8 @@ export class DnsGossipUpdate implements GossipData {
    * sent to several neighbours.
    */
   encode(): Iterable<Uint8Array> {
-    this.#encoded ??= this.#encode();
-    return this.#encoded;
+    this.#encodedPayloads ??= this.#encode();
+    return this.#encodedPayloads;
   }
 
   #encode(): Uint8Array[] {
@@ -79,7 +79,7 @@ export class DnsGossipUpdate implements GossipData {
     const payloads: Uint8Array[] = [];
     for (let start = 0; start === 0 || start < all.length; start += ENTRIES_PER_MESSAGE) {
       const entries = all.slice(start, start + ENTRIES_PER_MESSAGE);
-      payloads.push(nameserverGossipCodec.encode({ timestamp: this.#timestamp, entries }));
+      payloads.push(nameserverGossipCodec.encode({ timestamp: this.#timestampSeconds, entries }));
     }
     return payloads;
   }
@@ -88,17 +88,17 @@ export class DnsGossipUpdate implements GossipData {
     if (!(other instanceof DnsGossipUpdate))
       throw new Error('cannot merge DNS gossip with data from another channel');
     let merged: DnsGossipUpdate = this;
-    if (!this.#isExclusive) {
-      merged = new DnsGossipUpdate(this.#entries.values(), this.#timestamp);
-      merged.#isExclusive = true;
+    if (!this.#hasSingleRecipient) {
+      merged = new DnsGossipUpdate(this.#entries.values(), this.#timestampSeconds);
+      merged.#hasSingleRecipient = true;
     }
     for (const entry of other.#entries.values()) addNewer(merged.#entries, entry);
-    merged.#timestamp = Math.max(merged.#timestamp, other.#timestamp);
-    merged.#encoded = null;
+    merged.#timestampSeconds = Math.max(merged.#timestampSeconds, other.#timestampSeconds);
+    merged.#encodedPayloads = null;
     return merged;
   }
 
-  get heldBytes(): number {
+  get bufferedBytes(): number {
     return this.#entries.size * BYTES_PER_ENTRY;
   }
 
@@ -118,14 +118,14 @@ export interface DnsGossipChannelDeps {
   readonly clock: Clock;
 }
 
-class NameChannel implements GossipChannel {
+class NameserverGossipChannel implements GossipChannel {
   readonly name = nameserverGossipCodec.channel;
   /**
    * Provides a hash of each host's DNS entries. Neighbours compare these hashes and exchange only
    * the entries that differ. Hosts that publish their names as signed records are left out, because
    * the record store replicates those names.
    */
-  readonly parts: DigestSyncState;
+  readonly digestSync: DigestSyncState;
   readonly #deps: DnsGossipChannelDeps;
   /**
    * A cached hash of the DNS entries that each peer has registered. The size of the map is limited
@@ -136,14 +136,14 @@ class NameChannel implements GossipChannel {
   constructor(deps: DnsGossipChannelDeps) {
     this.#deps = deps;
     const { table } = deps.names;
-    this.parts = {
+    this.digestSync = {
       digests: () => this.#digestAll(),
       stateOf: (keys) =>
         this.buildUpdate([...keys].flatMap((origin) => [...table.entriesOf(origin as PeerName)])),
     };
   }
 
-  cut(payload: Uint8Array): Iterable<Uint8Array> {
+  splitPayload(payload: Uint8Array): Iterable<Uint8Array> {
     return splitGobList(payload, PART_BYTES);
   }
 
@@ -175,7 +175,7 @@ class NameChannel implements GossipChannel {
   }
 
   /** Builds a gossip update from the A records in `entries`, or returns null if there are none. */
-  buildUpdate(entries: Iterable<DnsNameEntry>, timestamp = this.#nowS()): GossipData | null {
+  buildUpdate(entries: Iterable<DnsNameEntry>, timestamp = this.#nowSeconds()): GossipData | null {
     const carried = [...entries].filter(nameserverGossipCodec.carries);
     return carried.length === 0 ? null : new DnsGossipUpdate(carried, timestamp);
   }
@@ -184,9 +184,9 @@ class NameChannel implements GossipChannel {
     const { table, publishesSignedNames } = this.#deps.names;
     const digests = new Map<PeerName, bigint>();
     for (const origin of this.#digests.keys()) {
-      if (!table.origins.has(origin)) this.#digests.delete(origin);
+      if (!table.revisionByOrigin.has(origin)) this.#digests.delete(origin);
     }
-    for (const [origin, revision] of table.origins) {
+    for (const [origin, revision] of table.revisionByOrigin) {
       if (publishesSignedNames(origin)) continue;
       let known = this.#digests.get(origin);
       if (known?.revision !== revision) {
@@ -212,7 +212,7 @@ class NameChannel implements GossipChannel {
     return sha256TruncatedTo64Bits(texts.sort().join('\n'));
   }
 
-  #nowS(): number {
+  #nowSeconds(): number {
     return Math.floor(this.#deps.clock.wallMs() / 1000);
   }
 }
@@ -228,20 +228,22 @@ export interface DnsReplicationMesh {
 export function registerDnsReplication(mesh: DnsReplicationMesh, deps: DnsGossipChannelDeps): void {
   const { names } = deps;
   const { records, topology } = mesh;
-  names.publishesSignedNames = (peer) => records.isOrigin(peer);
+  names.publishesSignedNames = (peer) => records.publishesRecords(peer);
   const recordSync = new DnsNameReplicator(names, records);
-  const channel = new NameChannel(deps);
+  const channel = new NameserverGossipChannel(deps);
   const legacySender = mesh.registerChannel(channel);
   names.onBroadcast = (entries) => {
     // Skip the broadcast if there are no legacy peers. A legacy peer that joins later gets the full
     // table from its neighbours.
-    const hasLegacyPeers = [...topology.peers.keys()].some((peer) => !records.isOrigin(peer));
+    const hasLegacyPeers = [...topology.peers.keys()].some(
+      (peer) => !records.publishesRecords(peer),
+    );
     const news = hasLegacyPeers ? channel.buildUpdate(entries) : null;
     if (news !== null) legacySender.broadcast(news);
-    recordSync.write(entries);
+    recordSync.publishChanges(entries);
   };
   names.onPendingAccepted = (entries) => {
     const news = channel.buildUpdate(entries);
-    if (news !== null) legacySender.neighbours(news);
+    if (news !== null) legacySender.sendToRandomNeighbours(news);
   };
 }

@@ -15,10 +15,10 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type {
   ForwardingTables,
   LinkTraffic,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
   PairKey,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
@@ -55,7 +55,7 @@ type ReadyReport = Extract<DataPlaneThreadMessage, { type: 'ready' }>;
 
 export class SleeveTransport implements OverlayTransport {
   readonly name = 'sleeve';
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
   onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
@@ -179,7 +179,7 @@ export class SleeveTransport implements OverlayTransport {
     return this.#readyReport?.cryptoLibrary ?? '';
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.#send({ type: 'prepare', peering });
     peering.sessionKey?.fill(0);
   }

@@ -15,9 +15,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import type {
   ForwardingTables,
   LinkTraffic,
-  OverlayConnectionParams,
-  OverlayEvent,
   PairKey,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import type { DataPlaneStatus } from '../status.js';
@@ -61,7 +61,7 @@ export interface DataPlaneThreadOptions {
 }
 
 export type DataPlaneCommand =
-  | { readonly type: 'prepare'; readonly peering: OverlayConnectionParams }
+  | { readonly type: 'prepare'; readonly peering: TransportConnectionParams }
   | { readonly type: 'confirm'; readonly connId: number }
   | {
       readonly type: 'control';
@@ -180,7 +180,7 @@ export type DataPlaneThreadMessage =
       readonly offloads: readonly OffloadState[];
     }
   | { readonly type: 'start-failed'; readonly code: string; readonly text: string }
-  | { readonly type: 'event'; readonly event: OverlayEvent }
+  | { readonly type: 'event'; readonly event: TransportEvent }
   | { readonly type: 'device'; readonly event: DataPlaneDeviceEvent }
   | { readonly type: 'heard'; readonly heard: ObservedMac }
   /** UDP GSO batches sent to this peer are being lost. */

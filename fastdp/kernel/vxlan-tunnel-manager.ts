@@ -22,8 +22,8 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
   ForwardingTables,
-  OverlayConnectionParams,
-  OverlayEvent,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import { subtractTraffic } from '../counters.js';
 import {
@@ -202,7 +202,7 @@ export class VxlanTunnelManager {
    * Events waiting to be returned by `pollEvent`. The caller empties the queue after every method
    * call.
    */
-  readonly #events: OverlayEvent[] = [];
+  readonly #events: TransportEvent[] = [];
   #pollAtMs: number | null = null;
   /** The reason the fast path was permanently disabled, or null while it is available. */
   #abandonReason: string | null = null;
@@ -239,7 +239,7 @@ export class VxlanTunnelManager {
    * Creates the path for a connection. Emits a `failed` event if the connection cannot use the fast
    * path.
    */
-  prepare(peering: OverlayConnectionParams, nowMs: number): void {
+  prepare(peering: TransportConnectionParams, nowMs: number): void {
     const { connId, remotePeer, connectionUid } = peering;
     if (this.#paths.has(connId)) return;
     const refusal = this.#findRefusalReason(peering);
@@ -390,7 +390,7 @@ export class VxlanTunnelManager {
     this.#schedulePoll(nowMs);
   }
 
-  pollEvent(): OverlayEvent | null {
+  pollEvent(): TransportEvent | null {
     return this.#events.shift() ?? null;
   }
 
@@ -404,7 +404,7 @@ export class VxlanTunnelManager {
     return found;
   }
 
-  #findRefusalReason(peering: OverlayConnectionParams): { code: string; reason: string } | null {
+  #findRefusalReason(peering: TransportConnectionParams): { code: string; reason: string } | null {
     const { cipher, remoteIp, remotePort } = peering;
     if (this.#abandonReason !== null)
       return { code: 'kernel-path-lost', reason: this.#abandonReason };

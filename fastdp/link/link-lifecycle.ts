@@ -20,7 +20,7 @@ import type { Family } from '../../core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { TokenBucket } from '../../core/token-bucket.js';
-import type { DataCipher, OverlayAttributes } from '../../mesh/overlay-transport.js';
+import type { DataCipher, TransportAttributes } from '../../mesh/overlay-transport.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
 import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';
 import { PathMtuDiscovery } from './path-mtu-discovery.js';
@@ -72,7 +72,7 @@ export type LinkAction =
   | { readonly type: 'held'; readonly reason: string }
   | {
       readonly type: 'attributes';
-      readonly attributes: OverlayAttributes;
+      readonly attributes: TransportAttributes;
       /** Path MTU of the underlay, in bytes. It is absent for a link over TCP. */
       readonly pathMtu?: number;
     }
@@ -503,7 +503,7 @@ export class LinkLifecycle {
 }
 
 /** Returns the link's status attributes, using the same names and values as Weave Net 2. */
-function buildStatusAttributes(cipher: DataCipher, mtu: number): OverlayAttributes {
+function buildStatusAttributes(cipher: DataCipher, mtu: number): TransportAttributes {
   if (cipher === 'none') return { mtu };
   return cipher === 'nacl' ? { encrypted: true, mtu } : { cipher, encrypted: true, mtu };
 }

@@ -11,7 +11,7 @@ import { WeaveError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress } from '../../core/socket-address.js';
-import type { OverlayConnectionParams } from '../../mesh/overlay-transport.js';
+import type { TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../keys/epoch-keys.js';
@@ -83,7 +83,7 @@ export class Link {
    * Creates the link and derives its first keys.
    * @throws {WeaveError} `ip-invalid` or `no-lane`.
    */
-  constructor(peering: OverlayConnectionParams, deps: LinkDeps) {
+  constructor(peering: TransportConnectionParams, deps: LinkDeps) {
     const { cipher, sessionKey, outbound } = peering;
     this.connId = peering.connId;
     this.remotePeer = peering.remotePeer;

@@ -12,7 +12,7 @@ import {
   GOOD_LINK_COST_MS,
   type LinkCost,
   type LinkTraffic,
-  type OverlayEvent,
+  type TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import { type PeerTrafficCounters, subtractTraffic } from '../counters.js';
 import type { Link } from './link.js';
@@ -53,7 +53,7 @@ interface MonitoredLink {
 }
 
 export interface LinkQualityMonitorDeps {
-  readonly onEvent: (event: OverlayEvent) => void;
+  readonly onEvent: (event: TransportEvent) => void;
   /**
    * Sends a latency probe. `token` identifies the probe in the reply. This monitor uses negative
    * tokens, to distinguish its probes from those of `weave ping`.

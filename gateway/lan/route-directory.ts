@@ -146,7 +146,7 @@ export class RouteDirectory {
     const accept = `run 'weave route accept ${network}' on that host`;
     return [...topology.peers].flatMap(([name, { nickname }]) => {
       const record = this.#records.get(name) ?? EMPTY_RECORD;
-      if (!recordStore.isOrigin(name))
+      if (!recordStore.publishesRecords(name))
         return `${nickname} runs Weave Net 2, which does not support this route`;
       if (record.locallyRouted.includes(network))
         return `${nickname} uses its own route to ${network} instead`;

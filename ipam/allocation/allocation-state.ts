@@ -36,10 +36,10 @@ export interface AllocationStateOptions {
 }
 
 export interface AllocationStateDeps {
-  readonly claims: Pick<ClaimView, 'blocked'>;
-  readonly unmanaged: Pick<UnmanagedAddresses, 'ranges'>;
+  readonly claims: Pick<ClaimView, 'blockedRanges'>;
+  readonly unmanagedAddresses: Pick<UnmanagedAddresses, 'ranges'>;
   readonly outbox: Pick<IpamActionQueue, 'log'>;
-  readonly count: (event: string) => void;
+  readonly countEvent: (event: string) => void;
 }
 
 type SpaceView = Pick<
@@ -54,7 +54,10 @@ type SpaceView = Pick<
   | 'countOwned'
 >;
 /** The allocation table without the methods that change which addresses are allocated. */
-type AllocationsView = Omit<AllocationTable, 'add' | 'remove' | 'restore' | 'strand' | 'unstrand'>;
+type AllocationsView = Omit<
+  AllocationTable,
+  'add' | 'remove' | 'restore' | 'markInPeerRange' | 'unmarkInPeerRange'
+>;
 type RingContents = Pick<RingState, 'entries' | 'seeds'>;
 
 /** The workload that an address is allocated to. */
@@ -67,18 +70,18 @@ interface AddressOwner {
 export class AllocationState {
   readonly #ring: Ring;
   readonly #space: LocalAddressSpace;
-  readonly #owned: AllocationTable;
+  readonly #allocations: AllocationTable;
   readonly conflicts = new UnresolvedRingConflicts();
   readonly #options: AllocationStateOptions;
   readonly #deps: AllocationStateDeps;
-  #reportedAtMs = Number.NEGATIVE_INFINITY;
+  #freeCountsUpdatedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: AllocationStateOptions, deps: AllocationStateDeps) {
     this.#options = options;
     this.#deps = deps;
     this.#ring = new Ring(options.universe, options.localPeer);
-    this.#space = new LocalAddressSpace(options.tuning.restingAddresses);
-    this.#owned = new AllocationTable(options.universe);
+    this.#space = new LocalAddressSpace(options.tuning.maxRecentlyFreedAddresses);
+    this.#allocations = new AllocationTable(options.universe);
   }
 
   get ring(): RingView {
@@ -89,8 +92,8 @@ export class AllocationState {
     return this.#space;
   }
 
-  get owned(): AllocationsView {
-    return this.#owned;
+  get allocations(): AllocationsView {
+    return this.#allocations;
   }
 
   /**
@@ -99,16 +102,16 @@ export class AllocationState {
    */
   restore({ entries, seeds }: RingContents, owned: IpamSnapshot['owned']): void {
     this.#ring.install(entries, seeds);
-    this.#owned.restore(owned);
+    this.#allocations.restore(owned);
     this.#space.setOwned(this.#ring.rangesOf(this.#options.localPeer));
-    for (const address of this.#owned.heldWithin([this.#ring.range])) {
-      if (!this.#space.claim(address)) this.#owned.strand(address);
+    for (const address of this.#allocations.allocatedWithin([this.#ring.range])) {
+      if (!this.#space.claim(address)) this.#allocations.markInPeerRange(address);
     }
   }
 
   /** Creates the IPAM ring, by dividing the allocation range among the peers. */
   createRing(peers: readonly PeerName[]): void {
-    this.#ring.divide(peers);
+    this.#ring.divideAmong(peers);
     this.#syncWithRing();
   }
 
@@ -126,7 +129,7 @@ export class AllocationState {
 
   /** Transfers all ranges of a dead or leaving peer, and returns them. */
   transferAll(from: PeerName, to: PeerName, versionIncrement: number): AddressRange[] {
-    const ranges = this.#ring.transfer(from, to, versionIncrement);
+    const ranges = this.#ring.transferAll(from, to, versionIncrement);
     this.#syncWithRing();
     return ranges;
   }
@@ -136,7 +139,7 @@ export class AllocationState {
    * them. Addresses that are also allocated on this host are not transferred. Returns whether the
    * IPAM ring changed.
    */
-  transferUsed(peer: PeerName, ranges: readonly AddressRange[]): boolean {
+  transferUsedAddresses(peer: PeerName, ranges: readonly AddressRange[]): boolean {
     let isChanged = false;
     for (const range of ranges) {
       if (!rangesOverlap(range, this.#ring.range)) continue;
@@ -145,7 +148,7 @@ export class AllocationState {
         // reached half of its maximum size.
         if (this.#ring.entries.length > MAX_RING_ENTRIES / 2) return isChanged;
         this.#space.remove(part);
-        this.#ring.grant(part, peer);
+        this.#ring.grantRange(part, peer);
         isChanged = true;
       }
     }
@@ -157,10 +160,11 @@ export class AllocationState {
    * Updates the number of free addresses in each IPAM ring entry that this peer owns. Returns
    * whether the ring changed.
    */
-  reportFree(nowMs: number): boolean {
-    const isDue = nowMs - this.#reportedAtMs >= this.#options.tuning.freeReportMs;
-    if (isDue) this.#reportedAtMs = nowMs;
-    return this.#ring.reportFree(
+  updateFreeCounts(nowMs: number): boolean {
+    const isDue =
+      nowMs - this.#freeCountsUpdatedAtMs >= this.#options.tuning.freeCountUpdateIntervalMs;
+    if (isDue) this.#freeCountsUpdatedAtMs = nowMs;
+    return this.#ring.updateFreeCounts(
       (range) => this.#space.countFree(range),
       // Counting free addresses is expensive, so it is normally done only periodically. Recount
       // immediately only when a range runs out of free addresses, or has free addresses again.
@@ -177,20 +181,20 @@ export class AllocationState {
     range: AddressRange,
     prefixLength: number,
   ): NumericIpv4Cidr | null {
-    for (const part of this.#undisputed(range)) {
+    for (const part of this.#undisputedParts(range)) {
       const address = this.#space.allocate(part);
       if (address === null) continue;
       const cidr = { address, prefixLength };
-      this.#owned.add(ident, cidr, watched);
+      this.#allocations.add(ident, cidr, watched);
       return cidr;
     }
     return null;
   }
 
   /** Allocates a specific address in a local range. Returns false if the address is not free. */
-  claimLocal({ ident, watched }: AddressOwner, cidr: NumericIpv4Cidr): boolean {
+  claimInOwnRange({ ident, watched }: AddressOwner, cidr: NumericIpv4Cidr): boolean {
     if (!this.#space.claim(cidr.address)) return false;
-    this.#owned.add(ident, cidr, watched);
+    this.#allocations.add(ident, cidr, watched);
     return true;
   }
 
@@ -198,9 +202,9 @@ export class AllocationState {
    * Records an address that is in no local range. If it is inside the allocation range, it is
    * stranded until its owner transfers it.
    */
-  claimForeign({ ident, watched, anycast }: AddressOwner, cidr: NumericIpv4Cidr): void {
-    this.#owned.add(ident, cidr, watched, anycast);
-    if (this.isInUniverse(cidr.address)) this.#owned.strand(cidr.address);
+  claimOutsideOwnRanges({ ident, watched, anycast }: AddressOwner, cidr: NumericIpv4Cidr): void {
+    this.#allocations.add(ident, cidr, watched, anycast);
+    if (this.isInUniverse(cidr.address)) this.#allocations.markInPeerRange(cidr.address);
   }
 
   /**
@@ -225,16 +229,16 @@ export class AllocationState {
     const pinned = this.#ring.entries
       .filter(({ version }) => version === MAX_RING_ENTRY_VERSION)
       .map(({ token }) => ({ start: token, end: token + 1 }));
-    const parts = subtractRanges(this.#undisputed(range), pinned);
-    const blocked = [...this.#blocked, ...pinned];
+    const parts = subtractRanges(this.#undisputedParts(range), pinned);
+    const blocked = [...this.#blockedRanges, ...pinned];
     const useful = parts.filter((part) => !isSubnet || this.#hasFree(part, inner));
     for (const part of useful) {
       const given =
         rangeSize(part) === 1
-          ? this.#space.donateAround(part.start as Ipv4, this.#blockSize(), blocked)
+          ? this.#space.donateAround(part.start as Ipv4, this.#donationBlockSize(), blocked)
           : this.#space.donate(part, isSubnet ? inner : part);
       if (given === null) continue;
-      this.#ring.grant(given, to);
+      this.#ring.grantRange(given, to);
       this.#syncWithRing();
       return given;
     }
@@ -245,7 +249,7 @@ export class AllocationState {
    * Releases an address. Returns false if the address was not allocated to the workload `ident`.
    */
   release(ident: string, address: Ipv4): boolean {
-    if (!this.#owned.remove(ident, address)) return false;
+    if (!this.#allocations.remove(ident, address)) return false;
     this.#space.free(address);
     return true;
   }
@@ -253,16 +257,16 @@ export class AllocationState {
   /**
    * Records an address that was found in use on this host, regardless of which peer owns its range.
    */
-  adopt(ident: string, cidr: NumericIpv4Cidr, watched: boolean): void {
-    const holder = this.#owned.findOwner(cidr.address);
-    if (holder === ident && watched) this.#owned.watch(holder);
+  adoptAddress(ident: string, cidr: NumericIpv4Cidr, watched: boolean): void {
+    const holder = this.#allocations.findOwner(cidr.address);
+    if (holder === ident && watched) this.#allocations.markWatched(holder);
     if (holder === ident || (holder !== undefined && ident === ANONYMOUS_OWNER_ID)) return;
     // The allocation table assigns this address to a different workload, but that entry may be
     // stale. Reassign the address to the workload that was seen using it.
     if (holder !== undefined) this.release(holder, cidr.address);
-    this.#owned.add(ident, cidr, watched);
+    this.#allocations.add(ident, cidr, watched);
     if (this.isInUniverse(cidr.address) && !this.#space.claim(cidr.address)) {
-      this.#owned.strand(cidr.address);
+      this.#allocations.markInPeerRange(cidr.address);
     }
   }
 
@@ -277,25 +281,29 @@ export class AllocationState {
    */
   #syncWithRing(): void {
     const lost = this.#space.setOwned(this.#ring.rangesOf(this.#options.localPeer));
-    const stranded = this.#owned.heldWithin(lost);
-    for (const address of stranded) this.#owned.strand(address);
+    const stranded = this.#allocations.allocatedWithin(lost);
+    for (const address of stranded) this.#allocations.markInPeerRange(address);
     if (stranded.length > 0) this.#reportStranded(stranded);
-    for (const address of [...this.#owned.stranded.keys()]) {
+    for (const address of [...this.#allocations.addressesInPeerRanges.keys()]) {
       if (!this.#space.owns(address)) continue;
       this.#space.claim(address);
-      this.#owned.unstrand(address);
+      this.#allocations.unmarkInPeerRange(address);
     }
   }
 
   /** Ranges with an ownership conflict, and addresses that other peers or devices are using. */
-  get #blocked(): readonly AddressRange[] {
-    const { claims, unmanaged } = this.#deps;
-    return [...this.conflicts.ranges, ...claims.blocked, ...unmanaged.ranges];
+  get #blockedRanges(): readonly AddressRange[] {
+    const { claims, unmanagedAddresses } = this.#deps;
+    return [
+      ...this.conflicts.disputedRanges,
+      ...claims.blockedRanges,
+      ...unmanagedAddresses.ranges,
+    ];
   }
 
   /** Returns the parts of the range that are safe to allocate from. */
-  #undisputed(range: AddressRange): readonly AddressRange[] {
-    const excluded = this.#blocked;
+  #undisputedParts(range: AddressRange): readonly AddressRange[] {
+    const excluded = this.#blockedRanges;
     return excluded.length === 0 ? [range] : subtractRanges([range], excluded);
   }
 
@@ -304,7 +312,7 @@ export class AllocationState {
    * result is a small fraction of the local free space, so that repeated requests cannot use up all
    * of this peer's addresses.
    */
-  #blockSize(): number {
+  #donationBlockSize(): number {
     const most = this.#options.tuning.claimBlockSize;
     return Math.max(1, Math.min(most, 2 ** Math.floor(Math.log2(this.#space.freeCount / 16 + 1))));
   }
@@ -316,7 +324,7 @@ export class AllocationState {
   }
 
   #reportStranded(addresses: readonly Ipv4[]): void {
-    this.#deps.count('ipam-ranges-lost-in-use');
+    this.#deps.countEvent('ipam-ranges-lost-in-use');
     this.#deps.outbox.log(
       'warn',
       'addresses in use on this host are in a range that another peer now owns',

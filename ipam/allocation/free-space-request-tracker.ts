@@ -14,14 +14,14 @@ import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 
 const REPEAT_BACKOFF = { firstMs: 500, maxMs: IPAM_TICK_INTERVAL_MS };
 
-interface Search {
+interface FreeSpaceSearch {
   readonly range: AddressRange;
   /**
    * The outstanding request for free addresses, or null if there is none. `peer` is the peer that
    * was asked, or null if no suitable peer was reachable. `atMs` is the time of the request, and
    * `pauseMs` is the delay before it is resent.
    */
-  asked: {
+  outstandingRequest: {
     readonly peer: PeerName | null;
     readonly atMs: number;
     readonly pauseMs: number;
@@ -29,7 +29,7 @@ interface Search {
   /**
    * Peers that have refused to donate addresses. The set is cleared every IPAM_TICK_INTERVAL_MS.
    */
-  readonly denied: Set<PeerName>;
+  readonly deniedBy: Set<PeerName>;
 }
 
 export interface FreeSpaceDonorCandidates {
@@ -42,7 +42,7 @@ export class FreeSpaceRequestTracker {
    * The searches for free addresses that are in progress, keyed by subnet in CIDR notation. The
    * size is limited by the number of subnets with pending requests.
    */
-  readonly #searches = new Map<string, Search>();
+  readonly #searches = new Map<string, FreeSpaceSearch>();
 
   /**
    * Chooses the peer to ask for free addresses in the range. Returns null if an earlier request is
@@ -50,14 +50,22 @@ export class FreeSpaceRequestTracker {
    * @param peers The candidate peers. `peers.rank` lists those with free addresses, best first, and
    *   is only called when a request is due.
    */
-  choose(range: AddressRange, peers: FreeSpaceDonorCandidates, nowMs: number): PeerName | null {
+  chooseDonor(
+    range: AddressRange,
+    peers: FreeSpaceDonorCandidates,
+    nowMs: number,
+  ): PeerName | null {
     const key = formatRangeAsCidr(range);
-    const search = this.#searches.get(key) ?? { range, asked: null, denied: new Set() };
+    const search = this.#searches.get(key) ?? {
+      range,
+      outstandingRequest: null,
+      deniedBy: new Set(),
+    };
     this.#searches.set(key, search);
-    const { asked } = search;
+    const { outstandingRequest: asked } = search;
     const isThere = asked?.peer != null && peers.isReachable(asked.peer);
     if (isThere && nowMs < asked.atMs + asked.pauseMs) return null;
-    const candidates = peers.rank().filter((p) => !search.denied.has(p));
+    const candidates = peers.rank().filter((p) => !search.deniedBy.has(p));
     if (candidates.length === 0) return null;
     const left = candidates.filter((p) => peers.isReachable(p));
     // Keep asking the same peer until the backoff reaches IPAM_TICK_INTERVAL_MS. After that, prefer
@@ -68,15 +76,15 @@ export class FreeSpaceRequestTracker {
     const isWaiting = asked !== null && nowMs < asked.atMs + asked.pauseMs;
     if (peer === null && asked?.peer === null && isWaiting) return null;
     const pauseMs = nextBackoffMs(REPEAT_BACKOFF, peer === asked?.peer ? asked.pauseMs : 0);
-    search.asked = { peer, atMs: nowMs, pauseMs };
+    search.outstandingRequest = { peer, atMs: nowMs, pauseMs };
     return peer;
   }
 
   handleDenied(range: AddressRange, peer: PeerName): void {
     const search = this.#searches.get(formatRangeAsCidr(range));
     if (search === undefined) return;
-    search.denied.add(peer);
-    if (search.asked?.peer === peer) search.asked = null;
+    search.deniedBy.add(peer);
+    if (search.outstandingRequest?.peer === peer) search.outstandingRequest = null;
   }
 
   /**
@@ -85,8 +93,9 @@ export class FreeSpaceRequestTracker {
    */
   nextRepeatMs(): number {
     let next = Number.POSITIVE_INFINITY;
-    for (const { asked } of this.#searches.values()) {
-      if (asked !== null) next = Math.min(next, asked.atMs + asked.pauseMs);
+    for (const { outstandingRequest } of this.#searches.values()) {
+      if (outstandingRequest !== null)
+        next = Math.min(next, outstandingRequest.atMs + outstandingRequest.pauseMs);
     }
     return next;
   }
@@ -95,10 +104,14 @@ export class FreeSpaceRequestTracker {
    * Clears overdue space requests that could not be resent, so that the next attempt starts with
    * the initial backoff.
    */
-  endOverdue(nowMs: number): void {
+  clearOverdueRequests(nowMs: number): void {
     for (const search of this.#searches.values()) {
-      const { asked } = search;
-      if (asked !== null && asked.atMs + asked.pauseMs <= nowMs) search.asked = null;
+      const { outstandingRequest } = search;
+      if (
+        outstandingRequest !== null &&
+        outstandingRequest.atMs + outstandingRequest.pauseMs <= nowMs
+      )
+        search.outstandingRequest = null;
     }
   }
 
@@ -107,7 +120,7 @@ export class FreeSpaceRequestTracker {
    * backoff is not reset.
    */
   forgetDenials(): void {
-    for (const search of this.#searches.values()) search.denied.clear();
+    for (const search of this.#searches.values()) search.deniedBy.clear();
   }
 
   clear(): void {
@@ -118,7 +131,7 @@ export class FreeSpaceRequestTracker {
    * Cancels the search for free addresses in every subnet for which `isWanted` returns false. The
    * callback receives the subnet in CIDR notation.
    */
-  keep(isWanted: (key: string) => boolean): void {
+  retainSearches(isWanted: (key: string) => boolean): void {
     for (const key of this.#searches.keys()) if (!isWanted(key)) this.#searches.delete(key);
   }
 }

@@ -64,7 +64,7 @@ export interface PendingClaimRequest extends ClaimAddressRequest {
    * Number of attempts made so far to claim the address. It is incremented every
    * IPAM_TICK_INTERVAL_MS.
    */
-  tries: number;
+  attemptCount: number;
   askedAtMs: number;
 }
 
@@ -75,16 +75,16 @@ export interface PendingAddressRequestsDeps {
   readonly handshakes: RangeHandshakeManager;
   readonly random: Random;
   /** The vote that divides the allocation range. It is started by the first request. */
-  readonly election: Pick<InitialRingConsensus, 'start'>;
-  readonly pause: Pick<AllocationPauseTracker, 'reason'>;
-  readonly local: Pick<LocalRanges, 'isLeaving'>;
+  readonly ringConsensus: Pick<InitialRingConsensus, 'start'>;
+  readonly pauseTracker: Pick<AllocationPauseTracker, 'reason'>;
+  readonly localRanges: Pick<LocalRanges, 'isLeaving'>;
   /** Returns the range that may be allocated from although allocation is paused, or null. */
-  readonly exemptRange: () => AddressRange | null;
+  readonly rangeExemptFromPause: () => AddressRange | null;
   /** Returns whether to ask another peer for space although allocation is paused. */
-  readonly asksWhilePaused: () => boolean;
+  readonly mayRequestSpaceWhilePaused: () => boolean;
   /** Returns whether the workload has exited and its addresses are about to be released. */
-  readonly hasEnded: (ident: string) => boolean;
-  readonly count: (event: string) => void;
+  readonly hasWorkloadExited: (ident: string) => boolean;
+  readonly countEvent: (event: string) => void;
 }
 
 export class PendingAddressRequests {
@@ -92,19 +92,19 @@ export class PendingAddressRequests {
   /**
    * The pending requests, in arrival order. The three collections together hold at most
    * MAX_REQUESTS entries:
-   * - `primes`: requests that wait for the allocation range to be divided among peers.
-   * - `claims`: requests for a specific address.
-   * - `allocates`: requests for any free address.
+   * - `primeRequests`: requests that wait for the allocation range to be divided among peers.
+   * - `claimRequests`: requests for a specific address.
+   * - `allocateRequests`: requests for any free address.
    */
-  readonly primes = new Set<IpamRequestId>();
-  readonly claims = new Map<IpamRequestId, PendingClaimRequest>();
-  readonly allocates = new Map<IpamRequestId, PendingAllocationRequest>();
+  readonly primeRequests = new Set<IpamRequestId>();
+  readonly claimRequests = new Map<IpamRequestId, PendingClaimRequest>();
+  readonly allocateRequests = new Map<IpamRequestId, PendingAllocationRequest>();
   readonly #searches = new FreeSpaceRequestTracker();
   /**
    * The number of addresses that this peer owned when `retry` last ran. An increase shows that
    * another peer has donated addresses.
    */
-  #ownedCount = 0;
+  #ownedAddressCount = 0;
   #hasReceivedSpace = false;
 
   constructor(deps: PendingAddressRequestsDeps) {
@@ -112,7 +112,7 @@ export class PendingAddressRequests {
   }
 
   get size(): number {
-    return this.primes.size + this.claims.size + this.allocates.size;
+    return this.primeRequests.size + this.claimRequests.size + this.allocateRequests.size;
   }
 
   /** Whether this peer has gained addresses while one of its space requests was outstanding. */
@@ -137,36 +137,41 @@ export class PendingAddressRequests {
       this.#complete(id, { status: 'failed', code: 'ipam-out-of-range', text });
       return;
     }
-    this.allocates.set(id, request);
+    this.allocateRequests.set(id, request);
     this.#tryAllocate(id, request, nowMs);
   }
 
   claim(id: IpamRequestId, request: ClaimAddressRequest, nowMs: number): void {
-    const pending = { ...request, tries: 1, askedAtMs: Number.NEGATIVE_INFINITY };
-    this.claims.set(id, pending);
+    const pending = { ...request, attemptCount: 1, askedAtMs: Number.NEGATIVE_INFINITY };
+    this.claimRequests.set(id, pending);
     this.#tryClaim(id, pending, nowMs);
   }
 
   prime(id: IpamRequestId): void {
-    this.primes.add(id);
+    this.primeRequests.add(id);
     this.#tryPrime(id);
   }
 
   cancel(id: IpamRequestId): void {
-    const allocate = this.allocates.get(id);
-    const claim = this.claims.get(id);
-    if (allocate !== undefined) this.#cancelled(id, `Allocate request for ${allocate.ident}`);
-    else if (claim !== undefined) this.#cancelled(id, `Claim request for ${claim.ident}`);
-    else if (this.primes.has(id)) this.#cancelled(id, 'Prime request');
+    const allocate = this.allocateRequests.get(id);
+    const claim = this.claimRequests.get(id);
+    if (allocate !== undefined)
+      this.#completeAsCancelled(id, `Allocate request for ${allocate.ident}`);
+    else if (claim !== undefined) this.#completeAsCancelled(id, `Claim request for ${claim.ident}`);
+    else if (this.primeRequests.has(id)) this.#completeAsCancelled(id, 'Prime request');
   }
 
   cancelRequestsFor(ident: string): void {
-    for (const [id, request] of this.allocates) if (request.ident === ident) this.cancel(id);
-    for (const [id, request] of this.claims) if (request.ident === ident) this.cancel(id);
+    for (const [id, request] of this.allocateRequests) if (request.ident === ident) this.cancel(id);
+    for (const [id, request] of this.claimRequests) if (request.ident === ident) this.cancel(id);
   }
 
   cancelAll(): void {
-    for (const id of [...this.primes, ...this.claims.keys(), ...this.allocates.keys()]) {
+    for (const id of [
+      ...this.primeRequests,
+      ...this.claimRequests.keys(),
+      ...this.allocateRequests.keys(),
+    ]) {
       this.cancel(id);
     }
   }
@@ -180,16 +185,16 @@ export class PendingAddressRequests {
     // If this peer owns more addresses than before, another peer has granted its request for
     // address space. Forget the outstanding space requests, so that a new one can be sent without
     // delay.
-    if (usedCount + freeCount > this.#ownedCount) {
+    if (usedCount + freeCount > this.#ownedAddressCount) {
       this.#hasReceivedSpace ||= Number.isFinite(this.#searches.nextRepeatMs());
       this.#searches.clear();
     }
-    this.#ownedCount = usedCount + freeCount;
-    for (const id of this.primes) this.#tryPrime(id);
-    for (const [id, claim] of this.claims) this.#tryClaim(id, claim, nowMs);
+    this.#ownedAddressCount = usedCount + freeCount;
+    for (const id of this.primeRequests) this.#tryPrime(id);
+    for (const [id, claim] of this.claimRequests) this.#tryClaim(id, claim, nowMs);
     // Once a subnet is exhausted locally, skip the remaining requests for that subnet.
     const exhausted = new Set<string>();
-    for (const [id, request] of this.allocates) {
+    for (const [id, request] of this.allocateRequests) {
       const key = formatIpv4Cidr(request.subnet);
       if (exhausted.has(key) && !this.#hasAddress(request)) continue;
       if (!this.#tryAllocate(id, request, nowMs)) exhausted.add(key);
@@ -201,7 +206,7 @@ export class PendingAddressRequests {
   handleTimeout(nowMs: number): void {
     if (this.#searches.nextRepeatMs() > nowMs) return;
     this.retry(nowMs);
-    this.#searches.endOverdue(nowMs);
+    this.#searches.clearOverdueRequests(nowMs);
   }
 
   /**
@@ -221,7 +226,7 @@ export class PendingAddressRequests {
    */
   handleTick(nowMs: number): void {
     this.#searches.forgetDenials();
-    for (const claim of this.claims.values()) claim.tries++;
+    for (const claim of this.claimRequests.values()) claim.attemptCount++;
     this.retry(nowMs);
     this.claimStranded(nowMs);
   }
@@ -230,7 +235,7 @@ export class PendingAddressRequests {
     const { allocationState } = this.#deps;
     this.#searches.handleDenied(range, peer);
     if (rangeSize(range) === 1 && allocationState.ring.ownerOf(range.start) === peer) {
-      for (const [id, { cidr }] of this.claims) {
+      for (const [id, { cidr }] of this.claimRequests) {
         if (cidr.address === range.start) this.#failClaim(id, cidr, peer, '');
       }
       this.#noteDuplicate(range.start as Ipv4, peer);
@@ -244,13 +249,13 @@ export class PendingAddressRequests {
    * the addresses. A Weave Net 2 peer is sent one request per address.
    */
   claimStranded(nowMs: number): void {
-    const { allocationState, peers, handshakes, local } = this.#deps;
-    const { stranded } = allocationState.owned;
-    if (stranded.size === 0) return;
-    if (allocationState.ring.isEmpty) this.#deps.election.start();
+    const { allocationState, peers, handshakes, localRanges } = this.#deps;
+    const { addressesInPeerRanges } = allocationState.allocations;
+    if (addressesInPeerRanges.size === 0) return;
+    if (allocationState.ring.isEmpty) this.#deps.ringConsensus.start();
     const v3Owners = new Set<PeerName>();
     let asked = 0;
-    for (const [address, { duplicate, askedAtMs }] of stranded) {
+    for (const [address, { duplicate, askedAtMs }] of addressesInPeerRanges) {
       const owner = allocationState.ring.ownerOf(address);
       const pauseMs = duplicate ? 12 * IPAM_TICK_INTERVAL_MS : IPAM_TICK_INTERVAL_MS;
       if (owner === UNKNOWN_PEER || nowMs - askedAtMs < pauseMs || !peers.isReachable(owner))
@@ -260,27 +265,30 @@ export class PendingAddressRequests {
         continue;
       }
       // A leaving peer would take the transferred addresses with it.
-      if (local.isLeaving || this.#isPaused || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
-      allocationState.owned.noteAsked(address, nowMs);
-      this.#ask(owner, { start: address, end: address + 1 }, nowMs);
+      if (localRanges.isLeaving || this.#isPaused || asked >= MAX_STRANDED_REQUESTS_PER_TICK)
+        continue;
+      allocationState.allocations.noteAsked(address, nowMs);
+      this.#requestSpaceFrom(owner, { start: address, end: address + 1 }, nowMs);
       asked++;
     }
-    for (const owner of v3Owners) handshakes.remind(owner, nowMs);
+    for (const owner of v3Owners) handshakes.resendTo(owner, nowMs);
   }
 
   get #isPaused(): boolean {
-    return this.#deps.pause.reason !== null;
+    return this.#deps.pauseTracker.reason !== null;
   }
 
   #tryPrime(id: IpamRequestId): void {
-    if (this.#deps.allocationState.ring.isEmpty) this.#deps.election.start();
-    if (this.#deps.allocationState.ring.isEmpty || !this.primes.has(id)) return;
+    if (this.#deps.allocationState.ring.isEmpty) this.#deps.ringConsensus.start();
+    if (this.#deps.allocationState.ring.isEmpty || !this.primeRequests.has(id)) return;
     this.#complete(id, { status: 'granted', request: 'prime' });
   }
 
   #hasAddress({ ident, subnet }: PendingAllocationRequest): boolean {
-    const { owned } = this.#deps.allocationState;
-    return ident !== ANONYMOUS_OWNER_ID && owned.find(ident, cidrToRange(subnet)) !== undefined;
+    const { allocations } = this.#deps.allocationState;
+    return (
+      ident !== ANONYMOUS_OWNER_ID && allocations.find(ident, cidrToRange(subnet)) !== undefined
+    );
   }
 
   /**
@@ -292,41 +300,42 @@ export class PendingAddressRequests {
     const { allocationState, outbox } = this.#deps;
     const { ident, subnet, watched } = request;
     const { prefixLength } = subnet;
-    const known = allocationState.owned.find(ident, cidrToRange(subnet));
+    const known = allocationState.allocations.find(ident, cidrToRange(subnet));
     if (ident !== ANONYMOUS_OWNER_ID && known !== undefined) {
-      if (watched) this.#watch(ident);
+      if (watched) this.#markWorkloadWatched(ident);
       const cidr = { address: known.address, prefixLength };
       this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: false });
       return true;
     }
-    if (allocationState.ring.isEmpty) this.#deps.election.start();
+    if (allocationState.ring.isEmpty) this.#deps.ringConsensus.start();
     // The election may have reached consensus synchronously and completed this request.
-    if (!this.allocates.has(id)) return true;
+    if (!this.allocateRequests.has(id)) return true;
     if (allocationState.ring.isEmpty) return false;
     const isPaused = this.#isPaused;
     const usable = this.#usablePart(cidrToHostRange(subnet));
     const cidr = usable && allocationState.allocate(request, usable, prefixLength);
     if (cidr === null) {
-      if (!isPaused || this.#deps.asksWhilePaused()) this.#search(cidrToRange(subnet), nowMs);
+      if (!isPaused || this.#deps.mayRequestSpaceWhilePaused())
+        this.#searchForFreeSpace(cidrToRange(subnet), nowMs);
       return false;
     }
-    if (isPaused) this.#deps.count('ipam-allocations-confirmed-by-donor');
-    outbox.save();
+    if (isPaused) this.#deps.countEvent('ipam-allocations-confirmed-by-donor');
+    outbox.requestSave();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
     return true;
   }
 
-  #watch(ident: string): void {
+  #markWorkloadWatched(ident: string): void {
     const { allocationState, outbox } = this.#deps;
-    if (allocationState.owned.isWatched(ident)) return;
-    allocationState.owned.watch(ident);
-    outbox.save();
+    if (allocationState.allocations.isWatched(ident)) return;
+    allocationState.allocations.markWatched(ident);
+    outbox.requestSave();
   }
 
   /** Returns the part of a range in which allocation is not paused, or null if there is none. */
   #usablePart(range: AddressRange): AddressRange | null {
     if (!this.#isPaused) return range;
-    const exempt = this.#deps.exemptRange();
+    const exempt = this.#deps.rangeExemptFromPause();
     if (exempt === null || !rangesOverlap(exempt, range)) return null;
     return { start: Math.max(range.start, exempt.start), end: Math.min(range.end, exempt.end) };
   }
@@ -334,19 +343,19 @@ export class PendingAddressRequests {
   /**
    * Asks another peer to donate free addresses within the range. Only one peer is asked at a time.
    */
-  #search(range: AddressRange, nowMs: number): void {
+  #searchForFreeSpace(range: AddressRange, nowMs: number): void {
     const { allocationState, peers, random } = this.#deps;
     const candidates = {
       isReachable: (peer: PeerName) => peers.isReachable(peer),
       rank: () => allocationState.ring.peersToAsk(range, random),
     };
-    const peer = this.#searches.choose(range, candidates, nowMs);
-    if (peer !== null) this.#ask(peer, range, nowMs);
+    const peer = this.#searches.chooseDonor(range, candidates, nowMs);
+    if (peer !== null) this.#requestSpaceFrom(peer, range, nowMs);
   }
 
-  #ask(peer: PeerName, range: AddressRange, nowMs: number): void {
+  #requestSpaceFrom(peer: PeerName, range: AddressRange, nowMs: number): void {
     this.#deps.handshakes.prepareSpaceRequest(peer, nowMs);
-    this.#deps.count('ipam-space-requests-sent');
+    this.#deps.countEvent('ipam-space-requests-sent');
     this.#deps.outbox.unicast(peer, encodeIpamUnicast({ type: 'space-request', range }));
   }
 
@@ -356,7 +365,7 @@ export class PendingAddressRequests {
     const { address } = cidr;
     if (this.#tryAlreadyAllocated(id, claim)) return;
     if (!allocationState.isInUniverse(address)) {
-      this.#tryOutside(id, claim, nowMs);
+      this.#tryClaimOutsideUniverse(id, claim, nowMs);
       return;
     }
     if (claim.anycast === true) {
@@ -365,33 +374,36 @@ export class PendingAddressRequests {
       this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
       return;
     }
-    if (allocationState.ring.isEmpty) this.#deps.election.start();
-    if (!this.claims.has(id)) return;
+    if (allocationState.ring.isEmpty) this.#deps.ringConsensus.start();
+    if (!this.claimRequests.has(id)) return;
     const owner = allocationState.ring.ownerOf(address);
     if (owner === UNKNOWN_PEER) {
       if (optimistic) this.#grantOptimistically(id, claim);
     } else if (!allocationState.space.owns(address)) {
       this.#askForClaim(id, claim, owner, nowMs);
     } else if (this.#usablePart({ start: address, end: address + 1 }) !== null) {
-      this.#tryLocal(id, claim);
+      this.#tryClaimInOwnRange(id, claim);
     }
   }
 
   /** Tries to claim an address in a range that this peer owns and may allocate from. */
-  #tryLocal(id: IpamRequestId, claim: PendingClaimRequest): void {
+  #tryClaimInOwnRange(id: IpamRequestId, claim: PendingClaimRequest): void {
     const { allocationState, handshakes, peers } = this.#deps;
     const { cidr } = claim;
     const { address } = cidr;
-    const user = handshakes.shared.findUser(address);
+    const user = handshakes.remoteUsage.findUser(address);
     if (user !== null) {
       // The peer may be leaving, or its report may be a few seconds old, so wait before failing.
-      if (claim.tries < MAX_CLAIM_TRIES) return;
+      if (claim.attemptCount < MAX_CLAIM_TRIES) return;
       const text = `address ${formatIpv4Cidr(cidr)} already in use at ${peers.describe(user)}; detach it there first`;
       this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
-    } else if (!claim.optimistic && isAddressInRanges(allocationState.conflicts.ranges, address)) {
+    } else if (
+      !claim.optimistic &&
+      isAddressInRanges(allocationState.conflicts.disputedRanges, address)
+    ) {
       const text = `address ${formatIpv4Cidr(cidr)} is in a range that another peer also claims to own; see 'weave ipam check'`;
       this.#complete(id, { status: 'failed', code: 'ipam-not-free', text });
-    } else if (allocationState.claimLocal(claim, cidr)) {
+    } else if (allocationState.claimInOwnRange(claim, cidr)) {
       this.#completeClaim(id);
     } else {
       const text = `Address ${formatIpv4(address)} is not free to claim`;
@@ -403,14 +415,14 @@ export class PendingAddressRequests {
    * Tries to claim an address outside the allocation range. No peer owns such an address, so all
    * peers are asked whether they use it.
    */
-  #tryOutside(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
+  #tryClaimOutsideUniverse(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
     const { handshakes, peers } = this.#deps;
     const isShared = claim.anycast === true;
-    const user = isShared ? null : handshakes.inquire(claim.cidr.address, nowMs);
+    const user = isShared ? null : handshakes.findRemoteUser(claim.cidr.address, nowMs);
     if (user === undefined) return;
     handshakes.endInquiry(claim.cidr.address);
     if (user === null) {
-      this.#deps.allocationState.claimForeign(claim, claim.cidr);
+      this.#deps.allocationState.claimOutsideOwnRanges(claim, claim.cidr);
       this.#completeClaim(id);
       return;
     }
@@ -430,16 +442,16 @@ export class PendingAddressRequests {
    */
   #tryAlreadyAllocated(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
     const { allocationState } = this.#deps;
-    const currentOwner = allocationState.owned.findOwner(cidr.address);
+    const currentOwner = allocationState.allocations.findOwner(cidr.address);
     if (currentOwner === undefined) return false;
     const inside = allocationState.isInUniverse(cidr.address);
     const anonymous = currentOwner === formatIpv4(cidr.address);
     if (currentOwner === ident || ident === ANONYMOUS_OWNER_ID) {
-      if (watched && currentOwner === ident) this.#watch(ident);
+      if (watched && currentOwner === ident) this.#markWorkloadWatched(ident);
       this.#complete(id, { status: 'granted', request: 'claim', fresh: false });
       return true;
     }
-    if (!inside && this.#deps.hasEnded(currentOwner)) {
+    if (!inside && this.#deps.hasWorkloadExited(currentOwner)) {
       allocationState.release(currentOwner, cidr.address);
       return false;
     }
@@ -463,12 +475,13 @@ export class PendingAddressRequests {
     if (!this.#deps.peers.isReachable(owner)) {
       const reason = ` - unknown relay destination: ${formatPeerName(owner)}`;
       if (claim.optimistic) this.#grantOptimistically(id, claim);
-      else if (claim.tries >= MAX_CLAIM_TRIES) this.#failClaim(id, claim.cidr, owner, reason);
+      else if (claim.attemptCount >= MAX_CLAIM_TRIES)
+        this.#failClaim(id, claim.cidr, owner, reason);
       return;
     }
     if (nowMs - claim.askedAtMs < IPAM_TICK_INTERVAL_MS) return;
     claim.askedAtMs = nowMs;
-    this.#ask(owner, { start: address, end: address + 1 }, nowMs);
+    this.#requestSpaceFrom(owner, { start: address, end: address + 1 }, nowMs);
   }
 
   #failClaim(id: IpamRequestId, cidr: NumericIpv4Cidr, owner: PeerName, reason: string): void {
@@ -480,7 +493,7 @@ export class PendingAddressRequests {
   }
 
   #completeClaim(id: IpamRequestId): void {
-    this.#deps.outbox.save();
+    this.#deps.outbox.requestSave();
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
 
@@ -489,19 +502,19 @@ export class PendingAddressRequests {
    * agree. This peer then keeps asking the owner to transfer the address.
    */
   #grantOptimistically(id: IpamRequestId, claim: PendingClaimRequest): void {
-    this.#deps.allocationState.claimForeign(claim, claim.cidr);
+    this.#deps.allocationState.claimOutsideOwnRanges(claim, claim.cidr);
     this.#completeClaim(id);
   }
 
   #noteDuplicate(address: Ipv4, owner: PeerName): void {
-    const { allocationState, outbox, peers, count } = this.#deps;
-    const stranded = allocationState.owned.stranded.get(address);
+    const { allocationState, outbox, peers, countEvent } = this.#deps;
+    const stranded = allocationState.allocations.addressesInPeerRanges.get(address);
     if (stranded === undefined || stranded.duplicate) return;
-    allocationState.owned.markDuplicate(address);
-    count('ipam-duplicates');
+    allocationState.allocations.markDuplicate(address);
+    countEvent('ipam-duplicates');
     outbox.log('warn', 'duplicate address: also in use on another peer', {
       address: formatIpv4(address),
-      ident: allocationState.owned.findOwner(address),
+      ident: allocationState.allocations.findOwner(address),
       peer: peers.describe(owner),
     });
   }
@@ -509,21 +522,23 @@ export class PendingAddressRequests {
   /** Stops asking other peers for addresses in subnets that no pending request needs any more. */
   #dropSearches(): void {
     const wanted = new Set(
-      [...this.allocates.values()].map(({ subnet }) => formatRangeAsCidr(cidrToRange(subnet))),
+      [...this.allocateRequests.values()].map(({ subnet }) =>
+        formatRangeAsCidr(cidrToRange(subnet)),
+      ),
     );
-    this.#searches.keep((key) => wanted.has(key));
+    this.#searches.retainSearches((key) => wanted.has(key));
   }
 
-  #cancelled(id: IpamRequestId, what: string): void {
+  #completeAsCancelled(id: IpamRequestId, what: string): void {
     this.#complete(id, { status: 'failed', code: 'ipam-cancelled', text: `${what} cancelled` });
   }
 
   #complete(id: IpamRequestId, result: IpamResult): void {
-    const claim = this.claims.get(id);
+    const claim = this.claimRequests.get(id);
     if (claim !== undefined) this.#deps.handshakes.endInquiry(claim.cidr.address);
-    this.primes.delete(id);
-    this.claims.delete(id);
-    this.allocates.delete(id);
-    this.#deps.outbox.complete(id, result);
+    this.primeRequests.delete(id);
+    this.claimRequests.delete(id);
+    this.allocateRequests.delete(id);
+    this.#deps.outbox.completeRequest(id, result);
   }
 }

@@ -47,7 +47,7 @@ interface AddressProber {
 
 export interface IpamClientDeps {
   /** The state machine that `runner` drives. Every change to it must go through `runner`. */
-  readonly machine: IpamStateMachine;
+  readonly allocator: IpamStateMachine;
   readonly runner: IpamRunner;
   readonly clock: Clock;
   /** If omitted, addresses are allocated without probing the network first. */
@@ -87,7 +87,7 @@ export interface GrantedAddress {
 }
 
 /** An address that the allocator has granted, but that the caller has not received yet. */
-interface Grant extends GrantedAddress {
+interface PendingGrant extends GrantedAddress {
   readonly ident: string;
   readonly answer: IpamAnswer;
   readonly signal: AbortSignal;
@@ -95,18 +95,18 @@ interface Grant extends GrantedAddress {
 
 export class IpamClient {
   readonly #deps: IpamClientDeps;
-  readonly #machine: IpamStateMachine;
+  readonly #allocator: IpamStateMachine;
   readonly #runner: IpamRunner;
   readonly #ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * The results of `#checkNewAddress` that are still pending. Their number is capped by the
    * allocator's limit on pending requests.
    */
-  readonly #checks = new Map<Ip, Promise<boolean>>();
+  readonly #pendingAddressChecks = new Map<Ip, Promise<boolean>>();
 
   constructor(deps: IpamClientDeps) {
     this.#deps = deps;
-    this.#machine = deps.machine;
+    this.#allocator = deps.allocator;
     this.#runner = deps.runner;
     this.#ipv6Mapping = deps.ipv6Mapping ?? new Ipv4ToIpv6Mapping(null);
   }
@@ -121,7 +121,7 @@ export class IpamClient {
   ): Promise<GrantedAddress> {
     const subnet = spec.subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(spec.subnet));
     const request = { ...spec, subnet };
-    const granted = await this.#runner.whileStorable(options.signal, (signal) =>
+    const granted = await this.#runner.runUnlessDiskFails(options.signal, (signal) =>
       this.#allocate(request, signal),
     );
     const wantsIpv6 = spec.subnet !== null && isIpv6(spec.subnet.address);
@@ -132,14 +132,14 @@ export class IpamClient {
 
   async #allocate(request: AllocateAddressRequest, signal: AbortSignal): Promise<GrantedAddress> {
     for (;;) {
-      const start = (nowMs: number): IpamRequestId => this.#machine.allocate(request, nowMs);
+      const start = (nowMs: number): IpamRequestId => this.#allocator.allocate(request, nowMs);
       const answer = await this.#request(start, signal);
       const { result } = answer;
       assert(result.status === 'granted' && result.request === 'allocate');
       const { fresh } = result;
       const cidr = fromNumericIpv4Cidr(result.cidr);
       const grant = { ident: request.ident, cidr, fresh, answer, signal };
-      if (await this.#isDeliverable(grant, () => this.#probe(cidr))) return { cidr, fresh };
+      if (await this.#isDeliverable(grant, () => this.#probeWithArp(cidr))) return { cidr, fresh };
     }
   }
 
@@ -148,24 +148,25 @@ export class IpamClient {
    * request must be repeated.
    * @param probe Resolves to whether no device uses the address. It only runs for a new address.
    */
-  async #isDeliverable(grant: Grant, probe: () => Promise<boolean>): Promise<boolean> {
+  async #isDeliverable(grant: PendingGrant, probe: () => Promise<boolean>): Promise<boolean> {
     const { address } = grant.cidr;
     if (!grant.fresh) {
       // The earlier request that obtained the address may still roll it back.
-      await this.#checks.get(address)?.catch(() => false);
+      await this.#pendingAddressChecks.get(address)?.catch(() => false);
       return this.#isStillAllocated(grant);
     }
     const check = this.#checkNewAddress(grant, probe);
-    this.#checks.set(address, check);
+    this.#pendingAddressChecks.set(address, check);
     try {
       return await check;
     } finally {
-      if (this.#checks.get(address) === check) this.#checks.delete(address);
+      if (this.#pendingAddressChecks.get(address) === check)
+        this.#pendingAddressChecks.delete(address);
     }
   }
 
   /** Returns true if a new address is safe to use. In every other case, it is rolled back. */
-  async #checkNewAddress(grant: Grant, probe: () => Promise<boolean>): Promise<boolean> {
+  async #checkNewAddress(grant: PendingGrant, probe: () => Promise<boolean>): Promise<boolean> {
     const { ident, cidr, answer, signal } = grant;
     try {
       const isUnused = !signal.aborted && (await probe());
@@ -184,7 +185,7 @@ export class IpamClient {
     return false;
   }
 
-  #isStillAllocated({ ident, cidr }: Grant): boolean {
+  #isStillAllocated({ ident, cidr }: PendingGrant): boolean {
     const owner = this.findOwner(cidr.address);
     return ident === ANONYMOUS_OWNER_ID ? owner !== null : owner === ident;
   }
@@ -194,9 +195,9 @@ export class IpamClient {
    * allocated to a local workload.
    */
   recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
-    if (this.findOwner(address) === null || this.#checks.has(address)) return;
+    if (this.findOwner(address) === null || this.#pendingAddressChecks.has(address)) return;
     const unmanaged = { address: toIpv4(address), mac };
-    this.#runner.run((nowMs) => this.#machine.recordUnmanaged(unmanaged, nowMs));
+    this.#runner.run((nowMs) => this.#allocator.recordUnmanaged(unmanaged, nowMs));
   }
 
   /**
@@ -204,11 +205,11 @@ export class IpamClient {
    * @param findAllOwners Returns the MAC addresses that answer ARP probes for an address.
    */
   async reprobeUnmanaged(findAllOwners: (address: Ip) => Promise<readonly Mac[]>): Promise<void> {
-    for (const unmanaged of this.#machine.unmanagedAddresses()) {
+    for (const unmanaged of this.#allocator.unmanagedAddresses()) {
       const isThere = (await findAllOwners(formatIpv4(unmanaged.address))).includes(unmanaged.mac);
       this.#runner.run((nowMs) => {
-        if (isThere) this.#machine.recordUnmanaged(unmanaged, nowMs);
-        else this.#machine.forgetUnmanaged(unmanaged.address, nowMs);
+        if (isThere) this.#allocator.recordUnmanaged(unmanaged, nowMs);
+        else this.#allocator.forgetUnmanaged(unmanaged.address, nowMs);
       });
     }
   }
@@ -217,13 +218,13 @@ export class IpamClient {
    * Sends an ARP probe for a newly allocated address. Returns false if a device answers, unless the
    * allocator ignores the answer because it has recorded too many of them.
    */
-  async #probe(cidr: Cidr): Promise<boolean> {
+  async #probeWithArp(cidr: Cidr): Promise<boolean> {
     const address = toIpv4(cidr.address);
     const next = (count: number): readonly Ip[] =>
-      this.#machine.nextFree(address, count).map(formatIpv4);
+      this.#allocator.nextFree(address, count).map(formatIpv4);
     const mac = (await this.#deps.prober?.findOwner(cidr.address, next)) ?? null;
     if (mac === null) return true;
-    return !this.#runner.run((nowMs) => this.#machine.recordUnmanaged({ address, mac }, nowMs));
+    return !this.#runner.run((nowMs) => this.#allocator.recordUnmanaged({ address, mac }, nowMs));
   }
 
   /**
@@ -244,9 +245,9 @@ export class IpamClient {
       if (options.isUnused === true) await this.#deps.prober?.expectUnused(cidr);
       return true;
     };
-    return await this.#runner.whileStorable(options.signal, async (signal) => {
+    return await this.#runner.runUnlessDiskFails(options.signal, async (signal) => {
       for (;;) {
-        const answer = await this.#request((nowMs) => this.#machine.claim(claim, nowMs), signal);
+        const answer = await this.#request((nowMs) => this.#allocator.claim(claim, nowMs), signal);
         const { result } = answer;
         assert(result.status === 'granted' && result.request === 'claim');
         const { fresh } = result;
@@ -258,7 +259,7 @@ export class IpamClient {
   /** Records an address that was found in use on this host. */
   adopt(ident: string, cidr: Cidr): void {
     const found = { ident, cidr: toIpv4Cidr(cidr), watched: false };
-    this.#runner.run((nowMs) => this.#machine.adopt(found, nowMs));
+    this.#runner.run((nowMs) => this.#allocator.adopt(found, nowMs));
   }
 
   /**
@@ -266,7 +267,7 @@ export class IpamClient {
    * @throws {RequestError} If the request is cancelled.
    */
   async prime(options: IpamRequestOptions = {}): Promise<void> {
-    await this.#request((nowMs) => this.#machine.prime(nowMs), options.signal);
+    await this.#request((nowMs) => this.#allocator.prime(nowMs), options.signal);
   }
 
   /**
@@ -274,7 +275,7 @@ export class IpamClient {
    * @throws {RequestError} `ipam-take-over-refused` if a safety check fails or a peer objects.
    */
   async takeOver(peer: string, options: PeerRemovalOptions): Promise<number> {
-    const start = (nowMs: number): IpamRequestId => this.#machine.takeOver(peer, options, nowMs);
+    const start = (nowMs: number): IpamRequestId => this.#allocator.takeOver(peer, options, nowMs);
     const { result } = await this.#request(start);
     assert(result.status === 'granted' && result.request === 'take-over');
     return result.addresses;
@@ -287,7 +288,7 @@ export class IpamClient {
    */
   async free(ident: string, address: Ip): Promise<void> {
     const ipv4 = this.#ipv6Mapping.toIpv4(address) ?? address;
-    this.#runner.run((nowMs) => this.#machine.free(ident, toIpv4(ipv4), nowMs));
+    this.#runner.run((nowMs) => this.#allocator.free(ident, toIpv4(ipv4), nowMs));
     await this.flush();
   }
 
@@ -296,7 +297,7 @@ export class IpamClient {
    * @throws {RequestError} `ipam-not-found` if the workload has no addresses.
    */
   async freeAll(ident: string): Promise<void> {
-    this.#runner.run((nowMs) => this.#machine.freeAll(ident, nowMs));
+    this.#runner.run((nowMs) => this.#allocator.freeAll(ident, nowMs));
     await this.flush();
   }
 
@@ -326,7 +327,7 @@ export class IpamClient {
     const address = this.#ipv6Mapping.toIpv4(cidr.address);
     if (address === null) return;
     try {
-      this.#runner.run((nowMs) => this.#machine.free(ident, toIpv4(address), nowMs));
+      this.#runner.run((nowMs) => this.#allocator.free(ident, toIpv4(address), nowMs));
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;
     }
@@ -338,32 +339,32 @@ export class IpamClient {
    */
   findOwner(address: Ip): string | null {
     const ipv4 = this.#ipv6Mapping.toIpv4(address);
-    return ipv4 && this.#machine.findOwner(toIpv4(ipv4));
+    return ipv4 && this.#allocator.findOwner(toIpv4(ipv4));
   }
 
   /** Returns the IPv4 addresses within the subnet that are allocated to the workload `ident`. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
     const ipv4 = subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(subnet));
-    return this.#machine.lookup(ident, ipv4).map(fromNumericIpv4Cidr);
+    return this.#allocator.lookup(ident, ipv4).map(fromNumericIpv4Cidr);
   }
 
   list(): readonly AllocatedAddresses[] {
-    return this.#machine
+    return this.#allocator
       .list()
       .map((owned) => ({ ...owned, cidrs: owned.cidrs.map(fromNumericIpv4Cidr) }));
   }
 
   /** Cancels the pending requests of a workload that has exited. */
   cancelRequestsFor(ident: string): void {
-    this.#runner.run((nowMs) => this.#machine.cancelRequestsFor(ident, nowMs));
+    this.#runner.run((nowMs) => this.#allocator.cancelRequestsFor(ident, nowMs));
   }
 
   /**
    * Releases the addresses of a workload that has been removed permanently. This only applies if
    * the addresses were requested with the `watched` option.
    */
-  workloadGone(ident: string): void {
-    this.#runner.run((nowMs) => this.#machine.workloadGone(ident, nowMs));
+  handleWorkloadRemoved(ident: string): void {
+    this.#runner.run((nowMs) => this.#allocator.handleWorkloadRemoved(ident, nowMs));
   }
 
   /**
@@ -371,25 +372,25 @@ export class IpamClient {
    * disk.
    */
   async leave(): Promise<void> {
-    this.#runner.run((nowMs) => this.#machine.leave(nowMs));
+    this.#runner.run((nowMs) => this.#allocator.leave(nowMs));
     await this.flush();
   }
 
   status(): IpamStatus {
-    return this.#machine.status(this.#deps.clock.nowMs());
+    return this.#allocator.status(this.#deps.clock.nowMs());
   }
 
   localConflicts(): LocalConflictStatus {
-    return this.#machine.localConflicts();
+    return this.#allocator.localConflicts();
   }
 
   counters(): Readonly<Record<string, number>> {
-    return this.#machine.counters;
+    return this.#allocator.counters;
   }
 
   /** Returns the allocator's problems, including any disk write error. */
-  explain(): readonly Problem[] {
-    return [...this.#runner.problems(), ...this.#machine.explain(this.#deps.clock.nowMs())];
+  listProblems(): readonly Problem[] {
+    return [...this.#runner.problems(), ...this.#allocator.listProblems(this.#deps.clock.nowMs())];
   }
 
   /** Resolves when all changes so far are on disk. */

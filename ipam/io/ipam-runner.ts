@@ -53,7 +53,7 @@ export interface IpamStore {
 }
 
 export interface IpamRunnerDeps {
-  readonly machine: IpamStateMachine;
+  readonly allocator: IpamStateMachine;
   readonly store: IpamStore;
   readonly clock: Clock;
   readonly readClocks: () => ClockReadings;
@@ -76,55 +76,55 @@ export class IpamRunner {
    * conflicts. `strays` lists the local addresses that must be replaced because other peers own
    * them.
    */
-  onArrived: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
+  onConflictCheckDone: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
   readonly #deps: IpamRunnerDeps;
   readonly #gossip: PersistedStateGossipChannel;
   /**
    * Completion callbacks of pending requests. Their number is capped by the allocator's limit on
    * pending requests.
    */
-  readonly #waiting = new Map<IpamRequestId, (answer: IpamAnswer) => void>();
+  readonly #requestCallbacks = new Map<IpamRequestId, (answer: IpamAnswer) => void>();
   /**
    * Callbacks waiting for all current changes to reach the disk. The size is limited by the number
    * of API calls in progress.
    */
-  #flushed: (() => void)[] = [];
+  #flushCallbacks: (() => void)[] = [];
   /**
    * Allocator actions, such as replies and messages, that must wait until the pending disk write
    * has finished. The size is limited by the number of requests and messages that arrive during the
    * write.
    */
-  #held: HeldAction[] = [];
+  #actionsAwaitingSave: HeldAction[] = [];
   /**
    * Whether an `arrived` action is waiting for a disk write to finish. That action calls
-   * `onArrived` with the local addresses that must be replaced.
+   * `onConflictCheckDone` with the local addresses that must be replaced.
    */
-  #isArrivalPending = false;
-  #unsaved: IpamStateDelta | null = null;
+  #isConflictCheckResultPending = false;
+  #unsavedDelta: IpamStateDelta | null = null;
   /**
    * Callbacks that reject pending address requests if the disk fails. Their number is capped by the
    * allocator's limit on pending requests.
    */
-  readonly #rejectors = new Set<(error: RequestError) => void>();
+  readonly #diskFailureCallbacks = new Set<(error: RequestError) => void>();
   #sender: GossipSender | null = null;
   #timer: NodeJS.Timeout | null = null;
-  #saving: Promise<void> | null = null;
-  #stopped = false;
+  #saveInProgress: Promise<void> | null = null;
+  #isStopped = false;
   /**
    * The clock readings taken when the allocator last ran. They are compared with new readings to
    * detect that the process has stalled.
    */
-  #clocks: ClockReadings;
+  #lastClockReadings: ClockReadings;
   #stallCount = 0;
   readonly #stopSignal = new AbortController();
-  #saves = 0;
-  #failures = 0;
+  #saveCount = 0;
+  #saveFailureCount = 0;
   #saveError: string | null = null;
 
   constructor(deps: IpamRunnerDeps) {
     this.#deps = deps;
-    this.#clocks = deps.readClocks();
-    this.#gossip = new PersistedStateGossipChannel(deps.machine, (input) => this.run(input));
+    this.#lastClockReadings = deps.readClocks();
+    this.#gossip = new PersistedStateGossipChannel(deps.allocator, (input) => this.run(input));
   }
 
   /** The gossip channel to register with the mesh. Pass the resulting sender to `start`. */
@@ -142,12 +142,12 @@ export class IpamRunner {
     preClaims: readonly ExistingAllocation[],
     sender: GossipSender,
   ): void {
-    const { machine, store, clock, readClocks } = this.#deps;
+    const { allocator, store, clock, readClocks } = this.#deps;
     this.#sender = sender;
-    this.#clocks = readClocks();
-    const outcome = machine.start(snapshot, preClaims, clock.nowMs());
+    this.#lastClockReadings = readClocks();
+    const outcome = allocator.start(snapshot, preClaims, clock.nowMs());
     if (outcome !== 'restored' && outcome !== 'empty') store.setAside(outcome);
-    this.#gossip.noteDurable(this.#gossip.encodeNow());
+    this.#gossip.notePersisted(this.#gossip.encodeCurrentState());
     this.run(() => {});
   }
 
@@ -155,16 +155,16 @@ export class IpamRunner {
    * Whether the address conflict check is still running, during which the host must not send
    * traffic.
    */
-  get isArriving(): boolean {
-    return this.#machine.isArriving || this.#isArrivalPending;
+  get isCheckingConflicts(): boolean {
+    return this.#allocator.isCheckingConflicts || this.#isConflictCheckResultPending;
   }
 
   handlePeersChanged(): void {
-    this.run((nowMs) => this.#machine.handlePeersChanged(nowMs));
+    this.run((nowMs) => this.#allocator.handlePeersChanged(nowMs));
   }
 
   storeStatus(): IpamStoreStatus {
-    return { saves: this.#saves, failures: this.#failures, error: this.#saveError };
+    return { saves: this.#saveCount, failures: this.#saveFailureCount, error: this.#saveError };
   }
 
   /** Returns the disk write error, if there is one. */
@@ -175,8 +175,8 @@ export class IpamRunner {
 
   /** Resolves when all changes so far are on disk. */
   async flush(): Promise<void> {
-    if (this.#saving === null) return;
-    await new Promise<void>((resolve) => this.#flushed.push(resolve));
+    if (this.#saveInProgress === null) return;
+    await new Promise<void>((resolve) => this.#flushCallbacks.push(resolve));
   }
 
   /**
@@ -184,14 +184,14 @@ export class IpamRunner {
    * no client or peer has seen them.
    */
   async stop(): Promise<void> {
-    this.#stopped = true;
+    this.#isStopped = true;
     this.#stopSignal.abort();
     if (this.#timer !== null) clearTimeout(this.#timer);
-    await this.#saving;
+    await this.#saveInProgress;
   }
 
-  get #machine(): IpamStateMachine {
-    return this.#deps.machine;
+  get #allocator(): IpamStateMachine {
+    return this.#deps.allocator;
   }
 
   /**
@@ -199,7 +199,7 @@ export class IpamRunner {
    * to disk. An unsaved allocation would be forgotten on restart, and the address could then be
    * assigned twice. If a rejected request later obtains an address, that address is released.
    */
-  whileStorable<T>(
+  runUnlessDiskFails<T>(
     signal: AbortSignal | undefined,
     work: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
@@ -210,9 +210,9 @@ export class IpamRunner {
         cancel.abort();
         reject(error);
       };
-      this.#rejectors.add(refuse);
+      this.#diskFailureCallbacks.add(refuse);
       const done = work(AbortSignal.any(signals));
-      done.then(resolve, reject).finally(() => this.#rejectors.delete(refuse));
+      done.then(resolve, reject).finally(() => this.#diskFailureCallbacks.delete(refuse));
     });
   }
 
@@ -231,9 +231,9 @@ export class IpamRunner {
       let id: IpamRequestId = 0;
       this.run((nowMs) => {
         id = start(nowMs);
-        this.#waiting.set(id, resolve);
+        this.#requestCallbacks.set(id, resolve);
       });
-      const cancel = (): void => this.run((nowMs) => this.#machine.cancel(id, nowMs));
+      const cancel = (): void => this.run((nowMs) => this.#allocator.cancel(id, nowMs));
       if (signal?.aborted === true) cancel();
       else signal?.addEventListener('abort', cancel, { once: true });
     });
@@ -245,13 +245,13 @@ export class IpamRunner {
    * the caller.
    */
   run<T>(input: (nowMs: number) => T): T | undefined {
-    if (this.#stopped) return undefined;
+    if (this.#isStopped) return undefined;
     try {
       const nowMs = this.#deps.clock.nowMs();
       this.#checkForStall(nowMs);
       return input(nowMs);
     } finally {
-      this.#pump();
+      this.#drainActions();
       this.#setTimer();
     }
   }
@@ -262,23 +262,24 @@ export class IpamRunner {
    */
   #checkForStall(nowMs: number): void {
     const clocks = this.#deps.readClocks();
-    const stall = detectStall(this.#clocks, clocks);
-    this.#clocks = clocks;
+    const stall = detectStall(this.#lastClockReadings, clocks);
+    this.#lastClockReadings = clocks;
     if (stall === 'none') return;
     this.#stallCount++;
-    this.#deps.machine.handleStall(nowMs, stall === 'certain');
+    this.#deps.allocator.handleStall(nowMs, stall === 'certain');
   }
 
-  #pump(): void {
-    for (let action = this.#machine.pollAction(); action !== null; ) {
-      if (action.type === 'persist') this.#unsaved = mergeIpamChanges(this.#unsaved, action.change);
-      else this.#held.push({ action, stallCount: this.#stallCount });
-      if (action.type === 'arrived') this.#isArrivalPending = action.strays.length > 0;
-      action = this.#machine.pollAction();
+  #drainActions(): void {
+    for (let action = this.#allocator.pollAction(); action !== null; ) {
+      if (action.type === 'persist')
+        this.#unsavedDelta = mergeIpamChanges(this.#unsavedDelta, action.change);
+      else this.#actionsAwaitingSave.push({ action, stallCount: this.#stallCount });
+      if (action.type === 'arrived') this.#isConflictCheckResultPending = action.strays.length > 0;
+      action = this.#allocator.pollAction();
     }
-    if (this.#saving !== null) return;
-    if (this.#unsaved === null) this.#release(this.#held.splice(0));
-    else this.#saving = this.#saveAll();
+    if (this.#saveInProgress !== null) return;
+    if (this.#unsavedDelta === null) this.#performHeldActions(this.#actionsAwaitingSave.splice(0));
+    else this.#saveInProgress = this.#saveAll();
   }
 
   /**
@@ -286,25 +287,26 @@ export class IpamRunner {
    * replies and messages that were waiting for that write.
    */
   async #saveAll(): Promise<void> {
-    while (this.#unsaved !== null) {
-      const change = this.#unsaved;
-      const actions = this.#held.splice(0);
-      const flushed = this.#flushed.splice(0);
-      // `change.head` holds the IPAM ring, and is null if only individual allocations have changed.
+    while (this.#unsavedDelta !== null) {
+      const change = this.#unsavedDelta;
+      const actions = this.#actionsAwaitingSave.splice(0);
+      const flushed = this.#flushCallbacks.splice(0);
+      // `change.stateWithoutAllocations` holds the IPAM ring, and is null if only individual allocations have changed.
       // Allocations are not gossiped, so the gossip payload then needs no new encoding.
-      const encoded = change.head === null ? null : this.#gossip.encodeNow();
-      this.#unsaved = null;
-      this.#gossip.setAhead(true);
+      const encoded =
+        change.stateWithoutAllocations === null ? null : this.#gossip.encodeCurrentState();
+      this.#unsavedDelta = null;
+      this.#gossip.setHasUnsavedChanges(true);
       // `#saveOne` only returns false on shutdown, in which case the queued actions are dropped.
       if (!(await this.#saveOne(change))) return;
-      if (encoded !== null) this.#gossip.noteDurable(encoded);
-      this.#release(actions);
+      if (encoded !== null) this.#gossip.notePersisted(encoded);
+      this.#performHeldActions(actions);
       for (const resolve of flushed) resolve();
     }
-    this.#saving = null;
-    this.#gossip.setAhead(false);
-    this.#release(this.#held.splice(0));
-    for (const resolve of this.#flushed.splice(0)) resolve();
+    this.#saveInProgress = null;
+    this.#gossip.setHasUnsavedChanges(false);
+    this.#performHeldActions(this.#actionsAwaitingSave.splice(0));
+    for (const resolve of this.#flushCallbacks.splice(0)) resolve();
   }
 
   /**
@@ -316,7 +318,7 @@ export class IpamRunner {
     for (let waitMs = RETRY_BACKOFF.firstMs; ; waitMs = nextBackoffMs(RETRY_BACKOFF, waitMs)) {
       try {
         await store.save(change);
-        this.#saves += 1;
+        this.#saveCount += 1;
         if (this.#saveError !== null) log.info('saved IPAM state after earlier failures');
         this.#saveError = null;
         return true;
@@ -329,19 +331,19 @@ export class IpamRunner {
           });
         }
         this.#saveError = text;
-        this.#failures += 1;
+        this.#saveFailureCount += 1;
         if (waitMs >= REFUSE_FROM_MS) {
           const error = new RequestError('ipam-unsaved', formatRejection(text), 503);
-          for (const refuse of this.#rejectors) refuse(error);
-          this.#rejectors.clear();
+          for (const refuse of this.#diskFailureCallbacks) refuse(error);
+          this.#diskFailureCallbacks.clear();
         }
       }
-      if (this.#stopped) return false;
+      if (this.#isStopped) return false;
       await delay(waitMs, undefined, { signal: this.#stopSignal.signal }).catch(() => {});
     }
   }
 
-  #release(actions: readonly HeldAction[]): void {
+  #performHeldActions(actions: readonly HeldAction[]): void {
     for (const held of actions) this.#perform(held);
   }
 
@@ -355,12 +357,12 @@ export class IpamRunner {
         this.#sender?.broadcast(this.#gossip.wrap(action.data) as GossipData);
         return;
       case 'complete':
-        this.#waiting.get(action.id)?.({ result: action.result, stallCount });
-        this.#waiting.delete(action.id);
+        this.#requestCallbacks.get(action.id)?.({ result: action.result, stallCount });
+        this.#requestCallbacks.delete(action.id);
         return;
       case 'arrived':
-        this.#isArrivalPending = false;
-        this.onArrived(action.strays);
+        this.#isConflictCheckResultPending = false;
+        this.onConflictCheckDone(action.strays);
         return;
       case 'log':
         log[action.level](action.text, action.fields);
@@ -373,11 +375,11 @@ export class IpamRunner {
   #setTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
-    const next = this.#machine.nextTimeout();
-    if (next === null || this.#stopped) return;
+    const next = this.#allocator.nextTimeout();
+    if (next === null || this.#isStopped) return;
     const sleepMs = Math.min(Math.max(0, next.atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);
     this.#timer = setTimeout(
-      () => this.run((nowMs) => this.#machine.handleTimeout(nowMs)),
+      () => this.run((nowMs) => this.#allocator.handleTimeout(nowMs)),
       Math.ceil(sleepMs),
     );
   }

@@ -8,12 +8,12 @@ import type { DigestSyncState, GossipChannel, GossipData } from '../../mesh/goss
 import { RelayedIpamBroadcast } from '../ring-gossip.js';
 
 export class PersistedStateGossipChannel implements GossipChannel {
-  readonly parts: DigestSyncState | undefined;
+  readonly digestSync: DigestSyncState | undefined;
   readonly #channel: GossipChannel;
-  readonly #run: <T>(input: () => T) => T | undefined;
+  readonly #runInAllocator: <T>(input: () => T) => T | undefined;
   /** The IPAM state that was last written to disk, encoded as gossip payloads. */
-  #durable: readonly Uint8Array[] = [];
-  #isAhead = false;
+  #persistedPayloads: readonly Uint8Array[] = [];
+  #hasUnsavedChanges = false;
 
   /**
    * Creates a wrapper around the allocator's gossip channel.
@@ -22,12 +22,12 @@ export class PersistedStateGossipChannel implements GossipChannel {
    */
   constructor(channel: GossipChannel, run: <T>(input: () => T) => T | undefined) {
     this.#channel = channel;
-    this.#run = run;
-    const { parts } = channel;
-    if (parts === undefined) return;
-    this.parts = {
-      digests: () => parts.digests(),
-      stateOf: (keys) => this.wrap(parts.stateOf(keys)),
+    this.#runInAllocator = run;
+    const { digestSync } = channel;
+    if (digestSync === undefined) return;
+    this.digestSync = {
+      digests: () => digestSync.digests(),
+      stateOf: (keys) => this.wrap(digestSync.stateOf(keys)),
     };
   }
 
@@ -36,16 +36,20 @@ export class PersistedStateGossipChannel implements GossipChannel {
   }
 
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
-    return this.wrap(this.#run(() => this.#channel.onGossip(payload, sender, nowMs)) ?? null);
+    return this.wrap(
+      this.#runInAllocator(() => this.#channel.onGossip(payload, sender, nowMs)) ?? null,
+    );
   }
 
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
-    const update = this.#run(() => this.#channel.onGossipBroadcast(payload, source, nowMs));
+    const update = this.#runInAllocator(() =>
+      this.#channel.onGossipBroadcast(payload, source, nowMs),
+    );
     return this.wrap(update ?? null);
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
-    this.#run(() => this.#channel.onGossipUnicast(payload, source, nowMs));
+    this.#runInAllocator(() => this.#channel.onGossipUnicast(payload, source, nowMs));
   }
 
   completeState(): GossipData | null {
@@ -53,21 +57,21 @@ export class PersistedStateGossipChannel implements GossipChannel {
   }
 
   /** Encodes the allocator's current state, including changes that have not been persisted. */
-  encodeNow(): readonly Uint8Array[] {
+  encodeCurrentState(): readonly Uint8Array[] {
     return [...(this.#channel.completeState()?.encode() ?? [])];
   }
 
-  noteDurable(encoded: readonly Uint8Array[]): void {
-    this.#durable = encoded;
+  notePersisted(encoded: readonly Uint8Array[]): void {
+    this.#persistedPayloads = encoded;
   }
 
   /** Sets whether the allocator has changes that are not on disk yet. */
-  setAhead(isAhead: boolean): void {
-    this.#isAhead = isAhead;
+  setHasUnsavedChanges(isAhead: boolean): void {
+    this.#hasUnsavedChanges = isAhead;
   }
 
   wrap(data: GossipData | null): GossipData | null {
-    return data === null ? null : new DurableGossipData(data, this);
+    return data === null ? null : new PersistedGossipData(data, this);
   }
 
   /**
@@ -77,11 +81,11 @@ export class PersistedStateGossipChannel implements GossipChannel {
   payloadsOf(data: GossipData): Iterable<Uint8Array> {
     // A relayed broadcast contains no local state, and its source has already persisted it.
     if (data instanceof RelayedIpamBroadcast) return data.encode();
-    return this.#isAhead ? this.#durable : data.encode();
+    return this.#hasUnsavedChanges ? this.#persistedPayloads : data.encode();
   }
 }
 
-class DurableGossipData implements GossipData {
+class PersistedGossipData implements GossipData {
   readonly #data: GossipData;
   readonly #gossip: PersistedStateGossipChannel;
 
@@ -95,12 +99,12 @@ class DurableGossipData implements GossipData {
   }
 
   merge(other: GossipData): GossipData {
-    if (!(other instanceof DurableGossipData))
+    if (!(other instanceof PersistedGossipData))
       throw new Error('cannot merge IPAM gossip with data from another channel');
-    return new DurableGossipData(this.#data.merge(other.#data), this.#gossip);
+    return new PersistedGossipData(this.#data.merge(other.#data), this.#gossip);
   }
 
-  get heldBytes(): number {
-    return this.#data.heldBytes ?? 0;
+  get bufferedBytes(): number {
+    return this.#data.bufferedBytes ?? 0;
   }
 }

@@ -10,7 +10,7 @@ import { uptime } from 'node:os';
 export interface ClockReadings {
   readonly monotonicMs: number;
   /** Time since boot, including time spent suspended. */
-  readonly bootMs: number;
+  readonly sinceBootMs: number;
   readonly wallMs: number;
 }
 
@@ -28,7 +28,7 @@ export const STALL_THRESHOLD_MS = 15_000;
  */
 const EXTRAPOLATED_MS = 1_000;
 
-let lastRead: ClockReadings = { monotonicMs: Number.NEGATIVE_INFINITY, bootMs: 0, wallMs: 0 };
+let lastRead: ClockReadings = { monotonicMs: Number.NEGATIVE_INFINITY, sinceBootMs: 0, wallMs: 0 };
 
 export function readClocks(): ClockReadings {
   const monotonicMs = performance.now();
@@ -38,9 +38,9 @@ export function readClocks(): ClockReadings {
   // clock has jumped.
   const stepMs = Math.abs(wallMs - lastRead.wallMs - passedMs);
   if (passedMs < EXTRAPOLATED_MS && stepMs < EXTRAPOLATED_MS) {
-    return { monotonicMs, bootMs: lastRead.bootMs + passedMs, wallMs };
+    return { monotonicMs, sinceBootMs: lastRead.sinceBootMs + passedMs, wallMs };
   }
-  lastRead = { monotonicMs, bootMs: uptime() * 1000, wallMs };
+  lastRead = { monotonicMs, sinceBootMs: uptime() * 1000, wallMs };
   return lastRead;
 }
 
@@ -51,7 +51,7 @@ export function readClocks(): ClockReadings {
  */
 export function detectStall(before: ClockReadings, now: ClockReadings): StallDetectionResult {
   const passedMs = now.monotonicMs - before.monotonicMs;
-  const pausedMs = now.bootMs - before.bootMs - passedMs;
+  const pausedMs = now.sinceBootMs - before.sinceBootMs - passedMs;
   if (Math.max(passedMs, pausedMs) >= STALL_THRESHOLD_MS) return 'certain';
   const stepMs = now.wallMs - before.wallMs - passedMs;
   return stepMs >= STALL_THRESHOLD_MS ? 'possible' : 'none';

@@ -22,22 +22,22 @@ export class ConfirmedDonation {
    * Holds at most MAX_PEERS entries.
    */
   #confirmedBy = new Set<PeerName>();
-  readonly #missing = new Set<PeerName>();
+  readonly #unconfirmedPeers = new Set<PeerName>();
 
   /**
    * The donated address range, if this host may allocate from it. Null if no range has been
    * donated, or if some peers still have to confirm its ownership.
    */
   get usableRange(): AddressRange | null {
-    return this.#missing.size === 0 ? (this.#donation?.range ?? null) : null;
+    return this.#unconfirmedPeers.size === 0 ? (this.#donation?.range ?? null) : null;
   }
 
   /**
    * The peers that this host must wait for before it allocates from the donated address range. They
    * have confirmed neither this host's ranges nor the donor's.
    */
-  get missing(): ReadonlySet<PeerName> {
-    return this.#missing;
+  get unconfirmedPeers(): ReadonlySet<PeerName> {
+    return this.#unconfirmedPeers;
   }
 
   noteRequest(donor: PeerName, owned: readonly AddressRange[]): void {
@@ -64,7 +64,7 @@ export class ConfirmedDonation {
   }
 
   noteAwaited(peer: PeerName): void {
-    if (this.#donation !== null && !this.#confirmedBy.has(peer)) this.#missing.add(peer);
+    if (this.#donation !== null && !this.#confirmedBy.has(peer)) this.#unconfirmedPeers.add(peer);
   }
 
   /**
@@ -73,7 +73,7 @@ export class ConfirmedDonation {
    */
   forget(peer: PeerName): void {
     this.#confirmedBy.delete(peer);
-    this.#missing.delete(peer);
+    this.#unconfirmedPeers.delete(peer);
   }
 
   /**
@@ -89,6 +89,6 @@ export class ConfirmedDonation {
     this.#request = null;
     this.#donation = null;
     this.#confirmedBy.clear();
-    this.#missing.clear();
+    this.#unconfirmedPeers.clear();
   }
 }

@@ -5,7 +5,7 @@ import type { IpamActionQueue } from '../action-queue.js';
 import type { RingView } from '../ring/ring.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';
 import type { IpamPeerTable } from './peer-table.js';
-import type { JudgedConflict, RingMergePlan } from './plan-ring-merge.js';
+import type { ResolvedRingConflict, RingMergePlan } from './plan-ring-merge.js';
 import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
 
 export interface RingConflictReporterDeps {
@@ -13,7 +13,7 @@ export interface RingConflictReporterDeps {
   readonly conflicts: UnresolvedRingConflicts;
   readonly peers: IpamPeerTable;
   readonly outbox: IpamActionQueue;
-  readonly count: (event: string) => void;
+  readonly countEvent: (event: string) => void;
 }
 
 type RefusedRing = AddressRange & { readonly seeds: readonly PeerName[] };
@@ -28,21 +28,21 @@ export class RingConflictReporter {
   /** Reports the conflicts with `writer`'s ring, and forgets those that the merge did not find. */
   reportMerge(plan: RingMergePlan, writer: PeerName, nowMs: number): void {
     for (const judged of plan.conflicts) this.#reportConflict(judged, nowMs);
-    this.#deps.conflicts.settle(writer, nowMs);
-    if (plan.isTooLarge) this.#deps.count('ipam-ring-full');
+    this.#deps.conflicts.forgetResolved(writer, nowMs);
+    if (plan.isTooLarge) this.#deps.countEvent('ipam-ring-full');
   }
 
   /** Records that a peer is configured with a different allocation range. */
-  refuseRange(peer: PeerName, { start, end }: AddressRange, nowMs: number): void {
+  reportRangeMismatch(peer: PeerName, { start, end }: AddressRange, nowMs: number): void {
     const error = new ProtocolError('ipam-range-differs', 'Received range differs from ours');
-    this.refuseRing(peer, { start, end, seeds: [] }, error, nowMs);
+    this.reportRejectedRing(peer, { start, end, seeds: [] }, error, nowMs);
   }
 
-  refuseRing(peer: PeerName, ring: RefusedRing, error: ProtocolError, nowMs: number): void {
-    const { conflicts, count, peers, outbox } = this.#deps;
-    count('ipam-rings-refused');
+  reportRejectedRing(peer: PeerName, ring: RefusedRing, error: ProtocolError, nowMs: number): void {
+    const { conflicts, countEvent, peers, outbox } = this.#deps;
+    countEvent('ipam-rings-refused');
     const text = this.#explainRefusal(error, ring);
-    if (!conflicts.refuse(peer, error.code, text, nowMs)) return;
+    if (!conflicts.recordRejectedRing(peer, error.code, text, nowMs)) return;
     outbox.log('warn', 'cannot merge IPAM ring received from peer', {
       code: error.code,
       peer: peers.describe(peer),
@@ -50,18 +50,18 @@ export class RingConflictReporter {
     });
   }
 
-  #reportConflict({ conflict, rule, resolution }: JudgedConflict, nowMs: number): void {
-    const { conflicts, count, peers, outbox } = this.#deps;
+  #reportConflict({ conflict, rule, resolution }: ResolvedRingConflict, nowMs: number): void {
+    const { conflicts, countEvent, peers, outbox } = this.#deps;
     const range = conflict.text;
     const peer = peers.describe(conflict.theirs.peer);
     switch (rule) {
       case 'undecided':
         return;
       case 'supported':
-        count('ipam-claims-refused');
+        countEvent('ipam-claims-refused');
         return;
       case 'between-v3-peers':
-        count('ipam-conflicts-resolved');
+        countEvent('ipam-conflicts-resolved');
         outbox.log('warn', 'resolved an IP range ownership conflict', {
           range,
           resolution: resolution === 'take' ? 'given up' : 'kept',
@@ -69,16 +69,16 @@ export class RingConflictReporter {
         });
         return;
       case 'legacy-takeover':
-        count('ipam-conflicts-resolved');
+        countEvent('ipam-conflicts-resolved');
         outbox.log('warn', 'IP range was taken over by a Weave Net 2 peer; giving it up', {
           range,
           peer,
         });
         return;
       case 'quarantined': {
-        count('ipam-conflicts-quarantined');
+        countEvent('ipam-conflicts-quarantined');
         const reason = `${range}; ${peer} runs Weave Net 2, so the conflict cannot be resolved automatically`;
-        if (!conflicts.note(conflict, reason, nowMs)) return;
+        if (!conflicts.recordConflict(conflict, reason, nowMs)) return;
         outbox.log('warn', 'IP range ownership conflict; pausing allocation from the range', {
           range,
           peer,

@@ -19,7 +19,7 @@ export class HandshakeQueue {
    * The peers to send a handshake message to, in the order in which they were queued. The value
    * is true if the message must request a reply. There is at most one entry per tracked peer.
    */
-  readonly #peers = new Map<PeerName, boolean>();
+  readonly #queuedPeers = new Map<PeerName, boolean>();
   #nextBatchMs = Number.NEGATIVE_INFINITY;
   #postponedUntilMs = Number.NEGATIVE_INFINITY;
 
@@ -28,29 +28,29 @@ export class HandshakeQueue {
   }
 
   get size(): number {
-    return this.#peers.size;
+    return this.#queuedPeers.size;
   }
 
   /** The time at which the next batch is due, or Infinity if the queue is empty. */
-  get dueMs(): number {
-    if (this.#peers.size === 0) return Number.POSITIVE_INFINITY;
+  get nextBatchAtMs(): number {
+    if (this.#queuedPeers.size === 0) return Number.POSITIVE_INFINITY;
     return Math.max(this.#nextBatchMs, this.#postponedUntilMs);
   }
 
   has(peer: PeerName): boolean {
-    return this.#peers.has(peer);
+    return this.#queuedPeers.has(peer);
   }
 
   add(peer: PeerName, needsReply: boolean, nowMs: number): void {
-    if (this.#peers.size === 0) this.#nextBatchMs = Math.max(this.#nextBatchMs, nowMs);
-    this.#peers.set(peer, needsReply || this.#peers.get(peer) === true);
-    if (this.#peers.size > this.#pace.handshakeBatchSize) this.resume(nowMs);
+    if (this.#queuedPeers.size === 0) this.#nextBatchMs = Math.max(this.#nextBatchMs, nowMs);
+    this.#queuedPeers.set(peer, needsReply || this.#queuedPeers.get(peer) === true);
+    if (this.#queuedPeers.size > this.#pace.handshakeBatchSize) this.resume(nowMs);
   }
 
   /** Removes a peer from the queue. Returns true if the queued message was to request a reply. */
   remove(peer: PeerName): boolean {
-    const needsReply = this.#peers.get(peer) === true;
-    this.#peers.delete(peer);
+    const needsReply = this.#queuedPeers.get(peer) === true;
+    this.#queuedPeers.delete(peer);
     return needsReply;
   }
 
@@ -60,7 +60,7 @@ export class HandshakeQueue {
    */
   postpone(peerCount: number, nowMs: number): void {
     const { handshakeBatchSize, handshakeBatchMs } = this.#pace;
-    if (this.#peers.size > handshakeBatchSize) return;
+    if (this.#queuedPeers.size > handshakeBatchSize) return;
     this.#postponedUntilMs = nowMs + (peerCount / handshakeBatchSize) * handshakeBatchMs;
   }
 
@@ -75,12 +75,12 @@ export class HandshakeQueue {
    */
   nextBatch(urgent: Iterable<PeerName>, nowMs: number): ReadonlySet<PeerName> {
     const batch = new Set<PeerName>();
-    if (nowMs < this.dueMs) return batch;
+    if (nowMs < this.nextBatchAtMs) return batch;
     this.#nextBatchMs = nowMs + this.#pace.handshakeBatchMs;
-    for (const peers of [urgent, this.#peers.keys()]) {
+    for (const peers of [urgent, this.#queuedPeers.keys()]) {
       for (const peer of peers) {
         if (batch.size === this.#pace.handshakeBatchSize) return batch;
-        if (this.#peers.has(peer)) batch.add(peer);
+        if (this.#queuedPeers.has(peer)) batch.add(peer);
       }
     }
     return batch;

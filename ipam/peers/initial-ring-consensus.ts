@@ -28,14 +28,14 @@ export interface InitialRingConsensusDeps {
    * Called when this peer's Paxos promise or accepted proposal changes. The callback must save the
    * new state to disk and then broadcast it.
    */
-  readonly onClaims: () => void;
+  readonly onAcceptorStateChanged: () => void;
   /**
    * Called to broadcast the local IPAM state. A peer in observer mode does not vote, and relies on
    * this broadcast to prompt other peers to send it their IPAM ring.
    */
-  readonly onAsk: () => void;
+  readonly onBroadcastNeeded: () => void;
   readonly onAgreed: (peers: readonly PeerName[]) => void;
-  readonly onGuess: (quorum: number) => void;
+  readonly onQuorumAssumed: (quorum: number) => void;
   /** Returns the monotonic time in milliseconds. */
   readonly nowMs: () => number;
 }
@@ -51,14 +51,14 @@ export class InitialRingConsensus {
   readonly #options: InitialRingConsensusOptions;
   readonly #deps: InitialRingConsensusDeps;
   /** The local Paxos node, or null if this peer is in observer mode and does not vote. */
-  #consensus: PaxosNode | null = null;
-  #awaiting = false;
+  #paxosNode: PaxosNode | null = null;
+  #isAwaitingResult = false;
   /** Peers known to take part in the vote. Holds at most MAX_PAXOS_VOTERS entries. */
   readonly #electors = new Set<PeerName>();
   /** The largest number of eligible voters seen so far. */
   #voterCount = 0;
-  #over = false;
-  #repeat = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
+  #isFinished = false;
+  #retrySchedule = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
 
   constructor(options: InitialRingConsensusOptions, deps: InitialRingConsensusDeps) {
     this.#options = options;
@@ -72,87 +72,87 @@ export class InitialRingConsensus {
    *   none.
    * @throws {DecodeError} If `votes` is malformed.
    */
-  begin(uid: bigint, votes: string | null): void {
+  initPaxosNode(uid: bigint, votes: string | null): void {
     const { localPeer, init } = this.#options;
     if (init.mode === 'observer') return;
     const stored = votes === null ? [] : (decodeIpamState(Buffer.from(votes, 'hex')).paxos ?? []);
     this.#electors.add(localPeer);
-    this.#consensus = new PaxosNode({ name: localPeer, uid });
-    this.#consensus.restore(stored);
+    this.#paxosNode = new PaxosNode({ name: localPeer, uid });
+    this.#paxosNode.restore(stored);
   }
 
   /**
    * Whether this peer has started the vote on dividing the allocation range and is waiting for the
    * result.
    */
-  get awaiting(): boolean {
-    return this.#awaiting;
+  get isAwaitingResult(): boolean {
+    return this.#isAwaitingResult;
   }
 
   get isElector(): boolean {
-    return this.#consensus !== null;
+    return this.#paxosNode !== null;
   }
 
   get quorum(): number {
-    return this.#consensus?.quorum ?? 0;
+    return this.#paxosNode?.quorum ?? 0;
   }
 
-  get knownNodes(): number {
-    return this.#consensus?.knownNodes ?? 0;
+  get knownNodeCount(): number {
+    return this.#paxosNode?.knownNodeCount ?? 0;
   }
 
   /**
    * The Paxos state to gossip to other peers until the allocation range has been divided. Null if
    * this peer is in observer mode and does not vote.
    */
-  get knowledge(): readonly PaxosNodeEntry[] | null {
-    return this.#consensus?.knowledge ?? null;
+  get paxosEntries(): readonly PaxosNodeEntry[] | null {
+    return this.#paxosNode?.entries ?? null;
   }
 
   /**
    * The local promises and votes, hex-encoded for storage, or null if there is nothing to store.
    */
-  get votes(): string | null {
-    const localEntry = this.#consensus?.ownEntry ?? null;
-    if (this.#over || localEntry === null) return null;
+  get encodedVotes(): string | null {
+    const localEntry = this.#paxosNode?.ownEntry ?? null;
+    if (this.#isFinished || localEntry === null) return null;
     return Buffer.from(encodePaxosVotes([localEntry])).toString('hex');
   }
 
   /** Starts the vote, unless it is already running or has finished. */
   start(): void {
-    if (this.#over || this.#awaiting) return;
-    this.#awaiting = true;
+    if (this.#isFinished || this.#isAwaitingResult) return;
+    this.#isAwaitingResult = true;
     this.#updateQuorum();
-    this.#repeat = { atMs: this.#deps.nowMs() + FIRST_REPEAT_MS, pauseMs: FIRST_REPEAT_MS };
+    this.#retrySchedule = { atMs: this.#deps.nowMs() + FIRST_REPEAT_MS, pauseMs: FIRST_REPEAT_MS };
     this.#propose();
   }
 
   /** Time of the next rebroadcast, or Infinity if none is scheduled. */
   get nextRepeatMs(): number {
-    return this.#awaiting ? this.#repeat.atMs : Number.POSITIVE_INFINITY;
+    return this.#isAwaitingResult ? this.#retrySchedule.atMs : Number.POSITIVE_INFINITY;
   }
 
   handleTimeout(nowMs: number): void {
     if (nowMs < this.nextRepeatMs) return;
-    const pauseMs = this.#repeat.pauseMs * 2;
-    this.#repeat = { atMs: nowMs + pauseMs, pauseMs };
-    this.#deps.onAsk();
+    const pauseMs = this.#retrySchedule.pauseMs * 2;
+    this.#retrySchedule = { atMs: nowMs + pauseMs, pauseMs };
+    this.#deps.onBroadcastNeeded();
   }
 
   /** Proposes again, in case the last proposal was lost or superseded. */
-  repeat(): void {
-    if (this.#awaiting) this.#propose();
+  proposeAgain(): void {
+    if (this.#isAwaitingResult) this.#propose();
   }
 
   /** Merges Paxos state received from a peer. The sender also counts as an eligible voter. */
   handleVotes(entries: readonly PaxosNodeEntry[], from: PeerName): void {
-    if (this.#over || this.#consensus === null) return;
+    if (this.#isFinished || this.#paxosNode === null) return;
     for (const peer of [from, ...entries.map(({ node }) => node.name)]) {
       if (this.#electors.size < MAX_PAXOS_VOTERS) this.#electors.add(peer);
     }
     this.#updateQuorum();
-    const { learnt, changed } = this.#consensus.merge(entries);
-    if (changed) this.#deps.onClaims();
+    const { learnt, changed } = this.#paxosNode.merge(entries);
+    if (changed) this.#deps.onAcceptorStateChanged();
     if (learnt) this.#conclude();
   }
 
@@ -161,23 +161,23 @@ export class InitialRingConsensus {
    * others.
    */
   end(): void {
-    this.#awaiting = false;
-    this.#over = true;
+    this.#isAwaitingResult = false;
+    this.#isFinished = true;
   }
 
   #propose(): void {
-    if (this.#consensus === null) {
-      this.#deps.onAsk();
+    if (this.#paxosNode === null) {
+      this.#deps.onBroadcastNeeded();
       return;
     }
     this.#updateQuorum();
-    this.#consensus.propose();
-    this.#deps.onClaims();
+    this.#paxosNode.propose();
+    this.#deps.onAcceptorStateChanged();
     this.#conclude();
   }
 
   #conclude(): void {
-    const agreed = this.#consensus?.agreed() ?? null;
+    const agreed = this.#paxosNode?.agreedValue() ?? null;
     if (agreed !== null && agreed.value.length > 0) this.#deps.onAgreed(agreed.value);
   }
 
@@ -186,7 +186,7 @@ export class InitialRingConsensus {
    * has not made a proposal, because only proposers need a quorum.
    */
   #updateQuorum(): void {
-    if (this.#consensus === null || !this.#awaiting) return;
+    if (this.#paxosNode === null || !this.#isAwaitingResult) return;
     const { init } = this.#options;
     const given = init.mode === 'consensus' ? (init.peers ?? 0) : 0;
     const expected = given > 0 ? given : 1 + this.#deps.targetCount();
@@ -194,7 +194,7 @@ export class InitialRingConsensus {
     if (electorate === this.#voterCount) return;
     this.#voterCount = electorate;
     const quorum = Math.floor(electorate / 2) + 1;
-    this.#consensus.setQuorum(quorum);
-    if (given === 0) this.#deps.onGuess(quorum);
+    this.#paxosNode.setQuorum(quorum);
+    if (given === 0) this.#deps.onQuorumAssumed(quorum);
   }
 }

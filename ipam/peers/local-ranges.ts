@@ -17,8 +17,11 @@ import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
 interface LocalState {
   readonly ring: RingView;
   readonly space: Pick<LocalAddressSpace, 'usedRanges'>;
-  readonly owned: Pick<AllocationTable, 'strays' | 'idents' | 'isAnycast' | 'findOwner'>;
-  readonly conflicts: Pick<UnresolvedRingConflicts, 'size' | 'ranges'>;
+  readonly allocations: Pick<
+    AllocationTable,
+    'usedOutsideOwnRanges' | 'idents' | 'isAnycast' | 'findOwner'
+  >;
+  readonly conflicts: Pick<UnresolvedRingConflicts, 'size' | 'disputedRanges'>;
 }
 
 type LocalMeshView = Pick<IpamMeshView, 'uidOf' | 'targetCount'>;
@@ -29,7 +32,7 @@ export type LocalRangesView = Omit<
 >;
 
 export class LocalRanges {
-  readonly peer: PeerName;
+  readonly localPeer: PeerName;
   readonly #state: LocalState;
   readonly #mesh: LocalMeshView;
   #claim: RangeClaim = { uid: 0n, version: 0n, ring: 0n, owns: [] };
@@ -40,11 +43,11 @@ export class LocalRanges {
    */
   #sequence = 0n;
   /** The value of #sequence when the claim last gained addresses. */
-  #grownAt = 0n;
+  #sequenceAtLastGrowth = 0n;
   #isLeaving = false;
 
   constructor(peer: PeerName, state: LocalState, mesh: LocalMeshView) {
-    this.peer = peer;
+    this.localPeer = peer;
     this.#state = state;
     this.#mesh = mesh;
   }
@@ -70,28 +73,28 @@ export class LocalRanges {
   }
 
   /** The local ranges, except for those that are disputed with a legacy peer. */
-  get owns(): readonly AddressRange[] {
+  get ownedRanges(): readonly AddressRange[] {
     const { ring, conflicts } = this.#state;
     const ranges = ring.localRanges();
-    return conflicts.size > 0 ? subtractRanges(ranges, conflicts.ranges) : ranges;
+    return conflicts.size > 0 ? subtractRanges(ranges, conflicts.disputedRanges) : ranges;
   }
 
   /** Addresses that are in use on this host but are outside the ranges that it owns. */
-  get strays(): readonly AddressRange[] {
-    return this.#state.owned.strays();
+  get usedOutsideOwnRanges(): readonly AddressRange[] {
+    return this.#state.allocations.usedOutsideOwnRanges();
   }
 
   /** All addresses in use on this host. */
-  get used(): readonly AddressRange[] {
-    return [...this.#state.space.usedRanges(), ...this.strays];
+  get usedRanges(): readonly AddressRange[] {
+    return [...this.#state.space.usedRanges(), ...this.usedOutsideOwnRanges];
   }
 
   /** A score for how willing this host is to adopt another IPAM ring. See choose-ring.ts. */
-  get readiness(): number {
-    const { ring, owned } = this.#state;
+  get ringDiscardScore(): number {
+    const { ring, allocations } = this.#state;
     const owners = ring.owners();
-    if (owners.size !== 1 || !owners.has(this.peer)) return 0;
-    const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSED_HOST_OWNER_ID);
+    if (owners.size !== 1 || !owners.has(this.localPeer)) return 0;
+    const hasWorkloads = [...allocations.idents()].some((ident) => ident !== EXPOSED_HOST_OWNER_ID);
     const { wasToldToConnect, hasNoWorkloads } = RING_DISCARD_SCORE_WEIGHTS;
     return (
       (this.#mesh.targetCount() > 0 ? wasToldToConnect : 0) + (hasWorkloads ? 0 : hasNoWorkloads)
@@ -100,23 +103,25 @@ export class LocalRanges {
 
   /** Returns the ID of the local workload that uses the address, unless it is anycast. */
   findExclusiveOwner(address: Ipv4): string | undefined {
-    const { owned } = this.#state;
-    return owned.isAnycast(address) ? undefined : owned.findOwner(address);
+    const { allocations } = this.#state;
+    return allocations.isAnycast(address) ? undefined : allocations.findOwner(address);
   }
 
   /** Returns whether the message with this sequence number listed every range in the claim. */
   isCoveredBy(sequenceNumber: bigint): boolean {
-    return sequenceNumber > this.#grownAt;
+    return sequenceNumber > this.#sequenceAtLastGrowth;
   }
 
   /** Returns the local range claim, with a new version if its contents have changed. */
   updateClaim(): RangeClaim {
-    const { ringId: ring, owns } = this;
-    const uid = this.#mesh.uidOf(this.peer);
+    const { ringId, ownedRanges } = this;
+    const uid = this.#mesh.uidOf(this.localPeer);
     const before = this.#claim;
-    if (before.uid === uid && before.ring === ring && isSameList(before.owns, owns)) return before;
-    if (subtractRanges(owns, before.owns).length > 0) this.#grownAt = this.#sequence;
-    this.#claim = { uid, version: before.version + 1n, ring, owns };
+    if (before.uid === uid && before.ring === ringId && isSameList(before.owns, ownedRanges))
+      return before;
+    if (subtractRanges(ownedRanges, before.owns).length > 0)
+      this.#sequenceAtLastGrowth = this.#sequence;
+    this.#claim = { uid, version: before.version + 1n, ring: ringId, owns: ownedRanges };
     return this.#claim;
   }
 

@@ -22,10 +22,10 @@ import type { IpamPeerTable } from './peer-table.js';
 import type { ClaimView } from './range-claim-table.js';
 
 export interface IpamMessageSenderDeps {
-  readonly local: Pick<LocalRanges, 'peer' | 'ring' | 'updateClaim'>;
+  readonly localRanges: Pick<LocalRanges, 'localPeer' | 'ring' | 'updateClaim'>;
   readonly peers: IpamPeerTable;
   readonly claims: ClaimView;
-  readonly election: Pick<InitialRingConsensus, 'knowledge'>;
+  readonly ringConsensus: Pick<InitialRingConsensus, 'paxosEntries'>;
   readonly signatures: IpamSignatures;
   readonly outbox: IpamActionQueue;
   readonly tuning: HandshakePace;
@@ -36,12 +36,12 @@ export class IpamMessageSender {
   #ringDigest = { revision: -1, digest: 0n };
   #peersDigest = { revision: -1, digest: 0n };
   /** The last `ring-update` unicast, and a key that identifies the state that it encodes. */
-  #ringUpdate: { readonly key: string; readonly payload: Uint8Array } | null = null;
+  #cachedRingUpdate: { readonly key: string; readonly payload: Uint8Array } | null = null;
   /**
    * The most recently encoded ping message, with the time at which it was encoded. It is reused
    * when several peers are pinged at the same time.
    */
-  #ping: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
+  #cachedPing: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
 
   constructor(deps: IpamMessageSenderDeps) {
     this.#deps = deps;
@@ -54,22 +54,22 @@ export class IpamMessageSender {
 
   /** Encodes the local state. The result is cached, because it usually goes to several peers. */
   #encodeRingUpdate(nowMs: number): Uint8Array {
-    const { peers, local } = this.#deps;
-    const state = this.#state(nowMs, null);
-    const key = `${local.ring.revision} ${peers.revision} ${state.v3?.claim?.version} ${state.nowSeconds}`;
-    if (state.ring === null || this.#ringUpdate?.key !== key) {
-      this.#ringUpdate = { key, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
+    const { peers, localRanges } = this.#deps;
+    const state = this.#buildState(nowMs, null);
+    const key = `${localRanges.ring.revision} ${peers.revision} ${state.v3?.claim?.version} ${state.nowSeconds}`;
+    if (state.ring === null || this.#cachedRingUpdate?.key !== key) {
+      this.#cachedRingUpdate = { key, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
     }
-    return this.#ringUpdate.payload;
+    return this.#cachedRingUpdate.payload;
   }
 
   /**
    * Returns a digest of the replicated state. Peers that have converged compute the same digest.
    */
   digestState(): bigint {
-    const { peers, local, election } = this.#deps;
-    const { ring } = local;
-    const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
+    const { peers, localRanges, ringConsensus } = this.#deps;
+    const { ring } = localRanges;
+    const votes = ring.isEmpty ? (ringConsensus.paxosEntries ?? []) : [];
     const order = (a: PaxosNodeEntry, b: PaxosNodeEntry): number =>
       a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
     // Exclude nicknames from the digest. Peers may have different nicknames on record, and the
@@ -98,7 +98,7 @@ export class IpamMessageSender {
 
   /** Sends the local IPAM ring to a peer, unless there is no ring yet. */
   sendRing(to: PeerName, nowMs: number): void {
-    if (this.#deps.local.ring.isEmpty) return;
+    if (this.#deps.localRanges.ring.isEmpty) return;
     this.#deps.outbox.unicast(to, this.#encodeRingUpdate(nowMs));
   }
 
@@ -108,9 +108,9 @@ export class IpamMessageSender {
    * the target's ranges instead, and only a voter with a different hash sends its ring.
    */
   sendBallot(to: readonly PeerName[], ballot: TakeoverMessage, nowMs: number): void {
-    const { local, outbox } = this.#deps;
+    const { localRanges, outbox } = this.#deps;
     const ranges = new ByteWriter();
-    for (const { start, end, peer, version } of local.ring.ranges()) {
+    for (const { start, end, peer, version } of localRanges.ring.ranges()) {
       if (peer === ballot.target)
         ranges
           .u32be(start)
@@ -122,7 +122,7 @@ export class IpamMessageSender {
     const omitsRing = isRequest ? this.#isLargeNetwork : ballot.rangesDigest === rangesDigest;
     const state = omitsRing
       ? this.#stateWithoutRing(nowMs, { ...ballot, rangesDigest })
-      : this.#state(nowMs, ballot);
+      : this.#buildState(nowMs, ballot);
     const payload = encodeIpamUnicast({ type: 'ring-update', state });
     for (const peer of to) outbox.unicast(peer, payload);
   }
@@ -146,39 +146,42 @@ export class IpamMessageSender {
    * is cached, because thousands of peers may connect at the same time.
    */
   ping(to: PeerName, nowMs: number): void {
-    if (this.#ping?.atMs !== nowMs) {
+    if (this.#cachedPing?.atMs !== nowMs) {
       const state = this.#stateWithoutRing(nowMs, null);
-      this.#ping = { atMs: nowMs, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
+      this.#cachedPing = {
+        atMs: nowMs,
+        payload: encodeIpamUnicast({ type: 'ring-update', state }),
+      };
     }
-    this.#deps.outbox.unicast(to, this.#ping.payload);
+    this.#deps.outbox.unicast(to, this.#cachedPing.payload);
   }
 
   #stateWithoutRing(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
-    const { peers, local } = this.#deps;
+    const { peers, localRanges } = this.#deps;
     return {
       nowSeconds: BigInt(Math.floor(nowMs / 1000)),
-      nicknames: new Map([[local.peer, peers.nicknameOf(local.peer)]]),
+      nicknames: new Map([[localRanges.localPeer, peers.nicknameOf(localRanges.localPeer)]]),
       paxos: [],
       ring: null,
-      v3: { v3Peers: new Set([local.peer]), ballot, claim: null },
+      v3: { v3Peers: new Set([localRanges.localPeer]), ballot, claim: null },
     };
   }
 
-  #state(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
-    const { peers, local, election, signatures } = this.#deps;
-    const { ring } = local;
+  #buildState(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
+    const { peers, localRanges, ringConsensus, signatures } = this.#deps;
+    const { ring } = localRanges;
     const { v3Peers } = peers;
-    const claim = ring.isEmpty ? null : signatures.signClaim(local.updateClaim());
+    const claim = ring.isEmpty ? null : signatures.signClaim(localRanges.updateClaim());
     return {
       nowSeconds: BigInt(Math.floor(nowMs / 1000)),
       nicknames: peers.nicknames,
-      paxos: ring.isEmpty ? election.knowledge : null,
-      ring: ring.isEmpty ? null : { ...ring.state, peer: local.peer },
+      paxos: ring.isEmpty ? ringConsensus.paxosEntries : null,
+      ring: ring.isEmpty ? null : { ...ring.state, peer: localRanges.localPeer },
       v3: { v3Peers, ballot, claim },
     };
   }
 
   get #isLargeNetwork(): boolean {
-    return isLargeNetwork(this.#deps.claims.known, this.#deps.tuning);
+    return isLargeNetwork(this.#deps.claims.knownPeers, this.#deps.tuning);
   }
 }

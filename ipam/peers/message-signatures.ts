@@ -32,13 +32,13 @@ const NOTHING = new Uint8Array(0);
 /** The domain-separation label and the content that a signature covers. */
 type SignedContent = readonly [label: string, content: Uint8Array];
 
-export type IpamSignaturesDeps = Pick<IpamDeps, 'keys' | 'isSigned'>;
+export type IpamSignaturesDeps = Pick<IpamDeps, 'keys' | 'verifySignature'>;
 
 export class IpamSignatures {
   readonly #localPeer: PeerName;
   readonly #deps: IpamSignaturesDeps;
-  readonly #checks = new TokenBucket(CHECKS, 0);
-  #last: { readonly claim: RangeClaim; readonly signed: SignedRangeClaim } | null = null;
+  readonly #verificationLimiter = new TokenBucket(CHECKS, 0);
+  #lastSignedClaim: { readonly claim: RangeClaim; readonly signed: SignedRangeClaim } | null = null;
 
   constructor(localPeer: PeerName, deps: IpamSignaturesDeps) {
     this.#localPeer = localPeer;
@@ -57,11 +57,11 @@ export class IpamSignatures {
    * Signs this peer's list of owned address ranges. The signature is cached until the list changes.
    */
   signClaim(claim: RangeClaim): SignedRangeClaim {
-    if (this.#last?.claim !== claim) {
+    if (this.#lastSignedClaim?.claim !== claim) {
       const signature = this.#sign(claimStatement(this.#localPeer, claim));
-      this.#last = { claim, signed: { ...claim, signature } };
+      this.#lastSignedClaim = { claim, signed: { ...claim, signature } };
     }
-    return this.#last.signed;
+    return this.#lastSignedClaim.signed;
   }
 
   verifyClaim(signer: PeerName, claim: SignedRangeClaim, nowMs: number): boolean {
@@ -97,11 +97,11 @@ export class IpamSignatures {
     signature: Uint8Array,
     nowMs: number,
   ): boolean {
-    const { keys, isSigned = isSignedBy } = this.#deps;
+    const { keys, verifySignature = isSignedBy } = this.#deps;
     if (!keys) return true;
     const key = keys.keyOf(signer);
-    if (key === null || !this.#checks.tryTake(nowMs)) return false;
-    return isSigned(key, signature, ...statement);
+    if (key === null || !this.#verificationLimiter.tryTake(nowMs)) return false;
+    return verifySignature(key, signature, ...statement);
   }
 }
 

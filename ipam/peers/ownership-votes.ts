@@ -22,15 +22,16 @@ export type OwnershipSupport = 'most' | 'few' | 'unknown';
  * unreachable owners count as voters. At other times, only reachable owners do.
  */
 export function tallySupport(evidence: RangeEvidence, nowMs: number): OwnershipSupport {
-  const { local, claims, handshakes, peers, signatures } = evidence;
+  const { localRanges, claims, handshakes, peers, signatures } = evidence;
   const isGathering = nowMs - claims.lastConnectMs < GATHERING_MS;
   let voters = 1;
   let agree = 1;
   let disagree = 0;
-  for (const peer of local.ring.owners()) {
-    if (peer === local.peer) continue;
+  for (const peer of localRanges.ring.owners()) {
+    if (peer === localRanges.localPeer) continue;
     const handshake = handshakes.get(peer);
-    const isPresent = handshake !== undefined && claims.known.has(peer) && !handshake.isSilent;
+    const isPresent =
+      handshake !== undefined && claims.knownPeers.has(peer) && !handshake.hasTimedOut;
     if (!isPresent && !isGathering) continue;
     // Legacy peers do not count as voters, because they never answer handshakes. A peer with a
     // host key is not a legacy peer, even if this host has not heard from it yet.
@@ -45,8 +46,8 @@ export function tallySupport(evidence: RangeEvidence, nowMs: number): OwnershipS
 }
 
 /** Returns whether a peer has voted on the local claim since that claim last gained addresses. */
-export function hasVoted({ local }: RangeEvidence, handshake: PeerHandshakeView): boolean {
-  return handshake.vote !== 'none' && local.isCoveredBy(handshake.acknowledged);
+export function hasVoted({ localRanges }: RangeEvidence, handshake: PeerHandshakeView): boolean {
+  return handshake.vote !== 'none' && localRanges.isCoveredBy(handshake.acknowledgedSequence);
 }
 
 /**

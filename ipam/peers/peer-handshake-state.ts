@@ -13,34 +13,34 @@ export const HANDSHAKE_BACKOFF = { firstMs: 50, maxMs: 2_000 };
 export const FIRST_IPAM_MESSAGE_TIMEOUT_MS = 5_000;
 
 /** A peer's opinion of the local range claim in the current epoch. */
-type Vote = 'none' | 'agrees' | 'rejects';
+type RangeClaimVote = 'none' | 'agrees' | 'rejects';
 
 export type PeerHandshakeView = Pick<
   PeerHandshake,
-  'vote' | 'isSilent' | 'remoteEpoch' | 'acknowledged' | 'waitingSinceMs'
+  'vote' | 'hasTimedOut' | 'remoteEpoch' | 'acknowledgedSequence' | 'waitingSinceMs'
 >;
 
 /** What the last handshake message to the peer contained. */
 interface SentMessage {
-  readonly number: bigint;
+  readonly sequenceNumber: bigint;
   readonly claimVersion: bigint;
   /** Whether the message declined to confirm the peer's claim. */
   readonly isRefusal: boolean;
 }
 
 export class PeerHandshake {
-  #vote: Vote = 'none';
+  #vote: RangeClaimVote = 'none';
   #isConfirmed = false;
-  #isSilent = false;
+  #hasTimedOut = false;
 
   #remoteEpoch = 0n;
-  #received = 0n;
-  #acknowledged = 0n;
-  #lastSent: SentMessage = { number: 0n, claimVersion: 0n, isRefusal: false };
+  #lastReceivedSequence = 0n;
+  #acknowledgedSequence = 0n;
+  #lastSent: SentMessage = { sequenceNumber: 0n, claimVersion: 0n, isRefusal: false };
   /** The sequence number of the first message of the local epoch, or null if none has been sent. */
-  #firstSent: bigint | null = null;
+  #firstSequenceOfEpoch: bigint | null = null;
   /** A summary of the last message, used to avoid sending the same contents in quick succession. */
-  #summary = '';
+  #lastSentSummary = '';
 
   #waitingSinceMs: number;
   #heardAtMs = Number.NEGATIVE_INFINITY;
@@ -54,7 +54,7 @@ export class PeerHandshake {
   }
 
   /** The peer's vote, which settles disputes. Only v3 peers vote. */
-  get vote(): Vote {
+  get vote(): RangeClaimVote {
     return this.#vote;
   }
 
@@ -67,8 +67,8 @@ export class PeerHandshake {
   }
 
   /** Whether the wait for a v3 peer has timed out without a vote. */
-  get isSilent(): boolean {
-    return this.#isSilent;
+  get hasTimedOut(): boolean {
+    return this.#hasTimedOut;
   }
 
   /** The epoch in the peer's latest message, or 0 if it has sent none. Echoing it confirms. */
@@ -77,13 +77,13 @@ export class PeerHandshake {
   }
 
   /** The sequence number of the last message from the peer. */
-  get received(): bigint {
-    return this.#received;
+  get lastReceivedSequence(): bigint {
+    return this.#lastReceivedSequence;
   }
 
   /** The highest local sequence number that the peer has acknowledged. */
-  get acknowledged(): bigint {
-    return this.#acknowledged;
+  get acknowledgedSequence(): bigint {
+    return this.#acknowledgedSequence;
   }
 
   get lastSent(): SentMessage {
@@ -92,7 +92,7 @@ export class PeerHandshake {
 
   /** Whether the peer has been sent a message in the current local epoch. */
   get wasAsked(): boolean {
-    return this.#firstSent !== null;
+    return this.#firstSequenceOfEpoch !== null;
   }
 
   /**
@@ -120,12 +120,15 @@ export class PeerHandshake {
    * second condition keeps one forged, high sequence number from blocking all genuine messages.
    */
   isStale(message: RangeHandshakeMessage): boolean {
-    return message.number < this.#received && this.#acknowledgedBy(message) <= this.#acknowledged;
+    return (
+      message.number < this.#lastReceivedSequence &&
+      this.#acknowledgedBy(message) <= this.#acknowledgedSequence
+    );
   }
 
   /** Returns whether a message with this summary has only just been sent. */
   isRepetition(summarise: () => string, nowMs: number): boolean {
-    return nowMs - this.#sentAtMs < this.#backoffMs / 2 && this.#summary === summarise();
+    return nowMs - this.#sentAtMs < this.#backoffMs / 2 && this.#lastSentSummary === summarise();
   }
 
   // The following methods record what the peer did.
@@ -137,8 +140,8 @@ export class PeerHandshake {
   /** Forgets the sequence numbers and the epoch of the peer's previous router process. */
   noteRestart(): void {
     this.#remoteEpoch = 0n;
-    this.#received = 0n;
-    this.#acknowledged = 0n;
+    this.#lastReceivedSequence = 0n;
+    this.#acknowledgedSequence = 0n;
   }
 
   /** Handles the appearance in the topology of a peer that has already sent a message. */
@@ -160,11 +163,12 @@ export class PeerHandshake {
     const acknowledged = this.#acknowledgedBy(message);
     if (message.epoch !== this.#remoteEpoch) this.#resetBackoff();
     this.#remoteEpoch = message.epoch;
-    this.#received = message.number;
-    if (acknowledged > this.#acknowledged) this.#acknowledged = acknowledged;
+    this.#lastReceivedSequence = message.number;
+    if (acknowledged > this.#acknowledgedSequence) this.#acknowledgedSequence = acknowledged;
     if (message.confirms === localEpoch) this.#vote = isConsistent ? 'agrees' : 'rejects';
-    else if (this.#firstSent !== null && acknowledged >= this.#firstSent) this.#vote = 'rejects';
-    this.#isSilent = false;
+    else if (this.#firstSequenceOfEpoch !== null && acknowledged >= this.#firstSequenceOfEpoch)
+      this.#vote = 'rejects';
+    this.#hasTimedOut = false;
   }
 
   /** Records whether a v3 peer's latest message confirms the local ranges. */
@@ -180,7 +184,7 @@ export class PeerHandshake {
 
   /** @param canReply Whether the peer is a v3 peer in the topology. */
   noteTimeout(canReply: boolean): void {
-    this.#isSilent = this.#vote === 'none' && canReply;
+    this.#hasTimedOut = this.#vote === 'none' && canReply;
   }
 
   // The following methods record what the local peer did.
@@ -189,13 +193,13 @@ export class PeerHandshake {
   discardAnswer(nowMs: number): void {
     this.#vote = 'none';
     this.#isConfirmed = false;
-    this.#isSilent = false;
+    this.#hasTimedOut = false;
     this.#waitingSinceMs = nowMs;
   }
 
   /** Prepares the first message of a local epoch. The timeout starts when that message is sent. */
   beginEpoch(): void {
-    this.#firstSent = null;
+    this.#firstSequenceOfEpoch = null;
     this.#waitingSinceMs = Number.POSITIVE_INFINITY;
     this.#resetBackoff();
   }
@@ -212,21 +216,24 @@ export class PeerHandshake {
     this.#repeatAtMs = Math.max(this.#repeatAtMs, untilMs);
   }
 
-  noteSent({ number, claim, confirms }: RangeHandshakeMessage, summary: string): void {
+  noteSent(
+    { number: sequenceNumber, claim, confirms }: RangeHandshakeMessage,
+    summary: string,
+  ): void {
     const isRefusal = confirms === 0n && this.#remoteEpoch !== 0n;
-    this.#lastSent = { number, claimVersion: claim.version, isRefusal };
-    this.#firstSent ??= number;
-    this.#summary = summary;
+    this.#lastSent = { sequenceNumber, claimVersion: claim.version, isRefusal };
+    this.#firstSequenceOfEpoch ??= sequenceNumber;
+    this.#lastSentSummary = summary;
   }
 
   /** Ignores the acknowledgement of a number that was never sent, which predates a restart. */
   #acknowledgedBy({ answers }: RangeHandshakeMessage): bigint {
-    return answers <= this.#lastSent.number ? answers : 0n;
+    return answers <= this.#lastSent.sequenceNumber ? answers : 0n;
   }
 
   /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
   #resetBackoff(): void {
     this.#backoffMs = HANDSHAKE_BACKOFF.firstMs;
-    this.#summary = '';
+    this.#lastSentSummary = '';
   }
 }

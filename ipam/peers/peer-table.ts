@@ -44,7 +44,7 @@ export class IpamPeerTable {
    * v3 messages, because it may have been downgraded. Weave Net 2 hangs permanently when it
    * receives an unknown message type.
    */
-  readonly #restarted = new Set<PeerName>();
+  readonly #restartedPeers = new Set<PeerName>();
   /**
    * Time at which each absent range owner left the topology. Holds at most one entry per owner in
    * the IPAM ring.
@@ -63,7 +63,7 @@ export class IpamPeerTable {
    */
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
   /** The peers that were in the mesh topology when `refresh` was last called. */
-  #known: ReadonlySet<PeerName>;
+  #knownPeers: ReadonlySet<PeerName>;
   /**
    * The `--ipalloc-reclaim-after` delay in each peer's last handshake, with Infinity for never.
    * Holds at most MAX_PEERS entries.
@@ -80,7 +80,7 @@ export class IpamPeerTable {
   constructor(options: IpamPeerTableOptions, mesh: IpamMeshView) {
     this.#options = options;
     this.#mesh = mesh;
-    this.#known = new Set([options.localPeer]);
+    this.#knownPeers = new Set([options.localPeer]);
     this.#nicknames.set(options.localPeer, options.nickname);
     this.#v3Peers.add(options.localPeer);
   }
@@ -99,8 +99,8 @@ export class IpamPeerTable {
   }
 
   /** The peers in the topology, including the local peer. */
-  get known(): ReadonlySet<PeerName> {
-    return this.#known;
+  get knownPeers(): ReadonlySet<PeerName> {
+    return this.#knownPeers;
   }
 
   /** This peer's own `--ipalloc-reclaim-after` delay, or null if the option is not set. */
@@ -129,11 +129,11 @@ export class IpamPeerTable {
   }
 
   isAbsenceExpected(peer: PeerName): boolean {
-    return !this.#known.has(peer) && this.#mesh.isAbsenceExpected(peer);
+    return !this.#knownPeers.has(peer) && this.#mesh.isAbsenceExpected(peer);
   }
 
   /** Returns how long an owner has been absent from the topology, or 0 if it is present. */
-  goneMs(peer: PeerName, nowMs: number): number {
+  absentForMs(peer: PeerName, nowMs: number): number {
     const since = this.#goneSinceMs.get(peer);
     return since === undefined ? 0 : nowMs - since;
   }
@@ -154,7 +154,7 @@ export class IpamPeerTable {
    * This router cannot know how long peers owned their ranges before it started. Owners in the
    * first IPAM ring that it saw are therefore assumed to have owned their ranges for long enough.
    */
-  electorate(lostAtMs: number): PeerName[] {
+  takeoverVoters(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) =>
       sinceMs === this.#firstRingMs ? Number.NEGATIVE_INFINITY : sinceMs,
     );
@@ -165,10 +165,10 @@ export class IpamPeerTable {
    * ranges. A peer's vote counts if this router first saw that peer own ranges at least
    * COMMON_KNOWLEDGE_MS before `lostAtMs`.
    *
-   * Unlike `electorate`, this method makes no exception for the owners in the IPAM ring that was
+   * Unlike `takeoverVoters`, this method makes no exception for the owners in the IPAM ring that was
    * loaded from disk, because that ring may be stale.
    */
-  witnesses(lostAtMs: number): PeerName[] {
+  requiredTakeoverVoters(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) => sinceMs);
   }
 
@@ -229,9 +229,10 @@ export class IpamPeerTable {
    */
   learnV3Peers(v3Peers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
     const before = this.#v3Peers.size;
-    if (speaker !== null && v3Peers.has(speaker)) this.#restarted.delete(speaker);
+    if (speaker !== null && v3Peers.has(speaker)) this.#restartedPeers.delete(speaker);
     for (const peer of v3Peers) {
-      if (this.#v3Peers.size < MAX_PEERS && !this.#restarted.has(peer)) this.#v3Peers.add(peer);
+      if (this.#v3Peers.size < MAX_PEERS && !this.#restartedPeers.has(peer))
+        this.#v3Peers.add(peer);
     }
     const isChanged = this.#v3Peers.size > before;
     if (isChanged) this.#revision++;
@@ -265,7 +266,7 @@ export class IpamPeerTable {
       // that overwrite a nickname that was learnt from IPAM gossip.
       if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#setNickname(name, nickname);
     }
-    this.#known = known;
+    this.#knownPeers = known;
     if (owners.size > 0) this.#firstRingMs ??= nowMs;
     for (const owner of owners) {
       if (!this.#ownerSinceMs.has(owner)) this.#ownerSinceMs.set(owner, nowMs);
@@ -292,13 +293,13 @@ export class IpamPeerTable {
     this.#uids.set(peer, uid);
     if (before === undefined) return;
     this.#v3Peers.delete(peer);
-    this.#restarted.add(peer);
+    this.#restartedPeers.add(peer);
     this.#revision++;
   }
 
   /** Forgets peers that are in neither the IPAM ring nor the topology. */
   prune(owners: ReadonlySet<PeerName>): void {
-    const isUnknown = (peer: PeerName): boolean => !owners.has(peer) && !this.#known.has(peer);
+    const isUnknown = (peer: PeerName): boolean => !owners.has(peer) && !this.#knownPeers.has(peer);
     for (const peer of this.#nicknames.keys())
       if (isUnknown(peer) && this.#nicknames.delete(peer)) this.#revision++;
     for (const peer of this.#v3Peers)
@@ -311,7 +312,7 @@ export class IpamPeerTable {
     for (const peer of this.#uids.keys()) {
       if (!isUnknown(peer)) continue;
       this.#uids.delete(peer);
-      this.#restarted.delete(peer);
+      this.#restartedPeers.delete(peer);
     }
   }
 

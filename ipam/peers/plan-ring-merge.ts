@@ -24,11 +24,11 @@ export interface RingMergeInputs {
   readonly evidence: RangeEvidence;
   readonly space: Pick<LocalAddressSpace, 'isInUse'>;
   readonly v3Peers: ReadonlySet<PeerName>;
-  readonly tuning: Pick<IpamTuning, 'resolve'>;
+  readonly tuning: Pick<IpamTuning, 'resolveRingConflict'>;
 }
 
 /** A conflict over a local range, and how it is resolved. */
-export interface JudgedConflict {
+export interface ResolvedRingConflict {
   readonly conflict: RingConflict;
   readonly resolution: RingConflictResolution;
   /**
@@ -44,7 +44,7 @@ export interface JudgedConflict {
 
 export interface RingMergePlan {
   /** The ring to install, or null if the local ring stays as it is. */
-  readonly merged: Pick<RingState, 'entries' | 'seeds'> | null;
+  readonly mergedRing: Pick<RingState, 'entries' | 'seeds'> | null;
   /** Whether the merge is abandoned because its result would exceed MAX_RING_ENTRIES. */
   readonly isTooLarge: boolean;
   /**
@@ -52,11 +52,11 @@ export interface RingMergePlan {
    * the connected peers must confirm this peer's ownership again before it allocates addresses.
    */
   readonly isDisputed: boolean;
-  readonly conflicts: readonly JudgedConflict[];
+  readonly conflicts: readonly ResolvedRingConflict[];
   /** The transfers that were discarded because the owner still claims the address. */
   readonly rejectedTransfers: readonly ProposedTransfer[];
-  /** The ranges that change owner in `merged`, with their new owners. */
-  readonly reassigned: readonly PeerRange[];
+  /** The ranges that change owner in `mergedRing`, with their new owners. */
+  readonly reassignedRanges: readonly PeerRange[];
 }
 
 /** Plans the merge of a ring that has passed `checkRingsMergeable`. */
@@ -66,7 +66,7 @@ export function planRingMerge(
   nowMs: number,
 ): RingMergePlan {
   const { evidence, space } = inputs;
-  const { peer: localPeer, ring } = evidence.local;
+  const { localPeer, ring } = evidence.localRanges;
   const support = tallySupport(evidence, nowMs);
   const checkTransfer = createTransferCheck(evidence, nowMs);
   const rejectedTransfers: ProposedTransfer[] = [];
@@ -78,8 +78,8 @@ export function planRingMerge(
     if (verdict === 'claimed') rejectedTransfers.push(transfer);
     return verdict === 'credible';
   });
-  const conflicts: JudgedConflict[] = [];
-  const { entries, seeds, changed, raised } = mergeRings(
+  const conflicts: ResolvedRingConflict[] = [];
+  const { entries, seeds, hasChanged, hasRaisedOwnVersion } = mergeRings(
     localPeer,
     ring.state,
     { ...received, entries: credible },
@@ -93,16 +93,16 @@ export function planRingMerge(
       breakTie: (ours, theirs) => breakTie(ours, theirs, inputs),
     },
   );
-  // If `raised` is set, the sender had a newer version of one of this peer's own IPAM ring entries.
+  // If `hasRaisedOwnVersion` is set, the sender had a newer version of one of this peer's own IPAM ring entries.
   // That should not happen, so either this peer loaded stale state or the entry is forged.
   const isDisputed =
     (conflicts.length > 0 && support === 'few') ||
-    (raised && support !== 'most') ||
+    (hasRaisedOwnVersion && support !== 'most') ||
     inheritsFromLeavingPeer(localPeer, ring, entries);
-  const isTooLarge = (changed || raised) && entries.length > MAX_RING_ENTRIES;
-  const merged = (changed || raised) && !isTooLarge ? { entries, seeds } : null;
-  const reassigned = merged === null || ring.isEmpty ? [] : findReassigned(ring, entries);
-  return { merged, isTooLarge, isDisputed, conflicts, rejectedTransfers, reassigned };
+  const isTooLarge = (hasChanged || hasRaisedOwnVersion) && entries.length > MAX_RING_ENTRIES;
+  const mergedRing = (hasChanged || hasRaisedOwnVersion) && !isTooLarge ? { entries, seeds } : null;
+  const reassignedRanges = mergedRing === null || ring.isEmpty ? [] : findReassigned(ring, entries);
+  return { mergedRing, isTooLarge, isDisputed, conflicts, rejectedTransfers, reassignedRanges };
 }
 
 /**
@@ -114,7 +114,7 @@ export function findNeighbourCorrection(
   received: RingState,
   evidence: RangeEvidence,
 ): RingEntry[] | null {
-  const { peer: localPeer, ring } = evidence.local;
+  const { localPeer, ring } = evidence.localRanges;
   const entries = ring.entries.map((entry) => {
     const { token, peer: ours } = entry;
     const theirs = findOwnerInRing(received, token);
@@ -133,11 +133,11 @@ function judgeConflict(
   conflict: RingConflict,
   support: OwnershipSupport,
   { v3Peers, tuning }: RingMergeInputs,
-): JudgedConflict {
+): ResolvedRingConflict {
   if (support === 'most') return { conflict, rule: 'supported', resolution: 'counter' };
   if (support === 'unknown') return { conflict, rule: 'undecided', resolution: 'keep' };
   if (v3Peers.has(conflict.ours.peer) && v3Peers.has(conflict.theirs.peer)) {
-    return { conflict, rule: 'between-v3-peers', resolution: tuning.resolve(conflict) };
+    return { conflict, rule: 'between-v3-peers', resolution: tuning.resolveRingConflict(conflict) };
   }
   return conflict.kind === 'newer'
     ? { conflict, rule: 'legacy-takeover', resolution: 'take' }

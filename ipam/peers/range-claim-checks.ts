@@ -10,12 +10,12 @@ import type { RangeEvidence } from './range-ownership-evidence.js';
  * Checks a peer's claim against the local ranges. Returns false if they overlap, or if the two
  * peers have the same allocation range but different IPAM rings.
  */
-export function isConsistent({ local, claims }: RangeEvidence, peer: PeerName): boolean {
-  const { ring, universe, owns } = claims.of(peer);
-  if (ring === 0n || local.ringId === 0n) return true;
-  if (universe !== null && !isSameRange(universe, local.universe)) return true;
-  if (ring !== local.ringId) return false;
-  return local.owns.every((range) => owns.countWithin(range) === 0);
+export function isConsistent({ localRanges, claims }: RangeEvidence, peer: PeerName): boolean {
+  const { ringId, universe, ownedRanges } = claims.reportOf(peer);
+  if (ringId === 0n || localRanges.ringId === 0n) return true;
+  if (universe !== null && !isSameRange(universe, localRanges.universe)) return true;
+  if (ringId !== localRanges.ringId) return false;
+  return localRanges.ownedRanges.every((range) => ownedRanges.countWithin(range) === 0);
 }
 
 /**
@@ -23,10 +23,12 @@ export function isConsistent({ local, claims }: RangeEvidence, peer: PeerName): 
  * ranges to another peer. This detects a peer that was restored from an old backup, even if the
  * real owner is unreachable.
  */
-export function matchesRing({ local, claims }: RangeEvidence, peer: PeerName): boolean {
-  const { ring, owns } = claims.of(peer);
-  const isSameRing = ring !== 0n && ring === local.ringId;
-  return !isSameRing || subtractRanges(owns.ranges, local.ring.rangesOf(peer)).length === 0;
+export function matchesRing({ localRanges, claims }: RangeEvidence, peer: PeerName): boolean {
+  const { ringId, ownedRanges } = claims.reportOf(peer);
+  const isSameRing = ringId !== 0n && ringId === localRanges.ringId;
+  return (
+    !isSameRing || subtractRanges(ownedRanges.ranges, localRanges.ring.rangesOf(peer)).length === 0
+  );
 }
 
 /** Returns whether to confirm a peer's claim, which is a promise not to allocate from it. */
@@ -43,12 +45,12 @@ export function isConfirmable(evidence: RangeEvidence, peer: PeerName): boolean 
 export function isClaimedBy(evidence: RangeEvidence, peer: PeerName, address: number): boolean {
   const { claims, handshakes, departures } = evidence;
   if (!departures.mayConfirm(peer)) return false;
-  if (!handshakes.has(peer) || !claims.known.has(peer)) {
-    const last = claims.departed.get(peer);
-    return last !== undefined && (last.owns?.has(address) ?? true);
+  if (!handshakes.has(peer) || !claims.knownPeers.has(peer)) {
+    const last = claims.departedClaims.get(peer);
+    return last !== undefined && (last.ownedRanges?.has(address) ?? true);
   }
-  const { ring, owns } = claims.of(peer);
-  return ring === null || owns.has(address);
+  const { ringId, ownedRanges } = claims.reportOf(peer);
+  return ringId === null || ownedRanges.has(address);
 }
 
 /** A change of an address's owner that a received IPAM ring proposes. */
@@ -71,24 +73,27 @@ export function createTransferCheck(
   evidence: RangeEvidence,
   nowMs: number,
 ): (transfer: ProposedTransfer) => 'credible' | 'claimed' | 'forged' {
-  const { local, claims, handshakes, transfers, departures } = evidence;
+  const { localRanges, claims, handshakes, transfers, departures } = evidence;
   const hasNeverResponded = (peer: PeerName): boolean =>
-    claims.of(peer).ring === null &&
+    claims.reportOf(peer).ringId === null &&
     nowMs - (handshakes.get(peer)?.waitingSinceMs ?? nowMs) >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
   let allClaims: RangeSet | undefined;
   return ({ owner, recipient, address }) => {
     if (isClaimedBy(evidence, owner, address)) {
       // Without this exception, a fake owner that never responds would keep its ranges forever.
-      const isChallenged = claims.known.has(recipient) && claims.of(recipient).owns.has(address);
+      const isChallenged =
+        claims.knownPeers.has(recipient) && claims.reportOf(recipient).ownedRanges.has(address);
       return isChallenged && hasNeverResponded(owner) ? 'credible' : 'claimed';
     }
     // A donor may pass on a range that it has only just received. Don't delay such a donation.
-    if (recipient === local.peer) return 'credible';
+    if (recipient === localRanges.localPeer) return 'credible';
     if (transfers.isUnclaimed(owner, address, nowMs) && departures.mayConfirm(owner)) {
       return 'forged';
     }
     if (!hasNeverResponded(recipient)) return 'credible';
-    allClaims ??= RangeSet.of([...claims.known].flatMap((peer) => claims.of(peer).owns.ranges));
+    allClaims ??= RangeSet.of(
+      [...claims.knownPeers].flatMap((peer) => claims.reportOf(peer).ownedRanges.ranges),
+    );
     return allClaims.has(address) ? 'forged' : 'credible';
   };
 }

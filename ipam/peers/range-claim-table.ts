@@ -25,51 +25,51 @@ export interface PeerReport {
   /** The UID of the router process that sent the claim. It changes when that router restarts. */
   readonly uid: bigint;
   /** The version of the claim, or 0 if that process has sent none. Legacy peers never send one. */
-  readonly version: bigint;
+  readonly claimVersion: bigint;
   /** The ID of the peer's IPAM ring. It is 0 if the peer has no ring, and null until reported. */
-  readonly ring: bigint | null;
-  readonly owns: RangeSet;
-  readonly readiness: number;
+  readonly ringId: bigint | null;
+  readonly ownedRanges: RangeSet;
+  readonly ringDiscardScore: number;
   readonly universe: AddressRange | null;
-  readonly uses: RangeSet;
-  readonly wanted: readonly AddressRange[];
-  readonly shared: readonly AddressWithOwnerId[];
+  readonly usedAddresses: RangeSet;
+  readonly wantedAddresses: readonly AddressRange[];
+  readonly duplicateAddresses: readonly AddressWithOwnerId[];
   /** Number of ranges and addresses in the report, counted towards MAX_STORED_RANGES. */
-  readonly size: number;
-  /** Whether another peer claims part of `owns`, which may therefore be outdated. */
+  readonly itemCount: number;
+  /** Whether another peer claims part of `ownedRanges`, which may therefore be outdated. */
   readonly isDisputed: boolean;
 }
 
 const NO_REPORT: PeerReport = {
   uid: 0n,
-  version: 0n,
-  ring: null,
-  owns: NO_RANGES,
-  readiness: 0,
+  claimVersion: 0n,
+  ringId: null,
+  ownedRanges: NO_RANGES,
+  ringDiscardScore: 0,
   universe: null,
-  uses: NO_RANGES,
-  wanted: [],
-  shared: [],
-  size: 0,
+  usedAddresses: NO_RANGES,
+  wantedAddresses: [],
+  duplicateAddresses: [],
+  itemCount: 0,
   isDisputed: false,
 };
 
 export type ClaimView = Pick<
   ClaimTable,
-  | 'of'
-  | 'known'
+  | 'reportOf'
+  | 'knownPeers'
   | 'lastConnectMs'
-  | 'departed'
-  | 'legacyRings'
+  | 'departedClaims'
+  | 'legacyRingIds'
   | 'objections'
-  | 'withForeignAddresses'
-  | 'blocked'
+  | 'peersWithForeignAddresses'
+  | 'blockedRanges'
 >;
 
-/** The last claim of a member that disconnected. `owns` is null if it never sent a claim. */
+/** The last claim of a member that disconnected. `ownedRanges` is null if it never sent a claim. */
 interface DepartedClaim {
-  readonly owns: RangeSet | null;
-  readonly atMs: number;
+  readonly ownedRanges: RangeSet | null;
+  readonly departedAtMs: number;
 }
 
 export class ClaimTable {
@@ -78,17 +78,17 @@ export class ClaimTable {
   readonly #reports = new Map<PeerName, PeerReport>();
   readonly #objections = new Map<PeerName, boolean>();
   /** Holds at most MAX_PEERS entries. */
-  readonly #departed = new Map<PeerName, DepartedClaim>();
+  readonly #departedClaims = new Map<PeerName, DepartedClaim>();
   /** Holds at most MAX_LEGACY_RINGS entries. */
-  readonly #legacyRings = new Set<bigint>();
-  #known: ReadonlySet<PeerName> = new Set();
+  readonly #legacyRingIds = new Set<bigint>();
+  #knownPeers: ReadonlySet<PeerName> = new Set();
   #lastConnectMs = Number.NEGATIVE_INFINITY;
 
   // The following fields are derived from #reports, to avoid scanning it for every message.
-  readonly #withForeignAddresses = new Set<PeerName>();
-  readonly #peersByRing = new Map<bigint, number>();
-  #totalSize = 0;
-  #blocked: readonly AddressRange[] | null = null;
+  readonly #peersWithForeignAddresses = new Set<PeerName>();
+  readonly #peerCountByRingId = new Map<bigint, number>();
+  #totalItemCount = 0;
+  #blockedRanges: readonly AddressRange[] | null = null;
 
   /** @param universe The local allocation range. */
   constructor(universe: AddressRange) {
@@ -96,13 +96,13 @@ export class ClaimTable {
   }
 
   /** Returns a peer's latest report, which is empty if the peer has sent nothing. */
-  of(peer: PeerName): PeerReport {
+  reportOf(peer: PeerName): PeerReport {
     return this.#reports.get(peer) ?? NO_REPORT;
   }
 
   /** The peers in the topology at the last update, including the local peer. */
-  get known(): ReadonlySet<PeerName> {
-    return this.#known;
+  get knownPeers(): ReadonlySet<PeerName> {
+    return this.#knownPeers;
   }
 
   /** The time at which a peer last connected. */
@@ -111,13 +111,13 @@ export class ClaimTable {
   }
 
   /** The claims of the members that disconnected so recently that they may be restarting. */
-  get departed(): ReadonlyMap<PeerName, DepartedClaim> {
-    return this.#departed;
+  get departedClaims(): ReadonlyMap<PeerName, DepartedClaim> {
+    return this.#departedClaims;
   }
 
   /** The IDs of the IPAM rings that legacy peers have been seen using. */
-  get legacyRings(): ReadonlySet<bigint> {
-    return this.#legacyRings;
+  get legacyRingIds(): ReadonlySet<bigint> {
+    return this.#legacyRingIds;
   }
 
   /**
@@ -132,51 +132,56 @@ export class ClaimTable {
    * The peers that report a possible address conflict: they use addresses outside their own ranges,
    * have duplicate addresses, or have a different allocation range.
    */
-  get withForeignAddresses(): ReadonlySet<PeerName> {
-    return this.#withForeignAddresses;
+  get peersWithForeignAddresses(): ReadonlySet<PeerName> {
+    return this.#peersWithForeignAddresses;
   }
 
   /**
    * Ranges that this peer must not allocate from: the addresses that other peers are using, and any
    * smaller allocation range that overlaps the local one, which is left to the peers that use it.
    */
-  get blocked(): readonly AddressRange[] {
+  get blockedRanges(): readonly AddressRange[] {
     const local = this.#universe;
-    this.#blocked ??= RangeSet.of(
-      [...this.#withForeignAddresses].flatMap((peer) => {
-        const { uses, universe } = this.of(peer);
+    this.#blockedRanges ??= RangeSet.of(
+      [...this.#peersWithForeignAddresses].flatMap((peer) => {
+        const { usedAddresses, universe } = this.reportOf(peer);
         const isSmaller =
           universe !== null &&
           rangesOverlap(universe, local) &&
           rangeSize(universe) < rangeSize(local);
-        return isSmaller ? [...uses.within(local), universe] : [...uses.within(local)];
+        return isSmaller
+          ? [...usedAddresses.within(local), universe]
+          : [...usedAddresses.within(local)];
       }),
     ).ranges;
-    return this.#blocked;
+    return this.#blockedRanges;
   }
 
   /** Returns whether any peer has reported an IPAM ring other than `ring`. */
   hasRingOtherThan(ring: bigint): boolean {
-    return this.#peersByRing.size > (this.#peersByRing.has(ring) ? 1 : 0);
+    return this.#peerCountByRingId.size > (this.#peerCountByRingId.has(ring) ? 1 : 0);
   }
 
-  /** Replaces `known`, and keeps the claims of the members that have left it. */
+  /** Replaces `knownPeers`, and keeps the claims of the members that have left it. */
   updateTopology(
     known: ReadonlySet<PeerName>,
     isMember: (peer: PeerName) => boolean,
     nowMs: number,
   ): void {
-    for (const [peer, { atMs }] of this.#departed) {
+    for (const [peer, { departedAtMs: atMs }] of this.#departedClaims) {
       const isOver = nowMs - atMs >= MIN_DOWNTIME_BEFORE_REMOVAL_MS || !isMember(peer);
-      if (isOver) this.#departed.delete(peer);
+      if (isOver) this.#departedClaims.delete(peer);
     }
-    for (const peer of this.#known) {
+    for (const peer of this.#knownPeers) {
       if (known.has(peer) || !isMember(peer)) continue;
-      const report = this.of(peer);
-      const owns = report.ring === null ? (this.#departed.get(peer)?.owns ?? null) : report.owns;
-      this.#departed.set(peer, { owns, atMs: nowMs });
+      const report = this.reportOf(peer);
+      const ownedRanges =
+        report.ringId === null
+          ? (this.#departedClaims.get(peer)?.ownedRanges ?? null)
+          : report.ownedRanges;
+      this.#departedClaims.set(peer, { ownedRanges, departedAtMs: nowMs });
     }
-    this.#known = known;
+    this.#knownPeers = known;
   }
 
   noteConnect(nowMs: number): void {
@@ -185,37 +190,54 @@ export class ClaimTable {
 
   /** Records a peer's new router process, whose claim versions start again. */
   noteRestart(peer: PeerName, uid: bigint): void {
-    this.#update(peer, { uid, version: 0n });
+    this.#update(peer, { uid, claimVersion: 0n });
   }
 
   /**
    * Stores a range claim. Returns false without storing it if that would exceed MAX_STORED_RANGES.
    * @param usageSize Number of other ranges and addresses that are stored for the peer.
    */
-  storeClaim(peer: PeerName, { version, ring, owns }: RangeClaim, usageSize: number): boolean {
+  storeClaim(
+    peer: PeerName,
+    { version: claimVersion, ring: ringId, owns }: RangeClaim,
+    usageSize: number,
+  ): boolean {
     const ranges = RangeSet.of(owns);
-    const size = ranges.ranges.length + usageSize;
-    if (this.#totalSize - this.of(peer).size + size > MAX_STORED_RANGES) return false;
-    this.#update(peer, { version, ring, owns: ranges, size });
+    const itemCount = ranges.ranges.length + usageSize;
+    if (this.#totalItemCount - this.reportOf(peer).itemCount + itemCount > MAX_STORED_RANGES)
+      return false;
+    this.#update(peer, { claimVersion, ringId, ownedRanges: ranges, itemCount });
     return true;
   }
 
   /** Stores the rest of a handshake message, after `storeClaim` has accepted its claim. */
   storeUsage(peer: PeerName, message: RangeHandshakeMessage): void {
-    const { readiness, universe, wanted, shared } = message;
-    const uses = message.uses.length === 0 ? NO_RANGES : RangeSet.of(message.uses);
-    this.#update(peer, { readiness, universe, uses, wanted, shared, isDisputed: false });
+    const {
+      readiness: ringDiscardScore,
+      universe,
+      wanted: wantedAddresses,
+      shared: duplicateAddresses,
+    } = message;
+    const usedAddresses = message.uses.length === 0 ? NO_RANGES : RangeSet.of(message.uses);
+    this.#update(peer, {
+      ringDiscardScore,
+      universe,
+      usedAddresses,
+      wantedAddresses,
+      duplicateAddresses,
+      isDisputed: false,
+    });
     this.#indexForeignAddresses(peer);
   }
 
   /** Stores the ring ID (0 for no ring) and the allocation range from a legacy peer's gossip. */
-  storeLegacyState(peer: PeerName, ring: bigint, universe: AddressRange | null): void {
-    this.#update(peer, { ring, universe });
+  storeLegacyState(peer: PeerName, ringId: bigint, universe: AddressRange | null): void {
+    this.#update(peer, { ringId, universe });
     this.#indexForeignAddresses(peer);
   }
 
   addLegacyRing(ring: bigint): void {
-    if (this.#legacyRings.size < MAX_LEGACY_RINGS) this.#legacyRings.add(ring);
+    if (this.#legacyRingIds.size < MAX_LEGACY_RINGS) this.#legacyRingIds.add(ring);
   }
 
   markDisputed(peer: PeerName): void {
@@ -238,27 +260,27 @@ export class ClaimTable {
   }
 
   #update(peer: PeerName, change: Partial<PeerReport>): void {
-    const before = this.of(peer);
+    const before = this.reportOf(peer);
     const after = { ...before, ...change };
     this.#reports.set(peer, after);
-    this.#totalSize += after.size - before.size;
-    this.#countRing(before.ring, -1);
-    this.#countRing(after.ring, 1);
+    this.#totalItemCount += after.itemCount - before.itemCount;
+    this.#countRing(before.ringId, -1);
+    this.#countRing(after.ringId, 1);
   }
 
   #countRing(ring: bigint | null, change: number): void {
     if (ring === null || ring === 0n) return;
-    const peers = (this.#peersByRing.get(ring) ?? 0) + change;
-    if (peers === 0) this.#peersByRing.delete(ring);
-    else this.#peersByRing.set(ring, peers);
+    const peers = (this.#peerCountByRingId.get(ring) ?? 0) + change;
+    if (peers === 0) this.#peerCountByRingId.delete(ring);
+    else this.#peerCountByRingId.set(ring, peers);
   }
 
   #indexForeignAddresses(peer: PeerName): void {
-    const { uses, shared, universe } = this.of(peer);
+    const { usedAddresses, duplicateAddresses, universe } = this.reportOf(peer);
     const isOtherRange = universe !== null && !isSameRange(universe, this.#universe);
-    if (uses.size > 0 || shared.length > 0 || isOtherRange) {
-      this.#withForeignAddresses.add(peer);
-      this.#blocked = null;
-    } else if (this.#withForeignAddresses.delete(peer)) this.#blocked = null;
+    if (usedAddresses.size > 0 || duplicateAddresses.length > 0 || isOtherRange) {
+      this.#peersWithForeignAddresses.add(peer);
+      this.#blockedRanges = null;
+    } else if (this.#peersWithForeignAddresses.delete(peer)) this.#blockedRanges = null;
   }
 }

@@ -94,17 +94,17 @@ const REFRESH_MS = 10_000;
 export interface RangeHandshakeManagerDeps
   extends Pick<RangeEvidence, 'mesh' | 'peers' | 'signatures' | 'departures'> {
   readonly random: Random;
-  readonly local: Omit<LocalRanges, 'markLeaving'>;
+  readonly localRanges: Omit<LocalRanges, 'markLeaving'>;
   readonly claims: ClaimTable;
   readonly sender: Pick<IpamMessageSender, 'sendHandshake' | 'sendRing' | 'ping'>;
-  readonly conflictReporter: Pick<RingConflictReporter, 'refuseRange'>;
+  readonly conflictReporter: Pick<RingConflictReporter, 'reportRangeMismatch'>;
 }
 
 /**
  * The fields of an outgoing handshake message that are computed from the recipient's earlier
  * messages.
  */
-type Reply = Pick<RangeHandshakeMessage, 'confirms' | 'wantsRing' | 'shared'>;
+type HandshakeReplyFields = Pick<RangeHandshakeMessage, 'confirms' | 'wantsRing' | 'shared'>;
 
 export class RangeHandshakeManager {
   /**
@@ -116,21 +116,21 @@ export class RangeHandshakeManager {
   readonly evidence: RangeEvidence;
   readonly #deps: RangeHandshakeManagerDeps;
   readonly #tuning: IpamTuning;
-  readonly #local: RangeHandshakeManagerDeps['local'];
+  readonly #localRanges: RangeHandshakeManagerDeps['localRanges'];
   readonly #claims: ClaimTable;
   /**
    * Holds one entry per remote peer in the topology, plus up to MAX_PEERS other peers that sent a
    * message recently. The other collections only hold peers that have an entry here.
    */
   readonly #handshakes = new Map<PeerName, PeerHandshake>();
-  readonly #awaited = new Set<PeerName>();
+  readonly #unconfirmedPeers = new Set<PeerName>();
   /** The awaited peers whose timers are running. The timers stop while a peer waits in #queue. */
-  readonly #inFlight = new Set<PeerName>();
+  readonly #peersWithRunningTimer = new Set<PeerName>();
   readonly #queue: HandshakeQueue;
   readonly #epoch: HandshakeEpoch;
   readonly #transfers = new TransferLedger();
   readonly #donation = new ConfirmedDonation();
-  readonly #shared: RemoteAddressUsageTracker;
+  readonly #remoteUsage: RemoteAddressUsageTracker;
   /**
    * The times of the first (`sinceMs`) and latest (`lastMs`) message in the current burst of
    * handshake messages from peers that are not in the topology. They are used to limit how long
@@ -145,24 +145,27 @@ export class RangeHandshakeManager {
     this.evidence = { ...deps, handshakes: this.#handshakes, transfers: this.#transfers };
     this.#deps = deps;
     this.#tuning = tuning;
-    this.#local = deps.local;
+    this.#localRanges = deps.localRanges;
     this.#claims = deps.claims;
     this.#queue = new HandshakeQueue(tuning);
     this.#epoch = new HandshakeEpoch(deps.random);
-    this.#shared = new RemoteAddressUsageTracker(this.evidence);
+    this.#remoteUsage = new RemoteAddressUsageTracker(this.evidence);
   }
 
   /** The peers that have yet to confirm the local ranges. Allocation waits until there are none. */
-  get awaited(): ReadonlySet<PeerName> {
-    return this.#awaited;
+  get unconfirmedPeers(): ReadonlySet<PeerName> {
+    return this.#unconfirmedPeers;
   }
 
-  get shared(): Pick<RemoteAddressUsageTracker, 'list' | 'strays' | 'findUser'> {
-    return this.#shared;
+  get remoteUsage(): Pick<
+    RemoteAddressUsageTracker,
+    'listDuplicates' | 'listUsedOutsideOwnRanges' | 'findUser'
+  > {
+    return this.#remoteUsage;
   }
 
   get isLargeNetwork(): boolean {
-    return isLargeNetwork(this.#claims.known, this.#tuning);
+    return isLargeNetwork(this.#claims.knownPeers, this.#tuning);
   }
 
   /** The donated range that is usable before all handshakes have finished, or null. */
@@ -205,7 +208,7 @@ export class RangeHandshakeManager {
    */
   updateTopology(known: ReadonlySet<PeerName>, nowMs: number): void {
     if (!this.isEnabled) return;
-    const before = this.#claims.known;
+    const before = this.#claims.knownPeers;
     const wasIdle = this.#queue.size === 0;
     this.#donation.forgetUnknown(before, nowMs - UNKNOWN_PEER_GRACE_MS);
     this.#claims.updateTopology(known, (peer) => this.#deps.signatures.hasKey(peer), nowMs);
@@ -213,10 +216,10 @@ export class RangeHandshakeManager {
       if (!known.has(peer) && nowMs - heardAtMs >= UNKNOWN_PEER_GRACE_MS) this.#forget(peer);
     }
     for (const peer of known) {
-      if (peer === this.#local.peer || before.has(peer)) continue;
+      if (peer === this.#localRanges.localPeer || before.has(peer)) continue;
       const handshake = this.#handshakes.get(peer);
       if (handshake === undefined) {
-        this.#add(peer, nowMs).beginEpoch();
+        this.#addPeer(peer, nowMs).beginEpoch();
         this.#sendPaced(peer, nowMs, true);
         continue;
       }
@@ -236,12 +239,12 @@ export class RangeHandshakeManager {
    * Discards all confirmations received so far, and asks every peer to confirm again that this peer
    * owns its address ranges.
    */
-  renew(nowMs: number): void {
+  restartAllHandshakes(nowMs: number): void {
     if (!this.isEnabled) return;
     this.#donation.clear();
     for (const [peer, handshake] of this.#handshakes) {
       handshake.discardAnswer(nowMs);
-      this.#await(peer, nowMs);
+      this.#requireConfirmationFrom(peer, nowMs);
     }
     if (!this.#epoch.tryRenew(nowMs)) return;
     for (const [peer, handshake] of this.#handshakes) {
@@ -254,14 +257,15 @@ export class RangeHandshakeManager {
    * Retries unfinished handshakes, because a change to the IPAM ring or the peers may have resolved
    * a conflict.
    */
-  retry(nowMs: number): void {
+  retryUnfinished(nowMs: number): void {
     for (const peer of this.#handshakes.keys()) {
-      const { ring } = this.#claims.of(peer);
-      const isOtherRing = ring !== null && ring !== 0n && ring !== this.#local.ringId;
-      if (isOtherRing && !isConsistent(this.evidence, peer)) this.#await(peer, nowMs);
+      const { ringId } = this.#claims.reportOf(peer);
+      const isOtherRing = ringId !== null && ringId !== 0n && ringId !== this.#localRanges.ringId;
+      if (isOtherRing && !isConsistent(this.evidence, peer))
+        this.#requireConfirmationFrom(peer, nowMs);
     }
     for (const [peer, { lastSent }] of this.#handshakes) {
-      if (!lastSent.isRefusal && !this.#awaited.has(peer)) continue;
+      if (!lastSent.isRefusal && !this.#unconfirmedPeers.has(peer)) continue;
       if (this.isLargeNetwork) this.#sendPaced(peer, nowMs);
       else this.#sendIfChanged(peer, nowMs);
     }
@@ -271,11 +275,11 @@ export class RangeHandshakeManager {
    * Handles a handshake message from a peer. Returns false if the message was sent before that
    * peer's router last restarted, or if storing its contents would exceed a limit.
    */
-  handle(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
-    if (from === this.#local.peer || !this.isEnabled) return true;
+  handleMessage(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
+    if (from === this.#localRanges.localPeer || !this.isEnabled) return true;
     const { evidence } = this;
     const { claim, uses, wanted, shared } = message;
-    const previousRing = this.#claims.of(from).ring;
+    const previousRing = this.#claims.reportOf(from).ringId;
     const handshake = this.#admitSender(from, claim, nowMs);
     if (handshake === null) return false;
     if (handshake.isStale(message)) {
@@ -287,8 +291,8 @@ export class RangeHandshakeManager {
     if (!this.#storeClaim(from, claim, uses.length + wanted.length + shared.length)) return false;
     handshake.receive(message, this.#epoch.value, isConsistent(evidence, from));
     this.#claims.storeUsage(from, message);
-    if (!isSameRange(message.universe, this.#local.universe)) {
-      this.#deps.conflictReporter.refuseRange(from, message.universe, nowMs);
+    if (!isSameRange(message.universe, this.#localRanges.universe)) {
+      this.#deps.conflictReporter.reportRangeMismatch(from, message.universe, nowMs);
     }
     this.#recordTransfers(from, message);
     this.#hasUpdates = true;
@@ -299,11 +303,12 @@ export class RangeHandshakeManager {
     if (isConfirmed) {
       this.#stopAwaiting(from);
       this.#acceptDonation(from, message, nowMs);
-    } else this.#await(from, nowMs);
+    } else this.#requireConfirmationFrom(from, nowMs);
 
     // Reply. A peer that claims ranges of other peers may have a stale ring, so it gets this one.
     if (message.wantsRing || !matchesRing(evidence, from)) this.#deps.sender.sendRing(from, nowMs);
-    const needsReply = message.wantsClaim || !isConfirmed || this.#shared.hasNewDuplicates(from);
+    const needsReply =
+      message.wantsClaim || !isConfirmed || this.#remoteUsage.hasNewDuplicates(from);
     if (message.wantsClaim && wanted.length > 0) this.#send(from, nowMs);
     else if (needsReply) this.#sendIfChanged(from, nowMs);
     if (previousRing !== claim.ring) this.#askForRing(nowMs);
@@ -316,17 +321,18 @@ export class RangeHandshakeManager {
    * ring, because only handshake messages carry enough information to choose between rings.
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
-    if (!this.isEnabled || from === this.#local.peer) return false;
-    if (claim.ring !== this.#local.updateClaim().ring) return false;
-    const { uid, version } = this.#claims.of(from);
-    return !this.#handshakes.has(from) || uid !== claim.uid || version < claim.version;
+    if (!this.isEnabled || from === this.#localRanges.localPeer) return false;
+    if (claim.ring !== this.#localRanges.updateClaim().ring) return false;
+    const { uid, claimVersion } = this.#claims.reportOf(from);
+    return !this.#handshakes.has(from) || uid !== claim.uid || claimVersion < claim.version;
   }
 
   /** Stores the list of owned address ranges that a peer sent along with its IPAM ring. */
   handleClaim(from: PeerName, claim: RangeClaim, nowMs: number): void {
     if (this.#admitSender(from, claim, nowMs) === null) return;
-    const { version, size, owns } = this.#claims.of(from);
-    if (version < claim.version) this.#storeClaim(from, claim, size - owns.ranges.length);
+    const { claimVersion, itemCount, ownedRanges } = this.#claims.reportOf(from);
+    if (claimVersion < claim.version)
+      this.#storeClaim(from, claim, itemCount - ownedRanges.ranges.length);
   }
 
   /**
@@ -345,8 +351,8 @@ export class RangeHandshakeManager {
    * ranges. `ring` is the ID of the peer's IPAM ring, or 0 if it has none.
    */
   handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
-    if (from === this.#local.peer || !this.isEnabled) return;
-    const handshake = this.#handshakes.get(from) ?? this.#add(from, nowMs);
+    if (from === this.#localRanges.localPeer || !this.isEnabled) return;
+    const handshake = this.#handshakes.get(from) ?? this.#addPeer(from, nowMs);
     handshake.noteHeard(nowMs);
     if (this.#deps.peers.isV3Peer(from) || this.#deps.signatures.hasKey(from)) {
       // The peer is now known to be a v3 peer, so start the handshake.
@@ -365,11 +371,12 @@ export class RangeHandshakeManager {
     // If the recipient claims the address too, the owner's newer claim may have been lost, so
     // `handleTick` requests it again.
     for (const { owner, recipient, address } of plan.rejectedTransfers) {
-      const isClaimedTwice = this.#claims.of(recipient).owns.has(address);
+      const isClaimedTwice = this.#claims.reportOf(recipient).ownedRanges.has(address);
       if (isClaimedTwice && this.#handshakes.has(owner)) this.#claims.markDisputed(owner);
     }
     if (plan.conflicts.some(({ rule }) => rule === 'undecided')) this.#askForVotes(nowMs);
-    for (const { peer, range } of plan.reassigned) this.#protectUntilClaimed(peer, range, nowMs);
+    for (const { peer, range } of plan.reassignedRanges)
+      this.#protectUntilClaimed(peer, range, nowMs);
   }
 
   /** Records whether a neighbour's IPAM ring contradicts the local one. See `isMisled`. */
@@ -386,8 +393,8 @@ export class RangeHandshakeManager {
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs >= this.#epoch.renewAtMs) this.renew(nowMs);
-    for (const peer of this.#inFlight) {
+    if (nowMs >= this.#epoch.renewAtMs) this.restartAllHandshakes(nowMs);
+    for (const peer of this.#peersWithRunningTimer) {
       const handshake = this.#handshakeWith(peer);
       if (this.#hasTimedOut(peer, nowMs)) {
         handshake.noteTimeout(this.#canReply(peer));
@@ -398,29 +405,29 @@ export class RangeHandshakeManager {
     if (this.#isWindowFull) return;
     // Replies take longer in a larger network, because they cross more hops and longer queues.
     const minPauseMs = Math.min(
-      this.#claims.known.size * PAUSE_PER_PEER_MS,
+      this.#claims.knownPeers.size * PAUSE_PER_PEER_MS,
       HANDSHAKE_BACKOFF.maxMs,
     );
-    for (const peer of this.#queue.nextBatch(this.#donation.missing, nowMs)) {
+    for (const peer of this.#queue.nextBatch(this.#donation.unconfirmedPeers, nowMs)) {
       const handshake = this.#handshakeWith(peer);
       // A reply may have arrived while a retransmission was queued.
       const isSettled =
         handshake.isConfirmed &&
         !handshake.lastSent.isRefusal &&
-        handshake.lastSent.claimVersion === this.#local.updateClaim().version;
+        handshake.lastSent.claimVersion === this.#localRanges.updateClaim().version;
       const isRefresh = this.#queue.remove(peer);
-      if (isSettled && !isRefresh && !this.#awaited.has(peer)) continue;
+      if (isSettled && !isRefresh && !this.#unconfirmedPeers.has(peer)) continue;
       this.#send(peer, nowMs, isRefresh);
       handshake.postponeRepeat(nowMs + minPauseMs);
     }
   }
 
   get #isWindowFull(): boolean {
-    if (this.#inFlight.size < MAX_UNANSWERED_HANDSHAKES) return false;
+    if (this.#peersWithRunningTimer.size < MAX_UNANSWERED_HANDSHAKES) return false;
     let unanswered = 0;
-    for (const peer of this.#inFlight) {
-      const { lastSent, acknowledged } = this.#handshakeWith(peer);
-      if (acknowledged < lastSent.number && this.#canReply(peer)) unanswered++;
+    for (const peer of this.#peersWithRunningTimer) {
+      const { lastSent, acknowledgedSequence } = this.#handshakeWith(peer);
+      if (acknowledgedSequence < lastSent.sequenceNumber && this.#canReply(peer)) unanswered++;
     }
     return unanswered >= MAX_UNANSWERED_HANDSHAKES;
   }
@@ -431,13 +438,13 @@ export class RangeHandshakeManager {
    * every IPAM_TICK_INTERVAL_MS.
    */
   handleTick(nowMs: number): void {
-    const { version } = this.#local.updateClaim();
+    const { version } = this.#localRanges.updateClaim();
     for (const [peer, handshake] of this.#handshakes) {
       if (!this.#deps.peers.isV3Peer(peer)) continue;
       if (handshake.lastSent.claimVersion !== version) this.#sendPaced(peer, nowMs);
       if (nowMs - handshake.sentAtMs < REFRESH_MS) continue;
-      const { uses, shared, isDisputed } = this.#claims.of(peer);
-      const hasConflict = uses.size > 0 || shared.length > 0 || isDisputed;
+      const { usedAddresses, duplicateAddresses, isDisputed } = this.#claims.reportOf(peer);
+      const hasConflict = usedAddresses.size > 0 || duplicateAddresses.length > 0 || isDisputed;
       if (hasConflict || !handshake.isConfirmed || this.#transfers.hasDeferredRequest(peer)) {
         this.#sendPaced(peer, nowMs, true);
       }
@@ -451,14 +458,15 @@ export class RangeHandshakeManager {
    */
   nextTimeoutMs(): number {
     let next = this.#epoch.renewAtMs;
-    for (const peer of this.#inFlight) next = Math.min(next, this.#handshakeWith(peer).repeatAtMs);
-    return this.#isWindowFull ? next : Math.min(next, this.#queue.dueMs);
+    for (const peer of this.#peersWithRunningTimer)
+      next = Math.min(next, this.#handshakeWith(peer).repeatAtMs);
+    return this.#isWindowFull ? next : Math.min(next, this.#queue.nextBatchAtMs);
   }
 
   // The following methods send handshake messages in response to local events.
 
   /** Cancels the random delay before a handshake with a new peer, because a request is waiting. */
-  expedite(nowMs: number): void {
+  skipInitialDelay(nowMs: number): void {
     this.#queue.resume(nowMs);
   }
 
@@ -467,8 +475,8 @@ export class RangeHandshakeManager {
    * so that handshake skips the queue.
    */
   prepareSpaceRequest(donor: PeerName, nowMs: number): void {
-    this.#donation.noteRequest(donor, this.#local.owns);
-    if (this.isLargeNetwork && this.#awaited.has(donor)) this.#send(donor, nowMs);
+    this.#donation.noteRequest(donor, this.#localRanges.ownedRanges);
+    if (this.isLargeNetwork && this.#unconfirmedPeers.has(donor)) this.#send(donor, nowMs);
   }
 
   /** Immediately sends the locally owned and used ranges to all peers. */
@@ -481,8 +489,9 @@ export class RangeHandshakeManager {
    * addresses are notified.
    */
   notifyDuplicateOwners(nowMs: number): void {
-    for (const peer of this.#claims.withForeignAddresses) {
-      if (this.#claims.of(peer).shared.length > 0) this.#sendIfChanged(peer, nowMs);
+    for (const peer of this.#claims.peersWithForeignAddresses) {
+      if (this.#claims.reportOf(peer).duplicateAddresses.length > 0)
+        this.#sendIfChanged(peer, nowMs);
     }
   }
 
@@ -490,7 +499,7 @@ export class RangeHandshakeManager {
    * Resends the handshake message to a peer, because this host is using addresses from that peer's
    * ranges. The message lists those addresses, which prompts the peer to transfer them.
    */
-  remind(peer: PeerName, nowMs: number): void {
+  resendTo(peer: PeerName, nowMs: number): void {
     if (this.#handshakes.has(peer)) this.#sendIfChanged(peer, nowMs);
   }
 
@@ -501,25 +510,25 @@ export class RangeHandshakeManager {
    * Returns the peer and workload that use the address, or null if no peer uses it. Returns
    * undefined while replies are still outstanding.
    */
-  inquire(address: Ipv4, nowMs: number): AddressUsedByPeer | null | undefined {
-    if (this.#shared.beginInquiry(address, nowMs)) {
+  findRemoteUser(address: Ipv4, nowMs: number): AddressUsedByPeer | null | undefined {
+    if (this.#remoteUsage.beginInquiry(address, nowMs)) {
       for (const [peer, handshake] of this.#handshakes) {
         if (!this.#deps.peers.isV3Peer(peer)) continue;
         this.#send(peer, nowMs, true);
-        this.#shared.noteAsked(address, peer, handshake.lastSent.number);
+        this.#remoteUsage.noteAsked(address, peer, handshake.lastSent.sequenceNumber);
       }
     }
-    return this.#shared.inquiryResult(address, nowMs);
+    return this.#remoteUsage.inquiryResult(address, nowMs);
   }
 
   /** Stops asking peers about an address. Call this when the request for it has finished. */
   endInquiry(address: Ipv4): void {
-    this.#shared.endInquiry(address);
+    this.#remoteUsage.endInquiry(address);
   }
 
   /** Asks the range owners that have not voted yet to confirm or reject the local claim. */
   #askForVotes(nowMs: number): void {
-    for (const peer of this.#local.ring.owners()) {
+    for (const peer of this.#localRanges.ring.owners()) {
       const handshake = this.#handshakes.get(peer);
       if (handshake === undefined || !this.#canReply(peer)) continue;
       const wasJustAsked = nowMs - handshake.sentAtMs < HANDSHAKE_BACKOFF.firstMs;
@@ -529,13 +538,13 @@ export class RangeHandshakeManager {
 
   /** Requests another peer's IPAM ring if that ring has been chosen to replace the local ring. */
   #askForRing(nowMs: number): void {
-    const { ringId } = this.#local;
+    const { ringId } = this.#localRanges;
     if (nowMs - this.#ringAskedMs < HANDSHAKE_BACKOFF.firstMs) return;
     if (!this.#claims.hasRingOtherThan(ringId)) return;
     const preferred = preferredRing(this.evidence, nowMs);
     if (preferred === null || preferred === ringId) return;
     const source = [...this.#handshakes.keys()].find(
-      (peer) => this.#claims.of(peer).ring === preferred,
+      (peer) => this.#claims.reportOf(peer).ringId === preferred,
     );
     if (source !== undefined) this.#send(source, nowMs);
   }
@@ -546,32 +555,32 @@ export class RangeHandshakeManager {
   /**
    * Returns whether an address range may be given to the peer now. The peer must use the same IPAM
    * ring, and must have acknowledged the previous transfer. Otherwise, this method stores the
-   * peer's request for `takeRequests` to return later, and sends the peer a handshake message.
+   * peer's request for `takeReadySpaceRequests` to return later, and sends the peer a handshake message.
    */
-  mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
+  mayDonate(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isEnabled) return true;
-    if (!this.#handshakes.has(to)) this.#add(to, nowMs);
+    if (!this.#handshakes.has(to)) this.#addPeer(to, nowMs);
     // The claim's version must change even if this peer passes on a range that it has only just
     // received, because that range's donor awaits a new claim.
-    this.#local.updateClaim();
+    this.#localRanges.updateClaim();
     if (this.#canReceiveRange(to)) return true;
     this.#transfers.deferRequest(to, range);
-    if (this.#transfers.givenTo(to) !== null) this.#deps.sender.sendRing(to, nowMs);
+    if (this.#transfers.donatedTo(to) !== null) this.#deps.sender.sendRing(to, nowMs);
     this.#send(to, nowMs);
     return false;
   }
 
   /**
-   * Stores a peer's request for free addresses that cannot be served yet. `takeRequests` returns
+   * Stores a peer's request for free addresses that cannot be served yet. `takeReadySpaceRequests` returns
    * the request later.
    */
-  defer(from: PeerName, range: AddressRange, nowMs: number): void {
+  deferSpaceRequest(from: PeerName, range: AddressRange, nowMs: number): void {
     if (this.#handshakes.has(from)) this.#transfers.deferRequest(from, range);
-    this.expedite(nowMs);
+    this.skipInitialDelay(nowMs);
   }
 
   /** Removes and returns the deferred space requests that can now be served. */
-  takeRequests(): PeerRange[] {
+  takeReadySpaceRequests(): PeerRange[] {
     return this.#transfers.takeRequests((peer) => this.#canReceiveRange(peer));
   }
 
@@ -579,34 +588,35 @@ export class RangeHandshakeManager {
    * Records a donation. In a large network, it also tells the recipient which peers the range has
    * been checked with. Call this only while allocation is not paused.
    */
-  noteGiven(to: PeerName, range: AddressRange, nowMs: number): void {
+  noteDonated(to: PeerName, range: AddressRange, nowMs: number): void {
     if (!this.#handshakes.has(to)) return;
-    this.#transfers.noteGiven(to, range);
+    this.#transfers.noteDonated(to, range);
     this.#protectUntilClaimed(to, range, nowMs);
     if (!this.isLargeNetwork || !this.#deps.peers.isV3Peer(to)) return;
     // A peer that timed out is no longer awaited, but it may be using addresses in the range.
-    const confirmedBy = [...this.#claims.known].filter(
-      (peer) => this.hasConfirmed(peer) && !this.#awaited.has(peer),
+    const confirmedBy = [...this.#claims.knownPeers].filter(
+      (peer) => this.hasConfirmed(peer) && !this.#unconfirmedPeers.has(peer),
     );
     this.#send(to, nowMs, false, confirmedBy);
   }
 
   /** Treats the last transfer to a peer as acknowledged if that peer's IPAM ring shows it. */
   notePeerRing(peer: PeerName, ring: RingState): void {
-    const given = this.#transfers.givenTo(peer);
-    if (given !== null && findOwnerInRing(ring, given.start) !== this.#local.peer) {
+    const given = this.#transfers.donatedTo(peer);
+    if (given !== null && findOwnerInRing(ring, given.start) !== this.#localRanges.localPeer) {
       this.#transfers.noteAcknowledged(peer);
     }
   }
 
   #canReceiveRange(peer: PeerName): boolean {
-    const isSameRing = this.#claims.of(peer).ring === this.#local.ringId;
-    return isSameRing && this.#transfers.givenTo(peer) === null;
+    const isSameRing = this.#claims.reportOf(peer).ringId === this.#localRanges.ringId;
+    return isSameRing && this.#transfers.donatedTo(peer) === null;
   }
 
   #protectUntilClaimed(peer: PeerName, range: AddressRange, nowMs: number): void {
-    const { version, owns } = this.#claims.of(peer);
-    if (version !== 0n && !owns.has(range.start)) this.#transfers.noteUnclaimed(peer, range, nowMs);
+    const { claimVersion, ownedRanges } = this.#claims.reportOf(peer);
+    if (claimVersion !== 0n && !ownedRanges.has(range.start))
+      this.#transfers.noteUnclaimed(peer, range, nowMs);
   }
 
   #acceptDonation(donor: PeerName, message: RangeHandshakeMessage, nowMs: number): void {
@@ -614,22 +624,22 @@ export class RangeHandshakeManager {
     if (range === null || message.confirmedBy === undefined || !this.isLargeNetwork) return;
     // Any member can add invented peers to the topology, so count only hosts with a certificate.
     const members = new Set(
-      [...this.#claims.known].filter((peer) => this.#deps.signatures.hasKey(peer)),
+      [...this.#claims.knownPeers].filter((peer) => this.#deps.signatures.hasKey(peer)),
     );
-    if (members.has(this.#local.peer) && !isLargeNetwork(members, this.#tuning)) return;
-    if (claim.ring !== this.#local.ringId) return;
+    if (members.has(this.#localRanges.localPeer) && !isLargeNetwork(members, this.#tuning)) return;
+    if (claim.ring !== this.#localRanges.ringId) return;
     // If a peer has already replied to this host, its reply overrides the donor's list.
     const confirmedBy = message.confirmedBy.filter(
       (peer) => (this.#handshakes.get(peer)?.vote ?? 'none') === 'none',
     );
-    this.#donation.accept({ donor, range, confirmedBy }, this.#awaited, nowMs);
+    this.#donation.accept({ donor, range, confirmedBy }, this.#unconfirmedPeers, nowMs);
   }
 
   #recordTransfers(from: PeerName, { transfer, accepted }: RangeHandshakeMessage): void {
-    const { ring, peer: localPeer } = this.#local;
+    const { ring, localPeer } = this.#localRanges;
     const isInRing = transfer !== null && ring.ownerOf(transfer.start) !== from;
     this.#transfers.setReceived(from, isInRing ? transfer : null);
-    const given = this.#transfers.givenTo(from);
+    const given = this.#transfers.donatedTo(from);
     if (given === null) return;
     // A peer that has already donated the range back to this peer will never acknowledge it.
     const isReturned = ring.ownerOf(given.start) === localPeer;
@@ -638,11 +648,11 @@ export class RangeHandshakeManager {
 
   // The following methods track which peers have yet to confirm this peer's address ranges.
 
-  #add(peer: PeerName, nowMs: number): PeerHandshake {
+  #addPeer(peer: PeerName, nowMs: number): PeerHandshake {
     const handshake = new PeerHandshake(nowMs);
     this.#handshakes.set(peer, handshake);
     this.#claims.noteConnect(nowMs);
-    this.#await(peer, nowMs);
+    this.#requireConfirmationFrom(peer, nowMs);
     return handshake;
   }
 
@@ -668,9 +678,9 @@ export class RangeHandshakeManager {
     const currentUid = this.#deps.mesh.uidOf(from);
     if (currentUid !== 0n && currentUid !== uid) return null;
     if (!this.#handshakes.has(from) && this.#handshakes.size >= MAX_PEERS) return null;
-    const handshake = this.#handshakes.get(from) ?? this.#add(from, nowMs);
+    const handshake = this.#handshakes.get(from) ?? this.#addPeer(from, nowMs);
     handshake.noteHeard(nowMs);
-    if (this.#claims.of(from).uid !== uid) {
+    if (this.#claims.reportOf(from).uid !== uid) {
       this.#claims.noteRestart(from, uid);
       handshake.noteRestart();
     }
@@ -678,7 +688,7 @@ export class RangeHandshakeManager {
   }
 
   #storeClaim(from: PeerName, claim: RangeClaim, usageSize: number): boolean {
-    const isNewVersion = claim.version !== this.#claims.of(from).version;
+    const isNewVersion = claim.version !== this.#claims.reportOf(from).claimVersion;
     if (!this.#claims.storeClaim(from, claim, usageSize)) return false;
     if (isNewVersion) this.#transfers.noteClaimed(from);
     if (!isConsistent(this.evidence, from)) this.#handshakeWith(from).noteConflictingClaim();
@@ -690,9 +700,9 @@ export class RangeHandshakeManager {
    * not in the topology share a single timeout. Otherwise, an attacker could prolong the pause by
    * sending messages under fake peer names.
    */
-  #await(peer: PeerName, nowMs: number): void {
+  #requireConfirmationFrom(peer: PeerName, nowMs: number): void {
     if (this.#hasTimedOut(peer, nowMs)) return;
-    if (!this.#claims.known.has(peer)) {
+    if (!this.#claims.knownPeers.has(peer)) {
       const { sinceMs, lastMs } = this.#unknownPeerBurst;
       const isFirst = nowMs - lastMs >= UNKNOWN_PEER_QUIET_MS;
       this.#unknownPeerBurst = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
@@ -703,14 +713,14 @@ export class RangeHandshakeManager {
   }
 
   #startAwaiting(peer: PeerName): void {
-    this.#awaited.add(peer);
-    if (!this.#queue.has(peer)) this.#inFlight.add(peer);
+    this.#unconfirmedPeers.add(peer);
+    if (!this.#queue.has(peer)) this.#peersWithRunningTimer.add(peer);
     this.#donation.noteAwaited(peer);
   }
 
   #stopAwaiting(peer: PeerName): void {
-    this.#awaited.delete(peer);
-    this.#inFlight.delete(peer);
+    this.#unconfirmedPeers.delete(peer);
+    this.#peersWithRunningTimer.delete(peer);
     this.#donation.forget(peer);
   }
 
@@ -726,14 +736,14 @@ export class RangeHandshakeManager {
     if (waitedMs >= CONFIRM_TIMEOUT_MS || !this.#canReply(peer)) return true;
     // An outvoted peer reports the addresses that it uses in a disputed range only after it has
     // given the range up. Allocating before then could duplicate one of those addresses.
-    const isSameRing = this.#claims.of(peer).ring === this.#local.ringId;
+    const isSameRing = this.#claims.reportOf(peer).ringId === this.#localRanges.ringId;
     if (isSameRing && !isConsistent(this.evidence, peer)) return false;
     return vote === 'rejects' && tallySupport(this.evidence, nowMs) === 'most';
   }
 
   /** Returns whether the peer is a v3 peer in the topology. */
   #canReply(peer: PeerName): boolean {
-    return this.#deps.peers.isV3Peer(peer) && this.#claims.known.has(peer);
+    return this.#deps.peers.isV3Peer(peer) && this.#claims.knownPeers.has(peer);
   }
 
   // The following methods build and send handshake messages.
@@ -744,7 +754,8 @@ export class RangeHandshakeManager {
       this.#queue.add(peer, isRefresh, nowMs);
       // Leave an expired timer for `handleTimeout`. Otherwise frequent ring changes would keep a
       // silent peer in the queue, and allocation would stay paused.
-      if (this.#inFlight.has(peer) && !this.#hasTimedOut(peer, nowMs)) this.#inFlight.delete(peer);
+      if (this.#peersWithRunningTimer.has(peer) && !this.#hasTimedOut(peer, nowMs))
+        this.#peersWithRunningTimer.delete(peer);
     } else this.#send(peer, nowMs, isRefresh);
   }
 
@@ -754,30 +765,30 @@ export class RangeHandshakeManager {
     if (!this.#handshakeWith(peer).isRepetition(summarise, nowMs)) this.#send(peer, nowMs);
   }
 
-  #buildReply(peer: PeerName, nowMs: number): Reply {
+  #buildReply(peer: PeerName, nowMs: number): HandshakeReplyFields {
     // A large ring is expensive to decode, so it is not requested from many peers together.
     const mayAskForRing =
       !this.isLargeNetwork || nowMs - this.#ringAskedMs >= HANDSHAKE_BACKOFF.firstMs;
     return {
-      shared: this.#shared.findSharedWith(peer),
+      shared: this.#remoteUsage.findSharedWith(peer),
       confirms: isConfirmable(this.evidence, peer) ? this.#handshakeWith(peer).remoteEpoch : 0n,
       wantsRing: mayAskForRing && needsRingOf(this.evidence, peer, nowMs),
     };
   }
 
-  #summarise(peer: PeerName, { confirms, wantsRing, shared }: Reply): string {
-    const { version } = this.#local.updateClaim();
-    const strays = this.#local.strays.map(({ start }) => start);
+  #summarise(peer: PeerName, { confirms, wantsRing, shared }: HandshakeReplyFields): string {
+    const { version } = this.#localRanges.updateClaim();
+    const strays = this.#localRanges.usedOutsideOwnRanges.map(({ start }) => start);
     const addresses = shared.map(({ address }) => address);
-    const transfers = `${this.#transfers.givenTo(peer)?.start} ${this.#transfers.receivedFrom(peer)?.start}`;
+    const transfers = `${this.#transfers.donatedTo(peer)?.start} ${this.#transfers.receivedFrom(peer)?.start}`;
     return `${this.#epoch.value} ${confirms} ${wantsRing} ${version} ${strays} ${addresses} ${transfers}`;
   }
 
   #send(peer: PeerName, nowMs: number, isRefresh = false, confirmedBy?: readonly PeerName[]): void {
-    const { local, peers, sender } = this.#deps;
+    const { localRanges, peers, sender } = this.#deps;
     const handshake = this.#handshakeWith(peer);
     const needsReply = this.#queue.remove(peer) || isRefresh;
-    if (this.#awaited.has(peer)) this.#inFlight.add(peer);
+    if (this.#unconfirmedPeers.has(peer)) this.#peersWithRunningTimer.add(peer);
     handshake.startTimers(nowMs);
     if (!peers.isV3Peer(peer)) {
       sender.ping(peer, nowMs);
@@ -786,23 +797,26 @@ export class RangeHandshakeManager {
     const reply = this.#buildReply(peer, nowMs);
     if (reply.wantsRing) this.#ringAskedMs = nowMs;
     // Update the claim before taking a sequence number, so that this message covers any new range.
-    const claim = local.updateClaim();
-    const { ring } = this.#claims.of(peer);
-    const isOtherRing = ring !== null && ring !== local.ringId;
+    const claim = localRanges.updateClaim();
+    const { ringId } = this.#claims.reportOf(peer);
+    const isOtherRing = ringId !== null && ringId !== localRanges.ringId;
     const message: RangeHandshakeMessage = {
       confirms: reply.confirms,
       wantsRing: reply.wantsRing,
       shared: reply.shared,
       epoch: this.#epoch.value,
-      number: local.nextSequenceNumber(),
-      answers: handshake.received,
+      number: localRanges.nextSequenceNumber(),
+      answers: handshake.lastReceivedSequence,
       claim,
-      universe: local.universe,
-      readiness: local.readiness,
+      universe: localRanges.universe,
+      readiness: localRanges.ringDiscardScore,
       wantsClaim: needsReply || !handshake.isConfirmed || this.#transfers.hasDeferredRequest(peer),
-      uses: (isOtherRing ? local.used : local.strays).slice(0, MAX_IPAM_HANDSHAKE_LIST_LENGTH),
-      wanted: this.#shared.wanted,
-      transfer: this.#transfers.givenTo(peer),
+      uses: (isOtherRing ? localRanges.usedRanges : localRanges.usedOutsideOwnRanges).slice(
+        0,
+        MAX_IPAM_HANDSHAKE_LIST_LENGTH,
+      ),
+      wanted: this.#remoteUsage.wantedAddresses,
+      transfer: this.#transfers.donatedTo(peer),
       accepted: this.#transfers.receivedFrom(peer),
       confirmedBy,
     };

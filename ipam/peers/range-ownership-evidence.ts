@@ -13,7 +13,7 @@ import type { ClaimView } from './range-claim-table.js';
 import type { TransferLedger } from './range-transfer-ledger.js';
 
 export interface RangeEvidence {
-  readonly local: LocalRangesView;
+  readonly localRanges: LocalRangesView;
   readonly claims: ClaimView;
   /** The handshake with each remote peer that is in the topology or has sent a message recently. */
   readonly handshakes: ReadonlyMap<PeerName, PeerHandshakeView>;

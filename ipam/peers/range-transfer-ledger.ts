@@ -25,25 +25,25 @@ interface ProtectedRange {
 }
 
 export class TransferLedger {
-  readonly #given = new Map<PeerName, AddressRange>();
-  readonly #received = new Map<PeerName, AddressRange>();
+  readonly #donatedByPeer = new Map<PeerName, AddressRange>();
+  readonly #receivedByPeer = new Map<PeerName, AddressRange>();
   /** The ranges that each peer has gained since its last claim, at most MAX_UNCLAIMED_RANGES. */
-  readonly #unclaimed = new Map<PeerName, readonly ProtectedRange[]>();
+  readonly #unclaimedByPeer = new Map<PeerName, readonly ProtectedRange[]>();
   readonly #deferredRequests = new Map<PeerName, AddressRange>();
 
   /** Returns the last range donated to the peer, or null once the peer has acknowledged it. */
-  givenTo(peer: PeerName): AddressRange | null {
-    return this.#given.get(peer) ?? null;
+  donatedTo(peer: PeerName): AddressRange | null {
+    return this.#donatedByPeer.get(peer) ?? null;
   }
 
   /** Returns the peer's last donation, if the next message is to acknowledge it. */
   receivedFrom(peer: PeerName): AddressRange | null {
-    return this.#received.get(peer) ?? null;
+    return this.#receivedByPeer.get(peer) ?? null;
   }
 
   /** Returns whether the peer has only just gained the address, and has yet to claim it. */
   isUnclaimed(peer: PeerName, address: number, nowMs: number): boolean {
-    return (this.#unclaimed.get(peer) ?? []).some(
+    return (this.#unclaimedByPeer.get(peer) ?? []).some(
       ({ range, untilMs }) => nowMs < untilMs && rangeContains(range, address),
     );
   }
@@ -52,30 +52,30 @@ export class TransferLedger {
     return this.#deferredRequests.has(peer);
   }
 
-  noteGiven(peer: PeerName, range: AddressRange): void {
-    this.#given.set(peer, range);
+  noteDonated(peer: PeerName, range: AddressRange): void {
+    this.#donatedByPeer.set(peer, range);
   }
 
   noteAcknowledged(peer: PeerName): void {
-    this.#given.delete(peer);
+    this.#donatedByPeer.delete(peer);
   }
 
   setReceived(peer: PeerName, range: AddressRange | null): void {
-    if (range === null) this.#received.delete(peer);
-    else this.#received.set(peer, range);
+    if (range === null) this.#receivedByPeer.delete(peer);
+    else this.#receivedByPeer.set(peer, range);
   }
 
   /** Protects a peer's new range from forged transfers, until `noteClaimed` or a timeout. */
   noteUnclaimed(peer: PeerName, range: AddressRange, nowMs: number): void {
     // Only the donor can be sure that the stored claim predates the transfer, so it waits longer.
-    const isDonor = this.#given.get(peer)?.start === range.start;
+    const isDonor = this.#donatedByPeer.get(peer)?.start === range.start;
     const untilMs = nowMs + (isDonor ? MIN_DOWNTIME_BEFORE_REMOVAL_MS : CLAIM_GRACE_MS);
-    const ranges = [...(this.#unclaimed.get(peer) ?? []), { range, untilMs }];
-    this.#unclaimed.set(peer, ranges.slice(-MAX_UNCLAIMED_RANGES));
+    const ranges = [...(this.#unclaimedByPeer.get(peer) ?? []), { range, untilMs }];
+    this.#unclaimedByPeer.set(peer, ranges.slice(-MAX_UNCLAIMED_RANGES));
   }
 
   noteClaimed(peer: PeerName): void {
-    this.#unclaimed.delete(peer);
+    this.#unclaimedByPeer.delete(peer);
   }
 
   deferRequest(peer: PeerName, range: AddressRange): void {
@@ -94,9 +94,9 @@ export class TransferLedger {
   }
 
   forget(peer: PeerName): void {
-    this.#given.delete(peer);
-    this.#received.delete(peer);
-    this.#unclaimed.delete(peer);
+    this.#donatedByPeer.delete(peer);
+    this.#receivedByPeer.delete(peer);
+    this.#unclaimedByPeer.delete(peer);
     this.#deferredRequests.delete(peer);
   }
 }

@@ -40,19 +40,25 @@ export class RemoteAddressUsageTracker {
    * owns such an address, it can transfer the address to that peer. Peers that use a different IPAM
    * ring are skipped.
    */
-  *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
-    const { local, claims } = this.#evidence;
-    for (const peer of claims.withForeignAddresses) {
-      const { ring, uses } = claims.of(peer);
-      if (ring === local.ringId && uses.size > 0) yield { peer, ranges: uses.ranges };
+  *listUsedOutsideOwnRanges(): Iterable<{
+    readonly peer: PeerName;
+    readonly ranges: readonly AddressRange[];
+  }> {
+    const { localRanges, claims } = this.#evidence;
+    for (const peer of claims.peersWithForeignAddresses) {
+      const { ringId, usedAddresses } = claims.reportOf(peer);
+      if (ringId === localRanges.ringId && usedAddresses.size > 0)
+        yield { peer, ranges: usedAddresses.ranges };
     }
   }
 
   /** Returns the addresses that are in use both on this host and on another peer. */
-  list(): AddressUsedByPeer[] {
+  listDuplicates(): AddressUsedByPeer[] {
     const { claims } = this.#evidence;
-    return [...claims.withForeignAddresses].flatMap((peer) => {
-      const names = new Map(claims.of(peer).shared.map(({ address, ident }) => [address, ident]));
+    return [...claims.peersWithForeignAddresses].flatMap((peer) => {
+      const names = new Map(
+        claims.reportOf(peer).duplicateAddresses.map(({ address, ident }) => [address, ident]),
+      );
       const found = this.findSharedWith(peer, []);
       return found.map(({ address }) => ({ address, peer, ident: names.get(address) ?? '' }));
     });
@@ -64,30 +70,33 @@ export class RemoteAddressUsageTracker {
    */
   findSharedWith(
     peer: PeerName,
-    wanted = this.#evidence.claims.of(peer).wanted,
+    wanted = this.#evidence.claims.reportOf(peer).wantedAddresses,
   ): AddressWithOwnerId[] {
-    const { local, claims } = this.#evidence;
-    const { uses, shared } = claims.of(peer);
+    const { localRanges, claims } = this.#evidence;
+    const { usedAddresses, duplicateAddresses } = claims.reportOf(peer);
     const found = new Map<Ipv4, string>();
     const note = (address: Ipv4): void => {
-      const ident = local.findExclusiveOwner(address);
+      const ident = localRanges.findExclusiveOwner(address);
       if (ident !== undefined) found.set(address, ident);
     };
     // Iterate over the local addresses, so that a peer claiming a huge range cannot make this loop
     // expensive.
-    if (uses.size > 0) {
-      for (const { start, end } of local.used.flatMap((range) => [...uses.within(range)])) {
+    if (usedAddresses.size > 0) {
+      for (const { start, end } of localRanges.usedRanges.flatMap((range) => [
+        ...usedAddresses.within(range),
+      ])) {
         for (let address = start; address < end; address++) note(address as Ipv4);
       }
     }
     for (const { start } of wanted) {
       const address = start as Ipv4;
       // If both peers want the address, the peer with the lower name wins.
-      const localPeerWins = this.#inquiries.has(address) && !uses.has(address) && local.peer < peer;
+      const localPeerWins =
+        this.#inquiries.has(address) && !usedAddresses.has(address) && localRanges.localPeer < peer;
       if (localPeerWins) found.set(address, '');
       note(address);
     }
-    for (const { address } of shared) note(address);
+    for (const { address } of duplicateAddresses) note(address);
     return [...found].map(([address, ident]) => ({ address, ident }));
   }
 
@@ -95,22 +104,26 @@ export class RemoteAddressUsageTracker {
   findUser(address: Ipv4): PeerName | null {
     const { claims } = this.#evidence;
     return (
-      [...claims.withForeignAddresses].find((peer) => claims.of(peer).uses.has(address)) ?? null
+      [...claims.peersWithForeignAddresses].find((peer) =>
+        claims.reportOf(peer).usedAddresses.has(address),
+      ) ?? null
     );
   }
 
   /** Returns whether there are duplicate addresses that the peer has not reported itself. */
   hasNewDuplicates(peer: PeerName): boolean {
-    const reported = new Set(this.#evidence.claims.of(peer).shared.map(({ address }) => address));
+    const reported = new Set(
+      this.#evidence.claims.reportOf(peer).duplicateAddresses.map(({ address }) => address),
+    );
     return this.findSharedWith(peer).some(({ address }) => !reported.has(address));
   }
 
   /** Addresses outside the allocation range that this host is about to use. */
-  get wanted(): readonly AddressRange[] {
+  get wantedAddresses(): readonly AddressRange[] {
     return [...this.#inquiries.keys()].map((start) => ({ start, end: start + 1 }));
   }
 
-  /** Adds an address to `wanted`. Returns false if its inquiry is already in progress. */
+  /** Adds an address to `wantedAddresses`. Returns false if its inquiry is already in progress. */
   beginInquiry(address: Ipv4, nowMs: number): boolean {
     if (this.#inquiries.has(address)) return false;
     this.#inquiries.set(address, { atMs: nowMs, asked: new Map() });
@@ -132,13 +145,13 @@ export class RemoteAddressUsageTracker {
       const handshake = handshakes.get(peer);
       if (handshake === undefined) continue;
       // The peer has not answered this query yet, and its earlier report may be stale.
-      if (handshake.acknowledged < number && !isLate) {
+      if (handshake.acknowledgedSequence < number && !isLate) {
         isComplete = false;
         continue;
       }
-      const { shared, uses } = claims.of(peer);
-      const user = shared.find((entry) => entry.address === address);
-      if (user !== undefined || uses.has(address))
+      const { duplicateAddresses, usedAddresses } = claims.reportOf(peer);
+      const user = duplicateAddresses.find((entry) => entry.address === address);
+      if (user !== undefined || usedAddresses.has(address))
         return { address, peer, ident: user?.ident ?? '' };
     }
     return isComplete ? null : undefined;

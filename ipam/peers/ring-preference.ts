@@ -18,7 +18,7 @@ import type { RangeEvidence } from './range-ownership-evidence.js';
  */
 export function countsForRingChoice(evidence: RangeEvidence, peer: PeerName): boolean {
   const { claims, mesh, signatures } = evidence;
-  return claims.known.has(peer) && (mesh.admitsLegacyPeers() || signatures.hasKey(peer));
+  return claims.knownPeers.has(peer) && (mesh.admitsLegacyPeers() || signatures.hasKey(peer));
 }
 
 /**
@@ -26,25 +26,26 @@ export function countsForRingChoice(evidence: RangeEvidence, peer: PeerName): bo
  * a ring, or if some peers have not reported their ring yet.
  */
 export function preferredRing(evidence: RangeEvidence, nowMs: number): bigint | null {
-  const { local, claims, handshakes } = evidence;
-  const rings = [local.ringId];
-  const readiness = new Map([[local.ringId, local.readiness]]);
+  const { localRanges, claims, handshakes } = evidence;
+  const rings = [localRanges.ringId];
+  const readiness = new Map([[localRanges.ringId, localRanges.ringDiscardScore]]);
   let isComplete = true;
   for (const [peer, { waitingSinceMs }] of handshakes) {
-    if (!claims.known.has(peer)) continue;
-    const { ring, universe, readiness: theirs } = claims.of(peer);
-    if (ring === null && nowMs - waitingSinceMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS) isComplete = false;
-    if (ring === null || !countsForRingChoice(evidence, peer)) continue;
-    if (universe !== null && !isSameRange(universe, local.universe)) continue;
-    rings.push(ring);
-    readiness.set(ring, Math.min(theirs, readiness.get(ring) ?? theirs));
+    if (!claims.knownPeers.has(peer)) continue;
+    const { ringId, universe, ringDiscardScore: theirs } = claims.reportOf(peer);
+    if (ringId === null && nowMs - waitingSinceMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS)
+      isComplete = false;
+    if (ringId === null || !countsForRingChoice(evidence, peer)) continue;
+    if (universe !== null && !isSameRange(universe, localRanges.universe)) continue;
+    rings.push(ringId);
+    readiness.set(ringId, Math.min(theirs, readiness.get(ringId) ?? theirs));
   }
-  const best = chooseIpamRingToKeep(rings, claims.legacyRings, readiness);
+  const best = chooseIpamRingToKeep(rings, claims.legacyRingIds, readiness);
   if (best === null) return null;
   // Decide once every peer has reported its IPAM ring. Decide earlier if this peer has no ring, or
   // if Weave Net 2 peers use the best ring. Those peers close the connection when they receive a
   // different ring.
-  const isDecided = isComplete || local.ringId === 0n || claims.legacyRings.has(best);
+  const isDecided = isComplete || localRanges.ringId === 0n || claims.legacyRingIds.has(best);
   return isDecided ? best : null;
 }
 
@@ -53,12 +54,13 @@ export function preferredRing(evidence: RangeEvidence, nowMs: number): bigint | 
  * local copy, or if it should replace the local ring.
  */
 export function needsRingOf(evidence: RangeEvidence, peer: PeerName, nowMs: number): boolean {
-  const { local, claims } = evidence;
-  const { ring, universe } = claims.of(peer);
-  if (ring === null || ring === 0n) return false;
-  if (universe !== null && !isSameRange(universe, local.universe)) return false;
-  if (ring === local.ringId) return !isConsistent(evidence, peer) || !matchesRing(evidence, peer);
-  return ring === preferredRing(evidence, nowMs);
+  const { localRanges, claims } = evidence;
+  const { ringId, universe } = claims.reportOf(peer);
+  if (ringId === null || ringId === 0n) return false;
+  if (universe !== null && !isSameRange(universe, localRanges.universe)) return false;
+  if (ringId === localRanges.ringId)
+    return !isConsistent(evidence, peer) || !matchesRing(evidence, peer);
+  return ringId === preferredRing(evidence, nowMs);
 }
 
 /**
@@ -70,14 +72,15 @@ export function needsRingOf(evidence: RangeEvidence, peer: PeerName, nowMs: numb
  *   ring.
  */
 export function isRingAgreed(evidence: RangeEvidence, nowMs: number): boolean {
-  const { local, claims, handshakes, peers } = evidence;
+  const { localRanges, claims, handshakes, peers } = evidence;
   const remotePeers = [...handshakes.keys()];
   const mayHaveOtherRing = (peer: PeerName): boolean => {
-    const { ring, universe } = claims.of(peer);
-    const mayDiffer = ring === null ? peers.isV3Peer(peer) : ring !== 0n && ring !== local.ringId;
-    return mayDiffer && isSameRange(universe ?? local.universe, local.universe);
+    const { ringId, universe } = claims.reportOf(peer);
+    const mayDiffer =
+      ringId === null ? peers.isV3Peer(peer) : ringId !== 0n && ringId !== localRanges.ringId;
+    return mayDiffer && isSameRange(universe ?? localRanges.universe, localRanges.universe);
   };
   if (!remotePeers.some(mayHaveOtherRing)) return true;
-  const isShared = remotePeers.some((peer) => claims.of(peer).ring === local.ringId);
-  return isShared && (preferredRing(evidence, nowMs) ?? local.ringId) === local.ringId;
+  const isShared = remotePeers.some((peer) => claims.reportOf(peer).ringId === localRanges.ringId);
+  return isShared && (preferredRing(evidence, nowMs) ?? localRanges.ringId) === localRanges.ringId;
 }

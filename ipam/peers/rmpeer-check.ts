@@ -21,7 +21,7 @@ const ADVISED_ABSENCE_MS = 2 * MIN_DOWNTIME_BEFORE_REMOVAL_MS;
 export interface PeerRemovalInputs {
   readonly peers: IpamPeerTable;
   /** Peers that own ranges. */
-  readonly owners: ReadonlySet<PeerName>;
+  readonly rangeOwners: ReadonlySet<PeerName>;
 }
 
 export type PeerRemovalRefusalReason =
@@ -44,7 +44,7 @@ export function findReasonNotToSuggestRemoval(
   view: PeerRemovalInputs,
   nowMs: number,
 ): PeerRemovalRefusalReason | null {
-  const absentMs = view.peers.goneMs(target, nowMs);
+  const absentMs = view.peers.absentForMs(target, nowMs);
   const isRecent = absentMs < ADVISED_ABSENCE_MS;
   return isRecent
     ? { kind: 'recent', absentMs }
@@ -59,14 +59,14 @@ export function findReasonNotToSuggestRemoval(
  */
 export function findReasonToRefusePeerRemoval(
   target: PeerName,
-  { peers, owners }: PeerRemovalInputs,
+  { peers, rangeOwners }: PeerRemovalInputs,
   force: boolean,
   nowMs: number,
 ): PeerRemovalRefusalReason | null {
-  if (!force && peers.known.size <= 1) return { kind: 'alone' };
-  const absentMs = peers.goneMs(target, nowMs);
+  if (!force && peers.knownPeers.size <= 1) return { kind: 'alone' };
+  const absentMs = peers.absentForMs(target, nowMs);
   if (absentMs < MIN_DOWNTIME_BEFORE_REMOVAL_MS) return { kind: 'recent', absentMs };
-  const reached = [...owners].filter((peer) => peers.known.has(peer)).length;
-  if (force || 2 * reached > owners.size) return null;
-  return { kind: 'minority', reached, owners: owners.size };
+  const reached = [...rangeOwners].filter((peer) => peers.knownPeers.has(peer)).length;
+  if (force || 2 * reached > rangeOwners.size) return null;
+  return { kind: 'minority', reached, owners: rangeOwners.size };
 }

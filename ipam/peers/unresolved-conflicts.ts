@@ -14,12 +14,12 @@ const FORGET_AFTER_MS = 5 * 60_000;
 const MAX_CONFLICTS = 1024;
 const MAX_REFUSALS = 64;
 
-interface Conflict {
+interface DisputedRange {
   readonly range: AddressRange;
   readonly ours: PeerName;
   readonly theirs: PeerName;
   readonly sinceMs: number;
-  lastMs: number;
+  lastSeenMs: number;
   readonly reason: string;
 }
 
@@ -36,37 +36,40 @@ export class UnresolvedRingConflicts {
    * The address ranges whose ownership is disputed, keyed by first address and by the peer that
    * claims them. Holds at most MAX_CONFLICTS entries.
    */
-  readonly #conflicts = new Map<string, Conflict>();
+  readonly #conflicts = new Map<string, DisputedRange>();
   /**
    * The reason why each peer's IPAM ring could not be merged with the local ring. Holds at most
    * MAX_REFUSALS entries.
    */
-  readonly #refusals = new Map<PeerName, RejectedIpamRing & { lastMs: number }>();
+  readonly #rejectedRings = new Map<PeerName, RejectedIpamRing & { lastMs: number }>();
 
   get size(): number {
-    return this.#conflicts.size + this.#refusals.size;
+    return this.#conflicts.size + this.#rejectedRings.size;
   }
 
-  get refusals(): readonly RejectedIpamRing[] {
-    return [...this.#refusals.values()];
+  get rejectedRings(): readonly RejectedIpamRing[] {
+    return [...this.#rejectedRings.values()];
   }
 
   /** The peers involved in any conflict. */
   get peers(): PeerName[] {
-    return [...[...this.#conflicts.values()].map(({ theirs }) => theirs), ...this.#refusals.keys()];
+    return [
+      ...[...this.#conflicts.values()].map(({ theirs }) => theirs),
+      ...this.#rejectedRings.keys(),
+    ];
   }
 
   /** The disputed ranges, which must not be allocated from. */
-  get ranges(): readonly AddressRange[] {
+  get disputedRanges(): readonly AddressRange[] {
     return [...this.#conflicts.values()].map(({ range }) => range);
   }
 
   /** Records a disputed range. Returns whether the conflict is new. */
-  note(conflict: RingConflict, reason: string, nowMs: number): boolean {
+  recordConflict(conflict: RingConflict, reason: string, nowMs: number): boolean {
     const key = `${conflict.theirs.token} ${conflict.theirs.peer}`;
     const known = this.#conflicts.get(key);
     if (known !== undefined) {
-      known.lastMs = nowMs;
+      known.lastSeenMs = nowMs;
       return false;
     }
     if (this.#conflicts.size >= MAX_CONFLICTS) return false;
@@ -75,17 +78,23 @@ export class UnresolvedRingConflicts {
       ours: conflict.ours.peer,
       theirs: conflict.theirs.peer,
       sinceMs: nowMs,
-      lastMs: nowMs,
+      lastSeenMs: nowMs,
       reason,
     });
     return true;
   }
 
   /** Records that a peer's IPAM ring was rejected. Returns whether the rejection is new. */
-  refuse(peer: PeerName, code: string, text: string, nowMs: number): boolean {
-    const known = this.#refusals.get(peer);
-    if (known === undefined && this.#refusals.size >= MAX_REFUSALS) return false;
-    this.#refusals.set(peer, { peer, code, text, sinceMs: known?.sinceMs ?? nowMs, lastMs: nowMs });
+  recordRejectedRing(peer: PeerName, code: string, text: string, nowMs: number): boolean {
+    const known = this.#rejectedRings.get(peer);
+    if (known === undefined && this.#rejectedRings.size >= MAX_REFUSALS) return false;
+    this.#rejectedRings.set(peer, {
+      peer,
+      code,
+      text,
+      sinceMs: known?.sinceMs ?? nowMs,
+      lastMs: nowMs,
+    });
     return known?.code !== code;
   }
 
@@ -93,10 +102,10 @@ export class UnresolvedRingConflicts {
    * Forgets resolved conflicts with a peer. Call this after that peer's IPAM ring has been merged
    * successfully. A conflict is kept if the merge at `nowMs` found it again.
    */
-  settle(peer: PeerName, nowMs: number): void {
-    this.#refusals.delete(peer);
-    for (const [key, { theirs, lastMs }] of this.#conflicts) {
-      if (theirs === peer && lastMs < nowMs) this.#conflicts.delete(key);
+  forgetResolved(peer: PeerName, nowMs: number): void {
+    this.#rejectedRings.delete(peer);
+    for (const [key, { theirs, lastSeenMs }] of this.#conflicts) {
+      if (theirs === peer && lastSeenMs < nowMs) this.#conflicts.delete(key);
     }
   }
 
@@ -107,17 +116,17 @@ export class UnresolvedRingConflicts {
    */
   clear(): void {
     this.#conflicts.clear();
-    for (const [peer, { code }] of this.#refusals) {
-      if (code !== 'ipam-range-differs') this.#refusals.delete(peer);
+    for (const [peer, { code }] of this.#rejectedRings) {
+      if (code !== 'ipam-range-differs') this.#rejectedRings.delete(peer);
     }
   }
 
   expire(nowMs: number): void {
-    for (const [key, { lastMs }] of this.#conflicts) {
-      if (nowMs - lastMs > FORGET_AFTER_MS) this.#conflicts.delete(key);
+    for (const [key, { lastSeenMs }] of this.#conflicts) {
+      if (nowMs - lastSeenMs > FORGET_AFTER_MS) this.#conflicts.delete(key);
     }
-    for (const [peer, { lastMs }] of this.#refusals) {
-      if (nowMs - lastMs > FORGET_AFTER_MS) this.#refusals.delete(peer);
+    for (const [peer, { lastMs }] of this.#rejectedRings) {
+      if (nowMs - lastMs > FORGET_AFTER_MS) this.#rejectedRings.delete(peer);
     }
   }
 

@@ -30,7 +30,7 @@ export interface PeerDepartureHandlerOptions {
    * The amount that is added to the version of each IPAM ring entry that is taken over from a dead
    * peer.
    */
-  readonly takeOverIncrement: number;
+  readonly takeoverVersionIncrement: number;
 }
 
 export interface PeerDepartureHandlerDeps {
@@ -41,7 +41,7 @@ export interface PeerDepartureHandlerDeps {
   readonly signatures: Pick<IpamSignatures, 'hasKey'>;
   readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
   /** Called after this peer has taken over another peer's ranges. */
-  readonly onTaken: () => void;
+  readonly onRangesTakenOver: () => void;
 }
 
 export class PeerDepartureHandler {
@@ -76,12 +76,12 @@ export class PeerDepartureHandler {
       return;
     }
     if (found.kind === 'unknown' || found.peer === this.#options.localPeer) {
-      outbox.complete(request, { status: 'granted', request: 'take-over', addresses: 0 });
+      outbox.completeRequest(request, { status: 'granted', request: 'take-over', addresses: 0 });
       return;
     }
     const { peer } = found;
-    const skipsChecks = isDeleted || peers.known.has(peer);
-    const view = { peers, owners: allocationState.ring.owners() };
+    const skipsChecks = isDeleted || peers.knownPeers.has(peer);
+    const view = { peers, rangeOwners: allocationState.ring.owners() };
     const objection = skipsChecks ? null : findReasonToRefusePeerRemoval(peer, view, force, nowMs);
     if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
     else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
@@ -119,18 +119,18 @@ export class PeerDepartureHandler {
   }
 
   #takeRanges(target: PeerName, request: IpamRequestId | null): void {
-    const { peers, allocationState, outbox, onTaken } = this.#deps;
-    const { localPeer, takeOverIncrement } = this.#options;
-    const taken = allocationState.transferAll(target, localPeer, takeOverIncrement);
+    const { peers, allocationState, outbox, onRangesTakenOver } = this.#deps;
+    const { localPeer, takeoverVersionIncrement } = this.#options;
+    const taken = allocationState.transferAll(target, localPeer, takeoverVersionIncrement);
     const addresses = taken.reduce((sum, range) => sum + rangeSize(range), 0);
     if (addresses > 0) {
-      onTaken();
+      onRangesTakenOver();
       outbox.broadcast();
     }
     const fields = { peer: peers.describe(target), addresses };
     outbox.log('info', 'took over IP ranges from an unreachable peer', fields);
     if (request === null) return;
-    outbox.complete(request, { status: 'granted', request: 'take-over', addresses });
+    outbox.completeRequest(request, { status: 'granted', request: 'take-over', addresses });
   }
 
   #reportRefusal(target: PeerName, request: IpamRequestId | null, why: string): void {
@@ -143,7 +143,7 @@ export class PeerDepartureHandler {
 
   #refuse(request: IpamRequestId, text: string): void {
     const failure = { status: 'failed', code: 'ipam-take-over-refused', text } as const;
-    this.#deps.outbox.complete(request, failure);
+    this.#deps.outbox.completeRequest(request, failure);
   }
 }
 
@@ -175,7 +175,7 @@ function chooseSuccessor(
     [...list].filter((peer) => peer !== localPeer && peer !== 0);
   const owners = others(ring.owners());
   const named = others(peers.nicknames.keys());
-  const isHere = (peer: PeerName): boolean => peers.known.has(peer);
+  const isHere = (peer: PeerName): boolean => peers.knownPeers.has(peer);
   return owners.find(isHere) ?? named.find(isHere) ?? owners[0] ?? named[0] ?? null;
 }
 

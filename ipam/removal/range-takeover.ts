@@ -40,22 +40,22 @@ const RETRY_MS = 60_000;
 const RESTART_MS = 30_000;
 const MAX_PROMISES = 1024;
 
-interface Attempt {
+interface TakeoverAttempt {
   readonly round: bigint;
   /**
    * The ID of the `weave rmpeer` request that started this takeover, or null if the takeover
    * started automatically.
    */
-  readonly request: IpamRequestId | null;
+  readonly requestId: IpamRequestId | null;
   readonly force: boolean;
   readonly waitingFor: Set<PeerName>;
-  readonly agreed: Set<PeerName>;
-  readonly untilMs: number;
+  readonly agreedPeers: Set<PeerName>;
+  readonly deadlineMs: number;
 }
 
-interface Promised {
+interface TakeoverPromise {
   readonly candidate: PeerName;
-  readonly atMs: number;
+  readonly promisedAtMs: number;
   /** The address ranges that the dead peer owned when this peer agreed to their takeover. */
   readonly ranges: readonly AddressRange[];
 }
@@ -76,12 +76,12 @@ export class RangeTakeover {
   readonly #localPeer: PeerName;
   readonly #deps: RangeTakeoverDeps;
   /** Takeovers in progress, keyed by target. The size is limited by the number of range owners. */
-  readonly #attempts = new Map<PeerName, Attempt>();
+  readonly #attempts = new Map<PeerName, TakeoverAttempt>();
   /**
    * The takeovers by other peers that this peer has agreed to, keyed by the peer being removed.
    * Holds at most MAX_PROMISES entries.
    */
-  readonly #promises = new Map<PeerName, Promised>();
+  readonly #promises = new Map<PeerName, TakeoverPromise>();
   /**
    * The earliest time of the next automatic takeover attempt, keyed by the peer being removed. An
    * entry is deleted once that time has passed.
@@ -97,28 +97,28 @@ export class RangeTakeover {
    * Starts taking over the address ranges of `target`, by asking all reachable v3 peers to agree.
    * If `force` is true, the takeover proceeds even if other peers are unreachable or do not reply.
    */
-  begin(target: PeerName, request: IpamRequestId | null, force: boolean, nowMs: number): void {
-    const why = this.#findReasonNotToBegin(target, request !== null && !force);
+  begin(target: PeerName, requestId: IpamRequestId | null, force: boolean, nowMs: number): void {
+    const why = this.#findReasonNotToBegin(target, requestId !== null && !force);
     if (why !== null) {
-      this.#deps.onRefused(target, request, why);
+      this.#deps.onRefused(target, requestId, why);
       return;
     }
     const { peers, random, sender } = this.#deps;
-    const others = [...peers.known].filter(
+    const others = [...peers.knownPeers].filter(
       (peer) => peer !== this.#localPeer && peers.v3Peers.has(peer),
     );
     const round = random.uint64();
     this.#attempts.set(target, {
       round,
-      request,
+      requestId,
       force,
       waitingFor: new Set(others),
-      agreed: new Set([this.#localPeer]),
-      untilMs: nowMs + ANSWER_MS,
+      agreedPeers: new Set([this.#localPeer]),
+      deadlineMs: nowMs + ANSWER_MS,
     });
-    const step = request === null ? 'ask-if-gone' : 'ask';
+    const step = requestId === null ? 'ask-if-gone' : 'ask';
     sender.sendBallot(others, { step, target, round, reason: '' }, nowMs);
-    this.#decide(target);
+    this.#approveIfAllAgreed(target);
   }
 
   handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
@@ -128,10 +128,10 @@ export class RangeTakeover {
     if (ballot.step === 'ask' || ballot.step === 'ask-if-gone') this.#vote(from, ballot, nowMs);
     else if (ballot.step === 'agree' && isAnswer) {
       attempt.waitingFor.delete(from);
-      attempt.agreed.add(from);
-      this.#decide(target);
+      attempt.agreedPeers.add(from);
+      this.#approveIfAllAgreed(target);
     } else if (ballot.step === 'refuse' && isAnswer) {
-      this.#fail(
+      this.#failAttempt(
         target,
         `${this.#deps.peers.describe(from)} refused the takeover: ${TAKEOVER_REFUSALS[ballot.reason || 'unknown']}`,
         nowMs,
@@ -142,24 +142,29 @@ export class RangeTakeover {
   /** Ends this peer's attempts, because it would take the ranges with it when it leaves. */
   abandonAll(nowMs: number): void {
     for (const target of this.#attempts.keys()) {
-      this.#fail(target, 'this host is leaving the network', nowMs);
+      this.#failAttempt(target, 'this host is leaving the network', nowMs);
     }
   }
 
   handleTick(nowMs: number): void {
     for (const [target, attempt] of this.#attempts) {
-      if (nowMs < attempt.untilMs) continue;
+      if (nowMs < attempt.deadlineMs) continue;
       const silent = [...attempt.waitingFor]
         .slice(0, 8)
         .map((peer) => this.#deps.peers.describe(peer));
-      if (attempt.force) this.#pass(target, attempt);
-      else this.#fail(target, `no reply to the takeover request from ${silent.join(', ')}`, nowMs);
+      if (attempt.force) this.#approveAttempt(target, attempt);
+      else
+        this.#failAttempt(
+          target,
+          `no reply to the takeover request from ${silent.join(', ')}`,
+          nowMs,
+        );
     }
-    for (const [target, { atMs }] of this.#promises) {
-      if (nowMs - atMs > SPREAD_MS) this.#promises.delete(target);
+    for (const [target, { promisedAtMs }] of this.#promises) {
+      if (nowMs - promisedAtMs > SPREAD_MS) this.#promises.delete(target);
     }
     for (const [target, atMs] of this.#retryAtMs) if (atMs <= nowMs) this.#retryAtMs.delete(target);
-    this.#reclaim(nowMs);
+    this.#startAutomaticTakeovers(nowMs);
   }
 
   /**
@@ -183,17 +188,17 @@ export class RangeTakeover {
    * avoid competing attempts, the peer with the lowest name tries first, and each of the other
    * peers waits RETRY_MS longer than the one before it.
    */
-  #reclaim(nowMs: number): void {
+  #startAutomaticTakeovers(nowMs: number): void {
     const { peers, ring } = this.#deps;
     const afterMs = peers.reclaimAfterMs;
     if (afterMs === null) return;
     const all = ring.owners();
-    const able = [...all].filter((peer) => peers.known.has(peer) && peers.v3Peers.has(peer));
+    const able = [...all].filter((peer) => peers.knownPeers.has(peer) && peers.v3Peers.has(peer));
     if (!all.has(this.#localPeer)) return;
     const staggerMs = RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
     for (const target of all) {
       const waitMs = Math.max(afterMs, peers.reclaimDelayMsOf(target) ?? Infinity) + staggerMs;
-      if (target === this.#localPeer || peers.goneMs(target, nowMs) < waitMs) continue;
+      if (target === this.#localPeer || peers.absentForMs(target, nowMs) < waitMs) continue;
       if (this.#attempts.has(target) || nowMs < (this.#retryAtMs.get(target) ?? 0)) continue;
       this.#retryAtMs.set(target, nowMs + RETRY_MS);
       this.begin(target, null, false, nowMs);
@@ -205,7 +210,7 @@ export class RangeTakeover {
     const reason = this.#findReasonToRefuse(from, target, step === 'ask-if-gone', nowMs);
     if (reason === null) {
       const ranges = this.#deps.ring.rangesOf(target);
-      this.#promises.set(target, { candidate: from, atMs: nowMs, ranges });
+      this.#promises.set(target, { candidate: from, promisedAtMs: nowMs, ranges });
     }
     const answer = reason === null ? 'agree' : 'refuse';
     this.#deps.sender.sendBallot([from], { ...ballot, step: answer, reason: reason ?? '' }, nowMs);
@@ -223,17 +228,17 @@ export class RangeTakeover {
   ): TakeoverRefusal | null {
     const { peers } = this.#deps;
     if (target === this.#localPeer) return 'running';
-    if (peers.known.has(target)) return 'reachable';
-    if (this.#deps.signatures.hasKey(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
+    if (peers.knownPeers.has(target)) return 'reachable';
+    if (this.#deps.signatures.hasKey(target) && peers.absentForMs(target, nowMs) < RESTART_MS) {
       return 'restarting';
     }
     // A voter that started after the target disappeared relies on the candidate to know the delay.
     const afterMs = peers.reclaimDelayMsOf(target) ?? peers.reclaimAfterMs ?? Infinity;
-    if (ifGone && peers.goneMs(target, nowMs) < 0.75 * afterMs) {
+    if (ifGone && peers.absentForMs(target, nowMs) < 0.75 * afterMs) {
       return 'too-soon';
     }
     const promise = this.#promises.get(target);
-    const promised = promise !== undefined && nowMs - promise.atMs < PROMISE_MS;
+    const promised = promise !== undefined && nowMs - promise.promisedAtMs < PROMISE_MS;
     if (promised && promise.candidate !== from) {
       return 'promised';
     }
@@ -244,7 +249,7 @@ export class RangeTakeover {
     // Both this peer and the sender are trying to take over the same ranges. The peer with the
     // lower name continues, and the other gives up.
     if (this.#localPeer < from) return 'competing';
-    this.#fail(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
+    this.#failAttempt(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
     return null;
   }
 
@@ -254,29 +259,31 @@ export class RangeTakeover {
    */
   #findReasonNotToBegin(target: PeerName, needsOwners: boolean): string | null {
     const { peers, ring } = this.#deps;
-    if (peers.known.has(target)) {
+    if (peers.knownPeers.has(target)) {
       return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;
     }
     if (this.#attempts.has(target)) return 'a takeover of this peer is already in progress';
     if (!needsOwners) return null;
     const others = [...ring.owners()].filter((peer) => peer !== target);
-    const missing = others.filter((peer) => !peers.known.has(peer));
+    const missing = others.filter((peer) => !peers.knownPeers.has(peer));
     if (2 * missing.length < others.length || others.length === 0) return null;
     const names = missing.slice(0, 8).map((peer) => peers.describe(peer));
     return `most other range owners are unreachable (${names.join(', ')}) and might still be connected to the peer being removed; if those owners are also permanently down, retry with --force`;
   }
 
-  #decide(target: PeerName): void {
+  #approveIfAllAgreed(target: PeerName): void {
     const attempt = this.#attempts.get(target);
     if (attempt === undefined || attempt.waitingFor.size > 0) return;
-    if (attempt.request !== null) {
-      this.#pass(target, attempt);
+    if (attempt.requestId !== null) {
+      this.#approveAttempt(target, attempt);
       return;
     }
     const { peers } = this.#deps;
-    const voters = peers.witnesses(peers.goneSinceMs(target) ?? Number.NEGATIVE_INFINITY);
-    const votes = voters.filter((peer) => attempt.agreed.has(peer)).length;
-    if (2 * votes > voters.length) this.#pass(target, attempt);
+    const voters = peers.requiredTakeoverVoters(
+      peers.goneSinceMs(target) ?? Number.NEGATIVE_INFINITY,
+    );
+    const votes = voters.filter((peer) => attempt.agreedPeers.has(peer)).length;
+    if (2 * votes > voters.length) this.#approveAttempt(target, attempt);
     else {
       this.#attempts.delete(target);
       const why = `only ${votes} of ${voters.length} range owners agreed, but a majority is required`;
@@ -284,19 +291,19 @@ export class RangeTakeover {
     }
   }
 
-  #pass(target: PeerName, attempt: Attempt): void {
+  #approveAttempt(target: PeerName, attempt: TakeoverAttempt): void {
     this.#attempts.delete(target);
     const { peers, onAgreed, onRefused } = this.#deps;
-    if (peers.known.has(target)) {
-      onRefused(target, attempt.request, 'the peer to be removed has just reconnected');
-    } else onAgreed(target, attempt.request);
+    if (peers.knownPeers.has(target)) {
+      onRefused(target, attempt.requestId, 'the peer to be removed has just reconnected');
+    } else onAgreed(target, attempt.requestId);
   }
 
-  #fail(target: PeerName, why: string, nowMs: number): void {
+  #failAttempt(target: PeerName, why: string, nowMs: number): void {
     const attempt = this.#attempts.get(target);
     if (attempt === undefined) return;
     this.#attempts.delete(target);
     this.#retryAtMs.set(target, nowMs + RETRY_MS);
-    this.#deps.onRefused(target, attempt.request, why);
+    this.#deps.onRefused(target, attempt.requestId, why);
   }
 }

@@ -29,28 +29,41 @@ export function chooseIpamRingToKeep(
   legacyRings: ReadonlySet<bigint>,
   readiness: ReadonlyMap<bigint, number> = new Map(),
 ): bigint | null {
-  const peers = new Map<bigint, number>();
-  for (const ring of rings) if (ring !== 0n) peers.set(ring, (peers.get(ring) ?? 0) + 1);
+  const peerCountByRingId = new Map<bigint, number>();
+  for (const ring of rings)
+    if (ring !== 0n) peerCountByRingId.set(ring, (peerCountByRingId.get(ring) ?? 0) + 1);
   let best: bigint | null = null;
-  for (const ring of peers.keys()) {
-    if (best === null || isBetter(ring, best, { peers, legacyRings, readiness })) best = ring;
+  for (const ring of peerCountByRingId.keys()) {
+    if (
+      best === null ||
+      isBetter(ring, best, {
+        peerCountByRingId,
+        legacyRingIds: legacyRings,
+        discardScoreByRingId: readiness,
+      })
+    )
+      best = ring;
   }
   return best;
 }
 
 interface RingCriteria {
   /** Number of peers that use each IPAM ring. */
-  readonly peers: ReadonlyMap<bigint, number>;
-  readonly legacyRings: ReadonlySet<bigint>;
-  readonly readiness: ReadonlyMap<bigint, number>;
+  readonly peerCountByRingId: ReadonlyMap<bigint, number>;
+  readonly legacyRingIds: ReadonlySet<bigint>;
+  readonly discardScoreByRingId: ReadonlyMap<bigint, number>;
 }
 
-function isBetter(a: bigint, b: bigint, { peers, legacyRings, readiness }: RingCriteria): boolean {
-  if (legacyRings.has(a) !== legacyRings.has(b)) return legacyRings.has(a);
-  const peersOfA = peers.get(a) ?? 0;
-  const peersOfB = peers.get(b) ?? 0;
+function isBetter(
+  a: bigint,
+  b: bigint,
+  { peerCountByRingId, legacyRingIds, discardScoreByRingId }: RingCriteria,
+): boolean {
+  if (legacyRingIds.has(a) !== legacyRingIds.has(b)) return legacyRingIds.has(a);
+  const peersOfA = peerCountByRingId.get(a) ?? 0;
+  const peersOfB = peerCountByRingId.get(b) ?? 0;
   if (peersOfA !== peersOfB) return peersOfA > peersOfB;
-  const readinessOfA = readiness.get(a) ?? 0;
-  const readinessOfB = readiness.get(b) ?? 0;
+  const readinessOfA = discardScoreByRingId.get(a) ?? 0;
+  const readinessOfB = discardScoreByRingId.get(b) ?? 0;
   return readinessOfA === readinessOfB ? a > b : readinessOfA < readinessOfB;
 }

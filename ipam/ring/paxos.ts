@@ -68,7 +68,7 @@ function compare(a: PaxosProposalId, b: PaxosProposalId): number {
 const keyOf = (node: PaxosNodeId): string => `${node.name} ${node.uid}`;
 
 export class PaxosNode {
-  readonly #self: PaxosNodeId;
+  readonly #localNodeId: PaxosNodeId;
   /** The quorum size, or 0 if this node has not made a proposal. */
   #quorum = 0;
   /**
@@ -78,20 +78,20 @@ export class PaxosNode {
   readonly #nodes = new Map<string, PaxosNodeEntry>();
 
   constructor(self: PaxosNodeId) {
-    this.#self = self;
+    this.#localNodeId = self;
   }
 
   /** The latest promises and accepted proposals of all known nodes. */
-  get knowledge(): readonly PaxosNodeEntry[] {
+  get entries(): readonly PaxosNodeEntry[] {
     return [...this.#nodes.values()];
   }
 
   /** This node's latest promise and accepted proposal, or null if it has neither. */
   get ownEntry(): PaxosNodeEntry | null {
-    return this.#nodes.get(keyOf(this.#self)) ?? null;
+    return this.#nodes.get(keyOf(this.#localNodeId)) ?? null;
   }
 
-  get knownNodes(): number {
+  get knownNodeCount(): number {
     return this.#nodes.size;
   }
 
@@ -114,8 +114,11 @@ export class PaxosNode {
       if (claims.promise.round > round) round = claims.promise.round;
       if (claims.accepted.round > round) round = claims.accepted.round;
     }
-    this.#store({ ...this.#own(), promise: { round: round + 1n, proposer: this.#self } });
-    if (this.#quorum === 1) this.#reconsider();
+    this.#storeOwnState({
+      ...this.#ownAcceptorState(),
+      promise: { round: round + 1n, proposer: this.#localNodeId },
+    });
+    if (this.#quorum === 1) this.#updateAcceptorState();
   }
 
   /**
@@ -128,14 +131,14 @@ export class PaxosNode {
     readonly changed: boolean;
   } {
     let learnt = false;
-    for (const entry of entries) if (this.#learn(entry)) learnt = true;
-    return { learnt, changed: learnt && this.#reconsider() };
+    for (const entry of entries) if (this.#mergeEntry(entry)) learnt = true;
+    return { learnt, changed: learnt && this.#updateAcceptorState() };
   }
 
   /**
    * Returns the agreed value, or null if there is no agreement yet or this node has not proposed.
    */
-  agreed(): PaxosAcceptedValue | null {
+  agreedValue(): PaxosAcceptedValue | null {
     if (this.#quorum === 0) return null;
     const votes = new Map<string, { count: number; value: PaxosAcceptedValue }>();
     for (const { claims } of this.#nodes.values()) {
@@ -152,18 +155,18 @@ export class PaxosNode {
 
   /** Restores the Paxos promises and accepted proposals that were saved before a restart. */
   restore(entries: readonly PaxosNodeEntry[]): void {
-    for (const entry of entries) this.#learn(entry, true);
+    for (const entry of entries) this.#mergeEntry(entry, true);
   }
 
-  #own(): PaxosAcceptorState {
-    return this.#nodes.get(keyOf(this.#self))?.claims ?? NO_CLAIMS;
+  #ownAcceptorState(): PaxosAcceptorState {
+    return this.#nodes.get(keyOf(this.#localNodeId))?.claims ?? NO_CLAIMS;
   }
 
-  #store(claims: PaxosAcceptorState): void {
-    this.#nodes.set(keyOf(this.#self), { node: this.#self, claims });
+  #storeOwnState(claims: PaxosAcceptorState): void {
+    this.#nodes.set(keyOf(this.#localNodeId), { node: this.#localNodeId, claims });
   }
 
-  #learn({ node, claims }: PaxosNodeEntry, restoring = false): boolean {
+  #mergeEntry({ node, claims }: PaxosNodeEntry, restoring = false): boolean {
     const key = keyOf(node);
     const known = this.#nodes.get(key)?.claims;
     // Reject round numbers near the 64-bit limit, because they would leave no higher numbers for
@@ -171,7 +174,7 @@ export class PaxosNode {
     if (claims.promise.round >= MAX_ROUND || claims.accepted.round >= MAX_ROUND) return false;
     if (known === undefined) {
       // Ignore a received entry about this node itself if this node has no record of having voted.
-      if (key === keyOf(this.#self) && !restoring) return false;
+      if (key === keyOf(this.#localNodeId) && !restoring) return false;
       if (this.#nodes.size >= MAX_PAXOS_VOTERS) return false;
       this.#nodes.set(key, { node, claims });
       return true;
@@ -189,8 +192,8 @@ export class PaxosNode {
    * Updates this node's promise and accepted proposal based on those of the other nodes. Returns
    * whether either changed.
    */
-  #reconsider(): boolean {
-    const before = this.#own();
+  #updateAcceptorState(): boolean {
+    const before = this.#ownAcceptorState();
     let claims = before;
     for (const other of this.#nodes.values()) {
       if (compare(other.claims.promise, claims.promise) > 0) {
@@ -198,13 +201,13 @@ export class PaxosNode {
       }
     }
     const { promise } = claims;
-    if (keyOf(promise.proposer) === keyOf(this.#self)) claims = this.#chooseValue(claims);
+    if (keyOf(promise.proposer) === keyOf(this.#localNodeId)) claims = this.#chooseValue(claims);
     for (const other of this.#nodes.values()) {
       if (promise.round === 0n || compare(other.claims.accepted, promise) !== 0) continue;
       const { accepted, acceptedValue } = other.claims;
       claims = { ...claims, accepted, acceptedValue };
     }
-    this.#store(claims);
+    this.#storeOwnState(claims);
     return (
       compare(before.promise, claims.promise) !== 0 ||
       compare(before.accepted, claims.accepted) !== 0 ||
@@ -222,7 +225,7 @@ export class PaxosNode {
     let count = 0;
     let latest = NO_CLAIMS;
     const nodes = new Map(this.#nodes);
-    nodes.set(keyOf(this.#self), { node: this.#self, claims });
+    nodes.set(keyOf(this.#localNodeId), { node: this.#localNodeId, claims });
     for (const { claims: theirs } of nodes.values()) {
       if (compare(theirs.promise, promise) !== 0) continue;
       count++;

@@ -61,12 +61,12 @@ export interface RingMergeResult {
   readonly entries: readonly RingEntry[];
   readonly seeds: readonly PeerName[];
   /** Whether the received IPAM ring changed the local ring. */
-  readonly changed: boolean;
+  readonly hasChanged: boolean;
   /**
    * Whether the merge raised the version of one of this peer's own IPAM ring entries. This happens
    * when the received ring has a newer version of that entry, which the local entry must supersede.
    */
-  readonly raised: boolean;
+  readonly hasRaisedOwnVersion: boolean;
 }
 
 /**
@@ -120,52 +120,53 @@ export function mergeRings(
   theirs: RingState,
   policy: RingMergePolicy,
 ): RingMergeResult {
-  return new Merge(localPeer, ours, theirs, policy).run();
+  return new RingMerger(localPeer, ours, theirs, policy).run();
 }
 
-class Merge {
+class RingMerger {
   readonly #localPeer: PeerName;
-  readonly #ours: RingState;
-  readonly #theirs: RingState;
+  readonly #localRing: RingState;
+  readonly #receivedRing: RingState;
   readonly #policy: RingMergePolicy;
   readonly #result: RingEntry[] = [];
   /**
    * The local IPAM ring entry that covers the address currently being merged. Null if that address
    * is covered by an entry taken from the received ring.
    */
-  #cover: RingEntry | null;
-  #changed = false;
-  #raised = false;
+  #coveringEntry: RingEntry | null;
+  #hasChanged = false;
+  #hasRaisedOwnVersion = false;
 
   constructor(localPeer: PeerName, ours: RingState, theirs: RingState, policy: RingMergePolicy) {
     this.#localPeer = localPeer;
-    this.#ours = ours;
-    this.#theirs = theirs;
+    this.#localRing = ours;
+    this.#receivedRing = theirs;
     this.#policy = policy;
     // The IPAM ring wraps around, so the addresses below the first entry belong to the last entry.
-    this.#cover = ours.entries.at(-1) ?? null;
+    this.#coveringEntry = ours.entries.at(-1) ?? null;
   }
 
   run(): RingMergeResult {
-    const { entries } = this.#ours;
+    const { entries } = this.#localRing;
     let next = 0;
-    for (const entry of this.#theirs.entries) {
+    for (const entry of this.#receivedRing.entries) {
       for (; (entries[next]?.token ?? Number.POSITIVE_INFINITY) < entry.token; next++) {
-        this.#keep(entries[next] as RingEntry);
+        this.#keepLocalEntry(entries[next] as RingEntry);
       }
       const own = entries[next];
       if (own?.token === entry.token) {
         this.#mergeEntry(own, entry, next);
         next++;
-      } else this.#insert(entry, own?.token ?? this.#ours.end);
+      } else this.#insert(entry, own?.token ?? this.#localRing.end);
     }
-    for (const entry of entries.slice(next)) this.#keep(entry);
-    const seeds = this.#ours.seeds.length > 0 ? this.#ours.seeds : this.#theirs.seeds;
+    for (const entry of entries.slice(next)) this.#keepLocalEntry(entry);
+    const seeds =
+      this.#localRing.seeds.length > 0 ? this.#localRing.seeds : this.#receivedRing.seeds;
     return {
-      entries: this.#capped(),
+      entries: this.#capFreeCounts(),
       seeds,
-      changed: this.#changed,
-      raised: this.#raised,
+      hasChanged: this.#hasChanged,
+      hasRaisedOwnVersion: this.#hasRaisedOwnVersion,
     };
   }
 
@@ -174,7 +175,7 @@ class Merge {
    * is the address at which the next local entry starts.
    */
   #insert(theirs: RingEntry, end: number): void {
-    const cover = this.#cover;
+    const cover = this.#coveringEntry;
     const wanted = { start: theirs.token, end };
     const contested = cover?.peer === this.#localPeer && theirs.peer !== this.#localPeer;
     if (contested && this.#policy.isInUse(wanted)) {
@@ -185,33 +186,37 @@ class Merge {
       const resolution = this.#policy.resolve(conflict);
       if (resolution === 'keep') return;
       if (resolution === 'counter') {
-        this.#take({ ...theirs, peer: this.#localPeer, version: incrementVersion(theirs.version) });
+        this.#takeReceivedEntry({
+          ...theirs,
+          peer: this.#localPeer,
+          version: incrementVersion(theirs.version),
+        });
         return;
       }
     }
-    this.#take(theirs);
+    this.#takeReceivedEntry(theirs);
   }
 
   /** Merges a local entry and a received entry that start at the same address. */
   #mergeEntry(ours: RingEntry, theirs: RingEntry, index: number): void {
     const sameOwner = ours.peer === theirs.peer;
     if (theirs.version < ours.version) {
-      this.#keep(ours);
+      this.#keepLocalEntry(ours);
       return;
     }
     if (theirs.version === ours.version && sameOwner) {
       // Peers never ask for space in a range that has no free addresses. A forged count of zero
       // would therefore hide the range until its owner next changed the entry.
       const isHidden = ours.free === 0 && theirs.free > 0 && ours.peer !== this.#localPeer;
-      if (isHidden) this.#take(theirs);
-      else this.#keep(ours);
+      if (isHidden) this.#takeReceivedEntry(theirs);
+      else this.#keepLocalEntry(ours);
       return;
     }
     if (sameOwner && ours.peer === this.#localPeer) {
       // The received ring has a newer version of an entry that this peer owns, so this host must
       // have been restored from an older state.
-      this.#raised = true;
-      this.#keep({ ...ours, version: incrementVersion(theirs.version) });
+      this.#hasRaisedOwnVersion = true;
+      this.#keepLocalEntry({ ...ours, version: incrementVersion(theirs.version) });
       return;
     }
     const tie = theirs.version === ours.version;
@@ -219,8 +224,8 @@ class Merge {
     const span = contested ? this.#spanOf(index) : [];
     if (contested && span.some((range) => this.#policy.isInUse(range))) {
       this.#resolveConflict(ours, theirs, tie, span[0] as AddressRange);
-    } else if (tie && this.#policy.breakTie(ours, theirs) === 'keep') this.#keep(ours);
-    else this.#take(theirs);
+    } else if (tie && this.#policy.breakTie(ours, theirs) === 'keep') this.#keepLocalEntry(ours);
+    else this.#takeReceivedEntry(theirs);
   }
 
   #resolveConflict(ours: RingEntry, theirs: RingEntry, tie: boolean, span: AddressRange): void {
@@ -233,28 +238,28 @@ class Merge {
     const kind = tie ? 'same-version' : 'newer';
     const { start, end } = span;
     const resolution = this.#policy.resolve({ kind, start, end, ours, theirs, text });
-    if (resolution === 'take') this.#take(theirs);
-    else if (resolution === 'keep') this.#keep(ours);
+    if (resolution === 'take') this.#takeReceivedEntry(theirs);
+    else if (resolution === 'keep') this.#keepLocalEntry(ours);
     else {
-      this.#changed = true;
-      this.#keep({ ...ours, version: incrementVersion(theirs.version) });
+      this.#hasChanged = true;
+      this.#keepLocalEntry({ ...ours, version: incrementVersion(theirs.version) });
     }
   }
 
-  #keep(entry: RingEntry): void {
+  #keepLocalEntry(entry: RingEntry): void {
     this.#result.push(entry);
-    this.#cover = entry;
+    this.#coveringEntry = entry;
   }
 
-  #take(entry: RingEntry): void {
+  #takeReceivedEntry(entry: RingEntry): void {
     this.#result.push(entry);
-    this.#cover = null;
-    this.#changed = true;
+    this.#coveringEntry = null;
+    this.#hasChanged = true;
   }
 
   /** Returns the range of a local entry, split in two if it wraps around the IPAM ring. */
   #spanOf(index: number): AddressRange[] {
-    const { start, end, entries } = this.#ours;
+    const { start, end, entries } = this.#localRing;
     const { token } = entries[index] as RingEntry;
     const next = (entries[index + 1] ?? (entries[0] as RingEntry)).token;
     if (next > token) return [{ start: token, end: next }];
@@ -266,11 +271,11 @@ class Merge {
    * Returns the merged entries, after limiting each entry's count of free addresses to the size of
    * its range. The merge may have shortened a range by inserting a new entry into it.
    */
-  #capped(): RingEntry[] {
+  #capFreeCounts(): RingEntry[] {
     const [first] = this.#result;
     return this.#result.map((entry, i) => {
       const next = (this.#result[i + 1] ?? first ?? entry).token;
-      const most = ringDistance(this.#ours, entry.token, next);
+      const most = ringDistance(this.#localRing, entry.token, next);
       return entry.free > most ? { ...entry, free: most } : entry;
     });
   }

@@ -138,7 +138,7 @@ export class Ring {
    */
   #ranges: readonly OwnedRange[] | null = null;
   #owners: ReadonlySet<PeerName> | null = null;
-  #local: readonly AddressRange[] | null = null;
+  #cachedLocalRanges: readonly AddressRange[] | null = null;
   #indexesByOwner: Map<PeerName, number[]> | null = null;
   #seeds: readonly PeerName[] = [];
   #id = 0n;
@@ -202,7 +202,7 @@ export class Ring {
    * Divides the allocation range among the initial peers. The result depends only on the set of
    * peer names.
    */
-  divide(peers: readonly PeerName[]): void {
+  divideAmong(peers: readonly PeerName[]): void {
     const seeds = [...new Set(peers)].sort((a, b) => a - b);
     assert(seeds.length > 0, 'cannot divide the allocation range among zero peers');
     const entries: RingEntry[] = [];
@@ -225,7 +225,7 @@ export class Ring {
   }
 
   /** Transfers a range to another peer. The whole range must be locally owned. */
-  grant({ start, end }: AddressRange, peer: PeerName): void {
+  grantRange({ start, end }: AddressRange, peer: PeerName): void {
     assert(
       start < end && start >= this.range.start && end <= this.range.end,
       'the granted address range must be inside the allocation range',
@@ -267,7 +267,7 @@ export class Ring {
    * @param increment The amount to add to each entry's version. It must exceed the number of
    *   updates that this peer may have missed, so that the transfer supersedes them.
    */
-  transfer(from: PeerName, to: PeerName, increment: number): AddressRange[] {
+  transferAll(from: PeerName, to: PeerName, increment: number): AddressRange[] {
     const ranges = this.rangesOf(from);
     this.#replace(
       this.#entries.map((entry) =>
@@ -284,7 +284,7 @@ export class Ring {
    * @param countFree Counts the free addresses within a range.
    * @param shouldReport Decides whether an entry needs to be recounted.
    */
-  reportFree(
+  updateFreeCounts(
     countFree: (range: AddressRange) => number,
     shouldReport: (before: number, ranges: readonly AddressRange[]) => boolean = () => true,
   ): boolean {
@@ -333,8 +333,8 @@ export class Ring {
 
   /** Returns the locally owned ranges, with adjacent ranges merged. */
   localRanges(): readonly AddressRange[] {
-    this.#local ??= mergeAdjacentRanges(this.rangesOf(this.#localPeer));
-    return this.#local;
+    this.#cachedLocalRanges ??= mergeAdjacentRanges(this.rangesOf(this.#localPeer));
+    return this.#cachedLocalRanges;
   }
 
   rangesOf(peer: PeerName): AddressRange[] {
@@ -389,7 +389,7 @@ export class Ring {
     this.#entries = entries;
     this.#ranges = null;
     this.#owners = null;
-    this.#local = null;
+    this.#cachedLocalRanges = null;
     this.#indexesByOwner = null;
     this.#revision++;
   }
@@ -437,4 +437,7 @@ export class Ring {
 }
 
 /** A ring without the methods that change it. */
-export type RingView = Omit<Ring, 'install' | 'divide' | 'grant' | 'transfer' | 'reportFree'>;
+export type RingView = Omit<
+  Ring,
+  'install' | 'divideAmong' | 'grantRange' | 'transferAll' | 'updateFreeCounts'
+>;

@@ -18,7 +18,7 @@ interface Allocation {
    * A cached copy of this allocation in the format that is written to disk. Null if the copy must
    * be rebuilt.
    */
-  stored: StoredEntry | null;
+  cachedStoredEntry: StoredEntry | null;
 }
 
 export class AllocationTable {
@@ -30,18 +30,18 @@ export class AllocationTable {
   /** Maps each allocated address to the ID of the workload that has it. */
   readonly #ownerByAddress = new Map<Ipv4, string>();
   /** Allocated addresses that are in another peer's range. */
-  readonly #stranded = new Map<Ipv4, { duplicate: boolean; askedAtMs: number }>();
+  readonly #addressesInPeerRanges = new Map<Ipv4, { duplicate: boolean; askedAtMs: number }>();
   /** Allocated addresses outside the allocation range. */
-  readonly #outside = new Set<Ipv4>();
+  readonly #outsideUniverse = new Set<Ipv4>();
   /** Anycast addresses, which are not reported to peers. */
-  readonly #anycast = new Set<Ipv4>();
-  /** Cached union of #stranded and #outside, or null if either has changed. */
-  #strays: readonly AddressRange[] | null = null;
+  readonly #anycastAddresses = new Set<Ipv4>();
+  /** Cached union of #addressesInPeerRanges and #outsideUniverse, or null if either has changed. */
+  #cachedOutsideOwnRanges: readonly AddressRange[] | null = null;
   readonly #universe: AddressRange;
   /**
    * The IDs of the workloads whose allocations have changed since the last call to `takeChanged`.
    */
-  readonly #changed = new Set<string>();
+  readonly #changedIdents = new Set<string>();
 
   /** Creates an empty table. `universe` is the allocation range that all peers share. */
   constructor(universe: AddressRange) {
@@ -52,8 +52,11 @@ export class AllocationTable {
     return this.#ownerByAddress.size;
   }
 
-  get stranded(): ReadonlyMap<Ipv4, { readonly duplicate: boolean; readonly askedAtMs: number }> {
-    return this.#stranded;
+  get addressesInPeerRanges(): ReadonlyMap<
+    Ipv4,
+    { readonly duplicate: boolean; readonly askedAtMs: number }
+  > {
+    return this.#addressesInPeerRanges;
   }
 
   /**
@@ -62,7 +65,11 @@ export class AllocationTable {
    */
   add(ident: string, cidr: NumericIpv4Cidr, watched: boolean, anycast = false): void {
     const key = ident === ANONYMOUS_OWNER_ID ? formatIpv4(cidr.address) : ident;
-    const allocation = this.#allocations.get(key) ?? { watched: false, cidrs: [], stored: null };
+    const allocation = this.#allocations.get(key) ?? {
+      watched: false,
+      cidrs: [],
+      cachedStoredEntry: null,
+    };
     // Never reset `watched` to false. Otherwise the addresses allocated earlier would not be
     // released when the workload exits.
     allocation.watched ||= watched;
@@ -71,16 +78,16 @@ export class AllocationTable {
     this.#noteChange(key, allocation);
     this.#ownerByAddress.set(cidr.address, key);
     if (anycast) {
-      this.#anycast.add(cidr.address);
+      this.#anycastAddresses.add(cidr.address);
       return;
     }
     if (rangeContains(this.#universe, cidr.address)) return;
-    this.#outside.add(cidr.address);
-    this.#strays = null;
+    this.#outsideUniverse.add(cidr.address);
+    this.#cachedOutsideOwnRanges = null;
   }
 
   isAnycast(address: Ipv4): boolean {
-    return this.#anycast.has(address);
+    return this.#anycastAddresses.has(address);
   }
 
   findOwner(address: Ipv4): string | undefined {
@@ -96,7 +103,7 @@ export class AllocationTable {
   }
 
   /** Marks a workload as monitored, so that its addresses are released when it exits. */
-  watch(ident: string): void {
+  markWatched(ident: string): void {
     const allocation = this.#allocations.get(ident);
     if (allocation === undefined) return;
     if (allocation.watched) return;
@@ -129,8 +136,9 @@ export class AllocationTable {
     this.#noteChange(ident, allocation);
     if (allocation.cidrs.length === 0) this.#allocations.delete(ident);
     this.#ownerByAddress.delete(address);
-    this.#anycast.delete(address);
-    if (this.#stranded.delete(address) || this.#outside.delete(address)) this.#strays = null;
+    this.#anycastAddresses.delete(address);
+    if (this.#addressesInPeerRanges.delete(address) || this.#outsideUniverse.delete(address))
+      this.#cachedOutsideOwnRanges = null;
     return true;
   }
 
@@ -150,24 +158,31 @@ export class AllocationTable {
    * Returns the allocated addresses that are outside the allocation range or in another peer's
    * range.
    */
-  strays(): readonly AddressRange[] {
-    if (this.#strays === null) {
-      const addresses = [...this.#stranded.keys(), ...this.#outside].sort((a, b) => a - b);
-      this.#strays = mergeAdjacentRanges(addresses.map((start) => ({ start, end: start + 1 })));
+  usedOutsideOwnRanges(): readonly AddressRange[] {
+    if (this.#cachedOutsideOwnRanges === null) {
+      const addresses = [...this.#addressesInPeerRanges.keys(), ...this.#outsideUniverse].sort(
+        (a, b) => a - b,
+      );
+      this.#cachedOutsideOwnRanges = mergeAdjacentRanges(
+        addresses.map((start) => ({ start, end: start + 1 })),
+      );
     }
-    return this.#strays;
+    return this.#cachedOutsideOwnRanges;
   }
 
   /** Returns the allocated addresses that are within any of the ranges. */
-  heldWithin(ranges: readonly AddressRange[]): Ipv4[] {
+  allocatedWithin(ranges: readonly AddressRange[]): Ipv4[] {
     if (ranges.length === 0) return [];
     return [...this.#ownerByAddress.keys()].filter((address) => isAddressInRanges(ranges, address));
   }
 
-  strand(address: Ipv4): void {
-    if (this.#stranded.has(address)) return;
-    this.#stranded.set(address, { duplicate: false, askedAtMs: Number.NEGATIVE_INFINITY });
-    this.#strays = null;
+  markInPeerRange(address: Ipv4): void {
+    if (this.#addressesInPeerRanges.has(address)) return;
+    this.#addressesInPeerRanges.set(address, {
+      duplicate: false,
+      askedAtMs: Number.NEGATIVE_INFINITY,
+    });
+    this.#cachedOutsideOwnRanges = null;
     this.#touch(address);
   }
 
@@ -175,9 +190,9 @@ export class AllocationTable {
    * Stops treating an address as being in another peer's range. Call this once this peer owns the
    * address.
    */
-  unstrand(address: Ipv4): void {
-    this.#stranded.delete(address);
-    this.#strays = null;
+  unmarkInPeerRange(address: Ipv4): void {
+    this.#addressesInPeerRanges.delete(address);
+    this.#cachedOutsideOwnRanges = null;
     this.#touch(address);
   }
 
@@ -186,20 +201,20 @@ export class AllocationTable {
    * peer that owns the address has refused to transfer it.
    */
   markDuplicate(address: Ipv4): void {
-    const stranded = this.#stranded.get(address);
+    const stranded = this.#addressesInPeerRanges.get(address);
     if (stranded !== undefined) stranded.duplicate = true;
   }
 
   noteAsked(address: Ipv4, nowMs: number): void {
-    const stranded = this.#stranded.get(address);
+    const stranded = this.#addressesInPeerRanges.get(address);
     if (stranded !== undefined) stranded.askedAtMs = nowMs;
   }
 
   snapshot(): IpamSnapshot['owned'] {
     const owned: StoredEntry[] = [];
     for (const [ident, allocation] of this.#allocations) {
-      allocation.stored ??= this.#store(ident, allocation);
-      owned.push(allocation.stored);
+      allocation.cachedStoredEntry ??= this.#store(ident, allocation);
+      owned.push(allocation.cachedStoredEntry);
     }
     return owned;
   }
@@ -210,12 +225,12 @@ export class AllocationTable {
    */
   takeChanged(): Map<string, StoredEntry | null> {
     const changed = new Map<string, StoredEntry | null>();
-    for (const ident of this.#changed) {
+    for (const ident of this.#changedIdents) {
       const allocation = this.#allocations.get(ident);
-      if (allocation !== undefined) allocation.stored ??= this.#store(ident, allocation);
-      changed.set(ident, allocation?.stored ?? null);
+      if (allocation !== undefined) allocation.cachedStoredEntry ??= this.#store(ident, allocation);
+      changed.set(ident, allocation?.cachedStoredEntry ?? null);
     }
-    this.#changed.clear();
+    this.#changedIdents.clear();
     return changed;
   }
 
@@ -228,7 +243,7 @@ export class AllocationTable {
       }
     }
     // The restored entries are already on disk, so don't report them as changed.
-    this.#changed.clear();
+    this.#changedIdents.clear();
   }
 
   #touch(address: Ipv4): void {
@@ -238,18 +253,22 @@ export class AllocationTable {
   }
 
   #noteChange(ident: string, allocation: Allocation): void {
-    allocation.stored = null;
-    this.#changed.add(ident);
+    allocation.cachedStoredEntry = null;
+    this.#changedIdents.add(ident);
   }
 
   #store(ident: string, { watched, cidrs }: Allocation): StoredEntry {
-    const anycast = cidrs.map(({ address }) => address).filter((a) => this.#anycast.has(a));
+    const anycast = cidrs
+      .map(({ address }) => address)
+      .filter((a) => this.#anycastAddresses.has(a));
     return {
       ...(anycast.length > 0 ? { anycast } : {}),
       ident,
       watched,
       cidrs: cidrs.map(({ address, prefixLength }) => [address, prefixLength] as const),
-      stranded: cidrs.map(({ address }) => address).filter((a) => this.#stranded.has(a)),
+      stranded: cidrs
+        .map(({ address }) => address)
+        .filter((a) => this.#addressesInPeerRanges.has(a)),
     };
   }
 }

@@ -17,16 +17,16 @@ import { RangeSet } from './range-set.js';
 export class LocalAddressSpace {
   readonly #owned = new RangeSet();
   readonly #free = new RangeSet();
-  readonly #maxResting: number;
+  readonly #maxRecentlyFreed: number;
   /** Recently freed addresses, oldest first. Holds at most `maxResting` entries. */
-  readonly #resting = new Set<number>();
+  readonly #recentlyFreed = new Set<number>();
 
   /**
    * Creates an empty address space. The `maxResting` most recently freed addresses are only reused
    * when no other address is free.
    */
   constructor(maxResting: number) {
-    this.#maxResting = maxResting;
+    this.#maxRecentlyFreed = maxResting;
   }
 
   get freeCount(): number {
@@ -122,23 +122,23 @@ export class LocalAddressSpace {
    * if no address is free.
    */
   allocate(range: AddressRange): Ipv4 | null {
-    const address = this.#lowestRested(range) ?? this.#firstFreed(range);
+    const address = this.#lowestNotRecentlyFreed(range) ?? this.#firstFreed(range);
     if (address === null) return null;
     this.claim(address);
     return address;
   }
 
-  #lowestRested(range: AddressRange): Ipv4 | null {
+  #lowestNotRecentlyFreed(range: AddressRange): Ipv4 | null {
     for (const { start, end } of this.#free.within(range)) {
       for (let address = start; address < end; address++) {
-        if (!this.#resting.has(address)) return address as Ipv4;
+        if (!this.#recentlyFreed.has(address)) return address as Ipv4;
       }
     }
     return null;
   }
 
   #firstFreed(range: AddressRange): Ipv4 | null {
-    for (const address of this.#resting) {
+    for (const address of this.#recentlyFreed) {
       if (rangeContains(range, address) && this.#free.has(address)) return address as Ipv4;
     }
     return null;
@@ -148,7 +148,7 @@ export class LocalAddressSpace {
   claim(address: Ipv4): boolean {
     if (!this.#free.has(address)) return false;
     this.#free.remove({ start: address, end: address + 1 });
-    this.#resting.delete(address);
+    this.#recentlyFreed.delete(address);
     return true;
   }
 
@@ -156,10 +156,10 @@ export class LocalAddressSpace {
   free(address: Ipv4): boolean {
     if (!this.#owned.has(address) || this.#free.has(address)) return false;
     this.#free.add({ start: address, end: address + 1 });
-    this.#resting.add(address);
-    if (this.#resting.size > this.#maxResting) {
-      const [oldest] = this.#resting;
-      this.#resting.delete(oldest as number);
+    this.#recentlyFreed.add(address);
+    if (this.#recentlyFreed.size > this.#maxRecentlyFreed) {
+      const [oldest] = this.#recentlyFreed;
+      this.#recentlyFreed.delete(oldest as number);
     }
     return true;
   }

@@ -15,11 +15,11 @@ export class RangeSet {
    * length of this array is bounded by the number of allocated addresses.
    */
   #ranges: AddressRange[] = [];
-  #size = 0;
+  #addressCount = 0;
 
   /** Number of addresses in the set. */
   get size(): number {
-    return this.#size;
+    return this.#addressCount;
   }
 
   get ranges(): readonly AddressRange[] {
@@ -42,10 +42,10 @@ export class RangeSet {
       const range = this.#ranges[last] as AddressRange;
       if (range.start > end) break;
       merged = { start: Math.min(merged.start, range.start), end: Math.max(merged.end, range.end) };
-      this.#size -= range.end - range.start;
+      this.#addressCount -= range.end - range.start;
     }
     this.#ranges.splice(first, last - first, merged);
-    this.#size += merged.end - merged.start;
+    this.#addressCount += merged.end - merged.start;
   }
 
   remove({ start, end }: AddressRange): void {
@@ -56,18 +56,18 @@ export class RangeSet {
     for (; last < this.#ranges.length; last++) {
       const range = this.#ranges[last] as AddressRange;
       if (range.start >= end) break;
-      this.#size -= range.end - range.start;
+      this.#addressCount -= range.end - range.start;
       if (range.start < start) rest.push({ start: range.start, end: start });
       if (range.end > end) rest.push({ start: end, end: range.end });
     }
     if (last === first) return;
     this.#ranges.splice(first, last - first, ...rest);
-    for (const range of rest) this.#size += range.end - range.start;
+    for (const range of rest) this.#addressCount += range.end - range.start;
   }
 
   clear(): void {
     this.#ranges = [];
-    this.#size = 0;
+    this.#addressCount = 0;
   }
 
   /** Yields the parts of the set within a range, in ascending order. */

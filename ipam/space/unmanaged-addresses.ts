@@ -38,16 +38,16 @@ export class UnmanagedAddresses {
   }
 
   /** Records an unmanaged address. Returns false if the table is full. */
-  note({ address, mac }: UnmanagedAddress, nowMs: number): boolean {
+  record({ address, mac }: UnmanagedAddress, nowMs: number): boolean {
     if (this.#entries.size >= MAX_UNMANAGED_ADDRESSES && !this.#entries.has(address)) return false;
     this.#entries.set(address, { mac, untilMs: nowMs + AVOID_MS });
-    this.#update();
+    this.#rebuildRanges();
     return true;
   }
 
   /** Removes an address that has been claimed or no longer answers probes. */
   forget(address: Ipv4): void {
-    if (this.#entries.delete(address)) this.#update();
+    if (this.#entries.delete(address)) this.#rebuildRanges();
   }
 
   expire(nowMs: number): void {
@@ -55,10 +55,10 @@ export class UnmanagedAddresses {
     for (const [address, { untilMs }] of this.#entries) {
       if (nowMs >= untilMs) this.#entries.delete(address);
     }
-    if (this.#entries.size < before) this.#update();
+    if (this.#entries.size < before) this.#rebuildRanges();
   }
 
-  #update(): void {
+  #rebuildRanges(): void {
     this.#ranges = [...this.#entries.keys()].map((start) => ({ start, end: start + 1 }));
   }
 }

@@ -109,7 +109,7 @@ export class ServicePublisher {
     const self = mesh.topology.self.name;
     // Ignore peers that run Weave Net 2, because they can neither publish nor use Service records.
     const peers = [...mesh.topology.peers.keys()].filter(
-      (peer) => peer !== self && mesh.canReach(peer) && mesh.records.isOrigin(peer),
+      (peer) => peer !== self && mesh.canReach(peer) && mesh.records.publishesRecords(peer),
     );
     const isClusterNode = (peer: PeerName): boolean => isNode(formatPeerName(peer));
     const nodes = peers.filter(isClusterNode);

@@ -53,7 +53,7 @@ export const DIGEST_PROTOCOL_VERSION = '4';
 export const DIGEST_CHANNEL_NAME = 'digests';
 
 const STEPS = ['compare', 'ask', 'want', 'whole', 'others'] as const;
-type Step = (typeof STEPS)[number];
+type DigestSyncStep = (typeof STEPS)[number];
 
 /**
  * The target number of digests in each bucket. Peers first compare one checksum per bucket, and
@@ -78,18 +78,18 @@ const MAX_WANTED = 65_536;
 const MAX_PENDING_MESSAGES = 256;
 const NO_PARTS: DigestSyncState = { digests: () => new Map(), stateOf: () => null };
 
-interface Message {
-  readonly step: Step;
+interface DigestSyncMessage {
+  readonly step: DigestSyncStep;
   readonly channel: PartialGossipChannel | string;
   /** The number of hash buckets into which the digests are grouped. */
-  readonly count: number;
+  readonly bucketCount: number;
   /**
    * In an `ask` message, the numbers of the buckets that differ. In a `want` message, the keys of
    * the requested state parts.
    */
-  readonly chosen: ReadonlySet<number>;
+  readonly differingBuckets: ReadonlySet<number>;
   /** The names of the gossip channels whose state has already been compared with this neighbour. */
-  readonly done?: readonly string[];
+  readonly comparedChannels?: readonly string[];
 }
 
 /**
@@ -98,9 +98,9 @@ interface Message {
  */
 class PendingDigests implements GossipData {
   /** The queued messages, keyed by message type and channel name. */
-  readonly #messages: ReadonlyMap<string, Message>;
+  readonly #messages: ReadonlyMap<string, DigestSyncMessage>;
 
-  constructor(messages: ReadonlyMap<string, Message>) {
+  constructor(messages: ReadonlyMap<string, DigestSyncMessage>) {
     this.#messages = messages;
   }
 
@@ -110,7 +110,8 @@ class PendingDigests implements GossipData {
    */
   *encode(): Iterable<Uint8Array> {
     const all = [...this.#messages.values()];
-    const isFirst = ({ step, count }: Message): boolean => step === 'compare' && count === 1;
+    const isFirst = ({ step, bucketCount }: DigestSyncMessage): boolean =>
+      step === 'compare' && bucketCount === 1;
     const first = concatBytes(
       ...all.filter(isFirst).slice(0, MAX_BATCHED_COMPARES).map(encodeMessage),
     );
@@ -123,9 +124,11 @@ class PendingDigests implements GossipData {
     for (const [key, message] of (other as PendingDigests).#messages) {
       const known = merged.get(key);
       if (known === undefined && merged.size >= MAX_PENDING_MESSAGES) continue;
-      const isSimilar = known !== undefined && known.count === message.count;
-      const chosen = isSimilar ? boundedUnion(known.chosen, message.chosen) : message.chosen;
-      merged.set(key, { ...message, chosen });
+      const isSimilar = known !== undefined && known.bucketCount === message.bucketCount;
+      const differingBuckets = isSimilar
+        ? boundedUnion(known.differingBuckets, message.differingBuckets)
+        : message.differingBuckets;
+      merged.set(key, { ...message, differingBuckets });
     }
     return new PendingDigests(merged);
   }
@@ -145,28 +148,39 @@ export interface DigestResponse {
  * Returns whether the channel has any state to compare. If the channel has no state, this router
  * leaves it to the neighbour to start the comparison.
  */
-export const hasStateToCompare = ({ parts }: PartialGossipChannel): boolean =>
-  (parts?.digests().size ?? 0) > 0;
+export const hasStateToCompare = ({ digestSync }: PartialGossipChannel): boolean =>
+  (digestSync?.digests().size ?? 0) > 0;
 
 /** Creates the `compare` message that starts a comparison. */
-export const createDigestSyncRequest = (channel: PartialGossipChannel, count = 1): GossipData =>
-  toGossipData({ step: 'compare', channel, count, chosen: new Set() });
+export const createDigestSyncRequest = (
+  channel: PartialGossipChannel,
+  bucketCount = 1,
+): GossipData =>
+  toGossipData({ step: 'compare', channel, bucketCount, differingBuckets: new Set() });
 
 /**
  * Creates a message that asks the neighbour to start a digest comparison for the remaining gossip
- * channels. `done` lists the channels that have already been compared.
+ * channels. `comparedChannels` lists the channels that have already been compared.
  */
-export const createRemainingChannelsSyncRequest = (done: readonly string[]): GossipData =>
-  toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
+export const createRemainingChannelsSyncRequest = (
+  comparedChannels: readonly string[],
+): GossipData =>
+  toGossipData({
+    step: 'others',
+    channel: '',
+    bucketCount: 0,
+    differingBuckets: new Set(),
+    comparedChannels,
+  });
 
 /** Creates a `want` message, which asks a neighbour to send the state parts with the given keys. */
 export const createStateRequestForKeys = (
   channel: PartialGossipChannel,
   keys: ReadonlySet<number>,
-): GossipData => toGossipData({ step: 'want', channel, count: 0, chosen: keys });
+): GossipData => toGossipData({ step: 'want', channel, bucketCount: 0, differingBuckets: keys });
 
-function bucketsFor({ parts }: PartialGossipChannel): number {
-  const wanted = Math.ceil((parts?.digests().size ?? 0) / PARTS_PER_BUCKET);
+function bucketsFor({ digestSync }: PartialGossipChannel): number {
+  const wanted = Math.ceil((digestSync?.digests().size ?? 0) / PARTS_PER_BUCKET);
   return Math.min(2 ** Math.ceil(Math.log2(Math.max(1, wanted))), MAX_BUCKETS);
 }
 
@@ -210,35 +224,43 @@ function respondToStep(
   if (step === 'want') {
     const keys = new Set<number>();
     while (reader.remainingBytes > 0) keys.add(reader.u48be());
-    return { ...nothing, state: channel?.parts?.stateOf(keys) ?? null };
+    return { ...nothing, state: channel?.digestSync?.stateOf(keys) ?? null };
   }
-  const count = reader.u16be();
-  if (count === 0 || count > MAX_BUCKETS) throw invalid(`${count} buckets`);
-  const chosen = new Set<number>();
-  if (channel?.parts === undefined) {
-    reader.bytes(step === 'compare' ? 8 * count : reader.remainingBytes);
+  const bucketCount = reader.u16be();
+  if (bucketCount === 0 || bucketCount > MAX_BUCKETS) throw invalid(`${bucketCount} buckets`);
+  const differingBuckets = new Set<number>();
+  if (channel?.digestSync === undefined) {
+    reader.bytes(step === 'compare' ? 8 * bucketCount : reader.remainingBytes);
     // This router cannot compare digests for the channel, so request the channel's complete state.
     // Even if this router does not use the state, it may be the only relay to peers that do.
-    return { ...nothing, reply: toGossipData({ step: 'whole', channel: name, count, chosen }) };
+    return {
+      ...nothing,
+      reply: toGossipData({ step: 'whole', channel: name, bucketCount, differingBuckets }),
+    };
   }
-  const localDigests = channel.parts.digests();
+  const localDigests = channel.digestSync.digests();
   if (step === 'compare') {
-    const sums = bucketSums(localDigests, count);
-    for (let i = 0; i < count; i++) if (reader.u64be() !== sums[i]) chosen.add(i);
-    if (chosen.size === 0) {
-      channel.parts.onMatch?.();
+    const sums = bucketSums(localDigests, bucketCount);
+    for (let i = 0; i < bucketCount; i++) if (reader.u64be() !== sums[i]) differingBuckets.add(i);
+    if (differingBuckets.size === 0) {
+      channel.digestSync.onDigestsMatch?.();
       return nothing;
     }
     const buckets = bucketsFor(channel);
-    if (count < buckets) return { ...nothing, reply: createDigestSyncRequest(channel, buckets) };
-    return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };
+    if (bucketCount < buckets)
+      return { ...nothing, reply: createDigestSyncRequest(channel, buckets) };
+    return {
+      ...nothing,
+      reply: toGossipData({ step: 'ask', channel, bucketCount, differingBuckets }),
+    };
   }
-  for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
+  for (let left = reader.u16be(); left > 0; left--) differingBuckets.add(reader.u16be());
   const remoteDigests = new Map<number, bigint>();
   while (reader.remainingBytes > 0) remoteDigests.set(reader.u48be(), reader.u64be());
   const lacking = new Set<number>();
   for (const [key, digest] of localDigests) {
-    if (chosen.has(bucketOf(key, count)) && remoteDigests.get(key) !== digest) lacking.add(key);
+    if (differingBuckets.has(bucketOf(key, bucketCount)) && remoteDigests.get(key) !== digest)
+      lacking.add(key);
   }
   const wanted = new Set<number>();
   for (const [key, digest] of remoteDigests) {
@@ -248,7 +270,7 @@ function respondToStep(
     // learns of the deletion.
     if (!localDigests.has(key)) lacking.add(key);
   }
-  const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);
+  const state = lacking.size === 0 ? null : channel.digestSync.stateOf(lacking);
   return {
     channel: name,
     state,
@@ -267,40 +289,40 @@ function boundedUnion(some: ReadonlySet<number>, others: ReadonlySet<number>): R
 
 const merged = (all: GossipData | null, next: GossipData): GossipData => all?.merge(next) ?? next;
 
-function toGossipData(message: Message): GossipData {
+function toGossipData(message: DigestSyncMessage): GossipData {
   return new PendingDigests(new Map([[`${message.step} ${nameOf(message)}`, message]]));
 }
 
-const nameOf = ({ channel }: Message): string =>
+const nameOf = ({ channel }: DigestSyncMessage): string =>
   typeof channel === 'string' ? channel : channel.name;
 
-function encodeMessage(message: Message): Uint8Array {
-  const { step, channel, count, chosen } = message;
+function encodeMessage(message: DigestSyncMessage): Uint8Array {
+  const { step, channel, bucketCount, differingBuckets } = message;
   const name = encodeUtf8(nameOf(message));
   const writer = new ByteWriter().u8(STEPS.indexOf(step)).u8(name.length).bytes(name);
   if (step === 'whole') return writer.finish();
   if (step === 'others') {
-    for (const other of message.done ?? []) {
+    for (const other of message.comparedChannels ?? []) {
       const bytes = encodeUtf8(other);
       writer.u8(bytes.length).bytes(bytes);
     }
     return writer.finish();
   }
   if (step === 'want') {
-    for (const key of chosen) writer.u48be(key);
+    for (const key of differingBuckets) writer.u48be(key);
     return writer.finish();
   }
-  const { parts = NO_PARTS } = channel as PartialGossipChannel;
-  const digests = parts.digests();
-  writer.u16be(count);
+  const { digestSync = NO_PARTS } = channel as PartialGossipChannel;
+  const digests = digestSync.digests();
+  writer.u16be(bucketCount);
   if (step === 'compare') {
-    for (const sum of bucketSums(digests, count)) writer.u64be(sum);
+    for (const sum of bucketSums(digests, bucketCount)) writer.u64be(sum);
     return writer.finish();
   }
-  writer.u16be(chosen.size);
-  for (const bucket of chosen) writer.u16be(bucket);
+  writer.u16be(differingBuckets.size);
+  for (const bucket of differingBuckets) writer.u16be(bucket);
   for (const [key, digest] of digests) {
-    if (chosen.has(bucketOf(key, count))) writer.u48be(key).u64be(digest);
+    if (differingBuckets.has(bucketOf(key, bucketCount))) writer.u48be(key).u64be(digest);
   }
   return writer.finish();
 }

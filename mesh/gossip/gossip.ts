@@ -76,9 +76,9 @@ export interface GossipDeps {
    * Returns the neighbours that have few connections. Gossip is always sent to them, because they
    * could easily be missed when recipients are chosen at random.
    */
-  fewLinked(): readonly PeerName[];
+  poorlyConnectedNeighbours(): readonly PeerName[];
   /** Returns the ID of the admitted connection to a neighbour. */
-  connectionTo(peer: PeerName): number | undefined;
+  connIdOf(peer: PeerName): number | undefined;
   /** Called when a channel throws while processing a message. */
   onError(connId: number, message: GossipMessage, error: unknown, nowMs: number): void;
 }
@@ -105,13 +105,13 @@ export class Gossip {
    * Rate limiters for digest replies, keyed by connection ID. Only connections that support digests
    * have an entry. The size of the map is limited by the number of admitted connections.
    */
-  readonly #comparing = new Map<number, TokenBucket>();
+  readonly #digestReplyLimiters = new Map<number, TokenBucket>();
   /**
    * IDs of the connections that have gossip waiting to be sent. The size of the set is limited by
    * the number of admitted connections.
    */
-  readonly #pending = new Set<number>();
-  readonly #large = new LargeMessageQueue();
+  readonly #pendingConnIds = new Set<number>();
+  readonly #largeMessages = new LargeMessageQueue();
   readonly #initialSync = new InitialSyncTracker();
   readonly #counters = {
     'gossip-received': 0,
@@ -149,19 +149,24 @@ export class Gossip {
       unicast: (destination, payload) =>
         this.#sendUnicast(channel.name, this.#localPeer, destination, payload, null),
       broadcast: (data) => this.#spreadBroadcast(channel.name, this.#localPeer, data),
-      neighbours: (data) => this.#spreadGossip(channel.name, null, data),
-      neighbour: (peer, data) => this.#queueTo(peer)?.offerGossip(channel.name, data),
+      sendToRandomNeighbours: (data) => this.#spreadGossip(channel.name, null, data),
+      sendToNeighbour: (peer, data) => this.#queueTo(peer)?.offerGossip(channel.name, data),
       spreadLimited: (data, count) => this.#spreadGossip(channel.name, null, data, count),
-      compare: (peers) => {
-        const chosen = peers === null ? null : [...peers].map(this.#deps.connectionTo);
-        for (const connId of chosen ?? this.#comparing.keys()) {
-          if (connId !== undefined && this.#comparing.has(connId)) this.#compare(connId, channel);
+      compareDigests: (peers) => {
+        const chosen = peers === null ? null : [...peers].map(this.#deps.connIdOf);
+        for (const connId of chosen ?? this.#digestReplyLimiters.keys()) {
+          if (connId !== undefined && this.#digestReplyLimiters.has(connId))
+            this.#startDigestSync(connId, channel);
         }
       },
-      fetch: (peer, keys) => {
-        const connId = this.#deps.connectionTo(peer);
-        if (connId === undefined || !this.#comparing.has(connId)) return;
-        this.#offerState(connId, DIGEST_CHANNEL_NAME, createStateRequestForKeys(channel, keys));
+      requestStateParts: (peer, keys) => {
+        const connId = this.#deps.connIdOf(peer);
+        if (connId === undefined || !this.#digestReplyLimiters.has(connId)) return;
+        this.#queueStateForConnection(
+          connId,
+          DIGEST_CHANNEL_NAME,
+          createStateRequestForKeys(channel, keys),
+        );
       },
     };
   }
@@ -174,15 +179,16 @@ export class Gossip {
     const options = { localPeer: this.#localPeer, isShort: comparesDigests };
     if (this.#queues.size === 0) this.#initialSync.start(nowMs);
     this.#queues.set(connId, new GossipSendQueue(options));
-    if (comparesDigests) this.#comparing.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
+    if (comparesDigests)
+      this.#digestReplyLimiters.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
   }
 
   /** Removes a connection and drops its pending data. */
   removeConnection(connId: number): void {
     this.#queues.delete(connId);
-    this.#comparing.delete(connId);
-    this.#pending.delete(connId);
-    this.#large.forget(connId);
+    this.#digestReplyLimiters.delete(connId);
+    this.#pendingConnIds.delete(connId);
+    this.#largeMessages.forget(connId);
   }
 
   /**
@@ -192,18 +198,23 @@ export class Gossip {
    * @param needsFullState Whether the neighbour was previously unreachable or has restarted.
    */
   syncNewConnection(connId: number, isInitiator: boolean, needsFullState: boolean): void {
-    const compares = this.#comparing.has(connId);
+    const compares = this.#digestReplyLimiters.has(connId);
     const compared: string[] = [];
     for (const channel of this.#channels.values()) {
-      if (compares && channel.parts !== undefined) {
-        if (channel.startsOwnComparison !== true && !hasStateToCompare(channel)) continue;
+      if (compares && channel.digestSync !== undefined) {
+        if (channel.startsOwnDigestSync !== true && !hasStateToCompare(channel)) continue;
         compared.push(channel.name);
-        if (isInitiator && channel.startsOwnComparison !== true) this.#compare(connId, channel);
+        if (isInitiator && channel.startsOwnDigestSync !== true)
+          this.#startDigestSync(connId, channel);
       } else if (needsFullState)
-        this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
+        this.#queueStateForConnection(connId, channel.name, channel.completeState?.() ?? null);
     }
     if (compares && isInitiator)
-      this.#offerState(connId, DIGEST_CHANNEL_NAME, createRemainingChannelsSyncRequest(compared));
+      this.#queueStateForConnection(
+        connId,
+        DIGEST_CHANNEL_NAME,
+        createRemainingChannelsSyncRequest(compared),
+      );
   }
 
   /**
@@ -214,16 +225,16 @@ export class Gossip {
     let compared = 0;
     const states = new Map<PartialGossipChannel, GossipData | null>();
     for (const peer of this.#deps.routes().randomNeighbours(null)) {
-      const connId = this.#deps.connectionTo(peer);
+      const connId = this.#deps.connIdOf(peer);
       if (connId === undefined) continue;
-      const compares = this.#comparing.has(connId);
+      const compares = this.#digestReplyLimiters.has(connId);
       if (compares && compared++ >= COMPARED_NEIGHBOURS) continue;
       for (const channel of this.#channels.values()) {
-        if (compares) this.#compare(connId, channel);
+        if (compares) this.#startDigestSync(connId, channel);
         else {
           const state = states.get(channel) ?? channel.completeState?.() ?? null;
           states.set(channel, state);
-          this.#offerState(connId, channel.name, state);
+          this.#queueStateForConnection(connId, channel.name, state);
         }
       }
     }
@@ -233,19 +244,21 @@ export class Gossip {
   handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
     const { kind, channel, payload } = message;
     const isLarge = payload.length >= LARGE_GOSSIP_THRESHOLD_BYTES && kind !== 'unicast';
-    const cut = isLarge ? this.#channels.get(channel)?.cut : undefined;
+    const cut = isLarge ? this.#channels.get(channel)?.splitPayload : undefined;
     if (cut === undefined) this.#process(connId, message, () => message, nowMs);
-    else if (!this.#large.add(connId, message, cut)) this.#counters['gossip-large-dropped']++;
+    else if (!this.#largeMessages.add(connId, message, cut))
+      this.#counters['gossip-large-dropped']++;
   }
 
   /** Whether chunks of large messages are waiting to be processed by `handleTimeout`. */
-  get hasMore(): boolean {
-    return !this.#large.isEmpty;
+  get hasUnprocessedChunks(): boolean {
+    return !this.#largeMessages.isEmpty;
   }
 
   nextTimeout(nowMs: number): TimerDeadline | null {
-    if (this.hasMore) return { atMs: nowMs, reason: 'next chunk of a large gossip message' };
-    const atMs = this.#initialSync.dueMs;
+    if (this.hasUnprocessedChunks)
+      return { atMs: nowMs, reason: 'next chunk of a large gossip message' };
+    const atMs = this.#initialSync.nextFinishAtMs;
     return atMs === Infinity ? null : { atMs, reason: 'end of the initial synchronisation' };
   }
 
@@ -253,9 +266,9 @@ export class Gossip {
   handleTimeout(nowMs: number): void {
     for (const name of this.#initialSync.takeFinished(nowMs)) {
       const channel = this.#channels.get(name) as PartialGossipChannel;
-      for (const connId of this.#comparing.keys()) this.#compare(connId, channel);
+      for (const connId of this.#digestReplyLimiters.keys()) this.#startDigestSync(connId, channel);
     }
-    const next = this.#large.next();
+    const next = this.#largeMessages.takeNextChunk();
     if (next !== null) this.#process(next.connId, next.message, next.read, nowMs);
   }
 
@@ -292,19 +305,19 @@ export class Gossip {
     else this.#handleBroadcast(channel, source, payload, nowMs);
   }
 
-  /** Returns the connections for which `next` may return a message. */
+  /** Returns the connections for which `takeNextMessage` may return a message. */
   pendingConnections(): IterableIterator<number> {
-    return this.#pending.values();
+    return this.#pendingConnIds.values();
   }
 
   /** Returns the next message to send on the connection, or null if there is none. */
-  next(connId: number): GossipMessage | null {
+  takeNextMessage(connId: number): GossipMessage | null {
     const queue = this.#queues.get(connId);
     if (queue === undefined) return null;
     for (;;) {
-      const message = queue.next();
+      const message = queue.takeNextMessage();
       if (message === null) {
-        this.#pending.delete(connId);
+        this.#pendingConnIds.delete(connId);
         return null;
       }
       const bytes = message.payload.length + Buffer.byteLength(message.channel) + ENVELOPE_BYTES;
@@ -326,58 +339,60 @@ export class Gossip {
    */
   shedExcess(): void {
     let total = 0;
-    for (const connId of this.#pending) total += this.#queues.get(connId)?.heldBytes ?? 0;
+    for (const connId of this.#pendingConnIds)
+      total += this.#queues.get(connId)?.bufferedBytes ?? 0;
     while (total > MAX_PENDING_GOSSIP_BYTES) {
       let most: GossipSendQueue | undefined;
-      for (const connId of this.#pending) {
+      for (const connId of this.#pendingConnIds) {
         const queue = this.#queues.get(connId);
-        if (queue !== undefined && queue.heldBytes > (most?.heldBytes ?? 0)) most = queue;
+        if (queue !== undefined && queue.bufferedBytes > (most?.bufferedBytes ?? 0)) most = queue;
       }
-      const before = most?.heldBytes ?? 0;
-      if (most?.shed() !== true) return;
+      const before = most?.bufferedBytes ?? 0;
+      if (most?.dropOldest() !== true) return;
       this.#counters['gossip-shed']++;
-      total -= before - most.heldBytes;
+      total -= before - most.bufferedBytes;
     }
   }
 
-  #compare(connId: number, channel: PartialGossipChannel): void {
-    if (channel.parts === undefined) {
-      this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
+  #startDigestSync(connId: number, channel: PartialGossipChannel): void {
+    if (channel.digestSync === undefined) {
+      this.#queueStateForConnection(connId, channel.name, channel.completeState?.() ?? null);
     } else if (!this.#initialSync.isDownloading(channel.name) && hasStateToCompare(channel)) {
-      this.#offerState(connId, DIGEST_CHANNEL_NAME, createDigestSyncRequest(channel));
+      this.#queueStateForConnection(connId, DIGEST_CHANNEL_NAME, createDigestSyncRequest(channel));
     }
   }
 
-  #offerState(connId: number, name: string, data: GossipData | null): void {
+  #queueStateForConnection(connId: number, name: string, data: GossipData | null): void {
     if (data !== null) this.#queueOf(connId)?.offerGossip(name, data);
   }
 
   #handleDigests(connId: number, payload: Uint8Array, nowMs: number): void {
-    if (!this.#comparing.has(connId)) return;
+    if (!this.#digestReplyLimiters.has(connId)) return;
     this.#counters['gossip-digests-received']++;
-    if (this.#comparing.get(connId)?.tryTake(nowMs) !== true) {
+    if (this.#digestReplyLimiters.get(connId)?.tryTake(nowMs) !== true) {
       this.#counters['gossip-digests-too-often']++;
       return;
     }
     for (const { channel, state, reply } of respondToDigests(payload, this.#channels)) {
       if (state !== null) this.#counters['gossip-digests-different']++;
-      this.#offerState(connId, channel, state);
-      this.#offerState(connId, DIGEST_CHANNEL_NAME, reply);
+      this.#queueStateForConnection(connId, channel, state);
+      this.#queueStateForConnection(connId, DIGEST_CHANNEL_NAME, reply);
     }
   }
 
   #handleGossip(name: string, sender: PeerName, payload: Uint8Array, nowMs: number): void {
     this.#counters['gossip-received']++;
-    const channel = this.#channel(name, nowMs);
-    const partCount = channel?.parts?.count?.();
+    const channel = this.#findChannel(name, nowMs);
+    const partCount = channel?.digestSync?.partCount?.();
     const update = channel?.onGossip?.(payload, sender, nowMs) ?? null;
-    if (channel?.parts?.count?.() !== partCount) this.#initialSync.noteUpdate(name, nowMs);
+    if (channel?.digestSync?.partCount?.() !== partCount) this.#initialSync.noteUpdate(name, nowMs);
     if (update !== null) this.#spreadGossip(name, sender, update);
   }
 
   #handleBroadcast(name: string, source: PeerName, payload: Uint8Array, nowMs: number): void {
     this.#counters['gossip-broadcasts-received']++;
-    const update = this.#channel(name, nowMs)?.onGossipBroadcast?.(payload, source, nowMs) ?? null;
+    const update =
+      this.#findChannel(name, nowMs)?.onGossipBroadcast?.(payload, source, nowMs) ?? null;
     if (update !== null) this.#spreadBroadcast(name, source, update);
   }
 
@@ -391,7 +406,7 @@ export class Gossip {
   ): void {
     this.#counters['gossip-unicasts-received']++;
     if (destination === this.#localPeer) {
-      this.#channel(name, nowMs)?.onGossipUnicast?.(payload, source, nowMs);
+      this.#findChannel(name, nowMs)?.onGossipUnicast?.(payload, source, nowMs);
       return;
     }
     const sent = this.#sendUnicast(name, source, destination, payload, connId);
@@ -412,7 +427,7 @@ export class Gossip {
     data: GossipData,
     maxCompared = Number.POSITIVE_INFINITY,
   ): void {
-    const chosen = new Set(this.#deps.fewLinked());
+    const chosen = new Set(this.#deps.poorlyConnectedNeighbours());
     for (const peer of this.#deps.routes().randomNeighbours(exclude)) chosen.add(peer);
     if (exclude !== null) chosen.delete(exclude);
     const isPostponed = data.isUrgent !== true && this.#initialSync.isDownloading(name);
@@ -420,11 +435,16 @@ export class Gossip {
     const channel = isBulk ? this.#channels.get(name) : undefined;
     let compared = 0;
     for (const peer of chosen) {
-      const connId = this.#deps.connectionTo(peer);
+      const connId = this.#deps.connIdOf(peer);
       if (connId === undefined) continue;
-      if (channel !== undefined && this.#comparing.has(connId)) {
-        if (compared++ < maxCompared) this.#compare(connId, channel);
-      } else this.#offerState(connId, name, data.newTo === undefined ? data : data.newTo(peer));
+      if (channel !== undefined && this.#digestReplyLimiters.has(connId)) {
+        if (compared++ < maxCompared) this.#startDigestSync(connId, channel);
+      } else
+        this.#queueStateForConnection(
+          connId,
+          name,
+          data.filterForNeighbour === undefined ? data : data.filterForNeighbour(peer),
+        );
     }
   }
 
@@ -447,7 +467,7 @@ export class Gossip {
     cameFrom: number | null,
   ): boolean {
     const hop = this.#deps.routes().unicastHop(destination, cameFrom === null);
-    const connId = hop === undefined ? undefined : this.#deps.connectionTo(hop);
+    const connId = hop === undefined ? undefined : this.#deps.connIdOf(hop);
     const queue = connId === undefined ? undefined : this.#queueOf(connId);
     if (queue === undefined) {
       this.#counters['gossip-unicasts-no-route']++;
@@ -463,14 +483,14 @@ export class Gossip {
   }
 
   #queueTo(peer: PeerName): GossipSendQueue | undefined {
-    const connId = this.#deps.connectionTo(peer);
+    const connId = this.#deps.connIdOf(peer);
     return connId === undefined ? undefined : this.#queueOf(connId);
   }
 
   /** Returns a connection's queue and marks the connection as having pending data. */
   #queueOf(connId: number): GossipSendQueue | undefined {
     const queue = this.#queues.get(connId);
-    if (queue !== undefined) this.#pending.add(connId);
+    if (queue !== undefined) this.#pendingConnIds.add(connId);
     return queue;
   }
 
@@ -479,7 +499,7 @@ export class Gossip {
    * only relays messages, and creates it if necessary. Returns undefined if MAX_RELAY_ONLY_CHANNELS
    * has been reached.
    */
-  #channel(name: string, nowMs: number): PartialGossipChannel | undefined {
+  #findChannel(name: string, nowMs: number): PartialGossipChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
     if (
@@ -488,8 +508,8 @@ export class Gossip {
     ) {
       // Make room by removing idle relay-only channels. This is safe, because the hashes that they
       // keep for duplicate detection have expired.
-      for (const { name: other, usedMs } of this.#relayOnlyChannels.values()) {
-        if (nowMs - usedMs > RELAY_DEDUP_WINDOW_MS) this.#relayOnlyChannels.delete(other);
+      for (const { name: other, lastUsedAtMs } of this.#relayOnlyChannels.values()) {
+        if (nowMs - lastUsedAtMs > RELAY_DEDUP_WINDOW_MS) this.#relayOnlyChannels.delete(other);
       }
     }
     let relay = this.#relayOnlyChannels.get(name);
@@ -501,7 +521,7 @@ export class Gossip {
       relay = new RelayOnlyGossipChannel(name);
       this.#relayOnlyChannels.set(name, relay);
     }
-    relay.usedMs = nowMs;
+    relay.lastUsedAtMs = nowMs;
     return relay;
   }
 }

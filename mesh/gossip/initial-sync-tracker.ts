@@ -44,7 +44,7 @@ export class InitialSyncTracker {
   }
 
   /** The time at which to call `takeFinished`, or Infinity if no initial sync is in progress. */
-  get dueMs(): number {
+  get nextFinishAtMs(): number {
     let dueMs = Number.POSITIVE_INFINITY;
     for (const { updates, endMs } of this.#bursts.values()) {
       if (updates >= MIN_UPDATES) dueMs = Math.min(dueMs, endMs);

@@ -1,7 +1,7 @@
 /**
  * Queues gossip messages that are too large to process in one go, such as the complete state of a
  * large network from a legacy peer. The channel splits each message into chunks
- * (`GossipChannel.cut`), and the event loop runs between chunks.
+ * (`GossipChannel.splitPayload`), and the event loop runs between chunks.
  */
 import type { GossipMessage } from '../control-message.js';
 import type { PartialGossipChannel } from '../gossip-channel.js';
@@ -17,7 +17,7 @@ export const LARGE_GOSSIP_THRESHOLD_BYTES = 64 * 1024;
  */
 const MAX_LARGE_BYTES = 64 * 1024 * 1024;
 
-interface Waiting {
+interface QueuedLargeMessage {
   readonly message: GossipMessage;
   readonly parts: Iterator<Uint8Array>;
   readonly bytes: number;
@@ -27,33 +27,33 @@ export class LargeMessageQueue {
   /**
    * Queued messages by connection, in round-robin order. At most MAX_LARGE_BYTES bytes are stored.
    */
-  readonly #waiting = new Map<number, Waiting[]>();
+  readonly #queuesByConnId = new Map<number, QueuedLargeMessage[]>();
 
   get isEmpty(): boolean {
-    return this.#waiting.size === 0;
+    return this.#queuesByConnId.size === 0;
   }
 
   /** Queues a message. Returns false if the queue limit was exceeded and a message was dropped. */
   add(
     connId: number,
     message: GossipMessage,
-    cut: NonNullable<PartialGossipChannel['cut']>,
+    cut: NonNullable<PartialGossipChannel['splitPayload']>,
   ): boolean {
     // Copy the payload, because it is a view of a shared buffer.
     const payload = new Uint8Array(message.payload);
-    const list = this.#waiting.get(connId) ?? [];
+    const list = this.#queuesByConnId.get(connId) ?? [];
     const parts = cut(payload)[Symbol.iterator]();
     list.push({ message, parts, bytes: payload.length });
-    this.#waiting.set(connId, list);
-    const sizes = [...this.#waiting].map(([id, all]) => ({ id, bytes: sizeOf(all) }));
+    this.#queuesByConnId.set(connId, list);
+    const sizes = [...this.#queuesByConnId].map(([id, all]) => ({ id, bytes: sizeOf(all) }));
     if (sizes.reduce((sum, { bytes }) => sum + bytes, 0) <= MAX_LARGE_BYTES) return true;
     const [most] = sizes.sort((a, b) => b.bytes - a.bytes);
-    this.#waiting.get(most?.id ?? connId)?.pop();
+    this.#queuesByConnId.get(most?.id ?? connId)?.pop();
     return false;
   }
 
   forget(connId: number): void {
-    this.#waiting.delete(connId);
+    this.#queuesByConnId.delete(connId);
   }
 
   /**
@@ -63,16 +63,16 @@ export class LargeMessageQueue {
    * Call `read` on the result to get the next chunk of the message. `read` returns null after the
    * last chunk, and throws DecodeError if the rest of the message is malformed.
    */
-  next(): {
+  takeNextChunk(): {
     readonly connId: number;
     readonly message: GossipMessage;
     readonly read: () => GossipMessage | null;
   } | null {
-    for (const [connId, list] of this.#waiting) {
-      this.#waiting.delete(connId);
+    for (const [connId, list] of this.#queuesByConnId) {
+      this.#queuesByConnId.delete(connId);
       const [first] = list;
       if (first === undefined) continue;
-      this.#waiting.set(connId, list);
+      this.#queuesByConnId.set(connId, list);
       const read = (): GossipMessage | null => {
         list.shift();
         const { done, value: payload } = first.parts.next();
@@ -86,5 +86,5 @@ export class LargeMessageQueue {
   }
 }
 
-const sizeOf = (list: readonly Waiting[]): number =>
+const sizeOf = (list: readonly QueuedLargeMessage[]): number =>
   list.reduce((sum, { bytes }) => sum + bytes, 0);

@@ -45,7 +45,7 @@ export class OpaqueGossipData implements GossipData {
     return this.#payloads;
   }
 
-  get heldBytes(): number {
+  get bufferedBytes(): number {
     return this.#bytes;
   }
 
@@ -73,30 +73,31 @@ export class OpaqueGossipData implements GossipData {
 export class RelayOnlyGossipChannel implements PartialGossipChannel {
   readonly name: string;
   /** The time at which the last message for this channel arrived. */
-  usedMs = 0;
+  lastUsedAtMs = 0;
   /**
    * The time at which each payload hash was first seen, oldest first. The map holds at most
    * MAX_SEEN_PAYLOAD_HASHES entries.
    */
-  readonly #remembered = new Map<string, number>();
+  readonly #seenAtMsByHash = new Map<string, number>();
 
   constructor(name: string) {
     this.name = name;
   }
 
-  get rememberedCount(): number {
-    return this.#remembered.size;
+  get seenHashCount(): number {
+    return this.#seenAtMsByHash.size;
   }
 
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): OpaqueGossipData | null {
     const digest = createHash('sha256').update(payload).digest('base64');
-    if (nowMs - (this.#remembered.get(digest) ?? -Infinity) <= RELAY_DEDUP_WINDOW_MS) return null;
-    for (const [old, sinceMs] of this.#remembered) {
+    if (nowMs - (this.#seenAtMsByHash.get(digest) ?? -Infinity) <= RELAY_DEDUP_WINDOW_MS)
+      return null;
+    for (const [old, sinceMs] of this.#seenAtMsByHash) {
       const expired = nowMs - sinceMs > RELAY_DEDUP_WINDOW_MS;
-      if (!expired && this.#remembered.size < MAX_SEEN_PAYLOAD_HASHES) break;
-      this.#remembered.delete(old);
+      if (!expired && this.#seenAtMsByHash.size < MAX_SEEN_PAYLOAD_HASHES) break;
+      this.#seenAtMsByHash.delete(old);
     }
-    this.#remembered.set(digest, nowMs);
+    this.#seenAtMsByHash.set(digest, nowMs);
     return new OpaqueGossipData(copyIfBackedByLargeBuffer(payload));
   }
 

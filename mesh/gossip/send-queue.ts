@@ -27,20 +27,20 @@ const MAX_UNICAST_BYTES = 16 * 1024 * 1024;
  */
 const UNICASTS_PER_TURN = 16;
 
-interface OutgoingHead {
+interface OutgoingGossipHeader {
   readonly kind: 'gossip' | 'broadcast';
   readonly channel: string;
   readonly source: PeerName;
 }
 
-interface Encoding {
-  readonly head: OutgoingHead;
+interface EncodingInProgress {
+  readonly header: OutgoingGossipHeader;
   readonly payloads: Iterator<Uint8Array>;
   /**
    * The size of the data in bytes. It counts towards the size of the send queue until the last
    * payload has been sent.
    */
-  readonly heldBytes: number;
+  readonly bufferedBytes: number;
 }
 
 interface ChannelSlots {
@@ -54,7 +54,7 @@ interface ChannelSlots {
 
 export class GossipSendQueue {
   readonly #localPeer: PeerName;
-  readonly #isShort: boolean;
+  readonly #usesCompactEncoding: boolean;
   /**
    * Pending data by channel name. The size of the map is limited by the number of registered
    * channels plus MAX_RELAY_ONLY_CHANNELS.
@@ -70,7 +70,7 @@ export class GossipSendQueue {
   /** The approximate number of bytes used by queued gossip and broadcasts on all channels. */
   #slotBytes = 0;
   /** The data currently being sent, which is encoded incrementally. */
-  #encoding: Encoding | null = null;
+  #encoding: EncodingInProgress | null = null;
 
   /**
    * Creates an empty queue.
@@ -78,28 +78,28 @@ export class GossipSendQueue {
    */
   constructor(options: { readonly localPeer: PeerName; readonly isShort?: boolean }) {
     this.#localPeer = options.localPeer;
-    this.#isShort = options.isShort ?? false;
+    this.#usesCompactEncoding = options.isShort ?? false;
   }
 
   /** Approximate memory used by all pending data. */
-  get heldBytes(): number {
+  get bufferedBytes(): number {
     return this.#unicastBytes + this.#slotBytes;
   }
 
   offerGossip(channel: string, data: GossipData): void {
-    const slots = this.#slots(channel);
-    const before = slots.gossip?.heldBytes ?? 0;
+    const slots = this.#slotsOf(channel);
+    const before = slots.gossip?.bufferedBytes ?? 0;
     slots.gossip = slots.gossip === null ? data : slots.gossip.merge(data);
-    this.#slotBytes += (slots.gossip.heldBytes ?? 0) - before;
+    this.#slotBytes += (slots.gossip.bufferedBytes ?? 0) - before;
   }
 
   offerBroadcast(channel: string, source: PeerName, data: GossipData): void {
-    const { broadcasts } = this.#slots(channel);
+    const { broadcasts } = this.#slotsOf(channel);
     const pending = broadcasts.get(source);
-    const before = pending?.heldBytes ?? 0;
+    const before = pending?.bufferedBytes ?? 0;
     const merged = pending === undefined ? data : pending.merge(data);
     broadcasts.set(source, merged);
-    this.#slotBytes += (merged.heldBytes ?? 0) - before;
+    this.#slotBytes += (merged.bufferedBytes ?? 0) - before;
   }
 
   /** Queues a unicast. Returns false and drops the message if the queue is full. */
@@ -123,7 +123,7 @@ export class GossipSendQueue {
    * Returns the next message to send, or null if the queue is empty. Updates that arrive while
    * earlier data is being sent are queued separately, and are not merged into that data.
    */
-  next(): GossipMessage | null {
+  takeNextMessage(): GossipMessage | null {
     const slotMessage = this.#unicastsInARow < UNICASTS_PER_TURN ? null : this.#nextFromSlots();
     if (slotMessage !== null) {
       this.#unicastsInARow = 0;
@@ -137,12 +137,12 @@ export class GossipSendQueue {
   }
 
   /** Drops the oldest pending data to free memory. Returns false if there is nothing to drop. */
-  shed(): boolean {
+  dropOldest(): boolean {
     for (const slots of this.#channels.values()) {
       const [oldest] = slots.broadcasts;
       if (oldest === undefined) continue;
       slots.broadcasts.delete(oldest[0]);
-      this.#slotBytes -= oldest[1].heldBytes ?? 0;
+      this.#slotBytes -= oldest[1].bufferedBytes ?? 0;
       return true;
     }
     const unicast = this.#unicasts.shift();
@@ -152,12 +152,12 @@ export class GossipSendQueue {
     }
     for (const slots of this.#channels.values()) {
       if (slots.gossip === null) continue;
-      this.#slotBytes -= slots.gossip.heldBytes ?? 0;
+      this.#slotBytes -= slots.gossip.bufferedBytes ?? 0;
       slots.gossip = null;
       return true;
     }
     if (this.#encoding === null) return false;
-    this.#slotBytes -= this.#encoding.heldBytes;
+    this.#slotBytes -= this.#encoding.bufferedBytes;
     this.#encoding = null;
     return true;
   }
@@ -170,8 +170,8 @@ export class GossipSendQueue {
         continue;
       }
       const { done, value: payload } = encoding.payloads.next();
-      if (!done) return { ...encoding.head, payload };
-      this.#slotBytes -= encoding.heldBytes;
+      if (!done) return { ...encoding.header, payload };
+      this.#slotBytes -= encoding.bufferedBytes;
       this.#encoding = null;
     }
   }
@@ -187,11 +187,11 @@ export class GossipSendQueue {
     const [broadcast] = slots.broadcasts;
     if (slots.gossip !== null) {
       const head = { kind: 'gossip', channel, source: this.#localPeer } as const;
-      this.#begin(head, slots.gossip);
+      this.#startEncoding(head, slots.gossip);
       slots.gossip = null;
     } else if (broadcast !== undefined) {
       const [source, data] = broadcast;
-      this.#begin({ kind: 'broadcast', channel, source }, data);
+      this.#startEncoding({ kind: 'broadcast', channel, source }, data);
       slots.broadcasts.delete(source);
     }
     // Move the channel to the back of the queue, so that a busy channel cannot starve the others.
@@ -200,14 +200,14 @@ export class GossipSendQueue {
     return true;
   }
 
-  #begin(head: OutgoingHead, data: GossipData): void {
-    const isShort = this.#isShort && head.kind === 'gossip';
-    const encoded = isShort ? data.encodeShort?.() : undefined;
+  #startEncoding(header: OutgoingGossipHeader, data: GossipData): void {
+    const isShort = this.#usesCompactEncoding && header.kind === 'gossip';
+    const encoded = isShort ? data.encodeCompact?.() : undefined;
     const payloads = (encoded ?? data.encode())[Symbol.iterator]();
-    this.#encoding = { head, payloads, heldBytes: data.heldBytes ?? 0 };
+    this.#encoding = { header, payloads, bufferedBytes: data.bufferedBytes ?? 0 };
   }
 
-  #slots(channel: string): ChannelSlots {
+  #slotsOf(channel: string): ChannelSlots {
     let slots = this.#channels.get(channel);
     if (slots === undefined) {
       slots = { gossip: null, broadcasts: new Map() };

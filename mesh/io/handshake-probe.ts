@@ -29,7 +29,7 @@ export interface HandshakeProbeOptions extends Pick<HandshakeOptions, 'minVersio
   /** Acceptable data plane ciphers, or null to skip the cipher check. */
   readonly ciphers: readonly Cipher[] | null;
   /** Source addresses, at most one per family. An empty list means any address. */
-  readonly addresses: readonly Ip[];
+  readonly sourceAddresses: readonly Ip[];
   /** Additional handshake features, as a real session would send them. */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
@@ -45,7 +45,14 @@ export type HandshakeProbeResult =
 /** Probes the router at `address` (`ip:port`). The returned promise never rejects. */
 export function probeHandshake(
   address: string,
-  { password, minVersion, maxVersion, ciphers, addresses, extraFeatures }: HandshakeProbeOptions,
+  {
+    password,
+    minVersion,
+    maxVersion,
+    ciphers,
+    sourceAddresses,
+    extraFeatures,
+  }: HandshakeProbeOptions,
   deps: { readonly random: Random },
 ): Promise<HandshakeProbeResult> {
   // Use a throwaway key, so that the remote router does not mistake the probe for a known host.
@@ -60,14 +67,14 @@ export function probeHandshake(
       maxVersion,
       identity: { name: UNKNOWN_PEER, nickname: '', uid: 0n, shortId: null },
       trustsRemote: false,
-      overlays: [],
+      transportNames: [],
       ciphers: [],
       extraFeatures,
     },
     deps,
   );
   const { ip, port } = parseEndpoint(address) ?? { ip: '0.0.0.0' as Ip, port: 0 };
-  const localAddress = addresses.find((own) => ipFamily(own) === ipFamily(ip));
+  const localAddress = sourceAddresses.find((own) => ipFamily(own) === ipFamily(ip));
   const socket = connect({ host: ip, port, ...(localAddress && { localAddress }) });
   const input = new InputBuffer();
   const flush = (): void => {

@@ -44,24 +44,27 @@ export class HappyEyeballs {
    * addresses.
    */
   readonly #attempts = new Map<Socket, NodeJS.Timeout>();
-  #next = 0;
-  #headStart: NodeJS.Timeout | undefined;
+  #nextAddressIndex = 0;
+  #nextAttemptTimer: NodeJS.Timeout | undefined;
   #failure: { readonly error: Error; readonly address: string } | null = null;
 
   constructor(options: HappyEyeballsOptions) {
     this.#options = options;
-    this.#begin();
+    this.#startNextAttempt();
   }
 
   /** Aborts all attempts and reports a timeout. */
-  giveUp(): void {
+  failWithTimeout(): void {
     const { addresses, onFailed } = this.#options;
     this.cancel();
-    onFailed(timeoutError(), addresses[Math.min(this.#next, addresses.length) - 1] ?? '');
+    onFailed(
+      timeoutError(),
+      addresses[Math.min(this.#nextAddressIndex, addresses.length) - 1] ?? '',
+    );
   }
 
   cancel(): void {
-    clearTimeout(this.#headStart);
+    clearTimeout(this.#nextAttemptTimer);
     for (const [socket, timer] of this.#attempts) {
       clearTimeout(timer);
       socket.destroy();
@@ -69,12 +72,12 @@ export class HappyEyeballs {
     this.#attempts.clear();
   }
 
-  #begin(): void {
+  #startNextAttempt(): void {
     const { addresses, timeoutMs, open, onConnected } = this.#options;
-    clearTimeout(this.#headStart);
-    const address = addresses[this.#next];
+    clearTimeout(this.#nextAttemptTimer);
+    const address = addresses[this.#nextAddressIndex];
     if (address === undefined) return;
-    this.#next += 1;
+    this.#nextAddressIndex += 1;
     const socket = open(address);
     const fail = (error: Error): void => this.#handleFailure(socket, error, address);
     // Keep this listener for the life of the socket. It ignores errors that occur after the
@@ -90,7 +93,10 @@ export class HappyEyeballs {
       this.cancel();
       onConnected(socket, address);
     });
-    this.#headStart = setTimeout(() => this.#begin(), CONNECTION_ATTEMPT_DELAY_MS);
+    this.#nextAttemptTimer = setTimeout(
+      () => this.#startNextAttempt(),
+      CONNECTION_ATTEMPT_DELAY_MS,
+    );
   }
 
   #handleFailure(socket: Socket, error: Error, address: string): void {
@@ -100,7 +106,7 @@ export class HappyEyeballs {
     if (this.#failure === null || errorRank(error) > errorRank(this.#failure.error)) {
       this.#failure = { error, address };
     }
-    this.#begin();
+    this.#startNextAttempt();
     if (this.#attempts.size === 0)
       this.#options.onFailed(this.#failure.error, this.#failure.address);
   }

@@ -19,7 +19,7 @@ const LAN_PORT = 6785;
 
 type Socket = ReturnType<typeof DgramAsPromised.createSocket>;
 
-interface Sender {
+interface SendingSocket {
   readonly socket: Socket;
   /** Resolves when the socket is bound and configured, or to false if that has failed. */
   readonly isReady: Promise<boolean>;
@@ -38,17 +38,17 @@ export interface LanDiscoverySocketsDeps {
 export class LanDiscoverySockets {
   readonly #deps: LanDiscoverySocketsDeps;
   /** The IPv4 receiving socket, shared by all interfaces. */
-  #receiver: Socket | null = null;
+  #ipv4Receiver: Socket | null = null;
   /**
    * IPv6 receiving sockets by interface, because link-local groups are scoped to one interface. The
    * size of the map is limited by the number of interfaces.
    */
-  readonly #receivers6 = new Map<string, Socket>();
+  readonly #ipv6Receivers = new Map<string, Socket>();
   /**
    * Sending sockets by local address. The size of the map is limited by the number of local
    * addresses.
    */
-  readonly #senders = new Map<Ip, Sender>();
+  readonly #senders = new Map<Ip, SendingSocket>();
 
   constructor(deps: LanDiscoverySocketsDeps) {
     this.#deps = deps;
@@ -67,7 +67,7 @@ export class LanDiscoverySockets {
       const text = `failed to listen on UDP port ${LAN_PORT} for LAN discovery: ${errorText(error)}`;
       throw new WeaveError('lan-listen-failed', text);
     }
-    this.#receiver = receiver;
+    this.#ipv4Receiver = receiver;
     this.#syncSockets();
   }
 
@@ -83,12 +83,12 @@ export class LanDiscoverySockets {
   }
 
   close(): void {
-    void this.#receiver?.close();
-    this.#receiver = null;
-    this.#closeOthers(new Set(), new Set());
+    void this.#ipv4Receiver?.close();
+    this.#ipv4Receiver = null;
+    this.#closeStaleSockets(new Set(), new Set());
   }
 
-  async #sendFrom(ip: Ip, { socket, isReady }: Sender, bytes: Uint8Array): Promise<void> {
+  async #sendFrom(ip: Ip, { socket, isReady }: SendingSocket, bytes: Uint8Array): Promise<void> {
     try {
       if (await isReady) await socket.send(bytes, LAN_PORT, isIpv6(ip) ? GROUP6 : GROUP);
     } catch (error) {
@@ -128,24 +128,24 @@ export class LanDiscoverySockets {
       ips.add(ip);
       if (isIpv6(ip)) links6.add(device);
     }
-    this.#closeOthers(ips, links6);
-    for (const address of addresses) if (!this.#senders.has(address.ip)) this.#add(address);
+    this.#closeStaleSockets(ips, links6);
+    for (const address of addresses) if (!this.#senders.has(address.ip)) this.#addSender(address);
   }
 
   /** Closes the senders whose address is not in `ips`, and the IPv6 receivers not in `links6`. */
-  #closeOthers(ips: ReadonlySet<Ip>, links6: ReadonlySet<string>): void {
+  #closeStaleSockets(ips: ReadonlySet<Ip>, links6: ReadonlySet<string>): void {
     for (const [ip, { socket }] of this.#senders) {
       if (!ips.has(ip) && this.#senders.delete(ip)) void socket.close();
     }
-    for (const [device, socket] of this.#receivers6) {
-      if (!links6.has(device) && this.#receivers6.delete(device)) void socket.close();
+    for (const [device, socket] of this.#ipv6Receivers) {
+      if (!links6.has(device) && this.#ipv6Receivers.delete(device)) void socket.close();
     }
   }
 
-  #add(address: LocalIpv6Address): void {
+  #addSender(address: LocalIpv6Address): void {
     const { ip, interfaceName: device } = address;
     if (isIpv6(ip)) this.#listenOn(device);
-    else this.#join(this.#receiver, GROUP, ip);
+    else this.#joinGroup(this.#ipv4Receiver, GROUP, ip);
     const socket = DgramAsPromised.createSocket(isIpv6(ip) ? 'udp6' : 'udp4').unref();
     this.#senders.set(ip, { socket, isReady: this.#bindSender(socket, address) });
   }
@@ -171,17 +171,17 @@ export class LanDiscoverySockets {
   }
 
   #listenOn(device: string): void {
-    if (this.#receivers6.has(device)) return;
+    if (this.#ipv6Receivers.has(device)) return;
     const receiver = this.#makeReceiver('udp6').unref();
-    this.#receivers6.set(device, receiver);
+    this.#ipv6Receivers.set(device, receiver);
     receiver.bind(LAN_PORT, `${GROUP6}%${device}`).then(
-      () => this.#join(receiver, GROUP6, `::%${device}`),
+      () => this.#joinGroup(receiver, GROUP6, `::%${device}`),
       // The receive loop logs the error.
       () => {},
     );
   }
 
-  #join(receiver: Socket | null, group: string, link: string): void {
+  #joinGroup(receiver: Socket | null, group: string, link: string): void {
     try {
       receiver?.addMembership(group, link);
     } catch (error) {

@@ -67,7 +67,7 @@ export class MeshRunner {
    * Remote addresses of inbound connections that have sent nothing yet. The size of the map is
    * limited by the number of sockets.
    */
-  readonly #silent = new Map<number, string>();
+  readonly #inboundAwaitingFirstBytes = new Map<number, string>();
   /**
    * Join clients by connection ID. The size of the map is limited by the join protocol's own
    * connection limit.
@@ -77,12 +77,12 @@ export class MeshRunner {
    * Functions that return other components' counters for the mesh status. The size of the list is
    * limited by the number of components that call `addCounters`.
    */
-  readonly #moreCounters: (() => Readonly<Record<string, number>>)[] = [];
+  readonly #extraCounterSources: (() => Readonly<Record<string, number>>)[] = [];
   #timer: NodeJS.Timeout | null = null;
-  #pumping = false;
+  #isDrainingActions = false;
   #yieldAtMs = 0;
-  #scheduled = false;
-  #stopped = false;
+  #isWorkScheduled = false;
+  #isStopped = false;
   /** The socket actions that `suspend` has held back, or null if they are performed immediately. */
   #heldActions: MeshAction[] | null = null;
 
@@ -96,56 +96,56 @@ export class MeshRunner {
    */
   async start(): Promise<void> {
     const { mesh, tcp, clock } = this.#deps;
-    mesh.onPending = () => this.#schedule();
+    mesh.onPending = () => this.#schedulePendingWork();
     await tcp.listen({
       onAccepted: (socket) => {
-        this.#silent.set(socket.connId, socket.remoteAddr);
-        this.#run(() => mesh.handleAccepted(socket, clock.nowMs()));
+        this.#inboundAwaitingFirstBytes.set(socket.connId, socket.remoteAddr);
+        this.#deliverInput(() => mesh.handleAccepted(socket, clock.nowMs()));
       },
       onDialed: (socket, direct) =>
-        this.#run(() => mesh.handleDialed(socket, direct, clock.nowMs())),
+        this.#deliverInput(() => mesh.handleDialed(socket, direct, clock.nowMs())),
       onDialFailed: (target, failure, address) =>
-        this.#run(() => mesh.handleDialFailed(target, failure, clock.nowMs(), address)),
+        this.#deliverInput(() => mesh.handleDialFailed(target, failure, clock.nowMs(), address)),
       onBytes: (connId, chunk) => {
-        if (this.#stopped) return;
+        if (this.#isStopped) return;
         const client = this.#joinClients.get(connId) ?? this.#detectJoinClient(connId, chunk);
         if (client !== null) client.handleBytes(chunk);
-        else this.#run(() => this.#handleBytes(connId, chunk));
+        else this.#deliverInput(() => this.#handleBytes(connId, chunk));
       },
-      onWritable: (connId) => this.#run(() => mesh.handleWritable(connId, clock.nowMs())),
+      onWritable: (connId) => this.#deliverInput(() => mesh.handleWritable(connId, clock.nowMs())),
       onClosed: (connId, error) => {
-        this.#silent.delete(connId);
+        this.#inboundAwaitingFirstBytes.delete(connId);
         const client = this.#joinClients.get(connId);
         this.#joinClients.delete(connId);
         if (client !== undefined) client.handleClosed();
-        else this.#run(() => mesh.handleSocketClosed(connId, error, clock.nowMs()));
+        else this.#deliverInput(() => mesh.handleSocketClosed(connId, error, clock.nowMs()));
       },
     });
-    this.#run(() => mesh.start(clock.nowMs()));
+    this.#deliverInput(() => mesh.start(clock.nowMs()));
   }
 
   /** Adds or replaces configured peers. `items` come from `resolveTarget`. */
   connect(items: readonly ResolvedTarget[], replace: boolean): void {
     const { mesh, clock } = this.#deps;
-    this.#run(() => mesh.connect(items, replace, clock.nowMs()));
+    this.#deliverInput(() => mesh.connect(items, replace, clock.nowMs()));
   }
 
   forget(texts: readonly string[]): void {
     const { mesh, clock } = this.#deps;
-    this.#run(() => mesh.forget(texts, clock.nowMs()));
+    this.#deliverInput(() => mesh.forget(texts, clock.nowMs()));
   }
 
   /** Implements `weave forget`. See `Mesh.forgetMutually`. */
   forgetMutually(texts: readonly string[]): void {
     const { mesh, clock } = this.#deps;
-    this.#run(() => mesh.forgetMutually(texts, clock.nowMs()));
+    this.#deliverInput(() => mesh.forgetMutually(texts, clock.nowMs()));
   }
 
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   removePeer(peer: PeerName): boolean {
     const { mesh, clock } = this.#deps;
     let wasKnown = false;
-    this.#run(() => {
+    this.#deliverInput(() => {
       wasKnown = mesh.removePeer(peer, clock.nowMs());
     });
     return wasKnown;
@@ -163,13 +163,15 @@ export class MeshRunner {
   handleNetworkChange(lost: ReadonlySet<string>): void {
     const { mesh, tcp, clock } = this.#deps;
     tcp.abortDials();
-    this.#run(() => mesh.handleNetworkChange(lost, tcp.rerouted(), clock.nowMs()));
+    this.#deliverInput(() =>
+      mesh.handleNetworkChange(lost, tcp.takeReroutedConnections(), clock.nowMs()),
+    );
   }
 
   /** Changes this host's nickname. */
   rename(nickname: string): void {
     const { mesh, clock } = this.#deps;
-    this.#run(() => mesh.rename(nickname, clock.nowMs()));
+    this.#deliverInput(() => mesh.rename(nickname, clock.nowMs()));
   }
 
   /**
@@ -178,7 +180,7 @@ export class MeshRunner {
   handleCloned(): void {
     const { mesh, tcp, clock } = this.#deps;
     tcp.abortDials();
-    this.#run(() => mesh.handleCloned(clock.nowMs()));
+    this.#deliverInput(() => mesh.handleCloned(clock.nowMs()));
   }
 
   canReach(peer: PeerName): boolean {
@@ -199,13 +201,13 @@ export class MeshRunner {
 
   /** Adds another component's counters to the mesh status. */
   addCounters(source: () => Readonly<Record<string, number>>): void {
-    this.#moreCounters.push(source);
+    this.#extraCounterSources.push(source);
   }
 
   status(): MeshStatus {
     const { mesh, clock } = this.#deps;
     const status = mesh.status(clock.nowMs(), clock.wallMs());
-    const counters = this.#moreCounters.map((source) => source());
+    const counters = this.#extraCounterSources.map((source) => source());
     return { ...status, counters: Object.assign({}, status.counters, ...counters) };
   }
 
@@ -221,8 +223,8 @@ export class MeshRunner {
   #stopMesh(): void {
     const { mesh, tcp, clock } = this.#deps;
     tcp.stopListening();
-    this.#run(() => mesh.stop(clock.nowMs()));
-    this.#stopped = true;
+    this.#deliverInput(() => mesh.stop(clock.nowMs()));
+    this.#isStopped = true;
     if (this.#timer !== null) clearTimeout(this.#timer);
   }
 
@@ -261,10 +263,10 @@ export class MeshRunner {
    * other connection.
    */
   #detectJoinClient(connId: number, chunk: Uint8Array): JoinClientHandler | null {
-    const remoteAddr = this.#silent.get(connId);
+    const remoteAddr = this.#inboundAwaitingFirstBytes.get(connId);
     const protocol = this.#joinProtocol;
     if (remoteAddr === undefined) return null;
-    this.#silent.delete(connId);
+    this.#inboundAwaitingFirstBytes.delete(connId);
     if (protocol === null) return null;
     const { greeting, open } = protocol;
     if (!equalBytes(chunk.subarray(0, greeting.length), greeting)) return null;
@@ -277,7 +279,7 @@ export class MeshRunner {
     this.#joinClients.set(connId, client);
     // Tell the mesh to discard its session for this connection. The socket stays open for the join
     // protocol, because `#perform` ignores requests to close join clients.
-    this.#run(() => mesh.handleJoinClient(connId, clock.nowMs()));
+    this.#deliverInput(() => mesh.handleJoinClient(connId, clock.nowMs()));
     return client;
   }
 
@@ -285,12 +287,12 @@ export class MeshRunner {
    * Schedules the mesh's pending work to run later in this event loop iteration. Repeated calls
    * schedule it only once.
    */
-  #schedule(): void {
-    if (this.#scheduled || this.#pumping) return;
-    this.#scheduled = true;
+  #schedulePendingWork(): void {
+    if (this.#isWorkScheduled || this.#isDrainingActions) return;
+    this.#isWorkScheduled = true;
     setImmediate(() => {
-      this.#scheduled = false;
-      this.#run(() => this.#deps.mesh.handlePending(this.#deps.clock.nowMs()));
+      this.#isWorkScheduled = false;
+      this.#deliverInput(() => this.#deps.mesh.handlePending(this.#deps.clock.nowMs()));
     });
   }
 
@@ -298,23 +300,24 @@ export class MeshRunner {
    * Calls `input`, which delivers an event to the mesh state machine, and then performs all the
    * actions that the mesh has queued.
    */
-  #run(input: () => void): void {
-    if (this.#stopped) return;
+  #deliverInput(input: () => void): void {
+    if (this.#isStopped) return;
     input();
     // This method can be re-entered, for example when a failed write closes a socket. The outer
     // call is then already performing actions, and will pick up the new ones.
-    if (this.#pumping) return;
-    this.#pumping = true;
+    if (this.#isDrainingActions) return;
+    this.#isDrainingActions = true;
     this.#yieldAtMs = performance.now() + SEND_SLICE_MS;
     try {
-      for (let action = this.#poll(); action !== null; action = this.#poll()) this.#perform(action);
+      for (let action = this.#pollAction(); action !== null; action = this.#pollAction())
+        this.#perform(action);
     } finally {
-      this.#pumping = false;
+      this.#isDrainingActions = false;
     }
     this.#setTimer();
   }
 
-  #poll(): MeshAction | null {
+  #pollAction(): MeshAction | null {
     return this.#deps.mesh.pollAction();
   }
 
@@ -336,7 +339,7 @@ export class MeshRunner {
         tcp.dial(action);
         break;
       case 'probe':
-        tcp.probe(action.connId);
+        tcp.probeConnection(action.connId);
         break;
       case 'limit-unsent':
         tcp.limitUnsent(action.connId);
@@ -367,18 +370,18 @@ export class MeshRunner {
   #pauseSending(connId: number): void {
     const { mesh, clock } = this.#deps;
     mesh.handleBlocked(connId);
-    setImmediate(() => this.#run(() => mesh.handleWritable(connId, clock.nowMs())));
+    setImmediate(() => this.#deliverInput(() => mesh.handleWritable(connId, clock.nowMs())));
   }
 
   #setTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
-    if (this.#stopped) return;
+    if (this.#isStopped) return;
     const { mesh, clock } = this.#deps;
     const next = mesh.nextTimeout();
     if (next === null) return;
     const sleepMs = Math.min(Math.max(0, next.atMs - clock.nowMs()), MAX_SLEEP_MS);
-    const handleTimeout = (): void => this.#run(() => mesh.handleTimeout(clock.nowMs()));
+    const handleTimeout = (): void => this.#deliverInput(() => mesh.handleTimeout(clock.nowMs()));
     // Round the delay up, because a timer that fires early would have to be set again. Use
     // setImmediate so that pending socket data is read before timeouts are checked. Otherwise,
     // healthy peers would appear dead after this process has stalled.

@@ -55,7 +55,7 @@ export interface TcpSessionOptions {
   readonly socket: Socket;
   readonly remoteAddr: string;
   /** The write stall timeout. Only tests use a value other than WRITE_STALL_TIMEOUT_MS. */
-  readonly stallMs: number;
+  readonly writeStallTimeoutMs: number;
 }
 
 export class TcpSession {
@@ -66,13 +66,13 @@ export class TcpSession {
    * Data that has not been passed to the socket yet. At most MAX_WRITE_QUEUE_BYTES bytes are
    * stored.
    */
-  readonly #queue: Uint8Array[] = [];
+  readonly #writeQueue: Uint8Array[] = [];
   #queuedBytes = 0;
-  #socketFull = false;
+  #isSocketFull = false;
   #stallTimer: NodeJS.Timeout | null = null;
   #closeTimer: NodeJS.Timeout | null = null;
-  #closing = false;
-  #closed = false;
+  #isClosing = false;
+  #isClosed = false;
   #error: Error | null = null;
 
   constructor(options: TcpSessionOptions, events: TcpSessionEvents) {
@@ -84,27 +84,27 @@ export class TcpSession {
     this.#socket.on('error', (error) => {
       this.#error ??= error;
     });
-    this.#socket.on('close', () => this.#finish());
+    this.#socket.on('close', () => this.#reportClosed());
   }
 
   /**
    * Whether the socket has a backlog of unwritten data. While this is true, the caller should delay
    * gossip so that queued updates can be merged.
    */
-  get blocked(): boolean {
-    return this.#socketFull || this.#queue.length > 0;
+  get isWriteBlocked(): boolean {
+    return this.#isSocketFull || this.#writeQueue.length > 0;
   }
 
   /** Queues bytes for writing and takes ownership of the buffer. */
   write(bytes: Uint8Array): void {
-    if (this.#closing || this.#closed) return;
+    if (this.#isClosing || this.#isClosed) return;
     for (let at = 0; at < bytes.length; at += SLICE_BYTES) {
-      this.#queue.push(bytes.subarray(at, at + SLICE_BYTES));
+      this.#writeQueue.push(bytes.subarray(at, at + SLICE_BYTES));
     }
     this.#queuedBytes += bytes.length;
-    this.#fill();
+    this.#writeQueuedData();
     if (this.#queuedBytes > MAX_WRITE_QUEUE_BYTES) {
-      this.#fail(
+      this.#closeWithError(
         'write-queue-full',
         `peer ${this.#options.remoteAddr} is reading too slowly: ${this.#queuedBytes} bytes are queued`,
       );
@@ -116,8 +116,8 @@ export class TcpSession {
    * the connection is reset.
    */
   close(graceful: boolean): void {
-    if (this.#closing || this.#closed) return;
-    this.#closing = true;
+    if (this.#isClosing || this.#isClosed) return;
+    this.#isClosing = true;
     if (!graceful) {
       this.#socket.resetAndDestroy();
       return;
@@ -126,8 +126,8 @@ export class TcpSession {
     // resets the connection instead of closing it cleanly.
     this.#socket.resume();
     this.#closeTimer = setTimeout(() => this.#socket.destroy(), CLOSE_GRACE_MS);
-    this.#fill();
-    if (this.#queue.length === 0) this.#socket.end();
+    this.#writeQueuedData();
+    if (this.#writeQueue.length === 0) this.#socket.end();
   }
 
   /**
@@ -138,12 +138,12 @@ export class TcpSession {
    */
   failIfLost(isLast: boolean): boolean {
     const fd = this.#fd;
-    if (fd < 0 || this.#closing || getUnacknowledgedBytes(fd) === 0) return true;
+    if (fd < 0 || this.#isClosing || getUnacknowledgedBytes(fd) === 0) return true;
     const { unackedRetransmissions, sinceLastAckMs } = readTcpAckState(fd);
     if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && sinceLastAckMs > SILENT_MS))
       return isLast;
     const { remoteAddr } = this.#options;
-    this.#fail('unacknowledged', `peer ${remoteAddr} has stopped responding`);
+    this.#closeWithError('unacknowledged', `peer ${remoteAddr} has stopped responding`);
     return true;
   }
 
@@ -168,7 +168,7 @@ export class TcpSession {
    */
   #read(chunk: Uint8Array): void {
     const endMs = performance.now() + TIME_SLICE_MS;
-    for (let at = 0; at < chunk.length && !this.#closing; ) {
+    for (let at = 0; at < chunk.length && !this.#isClosing; ) {
       this.#events.onBytes(chunk.subarray(at, at + PIECE_BYTES));
       at += PIECE_BYTES;
       if (performance.now() < endMs) continue;
@@ -180,20 +180,20 @@ export class TcpSession {
   }
 
   #handleDrain(): void {
-    this.#socketFull = false;
+    this.#isSocketFull = false;
     this.#setStallTimer();
-    this.#fill();
-    if (this.#closing) {
-      if (this.#queue.length === 0) this.#socket.end();
-    } else if (!this.blocked) this.#events.onWritable();
+    this.#writeQueuedData();
+    if (this.#isClosing) {
+      if (this.#writeQueue.length === 0) this.#socket.end();
+    } else if (!this.isWriteBlocked) this.#events.onWritable();
   }
 
-  #fill(): void {
-    while (!this.#socketFull && !this.#socket.destroyed) {
-      const slice = this.#queue.shift();
+  #writeQueuedData(): void {
+    while (!this.#isSocketFull && !this.#socket.destroyed) {
+      const slice = this.#writeQueue.shift();
       if (slice === undefined) break;
       this.#queuedBytes -= slice.length;
-      this.#socketFull = !this.#socket.write(slice);
+      this.#isSocketFull = !this.#socket.write(slice);
     }
     if (this.#stallTimer === null) this.#setStallTimer();
   }
@@ -202,28 +202,28 @@ export class TcpSession {
   #setStallTimer(): void {
     if (this.#stallTimer !== null) clearTimeout(this.#stallTimer);
     this.#stallTimer = null;
-    if (!this.#socketFull) return;
+    if (!this.#isSocketFull) return;
     this.#stallTimer = setTimeout(() => {
-      const seconds = this.#options.stallMs / 1000;
-      this.#fail(
+      const seconds = this.#options.writeStallTimeoutMs / 1000;
+      this.#closeWithError(
         'write-stalled',
         `peer ${this.#options.remoteAddr} has not read any data for ${seconds} s`,
       );
-    }, this.#options.stallMs);
+    }, this.#options.writeStallTimeoutMs);
   }
 
-  #fail(code: string, text: string): void {
+  #closeWithError(code: string, text: string): void {
     this.#error ??= new WeaveError(code, text);
-    this.#queue.length = 0;
+    this.#writeQueue.length = 0;
     this.#socket.destroy();
   }
 
-  #finish(): void {
-    if (this.#closed) return;
-    this.#closed = true;
+  #reportClosed(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
     if (this.#stallTimer !== null) clearTimeout(this.#stallTimer);
     if (this.#closeTimer !== null) clearTimeout(this.#closeTimer);
-    this.#queue.length = 0;
-    this.#events.onClosed(this.#closing ? null : this.#error);
+    this.#writeQueue.length = 0;
+    this.#events.onClosed(this.#isClosing ? null : this.#error);
   }
 }

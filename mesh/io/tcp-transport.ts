@@ -31,7 +31,7 @@ import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
 const KEEPALIVE_MS = 60_000;
 /** TCP connect timeout. The kernel sends four SYNs within this time. */
 const CONNECT_TIMEOUT_MS = 10_000;
-/** How often `probe` checks whether the peer has acknowledged the outstanding TCP data. */
+/** How often `probeConnection` checks whether the peer has acknowledged the outstanding TCP data. */
 const PROBE_MS = 1_500;
 const PROBES = 8;
 /** The listen(2) backlog. */
@@ -55,11 +55,11 @@ export interface TcpOptions {
    * Local addresses to listen on and dial from, at most one per family. An empty list means all
    * addresses.
    */
-  readonly addresses: readonly Ip[];
+  readonly localAddresses: readonly Ip[];
   /** The port to listen on. Tests pass 0 to get any free port. */
-  readonly port: number;
+  readonly listenPort: number;
   readonly connectTimeoutMs?: number;
-  readonly stallMs?: number;
+  readonly writeStallTimeoutMs?: number;
 }
 
 export interface TcpDeps {
@@ -98,11 +98,11 @@ export class TcpTransport {
   readonly #sessions = new Map<number, TcpSession>();
   /**
    * For each connection, its remote address and the last known source address for reaching it.
-   * The source address starts as the socket's local address, and `rerouted` updates it.
+   * The source address starts as the socket's local address, and `takeReroutedConnections` updates it.
    */
-  readonly #routes = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
+  readonly #addressesByConnId = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
   /** Pending outbound connections. There is at most one attempt for each dial target. */
-  readonly #dialling = new Set<HappyEyeballs>();
+  readonly #pendingDials = new Set<HappyEyeballs>();
 
   constructor(options: TcpOptions, deps: TcpDeps) {
     this.#options = options;
@@ -112,7 +112,9 @@ export class TcpTransport {
   /** The port in use, which is the configured port unless that was 0. */
   get port(): number {
     const address = this.#servers[0]?.address();
-    return typeof address === 'object' && address !== null ? address.port : this.#options.port;
+    return typeof address === 'object' && address !== null
+      ? address.port
+      : this.#options.listenPort;
   }
 
   /**
@@ -121,9 +123,9 @@ export class TcpTransport {
    */
   async listen(handlers: TcpHandlers): Promise<void> {
     this.#handlers = handlers;
-    const { addresses } = this.#options;
+    const { localAddresses } = this.#options;
     try {
-      for (const ip of addresses.length > 0 ? addresses : ANY) await this.#listenOn(ip);
+      for (const ip of localAddresses.length > 0 ? localAddresses : ANY) await this.#listenOn(ip);
     } catch (error) {
       await this.#closeServers();
       throw error;
@@ -164,16 +166,16 @@ export class TcpTransport {
       timeoutMs: this.#options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS,
       open: (address) => this.#connect(address),
       onConnected: (socket, address) => {
-        this.#dialling.delete(attempt);
-        this.#handlers?.onDialed({ ...this.#adopt(socket, address), target }, direct);
+        this.#pendingDials.delete(attempt);
+        this.#handlers?.onDialed({ ...this.#registerSocket(socket, address), target }, direct);
       },
       onFailed: (error, address) => {
-        this.#dialling.delete(attempt);
-        const failure = describeDialFailure(error, this.#options.addresses, address);
+        this.#pendingDials.delete(attempt);
+        const failure = describeDialFailure(error, this.#options.localAddresses, address);
         this.#handlers?.onDialFailed(target, failure, address);
       },
     });
-    this.#dialling.add(attempt);
+    this.#pendingDials.add(attempt);
   }
 
   #connect(address: string): Socket {
@@ -203,10 +205,10 @@ export class TcpTransport {
    *   configured local address is in the remote address's family.
    */
   #localIpFor(remoteIp: Ip): Ip | null {
-    const { addresses } = this.#options;
-    const own = addresses.find((ip) => ipFamily(ip) === ipFamily(remoteIp));
+    const { localAddresses } = this.#options;
+    const own = localAddresses.find((ip) => ipFamily(ip) === ipFamily(remoteIp));
     if (own !== undefined) return own;
-    if (addresses.length > 0) throw new WeaveError('EAFNOSUPPORT', remoteIp);
+    if (localAddresses.length > 0) throw new WeaveError('EAFNOSUPPORT', remoteIp);
     return isIpv6(remoteIp) ? selectSourceAddress(remoteIp) : null;
   }
 
@@ -217,7 +219,7 @@ export class TcpTransport {
   write(connId: number, bytes: Uint8Array): boolean {
     const session = this.#sessions.get(connId);
     session?.write(bytes);
-    return session?.blocked !== true;
+    return session?.isWriteBlocked !== true;
   }
 
   /** See `TcpSession.limitUnsent`. */
@@ -235,16 +237,16 @@ export class TcpTransport {
    * attempts would otherwise keep using the old source address and route.
    */
   abortDials(): void {
-    for (const attempt of [...this.#dialling]) attempt.giveUp();
+    for (const attempt of [...this.#pendingDials]) attempt.failWithTimeout();
   }
 
   /**
    * Returns the connections whose preferred source address has changed since the last call, for
    * example because a VPN came up.
    */
-  rerouted(): number[] {
+  takeReroutedConnections(): number[] {
     const found: number[] = [];
-    for (const [connId, route] of this.#routes) {
+    for (const [connId, route] of this.#addressesByConnId) {
       const localIp = localAddressFor(route.remoteIp) ?? route.localIp;
       if (localIp !== route.localIp) found.push(connId);
       route.localIp = localIp;
@@ -253,10 +255,10 @@ export class TcpTransport {
   }
 
   /** Closes the connection unless the peer acknowledges outstanding data soon. */
-  probe(connId: number, probes = PROBES): void {
+  probeConnection(connId: number, probes = PROBES): void {
     const timer = setTimeout(() => {
       const isSettled = this.#sessions.get(connId)?.failIfLost(probes === 1) ?? true;
-      if (!isSettled) this.probe(connId, probes - 1);
+      if (!isSettled) this.probeConnection(connId, probes - 1);
     }, PROBE_MS);
     timer.unref();
   }
@@ -280,8 +282,8 @@ export class TcpTransport {
 
   /** Stops accepting and dialling, but leaves existing connections open. */
   stopListening(): void {
-    for (const attempt of this.#dialling) attempt.cancel();
-    this.#dialling.clear();
+    for (const attempt of this.#pendingDials) attempt.cancel();
+    this.#pendingDials.clear();
     for (const server of this.#servers) {
       server.removeAllListeners('connection');
       server.on('connection', (socket: Socket) => socket.destroy());
@@ -299,31 +301,37 @@ export class TcpTransport {
       ip: parseIp(withoutZone(remoteAddress)),
       port: remotePort,
     });
-    this.#handlers?.onAccepted(this.#adopt(socket, remoteAddr));
+    this.#handlers?.onAccepted(this.#registerSocket(socket, remoteAddr));
   }
 
-  #adopt(socket: Socket, remoteAddr: string): TcpEndpoints {
+  #registerSocket(socket: Socket, remoteAddr: string): TcpEndpoints {
     const connId = this.#nextConnId++;
     const { localAddress = '', localPort = 0 } = socket;
     const localIp = parseIpOrNull(withoutZone(localAddress));
     // A socket without a local address has already been closed.
     const localAddr = localIp === null ? '' : formatEndpoint({ ip: localIp, port: localPort });
     const session = new TcpSession(
-      { socket, remoteAddr, stallMs: this.#options.stallMs ?? WRITE_STALL_TIMEOUT_MS },
+      {
+        socket,
+        remoteAddr,
+        writeStallTimeoutMs: this.#options.writeStallTimeoutMs ?? WRITE_STALL_TIMEOUT_MS,
+      },
       {
         onBytes: (chunk) => this.#handlers?.onBytes(connId, chunk),
         onWritable: () => this.#handlers?.onWritable(connId),
         onClosed: (error) => {
           this.#sessions.delete(connId);
-          this.#routes.delete(connId);
+          this.#addressesByConnId.delete(connId);
           this.#handlers?.onClosed(connId, error);
         },
       },
     );
     this.#sessions.set(connId, session);
     const remoteIp = parseEndpointIp(remoteAddr);
-    if (remoteIp !== null && localIp !== null) this.#routes.set(connId, { remoteIp, localIp });
-    const own = localIp === null ? [] : listAdvertisedAddresses(this.#options.addresses, localIp);
+    if (remoteIp !== null && localIp !== null)
+      this.#addressesByConnId.set(connId, { remoteIp, localIp });
+    const own =
+      localIp === null ? [] : listAdvertisedAddresses(this.#options.localAddresses, localIp);
     return { connId, localAddr, remoteAddr, ownAddresses: own };
   }
 }

@@ -16,7 +16,7 @@ export interface MulticastDiscoveryOptions {
   /** TCP port on which this router accepts connections. */
   readonly port: number;
   /** The secret HMAC key from `deriveLanAnnouncementKey`. */
-  readonly key: Uint8Array;
+  readonly hmacKey: Uint8Array;
 }
 
 export interface MulticastDiscoveryDeps {
@@ -52,13 +52,13 @@ const MAX_IPS = 8;
 /** Maximum number of datagrams processed per second, because each one costs an HMAC. */
 const MAX_PER_SECOND = 500;
 
-interface Neighbour {
+interface DiscoveredRouter {
   /**
    * The sender's timestamp in its latest announcement. Older announcements are treated as replays.
    */
-  lastMs: number;
+  lastAnnouncementTimestampMs: number;
   /** Local time at which the latest announcement was received. */
-  heardMs: number;
+  heardAtMs: number;
   /**
    * Source addresses of the announcements, usually one per family. The list holds at most MAX_IPS
    * entries.
@@ -68,7 +68,7 @@ interface Neighbour {
    * The string that identifies this neighbour in the dialer's list of targets. It is null if the
    * neighbour is already in the mesh and need not be dialled.
    */
-  text: string | null;
+  dialTarget: string | null;
 }
 
 /** Returns true if a target came from multicast discovery. Such targets are not persisted. */
@@ -78,11 +78,11 @@ export class MulticastDiscovery {
   readonly #options: MulticastDiscoveryOptions;
   readonly #deps: MulticastDiscoveryDeps;
   /** Discovered routers by peer name. The map holds at most MAX_NEIGHBOURS entries. */
-  readonly #neighbours = new Map<PeerName, Neighbour>();
+  readonly #neighbours = new Map<PeerName, DiscoveredRouter>();
   #actions: MulticastDiscoveryAction[] = [];
-  #announced = 0;
+  #announcementCount = 0;
   #announceAtMs: number;
-  #second = { startMs: 0, count: 0 };
+  #rateLimitWindow = { startMs: 0, count: 0 };
   readonly #counters = {
     'lan-announced': 0,
     'lan-heard': 0,
@@ -112,12 +112,12 @@ export class MulticastDiscovery {
    */
   handleTimeout(nowMs: number, wallMs: number): void {
     if (nowMs < this.#announceAtMs) return;
-    const { name, port, key } = this.#options;
-    const bytes = encodeLanAnnouncement({ name, port, atMs: Math.floor(wallMs) }, key);
+    const { name, port, hmacKey } = this.#options;
+    const bytes = encodeLanAnnouncement({ name, port, atMs: Math.floor(wallMs) }, hmacKey);
     this.#actions.push({ type: 'announce', bytes });
-    this.#announced += 1;
+    this.#announcementCount += 1;
     this.#counters['lan-announced'] += 1;
-    const interval = this.#announced < FIRST_COUNT ? FIRST_INTERVAL_MS : INTERVAL_MS;
+    const interval = this.#announcementCount < FIRST_COUNT ? FIRST_INTERVAL_MS : INTERVAL_MS;
     this.#announceAtMs = nowMs + interval * (0.8 + 0.4 * this.#deps.random.float());
     this.#expire(nowMs);
   }
@@ -130,7 +130,7 @@ export class MulticastDiscovery {
     if (!this.#withinRateLimit(nowMs)) return;
     let announcement: ReturnType<typeof decodeLanAnnouncement>;
     try {
-      announcement = decodeLanAnnouncement(bytes, this.#options.key);
+      announcement = decodeLanAnnouncement(bytes, this.#options.hmacKey);
     } catch (error) {
       const isOther = errorCode(error) === 'announcement-password';
       this.#counters[isOther ? 'lan-other-password' : 'lan-refused'] += 1;
@@ -139,15 +139,17 @@ export class MulticastDiscovery {
     const { name, port, atMs } = announcement;
     if (name === this.#options.name) return;
     const neighbour = this.#neighbours.get(name) ?? {
-      lastMs: -1,
-      heardMs: nowMs,
+      lastAnnouncementTimestampMs: -1,
+      heardAtMs: nowMs,
       ips: [],
-      text: null,
+      dialTarget: null,
     };
     const isKnownIp = neighbour.ips.includes(source);
-    const isSame = atMs === neighbour.lastMs && nowMs - neighbour.heardMs <= SAME_WITHIN_MS;
+    const isSame =
+      atMs === neighbour.lastAnnouncementTimestampMs &&
+      nowMs - neighbour.heardAtMs <= SAME_WITHIN_MS;
     const isAdditionalAddress = isSame && !isKnownIp && neighbour.ips.length < MAX_IPS;
-    if (atMs <= neighbour.lastMs && !isAdditionalAddress) {
+    if (atMs <= neighbour.lastAnnouncementTimestampMs && !isAdditionalAddress) {
       this.#counters['lan-repeated'] += 1;
       return;
     }
@@ -157,16 +159,16 @@ export class MulticastDiscovery {
     }
     this.#counters['lan-heard'] += 1;
     this.#neighbours.set(name, neighbour);
-    neighbour.lastMs = atMs;
-    neighbour.heardMs = nowMs;
+    neighbour.lastAnnouncementTimestampMs = atMs;
+    neighbour.heardAtMs = nowMs;
     if (isAdditionalAddress) neighbour.ips = [...neighbour.ips, source];
     else if (!isKnownIp) neighbour.ips = [source];
     const { ips } = neighbour;
     const first = formatEndpoint({ ip: ips[0] ?? source, port });
     const text = this.#deps.isKnown(name) ? null : `${LAN_TARGET_PREFIX}${first}`;
-    if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
-    if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
-    neighbour.text = text;
+    if (neighbour.dialTarget !== null && neighbour.dialTarget !== text) this.#forget(neighbour);
+    if (text === null || (neighbour.dialTarget === text && !isAdditionalAddress)) return;
+    neighbour.dialTarget = text;
     // Omit the port if the discovered router uses the same port as this one. The dialer then treats
     // an inbound connection from that host as sufficient, and does not open a second connection.
     const isLocalPort = port === this.#options.port;
@@ -178,27 +180,31 @@ export class MulticastDiscovery {
   }
 
   #withinRateLimit(nowMs: number): boolean {
-    if (nowMs - this.#second.startMs >= 1_000) this.#second = { startMs: nowMs, count: 0 };
-    this.#second.count += 1;
-    if (this.#second.count <= MAX_PER_SECOND) return true;
+    if (nowMs - this.#rateLimitWindow.startMs >= 1_000)
+      this.#rateLimitWindow = { startMs: nowMs, count: 0 };
+    this.#rateLimitWindow.count += 1;
+    if (this.#rateLimitWindow.count <= MAX_PER_SECOND) return true;
     this.#counters['lan-too-many'] += 1;
     return false;
   }
 
   #expire(nowMs: number): void {
     for (const [name, neighbour] of this.#neighbours) {
-      if (nowMs - neighbour.heardMs < EXPIRY_MS) continue;
-      if (neighbour.text !== null) this.#forget(neighbour);
+      if (nowMs - neighbour.heardAtMs < EXPIRY_MS) continue;
+      if (neighbour.dialTarget !== null) this.#forget(neighbour);
       this.#neighbours.delete(name);
     }
   }
 
-  #forget(neighbour: Neighbour): void {
-    const { text } = neighbour;
-    neighbour.text = null;
+  #forget(neighbour: DiscoveredRouter): void {
+    const { dialTarget } = neighbour;
+    neighbour.dialTarget = null;
     // A router that has taken a new peer name is listed twice until its old name expires.
-    if (text === null || [...this.#neighbours.values()].some((other) => other.text === text))
+    if (
+      dialTarget === null ||
+      [...this.#neighbours.values()].some((other) => other.dialTarget === dialTarget)
+    )
       return;
-    this.#actions.push({ type: 'forget', text });
+    this.#actions.push({ type: 'forget', text: dialTarget });
   }
 }

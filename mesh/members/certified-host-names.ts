@@ -27,23 +27,26 @@ export function listHostNameCandidates(label: string, peer: PeerName): string[] 
   return [label, ...suffixes.map(append)];
 }
 
-interface Claim {
+interface HostNameClaim {
   readonly name: PeerName;
   readonly hostName: CertifiedName;
 }
 
-const ageRankOf = ({ hostName }: Claim): number => hostName.signedAtMs || Number.MAX_SAFE_INTEGER;
-const compareClaims = (a: Claim, b: Claim): number =>
+const ageRankOf = ({ hostName }: HostNameClaim): number =>
+  hostName.signedAtMs || Number.MAX_SAFE_INTEGER;
+const compareClaims = (a: HostNameClaim, b: HostNameClaim): number =>
   ageRankOf(a) - ageRankOf(b) || a.name - b.name;
 
 export class CertifiedHostNames {
   readonly #labels = new Map<PeerName, string>();
-  readonly #claims = new Map<string, Claim>();
+  readonly #claims = new Map<string, HostNameClaim>();
 
   /** @param certificates One certificate for each member. */
   constructor(certificates: readonly Pick<HostCertificate, 'name' | 'hostName'>[]) {
-    const claims = certificates.filter((host): host is Claim => host.hostName !== undefined);
-    const displaced: Claim[] = [];
+    const claims = certificates.filter(
+      (host): host is HostNameClaim => host.hostName !== undefined,
+    );
+    const displaced: HostNameClaim[] = [];
     for (const claim of claims.sort(compareClaims)) {
       if (this.#claims.has(claim.hostName.label)) displaced.push(claim);
       else this.#assign(claim.hostName.label, claim);
@@ -90,7 +93,7 @@ export class CertifiedHostNames {
     return this.#claims.has(label) ? `${label}${UNCERTIFIED_SUFFIX}` : nickname;
   }
 
-  #assign(label: string, claim: Claim): void {
+  #assign(label: string, claim: HostNameClaim): void {
     this.#claims.set(label, claim);
     this.#labels.set(claim.name, label);
   }

@@ -106,14 +106,14 @@ export class EnforcedPolicies {
   readonly #deps: EnforcedPoliciesDeps;
   #state: SavedPolicies;
   /** The text of each policy entry that existed before the last restart or CA key change. */
-  #previous: ReadonlySet<string>;
+  #previousEntryTexts: ReadonlySet<string>;
   #hasIgnoredEntries = false;
   #isStale = true;
   #wasSynced = false;
 
   constructor(saved: SavedPolicies, format: PolicyFormat, deps: EnforcedPoliciesDeps) {
     this.#state = saved;
-    this.#previous = new Set(saved.entries.map(({ text }) => text));
+    this.#previousEntryTexts = new Set(saved.entries.map(({ text }) => text));
     this.#format = format;
     this.#deps = deps;
     deps.members.subscribe(() => {
@@ -169,8 +169,8 @@ export class EnforcedPolicies {
     this.#hasIgnoredEntries = active.length < allActive.length;
     const isSameKey = this.#state.caKey === members.caKey;
     const isRotated = !isSameKey && this.#isRotatedFrom(this.#state.caKey);
-    if (!isSameKey) this.#previous = new Set(this.entries.map(({ text }) => text));
-    const hasOwnEntries = active.some(({ text }) => !this.#previous.has(text));
+    if (!isSameKey) this.#previousEntryTexts = new Set(this.entries.map(({ text }) => text));
+    const hasOwnEntries = active.some(({ text }) => !this.#previousEntryTexts.has(text));
     const subjects = new Set(active.map(({ text }) => subjectOf(text)));
     const nextStatus = ({ text, status }: SavedPolicy): keyof typeof STATUS_MESSAGES => {
       if (status === 'lost') return 'lost';

@@ -1,7 +1,7 @@
 /**
  * Decides which peers may have a session, and carries password rotations from neighbour to
  * neighbour. This is a sans-IO state machine: the owner passes in messages and the time, and calls
- * `settle` after each input.
+ * `processPending` after each input.
  *
  *   hello ──><── hello       Each side announces its CA key and presents its certificate.
  *   records ──><── records   Each side sends what the other needs to catch up, possibly nothing.
@@ -55,7 +55,7 @@ const MAX_HELLO_RECORD_BYTES = 4_096;
 export interface MembershipRejection {
   readonly reason: MembershipRefusalReason | 'silent';
   /** Whether the remote peer, rather than the local host, caused the rejection. */
-  readonly byPeer: boolean;
+  readonly isFromRemotePeer: boolean;
 }
 
 export interface MembershipExchangeDeps {
@@ -63,7 +63,7 @@ export interface MembershipExchangeDeps {
   readonly send: (connId: number, payload: Uint8Array) => void;
   /**
    * Runs the duplicate name check for a peer that has a valid certificate. Returns true if no other
-   * running host has the peer's name. Otherwise the owner must later call `review` or `forget`.
+   * running host has the peer's name. Otherwise the owner must later call `checkNeighbour` or `forget`.
    */
   readonly isNameFree: (connId: number, nowMs: number) => boolean;
   /**
@@ -79,7 +79,7 @@ export interface MembershipExchangeDeps {
   ) => void;
 }
 
-interface Neighbour extends AuthenticatedHost {
+interface NeighbourExchangeState extends AuthenticatedHost {
   readonly connId: number;
   readonly keyId: string;
   /** Whether the admission exchange is still in progress. */
@@ -89,7 +89,7 @@ interface Neighbour extends AuthenticatedHost {
   /** The peer's latest `hello`, or null before the first one. */
   hello: MembershipHello | null;
   /** The records of `hello` that have been verified, or null if they have not been checked yet. */
-  presented: readonly TrustRecord[] | null;
+  verifiedRecords: readonly TrustRecord[] | null;
   /** This host's reply to the peer's latest `hello` message. A new CA key resets it. */
   reply: 'nothing' | 'empty' | 'records' | 'name-free';
   /** Whether the peer has sent a `records` message since its latest `hello` message. */
@@ -103,34 +103,34 @@ interface Neighbour extends AuthenticatedHost {
   isAccepted: boolean;
   hasAccepted: boolean;
   /** The ID of the last record that the peer has confirmed. */
-  confirmedId: string | null;
+  confirmedRecordId: string | null;
   messageCount: number;
-  readonly hellos: TokenBucket;
+  readonly helloLimiter: TokenBucket;
 }
 
 export class MembershipExchange {
   readonly #deps: MembershipExchangeDeps;
   /** The peers by connection ID. There is at most one entry for each session. */
-  readonly #neighbours = new Map<number, Neighbour>();
-  /** The records that this host has signed since the last call to `settle`. */
-  #unsent: TrustRecord[] = [];
+  readonly #neighbours = new Map<number, NeighbourExchangeState>();
+  /** The records that this host has signed since the last call to `processPending`. */
+  #unsentRecords: TrustRecord[] = [];
   #lastSignedId: string | null = null;
   #hasChanged = false;
-  #nextMs = Number.POSITIVE_INFINITY;
+  #nextDeadlineMs = Number.POSITIVE_INFINITY;
 
   constructor(deps: MembershipExchangeDeps) {
     this.#deps = deps;
     deps.members.subscribe(({ records, source }) => {
       this.#hasChanged = true;
       if (source !== 'local') return;
-      this.#unsent.push(...records.filter(({ isSnapshot }) => !isSnapshot));
+      this.#unsentRecords.push(...records.filter(({ isSnapshot }) => !isSnapshot));
       this.#lastSignedId = records.at(-1)?.id ?? this.#lastSignedId;
     });
   }
 
   /** Starts the exchange with a peer whose key the handshake has authenticated. */
-  meet(connId: number, { name, publicKey }: AuthenticatedHost, nowMs: number): void {
-    const neighbour: Neighbour = {
+  startExchange(connId: number, { name, publicKey }: AuthenticatedHost, nowMs: number): void {
+    const neighbour: NeighbourExchangeState = {
       connId,
       name,
       publicKey,
@@ -138,7 +138,7 @@ export class MembershipExchange {
       isPending: true,
       deadlineMs: Number.POSITIVE_INFINITY,
       hello: null,
-      presented: null,
+      verifiedRecords: null,
       reply: 'nothing',
       hasSentRecords: false,
       isCertified: false,
@@ -146,9 +146,9 @@ export class MembershipExchange {
       announcedCaKey: '',
       isAccepted: false,
       hasAccepted: false,
-      confirmedId: null,
+      confirmedRecordId: null,
       messageCount: 0,
-      hellos: new TokenBucket(HELLO_RATE, nowMs),
+      helloLimiter: new TokenBucket(HELLO_RATE, nowMs),
     };
     this.#neighbours.set(connId, neighbour);
     this.#setDeadline(neighbour, nowMs + ADMISSION_TIMEOUT_MS);
@@ -171,8 +171,8 @@ export class MembershipExchange {
 
   /** Returns the neighbours that have confirmed the last record which this host signed. */
   confirmations(): PeerName[] {
-    return [...this.#neighbours.values()].flatMap(({ name, confirmedId }) =>
-      confirmedId !== null && confirmedId === this.#lastSignedId ? [name] : [],
+    return [...this.#neighbours.values()].flatMap(({ name, confirmedRecordId }) =>
+      confirmedRecordId !== null && confirmedRecordId === this.#lastSignedId ? [name] : [],
     );
   }
 
@@ -193,9 +193,10 @@ export class MembershipExchange {
     }
     switch (message.kind) {
       case 'hello':
-        if (!peer.hellos.tryTake(nowMs)) throw invalid('the peer changes its CA key too often');
+        if (!peer.helloLimiter.tryTake(nowMs))
+          throw invalid('the peer changes its CA key too often');
         peer.hello = { ...message, records: selectHelloRecords(message.records) };
-        peer.presented = null;
+        peer.verifiedRecords = null;
         peer.reply = 'nothing';
         peer.hasSentRecords = false;
         break;
@@ -214,47 +215,47 @@ export class MembershipExchange {
         if (this.#deps.members.takeOverName()) this.#sendHello(peer);
         break;
       case 'stored':
-        if (!peer.isPending) peer.confirmedId = message.recordId;
+        if (!peer.isPending) peer.confirmedRecordId = message.recordId;
         return;
     }
-    this.review(connId, nowMs);
+    this.checkNeighbour(connId, nowMs);
   }
 
   /**
    * Applies membership changes to all sessions, and runs expired timers. Call this after every
    * message or membership change, and at the time that `nextTimeout` returns.
    */
-  settle(nowMs: number): void {
+  processPending(nowMs: number): void {
     while (this.#hasChanged) {
       this.#hasChanged = false;
-      for (const connId of [...this.#neighbours.keys()]) this.review(connId, nowMs);
+      for (const connId of [...this.#neighbours.keys()]) this.checkNeighbour(connId, nowMs);
     }
     // Send this host's own changes directly to all neighbours, which confirm them.
-    for (const records of batchTrustRecords(this.#unsent.splice(0))) {
+    for (const records of batchTrustRecords(this.#unsentRecords.splice(0))) {
       for (const peer of this.#neighbours.values()) {
         if (!peer.isPending) this.#send(peer, { kind: 'records', records });
       }
     }
-    if (nowMs < this.#nextMs) return;
-    this.#nextMs = Number.POSITIVE_INFINITY;
+    if (nowMs < this.#nextDeadlineMs) return;
+    this.#nextDeadlineMs = Number.POSITIVE_INFINITY;
     for (const peer of [...this.#neighbours.values()]) {
       if (nowMs < peer.deadlineMs) this.#setDeadline(peer, peer.deadlineMs);
-      else this.#close(peer, { reason: 'silent', byPeer: true }, nowMs);
+      else this.#close(peer, { reason: 'silent', isFromRemotePeer: true }, nowMs);
     }
   }
 
   nextTimeout(): TimerDeadline | null {
-    const atMs = this.#nextMs;
+    const atMs = this.#nextDeadlineMs;
     return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'membership check' };
   }
 
   /** Checks a peer against the current state, and sends whatever is due. It is safe to repeat. */
-  review(connId: number, nowMs: number): void {
+  checkNeighbour(connId: number, nowMs: number): void {
     const peer = this.#neighbours.get(connId);
     if (peer === undefined) return;
     const { members } = this.#deps;
     if (peer.announcedCaKey !== members.caKey) {
-      peer.presented = null;
+      peer.verifiedRecords = null;
       peer.reply = 'nothing';
       this.#sendHello(peer);
     }
@@ -265,15 +266,15 @@ export class MembershipExchange {
       hello.caKey === members.caKey
         ? this.#checkCertificate(peer, hello)
         : this.#checkOtherCaKey(peer, hello, nowMs);
-    if (refusal !== null) this.#refuse(peer, refusal, nowMs);
+    if (refusal !== null) this.#refuseNeighbour(peer, refusal, nowMs);
     else if (peer.isCertified) this.#checkName(peer, hello, nowMs);
     // An admitted peer must not keep its session by never answering.
-    else if (!peer.isPending) this.#limitWait(peer, nowMs);
+    else if (!peer.isPending) this.#setCertificateDeadline(peer, nowMs);
   }
 
   /** Handles a peer that trusts another CA key. Returns null if one end may still catch up. */
   #checkOtherCaKey(
-    peer: Neighbour,
+    peer: NeighbourExchangeState,
     hello: MembershipHello,
     nowMs: number,
   ): MembershipRefusalReason | null {
@@ -286,7 +287,7 @@ export class MembershipExchange {
       if (peer.hasSentRecords) return 'other-ca';
       this.#sendEmptyReply(peer);
     }
-    this.#limitWait(peer, nowMs);
+    this.#setCertificateDeadline(peer, nowMs);
     return null;
   }
 
@@ -294,14 +295,17 @@ export class MembershipExchange {
    * Handles a peer that trusts the same CA key, and sets `isCertified`. Returns null if the peer is
    * certified, or if it may still send the snapshot that contains its certificate.
    */
-  #checkCertificate(peer: Neighbour, hello: MembershipHello): MembershipRefusalReason | null {
+  #checkCertificate(
+    peer: NeighbourExchangeState,
+    hello: MembershipHello,
+  ): MembershipRefusalReason | null {
     const { members } = this.#deps;
     const { store } = members;
-    peer.presented ??= hello.records.filter((record) => store.isAuthentic(record));
+    peer.verifiedRecords ??= hello.records.filter((record) => store.isAuthentic(record));
     const known = store.findCertificate(peer.name, peer.publicKey);
     const certificates = [
       ...(known === null ? [] : [known]),
-      ...peer.presented.flatMap(({ entries }) =>
+      ...peer.verifiedRecords.flatMap(({ entries }) =>
         entries.filter((entry) => entry.type === 'certificate'),
       ),
     ].filter(({ name, publicKey }) => name === peer.name && equalBytes(publicKey, peer.publicKey));
@@ -310,7 +314,7 @@ export class MembershipExchange {
       // An admin certificate shows that the revoked host has the current password. Store it, so
       // that the status can ask for a rotation if the host was removed as a worker.
       const isAdmin = certificates.some((certificate) => certificate.isAdmin);
-      if (isAdmin) members.receive(peer.presented, 'session');
+      if (isAdmin) members.receive(peer.verifiedRecords, 'session');
       const record = store.revocations.get(peer.keyId)?.record;
       if (record !== undefined && (isAdmin || !record.isSnapshot)) {
         const rivals = isAdmin ? this.#recordsAboutName(peer) : [];
@@ -325,7 +329,7 @@ export class MembershipExchange {
     }
     if (certificates.some(hasUnknownCriticalFlag)) {
       // Store the restriction, so that the peer cannot return with only an older certificate.
-      if (known !== null) members.receive(peer.presented, 'session');
+      if (known !== null) members.receive(peer.verifiedRecords, 'session');
       return 'unsupported';
     }
     if (members.status === 'unsupported') return 'unsupported';
@@ -336,9 +340,9 @@ export class MembershipExchange {
   }
 
   /** Completes the admission of a certified peer, or confirms that it still holds its name. */
-  #checkName(peer: Neighbour, hello: MembershipHello, nowMs: number): void {
+  #checkName(peer: NeighbourExchangeState, hello: MembershipHello, nowMs: number): void {
     const { members, isNameFree, onDecided } = this.#deps;
-    const presented = peer.presented ?? [];
+    const presented = peer.verifiedRecords ?? [];
     const hasLocalName = peer.name === members.name;
     if (!hasLocalName) {
       if (!peer.isAccepted) {
@@ -351,7 +355,7 @@ export class MembershipExchange {
           }
           // A worker cannot approve a replacement, so it must not store the new certificate.
           if (members.store.holderOf(peer.name)?.keyId !== peer.keyId) {
-            this.#refuse(peer, 'name-held', nowMs);
+            this.#refuseNeighbour(peer, 'name-held', nowMs);
             return;
           }
         }
@@ -360,7 +364,7 @@ export class MembershipExchange {
       const key = members.keyOf(peer.name);
       if (key === null || !equalBytes(key, peer.publicKey)) {
         const isRevoked = members.store.denylist.has(peer.keyId);
-        this.#refuse(peer, isRevoked ? 'removed' : 'name-held', nowMs);
+        this.#refuseNeighbour(peer, isRevoked ? 'removed' : 'name-held', nowMs);
         return;
       }
       if (!peer.isAccepted) this.#send(peer, { kind: 'accept' });
@@ -374,7 +378,7 @@ export class MembershipExchange {
   }
 
   /** Returns whether another key would still claim the peer's name once `presented` is stored. */
-  #hasRival({ name, keyId }: Neighbour, presented: readonly TrustRecord[]): boolean {
+  #hasRival({ name, keyId }: NeighbourExchangeState, presented: readonly TrustRecord[]): boolean {
     const entries = presented.flatMap((record) => record.entries);
     const revoked = new Set(
       entries.flatMap((entry) => (entry.type === 'revocation' ? entry.keyId : [])),
@@ -383,12 +387,12 @@ export class MembershipExchange {
     return keys.some((key) => key.keyId !== keyId && !revoked.has(key.keyId));
   }
 
-  #handleRecords(peer: Neighbour, records: readonly TrustRecord[]): void {
+  #handleRecords(peer: NeighbourExchangeState, records: readonly TrustRecord[]): void {
     const { members } = this.#deps;
     peer.hasSentRecords = true;
     const { isForged } = members.receive(records, 'session');
     // A peer with another CA key may be honest, and only pass on links that a hostile CA forged. Do
-    // not treat that as a protocol error. `review` refuses such a peer instead.
+    // not treat that as a protocol error. `checkNeighbour` refuses such a peer instead.
     if (isForged && peer.hello?.caKey === members.caKey) {
       throw invalid('the peer sent a membership record with an invalid signature');
     }
@@ -403,14 +407,22 @@ export class MembershipExchange {
    * Removed hosts can still complete the handshake, so the reason `removed` is trusted only if it
    * comes from a member.
    */
-  #handleRefusal(peer: Neighbour, reason: MembershipRefusalReason, nowMs: number): void {
+  #handleRefusal(
+    peer: NeighbourExchangeState,
+    reason: MembershipRefusalReason,
+    nowMs: number,
+  ): void {
     const key = this.#deps.members.keyOf(peer.name);
     const isMember = peer.isCertified || (key !== null && equalBytes(key, peer.publicKey));
     const isDoubtful = reason === 'removed' && !isMember;
-    this.#close(peer, { reason: isDoubtful ? 'retired-ca' : reason, byPeer: true }, nowMs);
+    this.#close(
+      peer,
+      { reason: isDoubtful ? 'retired-ca' : reason, isFromRemotePeer: true },
+      nowMs,
+    );
   }
 
-  #sendHello(peer: Neighbour): void {
+  #sendHello(peer: NeighbourExchangeState): void {
     const { caKey, isAdmin, name, hostKey, store } = this.#deps.members;
     peer.announcedCaKey = caKey;
     this.#send(peer, {
@@ -423,7 +435,7 @@ export class MembershipExchange {
   }
 
   /** Sends a certified peer what it needs in order to check this host and its own name. */
-  #sendCatchUp(peer: Neighbour, needsSnapshot: boolean): void {
+  #sendCatchUp(peer: NeighbourExchangeState, needsSnapshot: boolean): void {
     if (peer.reply !== 'nothing' && peer.reply !== 'empty') return;
     peer.reply = 'records';
     const { rotationRecords } = this.#deps.members.store;
@@ -434,7 +446,7 @@ export class MembershipExchange {
   }
 
   /** Returns the certificates for the peer's name that the peer did not present itself. */
-  #recordsAboutName({ name, hello }: Neighbour): TrustRecord[] {
+  #recordsAboutName({ name, hello }: NeighbourExchangeState): TrustRecord[] {
     const { members } = this.#deps;
     // A peer with this host's name must not store this host's certificate before the name check.
     if (name === members.name) return [];
@@ -445,39 +457,43 @@ export class MembershipExchange {
   }
 
   /** Tells the peer that no records will follow, so that it does not wait for them. */
-  #sendEmptyReply(peer: Neighbour): void {
+  #sendEmptyReply(peer: NeighbourExchangeState): void {
     if (peer.reply !== 'nothing') return;
     peer.reply = 'empty';
     this.#sendRecords(peer, []);
   }
 
   /** Sends as many of the records as fit in one message. */
-  #sendRecords(peer: Neighbour, all: readonly TrustRecord[]): void {
+  #sendRecords(peer: NeighbourExchangeState, all: readonly TrustRecord[]): void {
     const [records = []] = batchTrustRecords(all);
     this.#send(peer, { kind: 'records', records });
   }
 
-  #refuse(peer: Neighbour, reason: MembershipRefusalReason, nowMs: number): void {
+  #refuseNeighbour(
+    peer: NeighbourExchangeState,
+    reason: MembershipRefusalReason,
+    nowMs: number,
+  ): void {
     this.#send(peer, { kind: 'refuse', reason });
-    this.#close(peer, { reason, byPeer: false }, nowMs);
+    this.#close(peer, { reason, isFromRemotePeer: false }, nowMs);
   }
 
-  #close({ connId }: Neighbour, rejection: MembershipRejection, nowMs: number): void {
+  #close({ connId }: NeighbourExchangeState, rejection: MembershipRejection, nowMs: number): void {
     this.#neighbours.delete(connId);
     this.#deps.onDecided(connId, rejection, nowMs);
   }
 
   /** Gives the peer a limited time to show a certificate under the current CA key. */
-  #limitWait(peer: Neighbour, nowMs: number): void {
+  #setCertificateDeadline(peer: NeighbourExchangeState, nowMs: number): void {
     this.#setDeadline(peer, Math.min(peer.deadlineMs, nowMs + FOLLOW_TIMEOUT_MS));
   }
 
-  #setDeadline(peer: Neighbour, atMs: number): void {
+  #setDeadline(peer: NeighbourExchangeState, atMs: number): void {
     peer.deadlineMs = atMs;
-    this.#nextMs = Math.min(this.#nextMs, atMs);
+    this.#nextDeadlineMs = Math.min(this.#nextDeadlineMs, atMs);
   }
 
-  #send({ connId }: Neighbour, message: MembershipMessage): void {
+  #send({ connId }: NeighbourExchangeState, message: MembershipMessage): void {
     this.#deps.send(connId, encodeMembershipMessage(message));
   }
 }

@@ -142,7 +142,7 @@ export interface MembershipDeps {
   readonly random: Pick<Random, 'bytes'>;
   readonly wallMs: () => number;
   /** Replaces the signature verifier, so that simulated hosts can share verification results. */
-  readonly isSigned?: SignatureVerifier;
+  readonly verifySignature?: SignatureVerifier;
 }
 
 /** Describes one change of the membership state to the listeners of `NetworkMembership`. */

@@ -93,18 +93,18 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** The name that this host asks for if its certificate has none yet. */
   readonly nickname: string | undefined;
   /** The records and the views derived from them. Only this class may change the store. */
-  readonly store: Omit<TrustStore, 'receive' | 'pin'>;
+  readonly store: Omit<TrustStore, 'receive' | 'pinCaKey'>;
   readonly #store: TrustStore;
   readonly #deps: MembershipDeps;
   readonly #keyId: string;
   readonly #listeners: ((change: MembershipChange) => void)[] = [];
-  readonly #firstSeen: Map<string, number>;
+  readonly #firstSeenMsById: Map<string, number>;
   readonly #configuredCaKey: string | null;
   /** The credentials of the current CA key, or null on a worker. */
   #ca: CaCredentials | null = null;
   #tokenEpoch: string;
   /** The cached result of `list`, or null after a change. */
-  #summaries: readonly MemberSummary[] | null = null;
+  #cachedMemberSummaries: readonly MemberSummary[] | null = null;
   /** The cached results of `revocationReasonOf`, or null after a change. */
   #revokedNames: Map<PeerName, KeyRevocation['reason']> | null = null;
   #hostNames: CertifiedHostNames | null = null;
@@ -132,9 +132,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#keyId = computeHostKeyId(hostKey.publicKey);
     this.#configuredCaKey = configured?.caKey ?? null;
     this.#tokenEpoch = state?.tokenEpoch ?? this.#newTokenEpoch();
-    this.#firstSeen = new Map(Object.entries(state?.firstSeenMs ?? {}));
+    this.#firstSeenMsById = new Map(Object.entries(state?.firstSeenMs ?? {}));
     const records = state === null ? [] : restoreRecords(state, state.keyId !== this.#keyId);
-    this.#store = new TrustStore({ ...state, caKey, records }, deps.isSigned ?? isSignedBy);
+    this.#store = new TrustStore({ ...state, caKey, records }, deps.verifySignature ?? isSignedBy);
     this.store = this.#store;
     if (state?.password) {
       const { text, caSeed } = state.password;
@@ -215,9 +215,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /** The number of entries that a later version has created. A rotation here would drop them. */
-  get unknownEntries(): number {
+  get unknownEntryCount(): number {
     return [...this.#store.records.values()].reduce(
-      (sum, record) => sum + record.unknownEntries,
+      (sum, record) => sum + record.unknownEntryCount,
       0,
     );
   }
@@ -245,7 +245,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** The members' host names. The object is replaced whenever the membership changes. */
   get hostNames(): CertifiedHostNames {
-    this.#hostNames ??= new CertifiedHostNames(this.#holders());
+    this.#hostNames ??= new CertifiedHostNames(this.#nameHolders());
     return this.#hostNames;
   }
 
@@ -313,10 +313,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Returns every key that has a certificate and no revocation, including this host's key. */
   list(): readonly MemberSummary[] {
-    this.#summaries ??= [...this.#store.certificates.keys()].flatMap((name) =>
+    this.#cachedMemberSummaries ??= [...this.#store.certificates.keys()].flatMap((name) =>
       this.#store.unrevokedKeysOf(name).map((key, rank) => this.#summarise(key, rank)),
     );
-    return this.#summaries;
+    return this.#cachedMemberSummaries;
   }
 
   /** Returns the revocations that the current CA key has signed, oldest first. */
@@ -328,7 +328,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   policies(type: PolicyEntry['type']): PolicySummary[] {
     return [...this.#store.policies]
       .filter(([, entry]) => entry.type === type)
-      .map(([key, entry]) => ({ ...entry, firstSeenMs: this.#firstSeen.get(key) ?? 0 }));
+      .map(([key, entry]) => ({ ...entry, firstSeenMs: this.#firstSeenMsById.get(key) ?? 0 }));
   }
 
   state(): StoredMembershipState {
@@ -344,7 +344,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       records: [...this.#store.records.values()].map(({ bytes }) => toHex(bytes)),
       denylist: [...this.#store.denylist],
       retiredCaKeys: [...this.#store.retiredCaKeys],
-      firstSeenMs: Object.fromEntries(this.#firstSeen),
+      firstSeenMs: Object.fromEntries(this.#firstSeenMsById),
     };
   }
 
@@ -374,7 +374,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   setPassword(password: NetworkPassword): boolean {
     const ca = deriveCaCredentials(password);
     if (!equalBytes(password.psk, this.psk)) return false;
-    if (ca.caKey !== this.caKey && !this.#pin(ca.caKey)) return false;
+    if (ca.caKey !== this.caKey && !this.#pinCaKey(ca.caKey)) return false;
     this.#ca = ca;
     this.#handleChange({ records: [], source: 'local', caKeyChange: null });
     this.#certifySelf();
@@ -397,7 +397,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       throw new DecodeError('join-invalid', 'the reply to the join request is inconsistent');
     }
     const former = this.#ca;
-    if (!this.#pin(grant.caKey)) {
+    if (!this.#pinCaKey(grant.caKey)) {
       throw new RequestError(
         'ca-key-retired',
         'the host that issued the token still uses an old network password; connect it to the network first, or use a token from another admin',
@@ -560,7 +560,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       entries,
     });
     const rotate = (members: NetworkMembership): void => {
-      if (!members.isAdmin) members.#pin(next.caKey);
+      if (!members.isAdmin) members.#pinCaKey(next.caKey);
       members.receive([snapshot], 'local');
       assert(members.caKey === next.caKey, 'the new password is a former one');
       members.#ca = next;
@@ -635,7 +635,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     };
   }
 
-  #holders(): CertifiedHostKey[] {
+  #nameHolders(): CertifiedHostKey[] {
     return [...this.#store.certificates.keys()]
       .map((name) => this.#store.holderOf(name))
       .filter((key) => key !== null);
@@ -658,7 +658,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #certifySuffixedNames(owners: readonly PeerName[]): HostCertificate[] {
     const { hostNames } = this;
     const freed = new Set(owners.map((owner) => hostNames.nameOf(owner)));
-    return this.#holders().flatMap((key) => {
+    return this.#nameHolders().flatMap((key) => {
       const label = hostNames.nameOf(key.name);
       const isHeir = freed.has(key.hostName?.label ?? '') && !freed.has(label);
       return isHeir && label !== null
@@ -736,20 +736,20 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   #assertStoreHasRoom(): void {
     const { records, bytes } = TRUST_STORE_LIMITS;
-    const used = Math.max(this.#store.records.size / records, this.#store.bytes / bytes);
+    const used = Math.max(this.#store.records.size / records, this.#store.totalBytes / bytes);
     if (used >= USABLE_STORE_FRACTION) throw storeFullError();
   }
 
-  #pin(caKey: string): boolean {
+  #pinCaKey(caKey: string): boolean {
     const caKeyChange = caKey === this.caKey ? null : 'replaced';
-    if (!this.#store.pin(caKey)) return false;
+    if (!this.#store.pinCaKey(caKey)) return false;
     this.#tokenEpoch = this.#newTokenEpoch();
     this.#handleChange({ records: [], source: 'local', caKeyChange });
     return true;
   }
 
   #handleChange(change: MembershipChange): void {
-    this.#summaries = null;
+    this.#cachedMemberSummaries = null;
     this.#revokedNames = null;
     this.#hostNames = null;
     if (change.caKeyChange !== null) this.#ca = null;
@@ -767,16 +767,16 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    *   other entries are deleted.
    */
   #noteFirstSeen(entries: readonly TrustEntry[], isComplete: boolean): void {
-    const before = isComplete ? new Map(this.#firstSeen) : this.#firstSeen;
-    if (isComplete) this.#firstSeen.clear();
+    const before = isComplete ? new Map(this.#firstSeenMsById) : this.#firstSeenMsById;
+    if (isComplete) this.#firstSeenMsById.clear();
     const nowMs = Math.floor(this.#deps.wallMs());
     for (const entry of entries) {
       if (entry.type === 'link' || entry.type === 'revocation') continue;
       const isHost = entry.type === 'certificate';
       const key = isHost ? formatCertificateKey(entry) : formatPolicyKey(entry);
       const isActive = isHost || this.#store.policies.get(key)?.isActive === true;
-      if (isActive) this.#firstSeen.set(key, before.get(key) ?? nowMs);
-      else this.#firstSeen.delete(key);
+      if (isActive) this.#firstSeenMsById.set(key, before.get(key) ?? nowMs);
+      else this.#firstSeenMsById.delete(key);
     }
   }
 
@@ -786,7 +786,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const usable = hasUnknownCriticalFlag(key) ? 'unsupported' : 'active';
     const hostName = rank > 0 ? (key.hostName?.label ?? null) : this.hostNames.nameOf(name);
     const status = rank > 0 ? 'shadowed' : this.#store.denylist.has(keyId) ? 'denied' : usable;
-    const firstSeenMs = this.#firstSeen.get(formatCertificateKey(key)) ?? 0;
+    const firstSeenMs = this.#firstSeenMsById.get(formatCertificateKey(key)) ?? 0;
     return { name, hostName, publicKey, keyId, isAdmin, admittedBy, tokenId, firstSeenMs, status };
   }
 

@@ -44,11 +44,11 @@ const MAX_LIMITED_NEIGHBOURS = 1_024;
 
 export class TrustRecordChannel implements PartialGossipChannel {
   readonly name = 'members';
-  readonly parts: DigestSyncState = {
+  readonly digestSync: DigestSyncState = {
     digests: () => this.#digests,
-    count: () => this.#digests.size,
+    partCount: () => this.#digests.size,
     stateOf: (keys) => toUpdate(this.#records().filter(({ id }) => keys.has(partKeyOf(id)))),
-    onMatch: () => {
+    onDigestsMatch: () => {
       this.#isSynced = true;
     },
   };
@@ -57,12 +57,12 @@ export class TrustRecordChannel implements PartialGossipChannel {
   readonly #members: NetworkMembership;
   readonly #legacyNeighbours: () => readonly PeerName[];
   readonly #digests = new Map<number, bigint>();
-  readonly #forgeries = new LRUCache<PeerName, TokenBucket>({ max: MAX_LIMITED_NEIGHBOURS });
+  readonly #forgeryLimiters = new LRUCache<PeerName, TokenBucket>({ max: MAX_LIMITED_NEIGHBOURS });
   /**
-   * The new trust records that `settle` still has to send to the neighbours. Records received by
+   * The new trust records that `sendPending` still has to send to the neighbours. Records received by
    * gossip are not included, because the gossip layer relays them.
    */
-  #unsent: TrustRecord[] = [];
+  #unsentRecords: TrustRecord[] = [];
   #isSynced = false;
   #hasChanged = false;
   #hasNewCertificate = false;
@@ -76,7 +76,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
       if (caKeyChange !== null) {
         this.#digests.clear();
         this.#isSynced = false;
-        this.#unsent = [];
+        this.#unsentRecords = [];
       }
       this.#addDigests(records);
       this.#hasChanged = true;
@@ -85,7 +85,8 @@ export class TrustRecordChannel implements PartialGossipChannel {
       );
       // Do not push the snapshot records that password rotations create. A neighbour that needs a
       // snapshot receives it during the connection's membership check.
-      if (source !== 'gossip') this.#unsent.push(...records.filter((record) => !record.isSnapshot));
+      if (source !== 'gossip')
+        this.#unsentRecords.push(...records.filter((record) => !record.isSnapshot));
     });
   }
 
@@ -101,23 +102,23 @@ export class TrustRecordChannel implements PartialGossipChannel {
    * Sends pending trust records to the neighbours. Call this after every membership change, and
    * when the deadline from `nextTimeout` expires.
    */
-  settle(nowMs: number): void {
+  sendPending(nowMs: number): void {
     if (this.#hasChanged) {
       this.#hasChanged = false;
       this.#repairAtMs ??= nowMs + REPAIR_DELAY_MS;
-      const update = toUpdate(this.#unsent.splice(0));
-      if (update !== null) this.sender?.neighbours(update);
+      const update = toUpdate(this.#unsentRecords.splice(0));
+      if (update !== null) this.sender?.sendToRandomNeighbours(update);
     }
     if (this.#repairAtMs === null || nowMs < this.#repairAtMs) return;
     this.#repairAtMs = null;
-    this.sender?.neighbours(new TrustRecordUpdate([], true));
+    this.sender?.sendToRandomNeighbours(new TrustRecordUpdate([], true));
     if (!this.#hasNewCertificate) return;
     this.#hasNewCertificate = false;
     // Weave Net 2 peers do not support digest comparison. Send them all records, so that they relay
     // the records to any new member that is reachable only through them.
     for (const peer of this.#legacyNeighbours()) {
       const state = this.completeState();
-      if (state !== null) this.sender?.neighbour(peer, state);
+      if (state !== null) this.sender?.sendToNeighbour(peer, state);
     }
   }
 
@@ -131,11 +132,11 @@ export class TrustRecordChannel implements PartialGossipChannel {
    *   of its records could be added.
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
-    if ((this.#forgeries.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs) return null;
+    if ((this.#forgeryLimiters.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs) return null;
     const { added, isForged } = this.#members.receive(decodeTrustRecordList(payload), 'gossip');
     if (isForged) {
-      const bucket = this.#forgeries.get(sender) ?? new TokenBucket(FORGERY_RATE, nowMs);
-      this.#forgeries.set(sender, bucket);
+      const bucket = this.#forgeryLimiters.get(sender) ?? new TokenBucket(FORGERY_RATE, nowMs);
+      this.#forgeryLimiters.set(sender, bucket);
       bucket.tryTake(nowMs);
       if (added.length === 0) {
         throw new DecodeError(

@@ -162,7 +162,7 @@ export interface TrustRecord extends TrustRecordContent {
   /** The public key of the CA that the record names as its signer, in hex. */
   readonly caKey: string;
   /** The number of entries that are missing from `entries` because their type is unknown. */
-  readonly unknownEntries: number;
+  readonly unknownEntryCount: number;
   readonly bytes: Uint8Array;
 }
 
@@ -229,7 +229,15 @@ export function decodeTrustRecord(input: Uint8Array): TrustRecord {
     if (entry !== null) entries.push(entry);
   }
   const id = hash('sha256', bytes).slice(0, 2 * RECORD_ID_BYTES);
-  return { id, caKey, isSnapshot, author, entries, unknownEntries: count - entries.length, bytes };
+  return {
+    id,
+    caKey,
+    isSnapshot,
+    author,
+    entries,
+    unknownEntryCount: count - entries.length,
+    bytes,
+  };
 }
 
 /** Concatenates records, each prefixed with its length as a 32-bit big-endian integer. */
@@ -252,7 +260,7 @@ export function decodeTrustRecordList(payload: Uint8Array): TrustRecord[] {
       throw invalid('a message has too many records or entries');
     }
     const record = decodeTrustRecord(reader.bytes(reader.u32be()));
-    entries += record.entries.length + record.unknownEntries;
+    entries += record.entries.length + record.unknownEntryCount;
     records.push(record);
   }
   return records;
@@ -272,7 +280,7 @@ export function* batchTrustRecords(
   for (const record of records) {
     batch.push(record);
     bytes += record.bytes.length;
-    entries += record.entries.length + record.unknownEntries;
+    entries += record.entries.length + record.unknownEntryCount;
     const isFull = batch.length === MAX_TRUST_RECORDS_PER_MESSAGE || entries > MAX_ENTRIES;
     if (!isFull && bytes < maxBytes) continue;
     yield batch;

@@ -112,7 +112,7 @@ export class TrustStore {
   readonly #isSigned: SignatureVerifier;
   #caKey: string;
   #caKeyBytes: Uint8Array;
-  #bytes = 0;
+  #totalBytes = 0;
 
   constructor(content: TrustStoreContent, isSigned: SignatureVerifier) {
     this.#isSigned = isSigned;
@@ -129,14 +129,14 @@ export class TrustStore {
   }
 
   /** The total size of the stored records. */
-  get bytes(): number {
-    return this.#bytes;
+  get totalBytes(): number {
+    return this.#totalBytes;
   }
 
   /** Whether the store is full. If so, it accepts no more records until the password is rotated. */
   get isFull(): boolean {
     const { records, bytes } = TRUST_STORE_LIMITS;
-    return this.records.size >= records || this.#bytes >= bytes;
+    return this.records.size >= records || this.#totalBytes >= bytes;
   }
 
   /**
@@ -168,7 +168,7 @@ export class TrustStore {
    * other CA keys. Returns false, without changing anything, if a password rotation has already
    * replaced that key. A message from a peer must never trigger this call.
    */
-  pin(caKey: string): boolean {
+  pinCaKey(caKey: string): boolean {
     if (caKey !== this.#caKey) {
       if (this.retiredCaKeys.has(caKey)) return false;
       this.#switchTo(caKey);
@@ -272,7 +272,7 @@ export class TrustStore {
   #switchTo(caKey: string): void {
     this.#caKey = caKey;
     this.#caKeyBytes = fromHex(caKey);
-    this.#bytes = 0;
+    this.#totalBytes = 0;
     this.records.clear();
     this.certificates.clear();
     this.#certificatesByKeyId.clear();
@@ -289,7 +289,7 @@ export class TrustStore {
     }
     if (this.isFull) return false;
     this.records.set(record.id, record);
-    this.#bytes += record.bytes.length;
+    this.#totalBytes += record.bytes.length;
     for (const entry of record.entries) {
       if (entry.type === 'certificate') this.#addCertificate(entry, record);
       else if (entry.type === 'revocation') this.#addRevocation({ ...entry, record });

@@ -85,7 +85,7 @@ const ALL_ATTEMPTS = { capacity: 50, refillMs: 200 };
  */
 const ADDRESS_CHANGE_RATE = { capacity: 10, refillMs: 10_000 };
 
-interface Link {
+interface HolePunchedLink {
   readonly peer: PeerName;
   readonly connId: number;
   readonly epoch: number;
@@ -99,8 +99,8 @@ interface Link {
    */
   dueAtMs: number;
   /** Sequence numbers of the last control messages sent and received. */
-  sent: number;
-  received: number;
+  lastSentSequence: number;
+  lastReceivedSequence: number;
   /**
    * The new key that the peer has not confirmed yet, or null if no rekey is in progress. The peer
    * uses this `macKey` only if it has lost the link and starts another one with the new key.
@@ -108,11 +108,11 @@ interface Link {
   rekey: { readonly epoch: number; readonly macKey: Uint8Array } | null;
 }
 
-interface Pair {
-  link: Link | null;
+interface PeerPunchState {
+  link: HolePunchedLink | null;
   /** The time at which traffic with this peer was last seen. */
-  activeMs: number;
-  failures: number;
+  lastTrafficAtMs: number;
+  failureCount: number;
   /**
    * The time at which the backoff after repeated failures ends. Before then, hole punching is only
    * retried if either host's candidate addresses change.
@@ -122,13 +122,13 @@ interface Pair {
    * The candidate addresses of this host and of the peer in the last hole punching attempt. They
    * are stored as JSON so that changes are easy to detect.
    */
-  ours: string;
-  theirs: string;
+  localCandidatesKey: string;
+  remoteCandidatesKey: string;
   /** The time at which to request the next key, or null to wait until traffic requires a key. */
   requestAtMs: number | null;
   /** The likely cause if the last attempt failed, or null if no attempt has been made. */
-  fault: HolePunchFailure | null;
-  readonly attempts: TokenBucket;
+  lastFailure: HolePunchFailure | null;
+  readonly attemptLimiter: TokenBucket;
 }
 
 /**
@@ -144,7 +144,7 @@ export interface DirectLinkStatus {
 }
 
 export interface HolePunchManagerDeps {
-  readonly overlays: Pick<
+  readonly transports: Pick<
     TransportSelector,
     'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
   >;
@@ -152,9 +152,9 @@ export interface HolePunchManagerDeps {
    * Starts a new end-to-end key exchange with the peer. Its completion triggers a hole punching
    * attempt or a rekey.
    */
-  readonly want: (peer: PeerName, nowMs: number) => void;
+  readonly requestPairKey: (peer: PeerName, nowMs: number) => void;
   /** Returns the IP addresses and ports at which this host may currently be reachable. */
-  readonly candidates: () => readonly NatCandidate[];
+  readonly localCandidates: () => readonly NatCandidate[];
   /**
    * Returns whether this router has a TCP session with the peer. If it has, hole punching is
    * unnecessary.
@@ -166,90 +166,99 @@ export interface HolePunchManagerDeps {
    */
   readonly isOverlayAddress: (ip: Ip) => boolean;
   /** Called when the cost of a link changes. The cost is null if the link is good or closed. */
-  readonly onCost: (peer: PeerName, cost: LinkCost | null) => void;
+  readonly onLinkCostChanged: (peer: PeerName, cost: LinkCost | null) => void;
   /** Called when the set of open links changes. */
-  readonly onChange: () => void;
-  readonly count: (event: string) => void;
+  readonly onOpenLinksChanged: () => void;
+  readonly countEvent: (event: string) => void;
 }
 
 export class HolePunchManager implements PartialGossipChannel {
   readonly name = DIRECT_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
-  readonly #self: PeerName;
+  readonly #localPeer: PeerName;
   readonly #deps: HolePunchManagerDeps;
   /**
    * The hole punching state for each peer, least recently used first. The map holds at most
    * MAX_PAIRS entries.
    */
-  readonly #pairs = new Map<PeerName, Pair>();
+  readonly #stateByPeer = new Map<PeerName, PeerPunchState>();
   /** Links by connection ID. The map holds at most MAX_PAIRS entries. */
-  readonly #links = new Map<number, Link>();
-  readonly #attempts = new TokenBucket(ALL_ATTEMPTS, 0);
-  readonly #addressChanges = new TokenBucket(ADDRESS_CHANGE_RATE, 0);
+  readonly #links = new Map<number, HolePunchedLink>();
+  readonly #attemptLimiter = new TokenBucket(ALL_ATTEMPTS, 0);
+  readonly #addressChangeLimiter = new TokenBucket(ADDRESS_CHANGE_RATE, 0);
   /**
    * The connection ID for the next hole-punched link. These IDs are negative, so that they cannot
    * clash with the positive IDs of TCP sessions.
    */
-  #nextId = -1;
+  #nextConnId = -1;
 
   constructor(self: PeerName, deps: HolePunchManagerDeps) {
-    this.#self = self;
+    this.#localPeer = self;
     this.#deps = deps;
   }
 
   /** The peers that currently have an open direct link. */
-  get open(): ReadonlySet<PeerName> {
+  get peersWithOpenLink(): ReadonlySet<PeerName> {
     const links = [...this.#links.values()];
     return new Set(links.filter(({ state }) => state === 'open').map(({ peer }) => peer));
   }
 
   status(): readonly DirectLinkStatus[] {
-    return [...this.#pairs].map(([peer, { link, fault, failures }]) => {
-      return { peer, isOpen: link?.state === 'open', fault: failures === 0 ? null : fault };
+    return [...this.#stateByPeer].map(([peer, { link, lastFailure, failureCount }]) => {
+      return {
+        peer,
+        isOpen: link?.state === 'open',
+        fault: failureCount === 0 ? null : lastFailure,
+      };
     });
   }
 
   /** Records that local workloads are exchanging frames with the peer. */
-  noteActive(peer: PeerName, nowMs: number): void {
-    const pair = this.#pairs.get(peer);
+  noteTraffic(peer: PeerName, nowMs: number): void {
+    const pair = this.#stateByPeer.get(peer);
     if (pair === undefined) return;
-    pair.activeMs = nowMs;
-    this.#pairs.delete(peer);
-    this.#pairs.set(peer, pair);
+    pair.lastTrafficAtMs = nowMs;
+    this.#stateByPeer.delete(peer);
+    this.#stateByPeer.set(peer, pair);
   }
 
-  handlePaired(paired: PairKeyExchangeResult, nowMs: number): void {
-    const { peer, epoch, ours, theirs, roundTripMs } = paired;
+  handlePairKey(paired: PairKeyExchangeResult, nowMs: number): void {
+    const { peer, epoch, localCandidates, remoteCandidates, roundTripMs } = paired;
     if (this.#deps.hasSession(peer)) return;
-    const pair = this.#pairWith(peer, nowMs);
+    const pair = this.#stateOf(peer, nowMs);
     pair.requestAtMs = null;
     if (pair.link?.state === 'open') {
       this.#renewKey(pair.link, paired, nowMs);
       return;
     }
-    if (JSON.stringify(this.#deps.candidates()) !== JSON.stringify(ours)) {
+    if (JSON.stringify(this.#deps.localCandidates()) !== JSON.stringify(localCandidates)) {
       // This host's candidate addresses changed during the key exchange. Repeat the exchange, so
       // that the peer receives the new addresses.
       pair.requestAtMs = nowMs;
       return;
     }
-    const tried = { ours: JSON.stringify(ours), theirs: JSON.stringify(theirs) };
-    const isNew = pair.ours !== tried.ours || pair.theirs !== tried.theirs;
-    if (isNew) Object.assign(pair, tried, { failures: 0, backoffUntilMs: 0 });
+    const tried = {
+      localCandidatesKey: JSON.stringify(localCandidates),
+      remoteCandidatesKey: JSON.stringify(remoteCandidates),
+    };
+    const isNew =
+      pair.localCandidatesKey !== tried.localCandidatesKey ||
+      pair.remoteCandidatesKey !== tried.remoteCandidatesKey;
+    if (isNew) Object.assign(pair, tried, { failureCount: 0, backoffUntilMs: 0 });
     else if (nowMs < pair.backoffUntilMs) return;
     const endpoints = inCommonFamilies(
-      filterUsableNatCandidates(theirs, ours, this.#deps.isOverlayAddress),
-      ours,
+      filterUsableNatCandidates(remoteCandidates, localCandidates, this.#deps.isOverlayAddress),
+      localCandidates,
     );
     if (endpoints.length === 0) return;
-    if (!pair.attempts.tryTake(nowMs) || !this.#attempts.tryTake(nowMs)) {
+    if (!pair.attemptLimiter.tryTake(nowMs) || !this.#attemptLimiter.tryTake(nowMs)) {
       pair.requestAtMs = nowMs + RETRY_MS;
       return;
     }
     // The peer may already have opened the link that this attempt replaces.
     this.#closeLink(pair);
-    pair.fault = diagnoseNat(ours, theirs);
+    pair.lastFailure = diagnoseNat(localCandidates, remoteCandidates);
     pair.link = this.#prepare(paired, endpoints, nowMs);
     if (roundTripMs !== null) this.sender.unicast(peer, Uint8Array.of(KIND.go, epoch));
   }
@@ -258,35 +267,35 @@ export class HolePunchManager implements PartialGossipChannel {
    * Immediately retries hole punching to unconnected peers if this host's NAT traversal candidates
    * have changed since the last attempt.
    */
-  handleSeen(nowMs: number): void {
-    const ours = JSON.stringify(this.#deps.candidates());
-    const moved = [...this.#pairs.values()].filter(
-      (pair) => pair.link?.state !== 'open' && pair.ours !== ours,
+  handleAddressObserved(nowMs: number): void {
+    const ours = JSON.stringify(this.#deps.localCandidates());
+    const moved = [...this.#stateByPeer.values()].filter(
+      (pair) => pair.link?.state !== 'open' && pair.localCandidatesKey !== ours,
     );
-    if (moved.length === 0 || !this.#addressChanges.tryTake(nowMs)) return;
+    if (moved.length === 0 || !this.#addressChangeLimiter.tryTake(nowMs)) return;
     for (const pair of moved) pair.requestAtMs = nowMs;
   }
 
   /** Closes any link to the peer and discards its state. */
   forget(peer: PeerName): void {
-    const pair = this.#pairs.get(peer);
+    const pair = this.#stateByPeer.get(peer);
     if (pair === undefined) return;
-    this.#pairs.delete(peer);
+    this.#stateByPeer.delete(peer);
     const wasOpen = pair.link?.state === 'open';
     this.#closeLink(pair);
-    if (wasOpen) this.#deps.onChange();
+    if (wasOpen) this.#deps.onOpenLinksChanged();
   }
 
   /** Closes the links to all peers for which `shouldKeep` returns false. */
   retainPeers(shouldKeep: (peer: PeerName) => boolean): void {
-    for (const peer of [...this.#pairs.keys()]) if (!shouldKeep(peer)) this.forget(peer);
+    for (const peer of [...this.#stateByPeer.keys()]) if (!shouldKeep(peer)) this.forget(peer);
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const reader = new ByteReader(payload);
     const kind = reader.u8();
     const epoch = reader.u8();
-    const link = this.#pairs.get(source)?.link ?? null;
+    const link = this.#stateByPeer.get(source)?.link ?? null;
     if (kind > KIND.end)
       throw new DecodeError('direct-message', `unknown NAT traversal message type ${kind}`);
     if (
@@ -296,41 +305,41 @@ export class HolePunchManager implements PartialGossipChannel {
     ) {
       // The link is half-open, for example because the peer has restarted. The peer used the new
       // key for hole punching, which cannot succeed while this host treats each key as a rekey.
-      this.#fail(link, nowMs);
+      this.#failAttempt(link, nowMs);
       return;
     }
     if (link?.epoch !== epoch) return;
     if (kind === KIND.go) {
-      if (link.state === 'waiting') this.#begin(link, nowMs);
+      if (link.state === 'waiting') this.#startPunching(link, nowMs);
       return;
     }
     const number = reader.u32be();
     const tag = reader.u8();
     const message = this.#authenticate(link, payload, number);
-    if (message === null) this.#deps.count('direct-control-refused');
-    else if (kind === KIND.ready) this.#handleReady(link, tag);
+    if (message === null) this.#deps.countEvent('direct-control-refused');
+    else if (kind === KIND.ready) this.#handleKeyReady(link, tag);
     else if (kind === KIND.end) this.#handleEnd(link, nowMs);
-    else this.#deps.overlays.handleControl(link.connId, message, nowMs);
+    else this.#deps.transports.handleControl(link.connId, message, nowMs);
   }
 
   /** Handles a transport action. Returns false if the action does not belong to a direct link. */
-  handleOverlay(action: TransportSelectorAction, nowMs: number): boolean {
+  handleTransportAction(action: TransportSelectorAction, nowMs: number): boolean {
     if (!('connId' in action) || action.connId >= 0) return false;
     const link = this.#links.get(action.connId);
     if (link === undefined) return true;
     if (action.type === 'send')
       this.#send(link, KIND.control, CONTROL_TAG.overlayControl, action.payload);
-    else if (action.type === 'cost') this.#deps.onCost(link.peer, action.cost);
-    else if (action.type === 'established') this.#open(link, nowMs);
-    else if (action.type === 'held' || action.type === 'exhausted') this.#fail(link, nowMs);
+    else if (action.type === 'cost') this.#deps.onLinkCostChanged(link.peer, action.cost);
+    else if (action.type === 'established') this.#markOpen(link, nowMs);
+    else if (action.type === 'held' || action.type === 'exhausted') this.#failAttempt(link, nowMs);
     return true;
   }
 
   nextTimeout(): TimerDeadline | null {
     let next: TimerDeadline | null = null;
-    for (const { link, requestAtMs, activeMs } of this.#pairs.values()) {
+    for (const { link, requestAtMs, lastTrafficAtMs } of this.#stateByPeer.values()) {
       const atMs = Math.min(
-        ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, activeMs + UNUSED_MS],
+        ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, lastTrafficAtMs + UNUSED_MS],
       );
       next = earliestTimeout(next, { atMs, reason: 'direct link maintenance' });
     }
@@ -338,15 +347,15 @@ export class HolePunchManager implements PartialGossipChannel {
   }
 
   handleTimeout(nowMs: number): void {
-    for (const [peer, pair] of [...this.#pairs]) {
+    for (const [peer, pair] of [...this.#stateByPeer]) {
       const { link } = pair;
-      if (nowMs - pair.activeMs >= UNUSED_MS) {
+      if (nowMs - pair.lastTrafficAtMs >= UNUSED_MS) {
         this.forget(peer);
         continue;
       }
       if (link !== null && nowMs >= link.dueAtMs) {
-        if (link.state === 'waiting') this.#begin(link, nowMs);
-        else if (link.state === 'trying') this.#fail(link, nowMs);
+        if (link.state === 'waiting') this.#startPunching(link, nowMs);
+        else if (link.state === 'trying') this.#failAttempt(link, nowMs);
         else {
           link.dueAtMs = nowMs + RENEW_MS;
           pair.requestAtMs = nowMs;
@@ -354,22 +363,26 @@ export class HolePunchManager implements PartialGossipChannel {
       }
       if (pair.requestAtMs !== null && nowMs >= pair.requestAtMs) {
         pair.requestAtMs = nowMs + KEY_REQUEST_INTERVAL_MS;
-        this.#deps.want(peer, nowMs);
+        this.#deps.requestPairKey(peer, nowMs);
       }
     }
   }
 
-  #prepare(paired: PairKeyExchangeResult, endpoints: readonly Endpoint[], nowMs: number): Link {
+  #prepare(
+    paired: PairKeyExchangeResult,
+    endpoints: readonly Endpoint[],
+    nowMs: number,
+  ): HolePunchedLink {
     const { peer, epoch, cipher, roundTripMs } = paired;
     const { sessionKey, connectionUid, macKey } = deriveSecrets(paired.linkKey);
-    const connId = this.#nextId--;
+    const connId = this.#nextConnId--;
     const [first, ...others] = endpoints as readonly [Endpoint, ...Endpoint[]];
-    this.#deps.overlays.prepare(
+    this.#deps.transports.prepare(
       {
         connId,
-        localPeer: this.#self,
+        localPeer: this.#localPeer,
         remotePeer: peer,
-        outbound: this.#self < peer,
+        outbound: this.#localPeer < peer,
         connectionUid,
         cipher,
         sessionKey,
@@ -383,7 +396,7 @@ export class HolePunchManager implements PartialGossipChannel {
     );
     wipeBytes(sessionKey);
     const dueAtMs = nowMs + (roundTripMs === null ? GO_MS : roundTripMs / 2);
-    const link: Link = {
+    const link: HolePunchedLink = {
       peer,
       connId,
       epoch,
@@ -391,36 +404,37 @@ export class HolePunchManager implements PartialGossipChannel {
       state: 'waiting',
       dueAtMs,
       isSingleAddress: others.every(({ ip }) => ip === first.ip),
-      sent: 0,
-      received: 0,
+      lastSentSequence: 0,
+      lastReceivedSequence: 0,
       rekey: null,
     };
     this.#links.set(connId, link);
     return link;
   }
 
-  #begin(link: Link, nowMs: number): void {
+  #startPunching(link: HolePunchedLink, nowMs: number): void {
     link.state = 'trying';
     link.dueAtMs = nowMs + TRY_MS;
-    this.#deps.count('direct-attempts');
-    this.#deps.overlays.confirm(link.connId);
+    this.#deps.countEvent('direct-attempts');
+    this.#deps.transports.confirm(link.connId);
   }
 
-  #open(link: Link, nowMs: number): void {
-    const pair = this.#pairs.get(link.peer);
+  #markOpen(link: HolePunchedLink, nowMs: number): void {
+    const pair = this.#stateByPeer.get(link.peer);
     if (pair === undefined || link.state === 'open') return;
     link.state = 'open';
     link.dueAtMs = nowMs + RENEW_MS;
-    pair.failures = 0;
+    pair.failureCount = 0;
     // Refund the rate limit token only if the attempt probed a single address. Otherwise a peer
     // could list a third party's address along with its real one and trigger unlimited probes.
-    if (link.isSingleAddress) for (const bucket of [pair.attempts, this.#attempts]) bucket.refund();
-    this.#deps.count('direct-links-opened');
-    this.#deps.onChange();
+    if (link.isSingleAddress)
+      for (const bucket of [pair.attemptLimiter, this.#attemptLimiter]) bucket.refund();
+    this.#deps.countEvent('direct-links-opened');
+    this.#deps.onOpenLinksChanged();
   }
 
-  #fail(link: Link, nowMs: number): void {
-    const pair = this.#pairs.get(link.peer);
+  #failAttempt(link: HolePunchedLink, nowMs: number): void {
+    const pair = this.#stateByPeer.get(link.peer);
     if (pair === undefined) return;
     const wasOpen = link.state === 'open';
     this.#closeLink(pair);
@@ -428,28 +442,28 @@ export class HolePunchManager implements PartialGossipChannel {
       // Retry immediately, because a NAT may have restarted and assigned a different port.
       pair.requestAtMs = nowMs;
       pair.backoffUntilMs = 0;
-      this.#deps.count('direct-links-lost');
-      this.#deps.onChange();
+      this.#deps.countEvent('direct-links-lost');
+      this.#deps.onOpenLinksChanged();
       return;
     }
-    pair.failures += 1;
-    this.#deps.count('direct-attempts-failed');
-    if (pair.failures === 1) pair.requestAtMs = nowMs + RETRY_MS;
-    if (pair.failures >= MAX_FAILURES) pair.backoffUntilMs = nowMs + BACKOFF_MS;
+    pair.failureCount += 1;
+    this.#deps.countEvent('direct-attempts-failed');
+    if (pair.failureCount === 1) pair.requestAtMs = nowMs + RETRY_MS;
+    if (pair.failureCount >= MAX_FAILURES) pair.backoffUntilMs = nowMs + BACKOFF_MS;
   }
 
   /**
    * Closes the link and notifies the peer. Without the notification, the peer would keep sending on
    * the link until a timeout.
    */
-  #closeLink(pair: Pair): void {
+  #closeLink(pair: PeerPunchState): void {
     const { link } = pair;
     if (link === null) return;
     this.#send(link, KIND.end, 0, new Uint8Array(0));
     pair.link = null;
     this.#links.delete(link.connId);
-    this.#deps.overlays.stop(link.connId);
-    this.#deps.onCost(link.peer, null);
+    this.#deps.transports.stop(link.connId);
+    this.#deps.onLinkCostChanged(link.peer, null);
     wipeBytes(link.macKey);
     clearRekey(link);
   }
@@ -458,72 +472,77 @@ export class HolePunchManager implements PartialGossipChannel {
    * Installs a new key for decryption and notifies the peer. This host starts encrypting with the
    * key once the peer confirms that it has installed the key too.
    */
-  #renewKey(link: Link, { linkKey, epoch }: PairKeyExchangeResult, nowMs: number): void {
+  #renewKey(link: HolePunchedLink, { linkKey, epoch }: PairKeyExchangeResult, nowMs: number): void {
     const { sessionKey, macKey } = deriveSecrets(linkKey);
     link.dueAtMs = nowMs + RENEW_MS;
     clearRekey(link);
     link.rekey = { epoch, macKey };
-    this.#deps.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
+    this.#deps.transports.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
     wipeBytes(sessionKey);
     this.#send(link, KIND.ready, epoch, new Uint8Array(0));
   }
 
   /** Handles a message in which the peer closes the link. */
-  #handleEnd(link: Link, nowMs: number): void {
+  #handleEnd(link: HolePunchedLink, nowMs: number): void {
     const wasRekeying = link.rekey !== null;
-    this.#fail(link, nowMs);
+    this.#failAttempt(link, nowMs);
     // The peer has used the new key for another attempt, so both hosts must start again.
     if (wasRekeying) return;
-    // The peer closed a working link deliberately, so cancel the retry that `#fail` has just
+    // The peer closed a working link deliberately, so cancel the retry that `#failAttempt` has just
     // scheduled. If the peer needs the link again, it will start a new key exchange.
-    const pair = this.#pairs.get(link.peer);
+    const pair = this.#stateByPeer.get(link.peer);
     if (link.state === 'open' && pair !== undefined) pair.requestAtMs = null;
   }
 
-  #handleReady(link: Link, epoch: number): void {
+  #handleKeyReady(link: HolePunchedLink, epoch: number): void {
     if (link.rekey?.epoch === epoch) {
       clearRekey(link);
-      this.#deps.overlays.useNewKey(link.connId);
+      this.#deps.transports.useNewKey(link.connId);
     }
   }
 
-  #send(link: Link, kind: number, tag: number, message: Uint8Array): void {
-    link.sent += 1;
-    const head = new ByteWriter(HEAD_BYTES).u8(kind).u8(link.epoch).u32be(link.sent).u8(tag);
+  #send(link: HolePunchedLink, kind: number, tag: number, message: Uint8Array): void {
+    link.lastSentSequence += 1;
+    const head = new ByteWriter(HEAD_BYTES)
+      .u8(kind)
+      .u8(link.epoch)
+      .u32be(link.lastSentSequence)
+      .u8(tag);
     const content = concatBytes(head.finish(), message);
-    const mac = macOf(link.macKey, this.#self, content);
+    const mac = macOf(link.macKey, this.#localPeer, content);
     this.sender.unicast(link.peer, concatBytes(content, mac));
   }
 
   /** Authenticates a message and returns its body, or null if the message is forged or replayed. */
-  #authenticate(link: Link, payload: Uint8Array, number: number): Uint8Array | null {
-    if (number <= link.received || !hasValidMac(link.macKey, link.peer, payload)) return null;
-    link.received = number;
+  #authenticate(link: HolePunchedLink, payload: Uint8Array, number: number): Uint8Array | null {
+    if (number <= link.lastReceivedSequence || !hasValidMac(link.macKey, link.peer, payload))
+      return null;
+    link.lastReceivedSequence = number;
     return payload.slice(HEAD_BYTES, -MAC_BYTES);
   }
 
-  #pairWith(peer: PeerName, nowMs: number): Pair {
-    const known = this.#pairs.get(peer);
+  #stateOf(peer: PeerName, nowMs: number): PeerPunchState {
+    const known = this.#stateByPeer.get(peer);
     if (known !== undefined) return known;
-    const pair: Pair = {
+    const pair: PeerPunchState = {
       link: null,
-      activeMs: nowMs,
-      failures: 0,
+      lastTrafficAtMs: nowMs,
+      failureCount: 0,
       backoffUntilMs: 0,
-      ours: '',
-      theirs: '',
+      localCandidatesKey: '',
+      remoteCandidatesKey: '',
       requestAtMs: null,
-      fault: null,
-      attempts: new TokenBucket(ATTEMPTS, nowMs),
+      lastFailure: null,
+      attemptLimiter: new TokenBucket(ATTEMPTS, nowMs),
     };
-    this.#pairs.set(peer, pair);
-    const [oldest] = this.#pairs.keys();
-    if (this.#pairs.size > MAX_PAIRS && oldest !== undefined) this.forget(oldest);
+    this.#stateByPeer.set(peer, pair);
+    const [oldest] = this.#stateByPeer.keys();
+    if (this.#stateByPeer.size > MAX_PAIRS && oldest !== undefined) this.forget(oldest);
     return pair;
   }
 }
 
-function clearRekey(link: Link): void {
+function clearRekey(link: HolePunchedLink): void {
   if (link.rekey !== null) wipeBytes(link.rekey.macKey);
   link.rekey = null;
 }
@@ -551,7 +570,8 @@ function deriveSecrets(key: Uint8Array) {
  * transport uses. End-to-end epochs start at a random value and wrap at 256. The transport numbers
  * the keys of each link from 1.
  */
-const keyNumber = (link: Link, epoch: number): number => 1 + ((epoch - link.epoch) & 0xff);
+const keyNumber = (link: HolePunchedLink, epoch: number): number =>
+  1 + ((epoch - link.epoch) & 0xff);
 
 /** Computes a message's MAC. The sender's name is included to prevent reflection attacks. */
 const macOf = (key: Uint8Array, source: PeerName, content: Uint8Array): Uint8Array =>

@@ -53,9 +53,9 @@ const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127',
  */
 export interface LocalAndObservedAddress {
   /** The local address of the connection. */
-  readonly local: Ip;
+  readonly localIp: Ip;
   /** The source address that the neighbour observes, or null if it has not reported one. */
-  readonly seen: Endpoint | null;
+  readonly observedEndpoint: Endpoint | null;
 }
 
 /**
@@ -77,8 +77,9 @@ export function listLocalNatCandidates(
     found.set(text, { ...endpoint, isObserved });
   };
   const all = [...observations];
-  for (const { seen } of all) if (seen !== null) add(seen, true);
-  for (const { local } of all) add({ ip: local, port }, false);
+  for (const { observedEndpoint } of all)
+    if (observedEndpoint !== null) add(observedEndpoint, true);
+  for (const { localIp } of all) add({ ip: localIp, port }, false);
   return [...found.values()];
 }
 

@@ -76,9 +76,9 @@ interface KeyRequest {
   readonly message: Uint8Array;
   readonly noise: NoiseHandshake;
   readonly candidates: readonly NatCandidate[];
-  readonly sinceMs: number;
+  readonly createdAtMs: number;
   /** The time at which the request was last transmitted. */
-  sentMs: number;
+  lastSentAtMs: number;
 }
 
 /** The result of a completed end-to-end key exchange with a peer. */
@@ -91,18 +91,18 @@ export interface PairKeyExchangeResult {
   /** The measured RTT, or null if the peer initiated the exchange. */
   readonly roundTripMs: number | null;
   /** The local and remote NAT traversal candidates that were exchanged. */
-  readonly ours: readonly NatCandidate[];
-  readonly theirs: readonly NatCandidate[];
+  readonly localCandidates: readonly NatCandidate[];
+  readonly remoteCandidates: readonly NatCandidate[];
 }
 
 /** The state of the exchange with one peer. */
-interface Exchange {
+interface PeerExchangeState {
   /** The peer's host key when this state was created. */
-  readonly peerKey: Uint8Array;
+  readonly peerHostKey: Uint8Array;
   /** The outstanding local request, or null if there is none. */
   request: KeyRequest | null;
   /** The peer's last request and the response to it, kept for retransmission. */
-  answered: {
+  lastAnswer: {
     readonly request: Uint8Array;
     readonly response: Uint8Array;
     readonly atMs: number;
@@ -112,7 +112,7 @@ interface Exchange {
    * request, the new key gets the next number, modulo 256.
    */
   epoch: number;
-  readonly answers: TokenBucket;
+  readonly answerLimiter: TokenBucket;
 }
 
 export interface PairKeyExchangeDeps {
@@ -121,30 +121,30 @@ export interface PairKeyExchangeDeps {
   /** Passes a new key to the data plane, which copies it. */
   readonly onKey: (peer: PeerName, key: PairKey) => void;
   /** Returns this host's NAT traversal candidates. */
-  readonly candidates: () => readonly NatCandidate[];
-  readonly onPaired: (paired: PairKeyExchangeResult, nowMs: number) => void;
+  readonly localCandidates: () => readonly NatCandidate[];
+  readonly onKeyAgreed: (paired: PairKeyExchangeResult, nowMs: number) => void;
   /** Called when a relay reports the path MTU to a peer. */
-  readonly onMtu: (peer: PeerName, mtu: number) => void;
+  readonly onPathMtu: (peer: PeerName, mtu: number) => void;
   /** Increments the counter for an event. */
-  readonly count: (name: string) => void;
+  readonly countEvent: (name: string) => void;
 }
 
 export class PairKeyExchange implements PartialGossipChannel {
   readonly name = PAIR_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
-  readonly #self: PeerName;
+  readonly #localPeer: PeerName;
   readonly #hasAegis: boolean;
   readonly #deps: PairKeyExchangeDeps;
-  readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
+  readonly #handshakeLimiter = new TokenBucket(HANDSHAKE_RATE, 0);
   /** Exchange state by peer. Only `#exchangeWith` marks an entry as recently used. */
-  readonly #exchanges = new LRUCache<PeerName, Exchange>({ max: MAX_PEERS });
+  readonly #exchanges = new LRUCache<PeerName, PeerExchangeState>({ max: MAX_PEERS });
 
   constructor(
     options: { readonly name: PeerName; readonly ciphers: readonly Cipher[] },
     deps: PairKeyExchangeDeps,
   ) {
-    this.#self = options.name;
+    this.#localPeer = options.name;
     this.#hasAegis = options.ciphers.includes('aegis-256');
     this.#deps = deps;
   }
@@ -157,15 +157,16 @@ export class PairKeyExchange implements PartialGossipChannel {
     const peerKey = this.#deps.keys.keyOf(peer);
     if (peerKey === null) return;
     const exchange = this.#exchangeWith(peer, peerKey, nowMs);
-    if (exchange.answered !== null && nowMs - exchange.answered.atMs < RESPONSE_HOLDOFF_MS) return;
+    if (exchange.lastAnswer !== null && nowMs - exchange.lastAnswer.atMs < RESPONSE_HOLDOFF_MS)
+      return;
     if (!isPending(exchange.request, nowMs))
       exchange.request = this.#createRequest(peer, peerKey, nowMs);
     const { request } = exchange;
     if (request === null) return;
-    const ageMs = nowMs - request.sinceMs;
-    if (ageMs > FAST_RETRY_PERIOD_MS && nowMs - request.sentMs < ageMs / 2) return;
-    this.#deps.count('pair-requests-sent');
-    request.sentMs = nowMs;
+    const ageMs = nowMs - request.createdAtMs;
+    if (ageMs > FAST_RETRY_PERIOD_MS && nowMs - request.lastSentAtMs < ageMs / 2) return;
+    this.#deps.countEvent('pair-requests-sent');
+    request.lastSentAtMs = nowMs;
     this.sender.unicast(peer, request.message);
   }
 
@@ -175,10 +176,10 @@ export class PairKeyExchange implements PartialGossipChannel {
    * failed path.
    */
   handleRoutes(before: NextHops, now: NextHops, nowMs: number): void {
-    for (const [peer, { answered }] of [...this.#exchanges].reverse()) {
-      if (answered === null || nowMs - answered.atMs > FAST_RETRY_PERIOD_MS) continue;
+    for (const [peer, { lastAnswer }] of [...this.#exchanges].reverse()) {
+      if (lastAnswer === null || nowMs - lastAnswer.atMs > FAST_RETRY_PERIOD_MS) continue;
       if (now.has(peer) && now.get(peer) !== before.get(peer)) {
-        this.sender.unicast(peer, answered.response);
+        this.sender.unicast(peer, lastAnswer.response);
       }
     }
   }
@@ -186,9 +187,9 @@ export class PairKeyExchange implements PartialGossipChannel {
   /** Discards the exchanges with host keys that are no longer valid, and returns their peers. */
   forgetRevoked(): readonly PeerName[] {
     const revoked: PeerName[] = [];
-    for (const [peer, { peerKey }] of [...this.#exchanges].reverse()) {
+    for (const [peer, { peerHostKey }] of [...this.#exchanges].reverse()) {
       const current = this.#deps.keys.keyOf(peer);
-      if (current !== null && equalBytes(current, peerKey)) continue;
+      if (current !== null && equalBytes(current, peerHostKey)) continue;
       this.forget(peer);
       revoked.push(peer);
     }
@@ -227,7 +228,7 @@ export class PairKeyExchange implements PartialGossipChannel {
       const destination = reader.u48be() as PeerName;
       // The MTU report is not authenticated. That is acceptable, because a forged report can only
       // reduce throughput.
-      if (this.#exchanges.has(destination)) this.#deps.onMtu(destination, mtu);
+      if (this.#exchanges.has(destination)) this.#deps.onPathMtu(destination, mtu);
     } else {
       throw new DecodeError(
         'pair-message',
@@ -241,58 +242,61 @@ export class PairKeyExchange implements PartialGossipChannel {
    * invalid, which can happen if a malicious member registered that key.
    */
   #createRequest(peer: PeerName, peerKey: Uint8Array, nowMs: number): KeyRequest | null {
-    const noise = this.#begin(true, peer, peerKey);
-    const candidates = this.#deps.candidates();
+    const noise = this.#createNoiseHandshake(true, peer, peerKey);
+    const candidates = this.#deps.localCandidates();
     const payload = concatBytes(
       Uint8Array.of(this.#hasAegis ? 1 : 0),
       encodeNatCandidates(candidates),
     );
     try {
       const message = concatBytes(Uint8Array.of(KIND.request), noise.write(payload));
-      return { message, noise, candidates, sinceMs: nowMs, sentMs: nowMs };
+      return { message, noise, candidates, createdAtMs: nowMs, lastSentAtMs: nowMs };
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
-      this.#deps.count('pair-key-invalid');
+      this.#deps.countEvent('pair-key-invalid');
       return null;
     }
   }
 
   #handleRequest(request: Uint8Array, peer: PeerName, nowMs: number): void {
-    const { keys, count, onKey } = this.#deps;
+    const { keys, countEvent, onKey } = this.#deps;
     const peerKey = keys.keyOf(peer);
     if (peerKey === null) {
       // The peer's identity may not have arrived yet. The peer will retry in a second.
-      count('pair-request-from-unknown-host');
+      countEvent('pair-request-from-unknown-host');
       return;
     }
     const exchange = this.#exchangeWith(peer, peerKey, nowMs);
-    const { answered } = exchange;
-    if (answered !== null && equalBytes(answered.request, request)) {
-      this.sender.unicast(peer, answered.response);
+    const { lastAnswer } = exchange;
+    if (lastAnswer !== null && equalBytes(lastAnswer.request, request)) {
+      this.sender.unicast(peer, lastAnswer.response);
       return;
     }
-    if (this.#self < peer && isPending(exchange.request, nowMs)) {
+    if (this.#localPeer < peer && isPending(exchange.request, nowMs)) {
       // Both hosts sent a key request at the same time, and this host's request wins because its
       // peer name is lower. Resend this host's request in case it was lost. When the peer receives
       // it, the peer abandons its own request.
       this.sender.unicast(peer, exchange.request.message);
       return;
     }
-    if (!this.#allows(this.#checks, nowMs)) return;
-    const noise = this.#begin(false, peer, peerKey);
+    if (!this.#isWithinRateLimit(this.#handshakeLimiter, nowMs)) return;
+    const noise = this.#createNoiseHandshake(false, peer, peerKey);
     const reader = new ByteReader(noise.read(request.subarray(1)));
     const hasAegis = (reader.u8() & 1) === 1 && this.#hasAegis;
-    const theirs = readNatCandidates(reader);
-    if (!this.#allows(exchange.answers, nowMs)) return;
+    const remoteCandidates = readNatCandidates(reader);
+    if (!this.#isWithinRateLimit(exchange.answerLimiter, nowMs)) return;
     const epoch = (exchange.epoch + 1) & 0xff;
     const cipher = CIPHERS[hasAegis ? 1 : 0];
-    const ours = this.#deps.candidates();
-    const payload = concatBytes(Uint8Array.of(hasAegis ? 1 : 0, epoch), encodeNatCandidates(ours));
+    const localCandidates = this.#deps.localCandidates();
+    const payload = concatBytes(
+      Uint8Array.of(hasAegis ? 1 : 0, epoch),
+      encodeNatCandidates(localCandidates),
+    );
     const response = concatBytes(Uint8Array.of(KIND.response), noise.write(payload));
     exchange.request = null;
     exchange.epoch = epoch;
-    exchange.answered = { request: request.slice(), response, atMs: nowMs };
-    count('pair-requests-answered');
+    exchange.lastAnswer = { request: request.slice(), response, atMs: nowMs };
+    countEvent('pair-requests-answered');
     // Install the key before sending the response, because encrypted frames may arrive as soon as
     // the peer receives it.
     onKey(peer, { cipher, key: noise.export(KeyDerivationLabel.data), epoch, isReady: false });
@@ -300,17 +304,20 @@ export class PairKeyExchange implements PartialGossipChannel {
     const linkKey = noise.export(KeyDerivationLabel.directLink);
     noise.dispose();
     const agreed = { peer, linkKey, epoch, cipher };
-    this.#deps.onPaired({ ...agreed, roundTripMs: null, ours, theirs }, nowMs);
+    this.#deps.onKeyAgreed(
+      { ...agreed, roundTripMs: null, localCandidates, remoteCandidates },
+      nowMs,
+    );
   }
 
   #handleResponse(response: Uint8Array, peer: PeerName, nowMs: number): void {
-    const { keys, count, onKey } = this.#deps;
+    const { keys, countEvent, onKey } = this.#deps;
     const exchange = this.#exchanges.peek(peer);
     const request = exchange?.request ?? null;
     const peerKey = keys.keyOf(peer);
     // Ignore duplicate responses, which retransmitted requests can cause.
     if (exchange === undefined || request === null || peerKey === null) return;
-    if (!this.#allows(this.#checks, nowMs)) return;
+    if (!this.#isWithinRateLimit(this.#handshakeLimiter, nowMs)) return;
     const reader = new ByteReader(request.noise.read(response.subarray(1)));
     // The handshake is complete, so it cannot read another response even if this one is invalid.
     exchange.request = null;
@@ -319,9 +326,9 @@ export class PairKeyExchange implements PartialGossipChannel {
       throw new DecodeError('pair-message', 'the peer chose a cipher that this host did not offer');
     }
     const epoch = reader.u8();
-    const theirs = readNatCandidates(reader);
+    const remoteCandidates = readNatCandidates(reader);
     exchange.epoch = epoch;
-    count('pair-keys-agreed');
+    countEvent('pair-keys-agreed');
     onKey(peer, {
       cipher,
       key: request.noise.export(KeyDerivationLabel.data),
@@ -330,15 +337,18 @@ export class PairKeyExchange implements PartialGossipChannel {
     });
     const linkKey = request.noise.export(KeyDerivationLabel.directLink);
     request.noise.dispose();
-    const ours = request.candidates;
-    const roundTripMs = nowMs - request.sentMs;
-    this.#deps.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
+    const localCandidates = request.candidates;
+    const roundTripMs = nowMs - request.lastSentAtMs;
+    this.#deps.onKeyAgreed(
+      { peer, linkKey, epoch, cipher, roundTripMs, localCandidates, remoteCandidates },
+      nowMs,
+    );
   }
 
-  #begin(isInitiator: boolean, peer: PeerName, peerKey: Uint8Array): NoiseHandshake {
+  #createNoiseHandshake(isInitiator: boolean, peer: PeerName, peerKey: Uint8Array): NoiseHandshake {
     const { keys, random } = this.#deps;
     const { hostKey } = keys;
-    const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, peerKey)];
+    const ids = [computeHostId(this.#localPeer, hostKey.publicKey), computeHostId(peer, peerKey)];
     return new NoiseHandshake(NOISE_KK_PATTERN, {
       isInitiator,
       prologue: concatBytes(encodeUtf8('pair'), ...(isInitiator ? ids : ids.reverse())),
@@ -348,18 +358,18 @@ export class PairKeyExchange implements PartialGossipChannel {
     });
   }
 
-  #allows(budget: TokenBucket, nowMs: number): boolean {
+  #isWithinRateLimit(budget: TokenBucket, nowMs: number): boolean {
     if (budget.tryTake(nowMs)) return true;
-    this.#deps.count('pair-messages-too-often');
+    this.#deps.countEvent('pair-messages-too-often');
     return false;
   }
 
-  #exchangeWith(peer: PeerName, peerKey: Uint8Array, nowMs: number): Exchange {
+  #exchangeWith(peer: PeerName, peerHostKey: Uint8Array, nowMs: number): PeerExchangeState {
     const exchange = this.#exchanges.get(peer) ?? {
-      peerKey,
+      peerHostKey,
       request: null,
-      answered: null,
-      answers: new TokenBucket(RESPONSE_RATE, nowMs),
+      lastAnswer: null,
+      answerLimiter: new TokenBucket(RESPONSE_RATE, nowMs),
       // Start with a random key sequence number (epoch). This avoids reusing the numbers of keys
       // that the peer may still have from before this router restarted.
       epoch: this.#deps.random.bytes(1)[0] as number,
@@ -370,4 +380,4 @@ export class PairKeyExchange implements PartialGossipChannel {
 }
 
 const isPending = (request: KeyRequest | null, nowMs: number): request is KeyRequest =>
-  request !== null && nowMs - request.sinceMs < REQUEST_LIFETIME_MS;
+  request !== null && nowMs - request.createdAtMs < REQUEST_LIFETIME_MS;

@@ -23,14 +23,14 @@ import { PairKeyExchange } from './pair-key-exchange.js';
 
 export interface RelayedPeerManagerDeps {
   readonly random: Random;
-  readonly overlays: TransportSelector;
+  readonly transports: TransportSelector;
   readonly sessions: SessionTable;
-  readonly avoidance: LinkAvoidance;
+  readonly linkAvoidance: LinkAvoidance;
   readonly nowMs: () => number;
   /** Increments the counter for an event. */
-  readonly count: (event: string) => void;
+  readonly countEvent: (event: string) => void;
   /** Called when a direct link closes and its peer has already left the topology. */
-  readonly onUnlinked: (peer: PeerName) => void;
+  readonly onDirectLinkClosed: (peer: PeerName) => void;
 }
 
 export class RelayedPeerManager {
@@ -38,41 +38,42 @@ export class RelayedPeerManager {
    * Negotiates end-to-end keys with peers whose traffic is relayed. It is null if the network has
    * no password, because hosts then have no keys.
    */
-  readonly pairing: PairKeyExchange | null;
+  readonly keyExchange: PairKeyExchange | null;
   /** The hole punching state, or null if there is no password or discovery is disabled. */
-  readonly direct: HolePunchManager | null;
+  readonly holePuncher: HolePunchManager | null;
   readonly #options: MeshOptions;
   readonly #deps: RelayedPeerManagerDeps;
   /** The forwarding tables from the topology, before direct links are added. */
-  #forwarding: ForwardingTables | null = null;
+  #forwardingTables: ForwardingTables | null = null;
   /**
    * Peers that have left the topology but still have a direct link. The size of the set is limited
    * by the number of direct links.
    */
-  readonly #lingering = new Set<PeerName>();
+  readonly #departedPeersWithLink = new Set<PeerName>();
 
   constructor(options: MeshOptions, deps: RelayedPeerManagerDeps) {
     this.#options = options;
     this.#deps = deps;
-    this.pairing = this.#makePairing();
-    this.direct = this.pairing === null || !options.discovery ? null : this.#makeDirectLinks();
+    this.keyExchange = this.#createKeyExchange();
+    this.holePuncher =
+      this.keyExchange === null || !options.discovery ? null : this.#createHolePuncher();
   }
 
   /**
    * Returns true if a neighbour observes a source address that is not local, which indicates NAT.
    */
   isBehindNat(): boolean {
-    const seen = this.#candidates().filter(({ isObserved }) => isObserved);
-    const own = new Set(this.#observations().map(({ local }) => local));
+    const seen = this.#localCandidates().filter(({ isObserved }) => isObserved);
+    const own = new Set(this.#observedAddresses().map(({ localIp }) => localIp));
     return seen.some(({ ip }) => !own.has(ip));
   }
 
   /** Applies new forwarding tables from the topology. */
   handleForwarding(tables: ForwardingTables, nowMs: number): void {
-    const before = this.#forwarding ?? tables;
-    this.#forwarding = tables;
+    const before = this.#forwardingTables ?? tables;
+    this.#forwardingTables = tables;
     this.#setForwarding();
-    this.pairing?.handleRoutes(before.unicast, tables.unicast, nowMs);
+    this.keyExchange?.handleRoutes(before.unicast, tables.unicast, nowMs);
   }
 
   /** Updates forwarding after the set of avoided links has changed. */
@@ -83,85 +84,85 @@ export class RelayedPeerManager {
   /** Updates forwarding and direct links after host keys have been added or revoked. */
   handleMembersChanged(): void {
     // The peer name may stay in the topology, for example if another host has replaced the peer.
-    for (const peer of this.pairing?.forgetRevoked() ?? []) {
-      this.direct?.forget(peer);
-      this.#deps.overlays.forgetPeer(peer);
+    for (const peer of this.keyExchange?.forgetRevoked() ?? []) {
+      this.holePuncher?.forget(peer);
+      this.#deps.transports.forgetPeer(peer);
     }
     this.#setForwarding();
-    this.direct?.retainPeers((peer) => this.#options.members?.keyOf(peer) != null);
+    this.holePuncher?.retainPeers((peer) => this.#options.members?.keyOf(peer) != null);
   }
 
   /** Discards all direct links and end-to-end keys, because a clone would reuse their nonces. */
   handleCloned(): void {
-    this.direct?.retainPeers(() => false);
-    for (const peer of this.pairing?.forgetAll() ?? []) this.#deps.overlays.forgetPeer(peer);
+    this.holePuncher?.retainPeers(() => false);
+    for (const peer of this.keyExchange?.forgetAll() ?? []) this.#deps.transports.forgetPeer(peer);
   }
 
   /**
    * Handles a neighbour's report of this host's public address, which can change when a NAT
    * restarts.
    */
-  handleSeen(nowMs: number): void {
-    this.direct?.handleSeen(nowMs);
+  handleAddressObserved(nowMs: number): void {
+    this.holePuncher?.handleAddressObserved(nowMs);
   }
 
   /**
    * Checks whether a peer that has left the topology still has a hole-punched link. That can happen
    * when only the relay between the two hosts has failed. If so, this method returns true, and
-   * `onUnlinked` is called later when the link closes.
+   * `onDirectLinkClosed` is called later when the link closes.
    */
-  linger(peer: PeerName): boolean {
-    const isLinked = this.direct?.open.has(peer) === true;
-    if (isLinked) this.#lingering.add(peer);
+  retainIfDirectlyLinked(peer: PeerName): boolean {
+    const isLinked = this.holePuncher?.peersWithOpenLink.has(peer) === true;
+    if (isLinked) this.#departedPeersWithLink.add(peer);
     return isLinked;
   }
 
-  #makePairing(): PairKeyExchange | null {
+  #createKeyExchange(): PairKeyExchange | null {
     const { name, ciphers, members } = this.#options;
     if (members === null) return null;
-    const { random, overlays, count } = this.#deps;
+    const { random, transports, countEvent } = this.#deps;
     return new PairKeyExchange(
       { name, ciphers },
       {
         keys: members,
         random,
-        onKey: (peer, key) => overlays.setPairKey(peer, key),
-        candidates: () => (this.direct === null ? [] : this.#candidates()),
-        onPaired: (paired, nowMs) => this.direct?.handlePaired(paired, nowMs),
-        onMtu: (peer, mtu) => overlays.setPairMtu(peer, mtu),
-        count,
+        onKey: (peer, key) => transports.setPairKey(peer, key),
+        localCandidates: () => (this.holePuncher === null ? [] : this.#localCandidates()),
+        onKeyAgreed: (paired, nowMs) => this.holePuncher?.handlePairKey(paired, nowMs),
+        onPathMtu: (peer, mtu) => transports.setPairMtu(peer, mtu),
+        countEvent,
       },
     );
   }
 
-  #makeDirectLinks(): HolePunchManager {
+  #createHolePuncher(): HolePunchManager {
     const { name, isOverlayAddress = () => false } = this.#options;
-    const { overlays, sessions, count, avoidance, nowMs } = this.#deps;
+    const { transports, sessions, countEvent, linkAvoidance, nowMs } = this.#deps;
     return new HolePunchManager(name, {
-      overlays,
-      want: (peer, nowMs) => this.pairing?.requestKey(peer, nowMs),
-      candidates: () => this.#candidates(),
+      transports,
+      requestPairKey: (peer, nowMs) => this.keyExchange?.requestKey(peer, nowMs),
+      localCandidates: () => this.#localCandidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
       isOverlayAddress,
-      onCost: (peer, cost) => avoidance.setDirectCost(peer, cost, nowMs()),
-      onChange: () => {
-        avoidance.review(nowMs());
+      onLinkCostChanged: (peer, cost) => linkAvoidance.setDirectCost(peer, cost, nowMs()),
+      onOpenLinksChanged: () => {
+        linkAvoidance.reviewLinks(nowMs());
         this.#setForwarding();
         this.#endLingering();
       },
-      count,
+      countEvent,
     });
   }
 
   /** Returns this host's NAT traversal candidates. */
-  #candidates(): readonly NatCandidate[] {
-    return listLocalNatCandidates(this.#options.port, this.#observations());
+  #localCandidates(): readonly NatCandidate[] {
+    return listLocalNatCandidates(this.#options.port, this.#observedAddresses());
   }
 
-  #observations(): readonly LocalAndObservedAddress[] {
+  #observedAddresses(): readonly LocalAndObservedAddress[] {
     return [...this.#deps.sessions.admitted()].flatMap(({ localAddr, observedEndpoint }) => {
       const local = parseEndpoint(localAddr)?.ip;
-      return local === undefined ? [] : [{ local, seen: observedEndpoint }];
+      return local === undefined ? [] : [{ localIp: local, observedEndpoint }];
     });
   }
 
@@ -170,14 +171,16 @@ export class RelayedPeerManager {
    * end-to-end encryption.
    */
   #setForwarding(): void {
-    if (this.#forwarding === null) return;
-    const { unicast, broadcast } = this.#forwarding;
+    if (this.#forwardingTables === null) return;
+    const { unicast, broadcast } = this.#forwardingTables;
     const lost = this.#neighboursWithoutRoute(unicast);
     const isRelayed = (peer: PeerName): boolean => (unicast.get(peer) ?? peer) !== peer;
-    const avoided = new Set([...this.#deps.avoidance.avoided.keys()].filter(isRelayed));
-    const punched = [...(this.direct?.open ?? [])].filter((peer) => !avoided.has(peer));
+    const avoided = new Set([...this.#deps.linkAvoidance.avoidedLinks.keys()].filter(isRelayed));
+    const punched = [...(this.holePuncher?.peersWithOpenLink ?? [])].filter(
+      (peer) => !avoided.has(peer),
+    );
     const direct = new Set([...punched, ...lost]);
-    const peers = new Set([...this.#forwarding.peers, ...direct]);
+    const peers = new Set([...this.#forwardingTables.peers, ...direct]);
     const sealingPolicy = this.#sealingPolicy(peers);
     const seals = (peer: PeerName): boolean => sealingPolicy?.legacyPeers.has(peer) === false;
     const sealed = new Set(
@@ -185,8 +188,8 @@ export class RelayedPeerManager {
     );
     const { name } = this.#options;
     const own = [...(broadcast.get(name) ?? []), ...lost];
-    const tables = { ...this.#forwarding, peers, direct, sealed, sealingPolicy, avoided };
-    this.#deps.overlays.setForwarding(
+    const tables = { ...this.#forwardingTables, peers, direct, sealed, sealingPolicy, avoided };
+    this.#deps.transports.setForwarding(
       lost.length === 0 ? tables : { ...tables, broadcast: new Map([...broadcast, [name, own]]) },
     );
   }
@@ -212,18 +215,18 @@ export class RelayedPeerManager {
    */
   #neighboursWithoutRoute(unicast: ReadonlyMap<PeerName, PeerName>): readonly PeerName[] {
     return [...this.#deps.sessions.admitted()]
-      .filter(({ introduction, establishedMs }) => {
-        return establishedMs !== null && !unicast.has(introduction.name);
+      .filter(({ introduction, establishedAtMs }) => {
+        return establishedAtMs !== null && !unicast.has(introduction.name);
       })
       .map(({ introduction }) => introduction.name);
   }
 
   #endLingering(): void {
-    const open = this.direct?.open ?? new Set();
-    for (const peer of this.#lingering) {
+    const open = this.holePuncher?.peersWithOpenLink ?? new Set();
+    for (const peer of this.#departedPeersWithLink) {
       if (open.has(peer)) continue;
-      this.#lingering.delete(peer);
-      this.#deps.onUnlinked(peer);
+      this.#departedPeersWithLink.delete(peer);
+      this.#deps.onDirectLinkClosed(peer);
     }
   }
 }

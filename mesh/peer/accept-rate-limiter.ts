@@ -51,10 +51,10 @@ export interface InboundConnection {
   readonly localAddr: string;
 }
 
-interface Waiting {
-  readonly caller: InboundConnection;
+interface QueuedConnection {
+  readonly connection: InboundConnection;
   /** Bytes received while queued. At most MAX_QUEUED_CONNECTION_BUFFER_BYTES bytes are stored. */
-  early: Uint8Array;
+  earlyBytes: Uint8Array;
 }
 
 export class AcceptRateLimiter {
@@ -63,18 +63,18 @@ export class AcceptRateLimiter {
     0,
   );
   /** Queued connections in arrival order. The list holds at most MAX_QUEUED_CONNECTIONS entries. */
-  readonly #waiting: Waiting[] = [];
+  readonly #queue: QueuedConnection[] = [];
   /** The source hosts that were served most recently. */
-  readonly #served = new LRUCache<string, true>({ max: MAX_SERVED });
+  readonly #recentlyServedSources = new LRUCache<string, true>({ max: MAX_SERVED });
   #useRoundRobin = false;
   /**
    * The time at which each host was last refunded a rate limit token, oldest first. The map holds
    * at most MAX_REFUNDED entries.
    */
-  readonly #refunded = new Map<string, number>();
+  readonly #refundedAtMsBySource = new Map<string, number>();
 
   get waitingCount(): number {
-    return this.#waiting.length;
+    return this.#queue.length;
   }
 
   /**
@@ -84,39 +84,39 @@ export class AcceptRateLimiter {
    * The evicted connection is the oldest one from the host that has the most queued connections. A
    * host that floods the router therefore displaces only its own connections.
    */
-  add(caller: InboundConnection): InboundConnection | null {
-    this.#waiting.push({ caller, early: new Uint8Array(0) });
-    if (this.#waiting.length <= MAX_QUEUED_CONNECTIONS) return null;
+  add(connection: InboundConnection): InboundConnection | null {
+    this.#queue.push({ connection, earlyBytes: new Uint8Array(0) });
+    if (this.#queue.length <= MAX_QUEUED_CONNECTIONS) return null;
     const counts = new Map<string, number>();
     let busiest = '';
-    for (const waiting of this.#waiting) {
-      const host = computeRateLimitKey(waiting.caller.remoteAddr);
+    for (const waiting of this.#queue) {
+      const host = computeRateLimitKey(waiting.connection.remoteAddr);
       const count = (counts.get(host) ?? 0) + 1;
       counts.set(host, count);
       if (count > (counts.get(busiest) ?? 0)) busiest = host;
     }
-    const index = this.#waiting.findIndex(
-      (waiting) => computeRateLimitKey(waiting.caller.remoteAddr) === busiest,
+    const index = this.#queue.findIndex(
+      (waiting) => computeRateLimitKey(waiting.connection.remoteAddr) === busiest,
     );
-    return this.#waiting.splice(index, 1)[0]?.caller ?? null;
+    return this.#queue.splice(index, 1)[0]?.connection ?? null;
   }
 
   /**
    * Buffers a copy of the bytes received on a queued connection. Returns false if the connection
    * has sent too much and must be rejected. Connections that are not queued are ignored.
    */
-  hold(connId: number, chunk: Uint8Array): boolean {
-    const waiting = this.#waiting.find(({ caller }) => caller.connId === connId);
+  bufferEarlyBytes(connId: number, chunk: Uint8Array): boolean {
+    const waiting = this.#queue.find(({ connection }) => connection.connId === connId);
     if (waiting === undefined) return true;
-    if (waiting.early.length + chunk.length > MAX_QUEUED_CONNECTION_BUFFER_BYTES) return false;
-    waiting.early = concatBytes(waiting.early, chunk);
+    if (waiting.earlyBytes.length + chunk.length > MAX_QUEUED_CONNECTION_BUFFER_BYTES) return false;
+    waiting.earlyBytes = concatBytes(waiting.earlyBytes, chunk);
     return true;
   }
 
   /** Removes a connection from the queue. Returns false if it was not queued. */
   remove(connId: number): boolean {
-    const index = this.#waiting.findIndex(({ caller }) => caller.connId === connId);
-    if (index >= 0) this.#waiting.splice(index, 1);
+    const index = this.#queue.findIndex(({ connection }) => connection.connId === connId);
+    if (index >= 0) this.#queue.splice(index, 1);
     return index >= 0;
   }
 
@@ -128,25 +128,25 @@ export class AcceptRateLimiter {
    * order. Round-robin stops one busy host from starving the others. Arrival order stops a flood of
    * new hosts from starving the connections that are already queued.
    */
-  take(nowMs: number): { readonly caller: InboundConnection; readonly early: Uint8Array } | null {
-    if (this.#waiting.length === 0 || !this.#bucket.tryTake(nowMs)) return null;
+  take(nowMs: number): QueuedConnection | null {
+    if (this.#queue.length === 0 || !this.#bucket.tryTake(nowMs)) return null;
     this.#useRoundRobin = !this.#useRoundRobin;
     const next = this.#useRoundRobin ? this.#nextIndex() : 0;
-    const [waiting] = this.#waiting.splice(next, 1);
+    const [waiting] = this.#queue.splice(next, 1);
     if (waiting === undefined) return null;
-    this.#served.set(computeRateLimitKey(waiting.caller.remoteAddr), true);
+    this.#recentlyServedSources.set(computeRateLimitKey(waiting.connection.remoteAddr), true);
     return waiting;
   }
 
   /** Returns the index of the first connection from the least recently served host. */
   #nextIndex(): number {
     const first = new Map<string, number>();
-    for (const [index, { caller }] of this.#waiting.entries()) {
-      const host = computeRateLimitKey(caller.remoteAddr);
-      if (!this.#served.has(host)) return index;
+    for (const [index, { connection }] of this.#queue.entries()) {
+      const host = computeRateLimitKey(connection.remoteAddr);
+      if (!this.#recentlyServedSources.has(host)) return index;
       if (!first.has(host)) first.set(host, index);
     }
-    for (const host of this.#served.rkeys()) {
+    for (const host of this.#recentlyServedSources.rkeys()) {
       const index = first.get(host);
       if (index !== undefined) return index;
     }
@@ -155,18 +155,19 @@ export class AcceptRateLimiter {
 
   /** Refunds the rate limit token of a connection that was admitted. */
   refundToken(remoteAddr: string, nowMs: number): void {
-    for (const [host, atMs] of this.#refunded) {
+    for (const [host, atMs] of this.#refundedAtMsBySource) {
       if (nowMs - atMs < REFUND_INTERVAL_MS) break;
-      this.#refunded.delete(host);
+      this.#refundedAtMsBySource.delete(host);
     }
     const host = computeRateLimitKey(remoteAddr);
-    if (this.#refunded.has(host) || this.#refunded.size >= MAX_REFUNDED) return;
-    this.#refunded.set(host, nowMs);
+    if (this.#refundedAtMsBySource.has(host) || this.#refundedAtMsBySource.size >= MAX_REFUNDED)
+      return;
+    this.#refundedAtMsBySource.set(host, nowMs);
     this.#bucket.refund();
   }
 
   nextTimeout(nowMs: number): TimerDeadline | null {
-    if (this.#waiting.length === 0) return null;
+    if (this.#queue.length === 0) return null;
     return { atMs: this.#bucket.nextTokenMs(nowMs), reason: 'accept' };
   }
 }

@@ -30,12 +30,12 @@ export interface ConfiguredPeer extends ResolvedTarget {
   readonly target: string;
 }
 
-interface Index {
+interface TargetIndex {
   readonly peers: readonly ConfiguredPeer[];
   /** Maps each dial target's key to all of its `ip:port` addresses. */
-  readonly addresses: ReadonlyMap<string, readonly string[]>;
+  readonly addressesByTarget: ReadonlyMap<string, readonly string[]>;
   /** Maps each `ip:port` address to the key of the dial target that it belongs to. */
-  readonly targets: ReadonlyMap<string, string>;
+  readonly targetByAddress: ReadonlyMap<string, string>;
 }
 
 export class ConfiguredPeers {
@@ -44,19 +44,19 @@ export class ConfiguredPeers {
    * Configured peers, keyed by the string that the user entered. The size of the map is limited by
    * the user's configuration.
    */
-  readonly #items = new Map<string, ResolvedTarget>();
+  readonly #targetsByText = new Map<string, ResolvedTarget>();
   /**
    * Lookup tables derived from the configured peers. They are set to null when the peers change,
    * and rebuilt on the next use.
    */
-  #index: Index | null = null;
+  #index: TargetIndex | null = null;
 
   constructor(ownPort: number) {
     this.#ownPort = ownPort;
   }
 
   set(item: ResolvedTarget): void {
-    this.#items.set(item.text, item);
+    this.#targetsByText.set(item.text, item);
     this.#index = null;
   }
 
@@ -64,7 +64,7 @@ export class ConfiguredPeers {
    * Finds configured peers by the text that the user entered, or by an address shown in the status.
    */
   find(text: string): readonly ResolvedTarget[] {
-    const exact = this.#items.get(text);
+    const exact = this.#targetsByText.get(text);
     if (exact !== undefined) return [exact];
     const endpoint = parseEndpoint(text);
     const ip = endpoint?.ip ?? parseIpOrNull(text);
@@ -75,11 +75,11 @@ export class ConfiguredPeers {
   }
 
   delete(text: string): void {
-    if (this.#items.delete(text)) this.#index = null;
+    if (this.#targetsByText.delete(text)) this.#index = null;
   }
 
   clear(): void {
-    this.#items.clear();
+    this.#targetsByText.clear();
     this.#index = null;
   }
 
@@ -87,46 +87,46 @@ export class ConfiguredPeers {
    * The addresses of the configured peers exactly as the user entered them, in the order in which
    * they were added.
    */
-  get texts(): string[] {
-    return [...this.#items.keys()];
+  get targetsAsEntered(): string[] {
+    return [...this.#targetsByText.keys()];
   }
 
   all(): readonly ConfiguredPeer[] {
-    return this.#indexed().peers;
+    return this.#getOrBuildIndex().peers;
   }
 
   targets(): ReadonlyMap<string, readonly string[]> {
-    return this.#indexed().addresses;
+    return this.#getOrBuildIndex().addressesByTarget;
   }
 
   /** Returns the dial target key for an address, which is usually the address itself. */
   targetOf(address: string): string {
-    return this.#indexed().targets.get(address) ?? address;
+    return this.#getOrBuildIndex().targetByAddress.get(address) ?? address;
   }
 
-  #indexed(): Index {
+  #getOrBuildIndex(): TargetIndex {
     this.#index ??= this.#makeIndex();
     return this.#index;
   }
 
-  #makeIndex(): Index {
-    const targets = new Map<string, string>();
+  #makeIndex(): TargetIndex {
+    const targetByAddress = new Map<string, string>();
     const all = new Map<string, string[]>();
-    const peers = [...this.#items.values()].map((item): ConfiguredPeer => {
+    const peers = [...this.#targetsByText.values()].map((item): ConfiguredPeer => {
       const port = item.port ?? this.#ownPort;
       const addresses = item.ips.map((ip) => formatEndpoint({ ip, port }));
       // Two names may resolve to the same host. They then share one dial target.
-      const known = addresses.find((address) => targets.has(address));
-      const target = targets.get(known ?? '') ?? addresses[0] ?? '';
+      const known = addresses.find((address) => targetByAddress.has(address));
+      const target = targetByAddress.get(known ?? '') ?? addresses[0] ?? '';
       const others = all.get(target) ?? [];
       for (const address of addresses) {
-        if (targets.has(address)) continue;
-        targets.set(address, target);
+        if (targetByAddress.has(address)) continue;
+        targetByAddress.set(address, target);
         others.push(address);
       }
       all.set(target, others);
       return { ...item, target };
     });
-    return { peers, addresses: all, targets };
+    return { peers, addressesByTarget: all, targetByAddress };
   }
 }

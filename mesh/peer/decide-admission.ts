@@ -28,7 +28,7 @@ export interface AdmissionRequest {
    */
   readonly namePriorityMs: number | null;
   /** The transports that the peer supports. */
-  readonly overlays: readonly string[];
+  readonly transportNames: readonly string[];
   /**
    * The data plane ciphers that the peer accepts, or null if it announced none and only supports
    * NaCl.
@@ -38,7 +38,7 @@ export interface AdmissionRequest {
    * Whether datagrams are unencrypted, because there is no password or both ends are in trusted
    * subnets.
    */
-  readonly inTheClear: boolean;
+  readonly isDataUnencrypted: boolean;
   /** The remote and local addresses as `ip:port`. */
   readonly remoteAddr: string;
   readonly localAddr: string;
@@ -52,15 +52,15 @@ export interface AdmissionRequest {
 
 /** The mesh state that the admission decision depends on. */
 export interface AdmissionMeshState {
-  readonly self: { readonly name: PeerName; readonly nickname: string; readonly uid: bigint };
+  readonly localPeer: { readonly name: PeerName; readonly nickname: string; readonly uid: bigint };
   /**
    * Whether the peer is in the mesh topology, or is a former neighbour that this router has saved.
    */
-  readonly known: boolean;
+  readonly isPeerKnown: boolean;
   /** Whether the table of known peers has reached its size limit and cannot add this peer. */
-  readonly topologyFull: boolean;
+  readonly isTopologyFull: boolean;
   /** The existing admitted connection to the same peer, if there is one. */
-  readonly existing: {
+  readonly existingConnection: {
     readonly connId: number;
     readonly connectionUid: bigint;
     /** Whether the peer has lost this connection or has restarted since it was opened. */
@@ -76,7 +76,7 @@ export interface AdmissionMeshState {
    */
   readonly needsLink: boolean;
   /** Names of the local overlay transports. Never empty. */
-  readonly overlays: readonly string[];
+  readonly transportNames: readonly string[];
   readonly ciphers: readonly Cipher[];
 }
 
@@ -86,7 +86,7 @@ export interface PeerAdmittedDecision {
    * The reason for closing the existing connection to this peer, or null if there is no such
    * connection.
    */
-  readonly replaces: CloseReason | null;
+  readonly replacedConnectionReason: CloseReason | null;
   /** The cipher for data traffic. Both ends arrive at the same cipher independently. */
   readonly cipher: DataCipher;
 }
@@ -106,7 +106,9 @@ export function decideAdmission(
   const refused =
     refuseIdentity(request, view) ?? refuseLegacyOverIpv6(request) ?? refuseOverlays(request, view);
   if (refused !== null) return { type: 'refuse', reason: refused, closes: null };
-  const cipher = request.inTheClear ? 'none' : selectCommonCipher(view.ciphers, request.ciphers);
+  const cipher = request.isDataUnencrypted
+    ? 'none'
+    : selectCommonCipher(view.ciphers, request.ciphers);
   if (cipher === null) {
     const text = describeCipherMismatch(view.ciphers, request.ciphers);
     return {
@@ -116,16 +118,20 @@ export function decideAdmission(
     };
   }
 
-  const { existing } = view;
-  if (existing?.isLost === false && request.connectionUid >= existing.connectionUid) {
+  const { existingConnection } = view;
+  if (
+    existingConnection?.isLost === false &&
+    request.connectionUid >= existingConnection.connectionUid
+  ) {
     // Of two connections to the same peer, both ends keep the one with the lower UID. If the UIDs
     // are equal, the ends cannot agree on which to keep, so both connections are closed.
-    const closes = request.connectionUid === existing.connectionUid ? existing.connId : null;
+    const closes =
+      request.connectionUid === existingConnection.connectionUid ? existingConnection.connId : null;
     return { type: 'refuse', reason: closeReasonForDuplicateConnection(request), closes };
   }
   // An older connection to the same peer will be replaced, so it does not count towards the
   // connection limit.
-  const remaining = view.connectionCount - (existing === null ? 0 : 1);
+  const remaining = view.connectionCount - (existingConnection === null ? 0 : 1);
   if (view.connLimit > 0 && remaining >= view.connLimit && !view.needsLink) {
     const text = `connection limit reached (${view.connLimit}); traffic to this peer is relayed`;
     return {
@@ -134,9 +140,13 @@ export function decideAdmission(
       closes: null,
     };
   }
-  const replaces =
-    existing === null ? null : existing.isLost ? LOST : closeReasonForDuplicateConnection(request);
-  return { type: 'admit', replaces, cipher };
+  const replacedConnectionReason =
+    existingConnection === null
+      ? null
+      : existingConnection.isLost
+        ? LOST
+        : closeReasonForDuplicateConnection(request);
+  return { type: 'admit', replacedConnectionReason, cipher };
 }
 
 const LOST = createLocalCloseReason(
@@ -156,23 +166,23 @@ export function closeReasonForDuplicateConnection(peer: {
 }
 
 function refuseIdentity(request: AdmissionRequest, view: AdmissionMeshState): CloseReason | null {
-  const { self } = view;
-  const isLocalName = request.name === self.name;
-  if (!isLocalName && !view.known && !request.mayBeUnknown) {
+  const { localPeer } = view;
+  const isLocalName = request.name === localPeer.name;
+  if (!isLocalName && !view.isPeerKnown && !request.mayBeUnknown) {
     return createLocalCloseReason(
       'unknown-remote-name',
       `Found unknown remote name: ${formatPeerName(request.name)} at ${request.remoteAddr}`,
     );
   }
-  if (isLocalName && request.uid !== self.uid) {
+  if (isLocalName && request.uid !== localPeer.uid) {
     return closeReasonForDuplicatePeerName(
       request,
-      `this host (${self.nickname}, ${request.localAddr})`,
+      `this host (${localPeer.nickname}, ${request.localAddr})`,
     );
   }
   if (isLocalName)
     return createLocalCloseReason(CLOSE_CODE_CONNECTED_TO_SELF, 'cannot connect to ourself');
-  if (view.topologyFull) {
+  if (view.isTopologyFull) {
     return createLocalCloseReason(
       'too-many-peers',
       'the mesh has reached its maximum number of peers',
@@ -215,11 +225,11 @@ function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
 }
 
 function refuseOverlays(request: AdmissionRequest, view: AdmissionMeshState): CloseReason | null {
-  if (request.overlays.some((name) => view.overlays.includes(name))) return null;
-  const shown = truncateForErrorMessage(request.overlays.join()) || 'none';
+  if (request.transportNames.some((name) => view.transportNames.includes(name))) return null;
+  const shown = truncateForErrorMessage(request.transportNames.join()) || 'none';
   return createLocalCloseReason(
     'no-common-overlay',
-    `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join()})`,
+    `no overlays in common with peer (theirs: ${shown}; ours: ${view.transportNames.join()})`,
   );
 }
 

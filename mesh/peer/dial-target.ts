@@ -42,18 +42,18 @@ export class DialTarget {
    * The addresses at which a connection succeeded but did not reach a usable Weave router. They are
    * skipped as long as the target has other addresses to try.
    */
-  readonly useless = new Set<string>();
+  readonly unusableAddresses = new Set<string>();
   /**
    * The time at which the next connection attempt is due. The value is not cleared when the attempt
    * starts, so it also shows roughly when the current session was dialled.
    */
-  tryAtMs: number;
-  intervalMs = INITIAL_DIAL_BACKOFF_MS;
+  nextAttemptAtMs: number;
+  backoffMs = INITIAL_DIAL_BACKOFF_MS;
   lastError: DialError | null = null;
 
   constructor(address: string, tryAtMs: number) {
     this.lastAddress = address;
-    this.tryAtMs = tryAtMs;
+    this.nextAttemptAtMs = tryAtMs;
   }
 
   /** Whether an attempt or a session is in progress. */
@@ -63,8 +63,8 @@ export class DialTarget {
 
   tryNow(nowMs: number): void {
     this.state = 'waiting';
-    this.tryAtMs = nowMs;
-    this.intervalMs = INITIAL_DIAL_BACKOFF_MS;
+    this.nextAttemptAtMs = nowMs;
+    this.backoffMs = INITIAL_DIAL_BACKOFF_MS;
   }
 
   /**
@@ -72,10 +72,10 @@ export class DialTarget {
    * @param jitter A random number from 0 to 1.
    */
   retryLater({ code, text }: DialError, jitter: number, nowMs: number, longestMs: number): void {
-    this.intervalMs = Math.min(this.intervalMs, longestMs);
+    this.backoffMs = Math.min(this.backoffMs, longestMs);
     this.state = 'waiting';
     this.lastError = { code, text };
-    this.tryAtMs = nowMs + this.intervalMs * (0.5 + jitter);
-    this.intervalMs = nextBackoffMs(BACKOFF, this.intervalMs);
+    this.nextAttemptAtMs = nowMs + this.backoffMs * (0.5 + jitter);
+    this.backoffMs = nextBackoffMs(BACKOFF, this.backoffMs);
   }
 }

@@ -21,7 +21,7 @@ import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { normalizeTargetAddress } from '../../core/peer-target-address.js';
 import type { Random } from '../../core/random.js';
-import type { PeerState } from '../records/peer-presence-tracker.js';
+import type { PeerPresence } from '../records/peer-presence-tracker.js';
 import { listDiallableAddresses } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
 import type { PeerLink } from '../topology/peer-entry.js';
@@ -105,7 +105,7 @@ export interface DialerMeshState {
   /** This router's admitted connections, inbound and outbound. */
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
   /** Returns the alternative addresses that a neighbour has advertised. */
-  readonly otherAddresses?: (peer: PeerName) => readonly string[];
+  readonly alternativeAddressesOf?: (peer: PeerName) => readonly string[];
   /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
   readonly isForgotten?: (peer: PeerName) => boolean;
   /** All peers in the topology, possibly including this router. */
@@ -119,19 +119,19 @@ export interface DialerMeshState {
       readonly connections: ReadonlyMap<PeerName, PeerLink>;
     }
   >;
-  readonly self: PeerName;
+  readonly localPeer: PeerName;
   readonly connectedPeers: ReadonlySet<PeerName>;
   /** Number of connections, inbound and outbound, to compare with the limit. */
   readonly connectionCount: number;
   /** The peers that this router wants connections to. */
-  readonly chosen: LinkSelection;
+  readonly linkSelection: LinkSelection;
   /** Returns whether a peer is in the topology and, if not, why it is absent. */
-  readonly peerState: (peer: PeerName) => PeerState;
+  readonly peerState: (peer: PeerName) => PeerPresence;
 }
 
 export interface DialerDeps {
   readonly random: Random;
-  readonly view: () => DialerMeshState;
+  readonly meshState: () => DialerMeshState;
 }
 
 /**
@@ -176,9 +176,9 @@ export interface DialTargetStatus {
 export class Dialer {
   readonly #options: DialerOptions;
   readonly #random: Random;
-  readonly #view: () => DialerMeshState;
-  readonly #directPeers: ConfiguredPeers;
-  readonly #known = new KnownNeighbours();
+  readonly #meshState: () => DialerMeshState;
+  readonly #configuredPeers: ConfiguredPeers;
+  readonly #knownNeighbours = new KnownNeighbours();
   /**
    * Dial targets, keyed by address. The map holds the configured peers, at most
    * MAX_DISCOVERED_TARGETS discovered addresses, and any former targets that are still connected.
@@ -194,17 +194,17 @@ export class Dialer {
    * The addresses that should be dialled, according to the last topology scan. Each value is the
    * delay in milliseconds before the first attempt.
    */
-  #wanted = new Map<string, number>();
+  #dialDelayMsByAddress = new Map<string, number>();
   /**
    * Peers that this router should connect to but is not connected to yet, keyed by the address
    * found in the last topology scan.
    */
-  #discovered: ReadonlyMap<string, PeerName> = new Map();
+  #discoveredPeerByAddress: ReadonlyMap<string, PeerName> = new Map();
   /**
    * Whether this router was at its connection limit when it last scanned the topology for peers to
    * dial.
    */
-  #isFull = false;
+  #isAtConnectionLimit = false;
   /** The earliest time at which the topology may be scanned again. */
   #earliestScanMs = Number.NEGATIVE_INFINITY;
   /** The time at which the next topology scan is due, or Infinity if nothing has changed. */
@@ -220,8 +220,8 @@ export class Dialer {
   constructor(options: DialerOptions, deps: DialerDeps) {
     this.#options = options;
     this.#random = deps.random;
-    this.#view = deps.view;
-    this.#directPeers = new ConfiguredPeers(options.ownPort);
+    this.#meshState = deps.meshState;
+    this.#configuredPeers = new ConfiguredPeers(options.ownPort);
   }
 
   get counters(): Readonly<Record<string, number>> {
@@ -234,27 +234,27 @@ export class Dialer {
    */
   connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     if (replace) {
-      this.#directPeers.clear();
-      this.#known.clear();
+      this.#configuredPeers.clear();
+      this.#knownNeighbours.clear();
     }
-    for (const item of items) this.#directPeers.set(item);
-    const { connections, connectedPeers, peerState } = this.#view();
+    for (const item of items) this.#configuredPeers.set(item);
+    const { connections, connectedPeers, peerState } = this.#meshState();
     const connectedIps = new Set(
       [...connections].map(({ remoteAddr }) => parseEndpointIp(remoteAddr)),
     );
     const given = new Set(items.map(({ text }) => text));
-    for (const { text, ips, target: key } of this.#directPeers.all()) {
+    for (const { text, ips, target: key } of this.#configuredPeers.all()) {
       const target = given.has(text) ? this.#targets.get(key) : undefined;
       if (target === undefined || target.isBusy) continue;
       target.tryNow(nowMs);
-      target.useless.clear();
+      target.unusableAddresses.clear();
       const isElsewhere = target.peer !== null && connectedPeers.has(target.peer);
       const isRemoved = target.peer !== null && peerState(target.peer) === 'removed';
       // Forget which peer was at this address if that peer was removed or is now connected at a
       // different address. Another host may have taken over the address.
       if ((isElsewhere && !ips.some((ip) => connectedIps.has(ip))) || isRemoved) target.peer = null;
     }
-    this.#scan(nowMs);
+    this.#scanTopology(nowMs);
   }
 
   /**
@@ -266,10 +266,10 @@ export class Dialer {
     for (const text of texts.map(normalizeTargetAddress)) {
       // The end of a neighbour's LAN announcements does not mean that it has left the network.
       if (!text.startsWith(LAN_TARGET_PREFIX))
-        absent.push(...this.#known.forgetAt(this.identify(text).matches));
-      for (const peer of this.#directPeers.find(text)) this.#directPeers.delete(peer.text);
+        absent.push(...this.#knownNeighbours.forgetByAddress(this.matchTarget(text).matches));
+      for (const peer of this.#configuredPeers.find(text)) this.#configuredPeers.delete(peer.text);
     }
-    this.#scan(nowMs);
+    this.#scanTopology(nowMs);
     return absent;
   }
 
@@ -278,9 +278,9 @@ export class Dialer {
    * there. A string that matches no configured peer is treated as the address of a discovered
    * neighbour.
    */
-  identify(given: string): { matches: (address: string) => boolean; peers: PeerName[] } {
+  matchTarget(given: string): { matches: (address: string) => boolean; peers: PeerName[] } {
     const text = normalizeTargetAddress(given);
-    const configured = this.#directPeers;
+    const configured = this.#configuredPeers;
     const texts = configured.find(text).map((peer) => peer.text);
     const named = configured.all().filter((peer) => texts.includes(peer.text));
     const ips: readonly string[] =
@@ -301,20 +301,20 @@ export class Dialer {
 
   /** Removes a peer from the list of current and former neighbours. */
   forgetNeighbour(peer: PeerName): void {
-    this.#known.delete(peer);
+    this.#knownNeighbours.delete(peer);
   }
 
   /** Restores the list of neighbours that was saved before the router restarted. */
-  remember(peers: readonly KnownPeer[]): void {
-    this.#known.remember(peers);
+  restoreNeighbours(peers: readonly KnownPeer[]): void {
+    this.#knownNeighbours.restore(peers);
   }
 
   /**
    * Returns true if the peer is a current or former neighbour. Such a peer is accepted even if it
    * is not in the topology.
    */
-  knows(name: PeerName): boolean {
-    return this.#known.has(name);
+  isKnownNeighbour(name: PeerName): boolean {
+    return this.#knownNeighbours.has(name);
   }
 
   /**
@@ -322,7 +322,7 @@ export class Dialer {
    * restart.
    */
   knownPeers(): KnownPeer[] {
-    return this.#known.list();
+    return this.#knownNeighbours.list();
   }
 
   /**
@@ -330,21 +330,21 @@ export class Dialer {
    */
   retryNow(nowMs: number): void {
     for (const target of this.#targets.values()) if (!target.isBusy) target.tryNow(nowMs);
-    this.#scan(nowMs);
+    this.#scanTopology(nowMs);
   }
 
   /** Updates the targets after a change to the topology or the local connections. */
-  refresh(nowMs: number): void {
+  refreshTargets(nowMs: number): void {
     this.#scheduleScan(nowMs);
-    if (nowMs >= this.#scanAtMs) this.#scan(nowMs);
-    else this.#reconcile(nowMs);
+    if (nowMs >= this.#scanAtMs) this.#scanTopology(nowMs);
+    else this.#reconcileTargets(nowMs);
   }
 
   /**
    * Schedules a refresh after a topology update, which may contain new addresses. A burst of
    * updates causes only one refresh.
    */
-  refreshSoon(nowMs: number): void {
+  scheduleTargetRefresh(nowMs: number): void {
     const delayMs = Math.max(REFRESH_DELAY_MS, this.#peerCount * REFRESH_MS_PER_PEER);
     this.#scheduleScan(nowMs + Math.min(delayMs, MAX_REFRESH_DELAY_MS));
   }
@@ -367,10 +367,10 @@ export class Dialer {
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
     // A failed dial changes neither the topology nor the connections, so the full topology scan in
-    // `refresh` can usually be skipped. However, that scan also removes neighbours that have been
+    // `refreshTargets` can usually be skipped. However, that scan also removes neighbours that have been
     // absent for too long, so run it if one of them has expired.
-    if (nowMs > this.#known.forgetAtMs) this.refresh(nowMs);
-    else this.#reconcile(nowMs);
+    if (nowMs > this.#knownNeighbours.forgetAtMs) this.refreshTargets(nowMs);
+    else this.#reconcileTargets(nowMs);
   }
 
   /** Marks the target as connected after its session has been admitted. */
@@ -380,8 +380,8 @@ export class Dialer {
     target.state = 'connected';
     target.peer = peer;
     target.lastError = null;
-    this.#wanted.delete(key);
-    this.refresh(nowMs);
+    this.#dialDelayMsByAddress.delete(key);
+    this.refreshTargets(nowMs);
   }
 
   /**
@@ -403,38 +403,38 @@ export class Dialer {
       const isUseless =
         target.state === 'attempting' &&
         (peer === null || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
-      if (isUseless) target.useless.add(address);
+      if (isUseless) target.unusableAddresses.add(address);
       if (isUseless && this.#usableAddresses(key, target).length > 0) {
         // Try the next address at once, but keep the backoff for when all addresses have failed.
         target.state = 'waiting';
-        target.tryAtMs = nowMs;
-      } else if (nowMs > target.tryAtMs + BACKOFF_RESET_AFTER_MS) {
+        target.nextAttemptAtMs = nowMs;
+      } else if (nowMs > target.nextAttemptAtMs + BACKOFF_RESET_AFTER_MS) {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {
         // This router has connected to itself. Do not give up on the address, because an attacker
         // on the path may have reflected the connection. Retry slowly instead.
         if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
-          target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
+          target.backoffMs = Math.max(target.backoffMs, SELF_DIAL_BACKOFF_MS);
         }
         target.retryLater(reason, this.#random.float(), nowMs, MAX_DIAL_BACKOFF_MS);
       }
-      const { chosen, connectedPeers, isForgotten } = this.#view();
+      const { linkSelection, connectedPeers, isForgotten } = this.#meshState();
       const isNeeded =
         target.peer === null ||
         (!connectedPeers.has(target.peer) &&
           !isForgotten?.(target.peer) &&
-          (chosen.all || chosen.peers.has(target.peer)));
+          (linkSelection.isFullMesh || linkSelection.selectedPeers.has(target.peer)));
       // Assume for now that this address should be redialled. If the connection is no longer
       // needed, the next topology scan removes the address.
-      if (isNeeded) this.#wanted.set(key, 0);
+      if (isNeeded) this.#dialDelayMsByAddress.set(key, 0);
     }
-    this.refresh(nowMs);
+    this.refreshTargets(nowMs);
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs >= this.#scanAtMs) this.#scan(nowMs);
-    else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#reconcile(nowMs);
+    if (nowMs >= this.#scanAtMs) this.#scanTopology(nowMs);
+    else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#reconcileTargets(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -449,16 +449,18 @@ export class Dialer {
 
   /** Returns the status of all targets, sorted by address. */
   targets(): DialTargetStatus[] {
-    const isDirect = this.#directPeers.targets();
+    const isDirect = this.#configuredPeers.targets();
     const known = new Map(
-      this.#known.list().map(({ name, address }) => [this.#directPeers.targetOf(address), name]),
+      this.#knownNeighbours
+        .list()
+        .map(({ name, address }) => [this.#configuredPeers.targetOf(address), name]),
     );
     const statuses = [...this.#targets].map(([key, target]): DialTargetStatus => {
       const { state, lastError, lastAddress: address } = target;
-      const tryAtMs = target.isBusy ? null : target.tryAtMs;
-      const peer = target.peer ?? known.get(key) ?? this.#discovered.get(key) ?? null;
-      const nickname = peer === null ? '' : this.#known.nicknameOf(peer);
-      const isInMesh = this.#discovered.has(key);
+      const tryAtMs = target.isBusy ? null : target.nextAttemptAtMs;
+      const peer = target.peer ?? known.get(key) ?? this.#discoveredPeerByAddress.get(key) ?? null;
+      const nickname = peer === null ? '' : this.#knownNeighbours.nicknameOf(peer);
+      const isInMesh = this.#discoveredPeerByAddress.has(key);
       const shown = { address, peer, nickname, state, direct: isDirect.has(key) };
       return { ...shown, isInMesh, tryAtMs, lastError };
     });
@@ -467,42 +469,42 @@ export class Dialer {
 
   /** Returns the configured peers as the user entered them, for persistence. */
   configuredTargets(): string[] {
-    return this.#directPeers.texts;
+    return this.#configuredPeers.targetsAsEntered;
   }
 
   /** Returns the number of configured peers, excluding any that turned out to be this host. */
   remoteTargetCount(): number {
     const isSelf = (key: string): boolean =>
       this.#targets.get(key)?.lastError?.code === CLOSE_CODE_CONNECTED_TO_SELF;
-    return [...this.#directPeers.targets().keys()].filter((key) => !isSelf(key)).length;
+    return [...this.#configuredPeers.targets().keys()].filter((key) => !isSelf(key)).length;
   }
 
   /** Scans the topology for the addresses that need a connection. */
-  #scan(nowMs: number): void {
-    const view = this.#view();
+  #scanTopology(nowMs: number): void {
+    const view = this.#meshState();
     const present = new Set<PeerName>();
     this.#peerCount = view.peers.size;
     let links = 0;
     for (const { name, connections } of view.peers.values()) {
       links += connections.size;
       present.add(name);
-      if (name === view.self) this.#noteNeighbours(connections, present, view);
+      if (name === view.localPeer) this.#noteNeighbours(connections, present, view);
     }
-    this.#forgetLeft(present, view, nowMs);
+    this.#forgetDepartedPeers(present, view, nowMs);
     this.#dropRemoved(present, view);
     this.#earliestScanMs = nowMs + Math.floor(links / LINKS_PER_PAUSE_MS);
     this.#scanAtMs = Number.POSITIVE_INFINITY;
-    this.#wanted = this.#wantedAddresses(view, present);
-    this.#reconcile(nowMs);
+    this.#dialDelayMsByAddress = this.#wantedAddresses(view, present);
+    this.#reconcileTargets(nowMs);
   }
 
   /**
    * Adds and removes dial targets to match the last topology scan. Then starts the connection
    * attempts that are due, and schedules the next wake-up.
    */
-  #reconcile(nowMs: number): void {
-    const direct = this.#directPeers.targets();
-    const wanted = this.#wanted;
+  #reconcileTargets(nowMs: number): void {
+    const direct = this.#configuredPeers.targets();
+    const wanted = this.#dialDelayMsByAddress;
     for (const [address, waitMs] of wanted) {
       const target = this.#targets.get(address);
       if (target === undefined) {
@@ -521,73 +523,80 @@ export class Dialer {
         // At the connection limit, suspend the target instead of deleting it, so that it keeps its
         // backoff. Without the backoff, this router could alternate in a tight loop between two
         // peers that both refuse it.
-        if (isDirect || this.#isFull) target.state = 'suspended';
+        if (isDirect || this.#isAtConnectionLimit) target.state = 'suspended';
         else this.#targets.delete(address);
         continue;
       }
-      if (nowMs >= target.tryAtMs) {
+      if (nowMs >= target.nextAttemptAtMs) {
         // Skip this target if too many attempts are in progress. It needs no timer, because this
         // method runs again whenever an attempt ends.
         if (!isDirect && discoveredAttempts >= MAX_CONCURRENT_DISCOVERY_DIALS) continue;
-        this.#attempt(address, target, isDirect);
+        this.#startAttempt(address, target, isDirect);
         if (target.isBusy && !isDirect) discoveredAttempts++;
       }
-      if (!target.isBusy) this.#wakeAtMs = Math.min(this.#wakeAtMs ?? Infinity, target.tryAtMs);
+      if (!target.isBusy)
+        this.#wakeAtMs = Math.min(this.#wakeAtMs ?? Infinity, target.nextAttemptAtMs);
     }
   }
 
-  #attempt(key: string, target: DialTarget, direct: boolean): void {
+  #startAttempt(key: string, target: DialTarget, direct: boolean): void {
     this.#counters['dial-attempts'] += 1;
     target.state = 'attempting';
     let addresses = this.#usableAddresses(key, target);
     if (addresses.length === 0) {
-      target.useless.clear();
+      target.unusableAddresses.clear();
       addresses = this.#usableAddresses(key, target);
     }
     this.#actions.push({ type: 'dial', target: key, addresses, direct });
   }
 
-  #usableAddresses(key: string, { useless, peer }: DialTarget): readonly string[] {
-    const given = this.#directPeers.targets().get(key) ?? [key];
-    const targetPeer = peer ?? this.#discovered.get(key) ?? this.#known.nameAt(key);
-    const known = targetPeer === null ? [] : this.#known.addressesOf(targetPeer);
-    return [...new Set([...given, ...known])].filter((address) => !useless.has(address));
+  #usableAddresses(key: string, { unusableAddresses, peer }: DialTarget): readonly string[] {
+    const given = this.#configuredPeers.targets().get(key) ?? [key];
+    const targetPeer =
+      peer ?? this.#discoveredPeerByAddress.get(key) ?? this.#knownNeighbours.nameAt(key);
+    const known = targetPeer === null ? [] : this.#knownNeighbours.addressesOf(targetPeer);
+    return [...new Set([...given, ...known])].filter((address) => !unusableAddresses.has(address));
   }
 
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, otherAddresses }: DialerMeshState,
+    { peers, alternativeAddressesOf }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
       const [address] = listDiallableAddresses(link, this.#options.ownPort);
       if (address === undefined) continue;
       present.add(remotePeer);
-      const others = otherAddresses?.(remotePeer) ?? [];
-      this.#known.note(remotePeer, address, others, peers.get(remotePeer)?.nickname ?? '');
+      const others = alternativeAddressesOf?.(remotePeer) ?? [];
+      this.#knownNeighbours.recordConnected(
+        remotePeer,
+        address,
+        others,
+        peers.get(remotePeer)?.nickname ?? '',
+      );
     }
   }
 
-  #forgetLeft(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
+  #forgetDepartedPeers(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
     const isAlone = view.connectionCount === 0;
-    for (const { name, address } of this.#known.updatePresence(
+    for (const { name, address } of this.#knownNeighbours.updatePresence(
       present,
       isAlone,
       view.peerState,
       nowMs,
     )) {
-      const target = this.#targets.get(this.#directPeers.targetOf(address));
+      const target = this.#targets.get(this.#configuredPeers.targetOf(address));
       if (target !== undefined) target.peer = name;
     }
   }
 
   /** Drops configured peers that have been removed from the network with `weave rmpeer`. */
   #dropRemoved(present: ReadonlySet<PeerName>, { peerState }: DialerMeshState): void {
-    for (const { text, target } of this.#directPeers.all()) {
+    for (const { text, target } of this.#configuredPeers.all()) {
       const peer = this.#peerAt(target);
       if (peer === null || present.has(peer) || peerState(peer) !== 'removed') continue;
-      this.#directPeers.delete(text);
+      this.#configuredPeers.delete(text);
     }
   }
 
@@ -599,17 +608,17 @@ export class Dialer {
     const connected = new Set<string>();
     const inboundIps = new Set<string | null>();
     for (const { remoteAddr, outbound } of view.connections) {
-      connected.add(this.#directPeers.targetOf(remoteAddr));
+      connected.add(this.#configuredPeers.targetOf(remoteAddr));
       if (!outbound) inboundIps.add(parseEndpointIp(remoteAddr));
     }
     const wanted = new Map<string, number>();
-    const { chosen } = view;
+    const { linkSelection } = view;
     const discovered = this.#discoveredAddresses(view, present);
-    this.#discovered = discovered;
+    this.#discoveredPeerByAddress = discovered;
     const { connLimit, discovery } = this.#options;
     const isFull = connLimit > 0 && view.connectionCount >= connLimit;
-    this.#isFull = isFull;
-    const directPeers = this.#directPeers.all();
+    this.#isAtConnectionLimit = isFull;
+    const directPeers = this.#configuredPeers.all();
     const count = directPeers.length;
     const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_BACKOFF_PER_TARGET_MS : 0;
     for (const { target: address, ips, port } of directPeers) {
@@ -619,7 +628,8 @@ export class Dialer {
       // Skip connected peers, because a second connection would either replace the first or be
       // refused.
       if (peer !== null && view.connectedPeers.has(peer)) continue;
-      const isWanted = peer === null || chosen.all || chosen.peers.has(peer);
+      const isWanted =
+        peer === null || linkSelection.isFullMesh || linkSelection.selectedPeers.has(peer);
       // The peer may already be reachable through relays. In that case, skip it if this router is
       // at its connection limit or does not need a direct connection to the peer.
       if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
@@ -637,10 +647,10 @@ export class Dialer {
       if (isTopologyPending && view.peers.get(peer)?.uid === 0n) continue;
       const isSecond = withIpv6.has(peer) && !address.startsWith('[');
       const waitMs = firstWaitMs(peer, view) + (isSecond ? IPV4_WAIT_MS : 0);
-      if (!isFull || chosen.ring.has(peer)) wanted.set(address, waitMs);
+      if (!isFull || linkSelection.hashRingNeighbours.has(peer)) wanted.set(address, waitMs);
     }
-    for (const address of this.#known.absentAddresses()) {
-      const key = this.#directPeers.targetOf(address);
+    for (const address of this.#knownNeighbours.absentAddresses()) {
+      const key = this.#configuredPeers.targetOf(address);
       if (!isFull && !connected.has(key)) wanted.set(key, 0);
     }
     return wanted;
@@ -653,18 +663,18 @@ export class Dialer {
    */
   #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();
-    const { chosen, self, connectedPeers } = view;
+    const { linkSelection, localPeer, connectedPeers } = view;
     const unidentified = new Set(
-      [...this.#directPeers.targets().keys()].filter((key) => this.#peerAt(key) === null),
+      [...this.#configuredPeers.targets().keys()].filter((key) => this.#peerAt(key) === null),
     );
     for (const { name, connections } of view.peers.values()) {
-      if (name === self) continue;
+      if (name === localPeer) continue;
       for (const link of connections.values()) {
         const { remotePeer } = link;
-        const isWanted = chosen.all || chosen.peers.has(remotePeer);
-        if (remotePeer === self || !(isWanted || unidentified.size > 0)) continue;
+        const isWanted = linkSelection.isFullMesh || linkSelection.selectedPeers.has(remotePeer);
+        if (remotePeer === localPeer || !(isWanted || unidentified.size > 0)) continue;
         const keys = listDiallableAddresses(link, this.#options.ownPort).map((address) =>
-          this.#directPeers.targetOf(address),
+          this.#configuredPeers.targetOf(address),
         );
         for (const key of keys) {
           if (!unidentified.delete(key)) continue;
@@ -699,7 +709,11 @@ function mayBeLargeNetwork({ peers }: DialerMeshState): boolean {
 
 function firstWaitMs(peer: PeerName, view: DialerMeshState): number {
   if (view.peers.size <= FEW_PEERS) return 0;
-  const { peers, busy } = view.chosen;
-  const waitMs = busy.has(peer) ? 0 : peers.has(peer) ? CHOSEN_WAIT_MS : REST_WAIT_MS;
-  return view.self < peer ? waitMs : waitMs + HIGHER_NAME_DELAY_MS;
+  const { selectedPeers, peersWithTraffic } = view.linkSelection;
+  const waitMs = peersWithTraffic.has(peer)
+    ? 0
+    : selectedPeers.has(peer)
+      ? CHOSEN_WAIT_MS
+      : REST_WAIT_MS;
+  return view.localPeer < peer ? waitMs : waitMs + HIGHER_NAME_DELAY_MS;
 }

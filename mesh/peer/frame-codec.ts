@@ -25,7 +25,7 @@ const LENGTH_BYTES = 4;
 /** Encodes and decodes the messages of one session. */
 export class FrameCodec {
   /** The session's cipher state, or null if the session is unencrypted. */
-  readonly seals: SessionCiphers | null;
+  readonly ciphers: SessionCiphers | null;
   /**
    * Whether the peer has proved that it knows the password. Until then, a message that cannot be
    * decrypted probably means that the two ends have different passwords.
@@ -38,7 +38,7 @@ export class FrameCodec {
   #maxFrameBytes: number;
 
   constructor(seals: SessionCiphers | null, maxFrameBytes: number, isAuthenticated = false) {
-    this.seals = seals;
+    this.ciphers = seals;
     this.#maxFrameBytes = maxFrameBytes;
     this.#isAuthenticated = isAuthenticated;
   }
@@ -53,12 +53,14 @@ export class FrameCodec {
    * @throws {ProtocolError} With code `message-too-large`.
    */
   encode(message: Uint8Array): Uint8Array {
-    checkMessageSize(message, this.seals);
-    return this.frame(this.seals === null ? message : this.seals.sealer.seal(message));
+    checkMessageSize(message, this.ciphers);
+    return this.addLengthPrefix(
+      this.ciphers === null ? message : this.ciphers.sealer.seal(message),
+    );
   }
 
   /** Adds the length prefix to a message body, which must already be encrypted if necessary. */
-  frame(body: Uint8Array): Uint8Array {
+  addLengthPrefix(body: Uint8Array): Uint8Array {
     return new ByteWriter(LENGTH_BYTES + body.length).u32be(body.length).bytes(body).finish();
   }
 
@@ -79,8 +81,8 @@ export class FrameCodec {
 
   #open(body: Uint8Array): Uint8Array {
     // Return a copy, because the input buffer reuses its memory.
-    if (this.seals === null) return body.slice();
-    const message = this.seals.opener.open(body);
+    if (this.ciphers === null) return body.slice();
+    const message = this.ciphers.opener.open(body);
     if (message === null) {
       if (!this.#isAuthenticated) throw createWrongPasswordError();
       throw new ProtocolError(

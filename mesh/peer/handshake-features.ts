@@ -52,11 +52,11 @@ export interface HandshakeFeatureOptions {
   /** A random ID, generated for each connection. */
   readonly connectionId: bigint;
   readonly trustsRemote: boolean;
-  readonly overlays: readonly string[];
+  readonly transportNames: readonly string[];
   /** Accepted data plane ciphers, in order of preference. */
   readonly ciphers: readonly Cipher[];
   /** Whether this router supports digest comparison (gossip/digest-sync.ts). */
-  readonly digests: boolean;
+  readonly supportsDigestSync: boolean;
   /** Additional feature map entries. Routers ignore keys that they do not recognise. */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
@@ -68,28 +68,28 @@ export interface ParsedHandshakeFeatures {
   readonly shortId: number | null;
   readonly trustsUs: boolean;
   /** The peer's transports. */
-  readonly overlays: readonly string[];
+  readonly transportNames: readonly string[];
   /** The peer's ciphers, or null if it announced none and only supports NaCl. */
   readonly ciphers: readonly string[] | null;
   /** Whether the peer supports digest comparison. */
-  readonly digests: boolean;
+  readonly supportsDigestSync: boolean;
   /**
    * The peer's full mesh limit (`--eager`). In networks of up to this many hosts, the peer wants a
    * connection to every host.
    */
-  readonly eager: number;
+  readonly fullMeshLimit: number;
   /**
    * Shortened UIDs of the connections that the peer had open when it dialled this router (see
    * detect-stale-connection.ts). It is null if the peer did not list them.
    */
-  readonly connections: ReadonlySet<string> | null;
+  readonly openConnectionIds: ReadonlySet<string> | null;
   /**
    * The peer's priority in a peer name collision. The priority is based on uptime (see
    * peer-name-conflict-resolver.ts). It is null if the peer runs Weave Net 2.
    */
   readonly namePriorityMs: number | null;
   /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */
-  readonly addresses: readonly Endpoint[];
+  readonly advertisedEndpoints: readonly Endpoint[];
   /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
   /**
@@ -130,7 +130,7 @@ export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): Hand
     ConnID: options.connectionId.toString(),
     Name: formatPeerName(identity.name),
     NickName: identity.nickname,
-    Overlays: options.overlays.join(' '),
+    Overlays: options.transportNames.join(' '),
     PeerNameFlavour: PEER_NAME_FLAVOUR,
     Trusted: String(options.trustsRemote),
     UID: identity.uid.toString(),
@@ -138,7 +138,7 @@ export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): Hand
   if (identity.shortId !== null) features['ShortID'] = identity.shortId.toString();
   const ciphers = formatCiphersHandshakeField(options.ciphers);
   if (ciphers !== null) features[CIPHERS_FEATURE_KEY] = ciphers;
-  if (options.digests) features[DIGEST_SYNC_FEATURE_KEY] = DIGEST_PROTOCOL_VERSION;
+  if (options.supportsDigestSync) features[DIGEST_SYNC_FEATURE_KEY] = DIGEST_PROTOCOL_VERSION;
   return new Map(Object.entries(features).sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
@@ -183,14 +183,16 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
     uid,
     shortId,
     trustsUs,
-    overlays: parseWordList(features.get('Overlays')) ?? [],
+    transportNames: parseWordList(features.get('Overlays')) ?? [],
     ciphers: parseWordList(features.get(CIPHERS_FEATURE_KEY)),
-    digests:
+    supportsDigestSync:
       features.get(DIGEST_SYNC_FEATURE_KEY)?.split(' ').includes(DIGEST_PROTOCOL_VERSION) ?? false,
-    eager: parseFullMeshLimitHandshakeField(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
-    connections: parseOpenConnectionsHandshakeField(features.get(OPEN_CONNECTIONS_FEATURE_KEY)),
+    fullMeshLimit: parseFullMeshLimitHandshakeField(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
+    openConnectionIds: parseOpenConnectionsHandshakeField(
+      features.get(OPEN_CONNECTIONS_FEATURE_KEY),
+    ),
     namePriorityMs: parseNamePriorityHandshakeField(features.get(NAME_PRIORITY_FEATURE_KEY)),
-    addresses: parseAddresses(features.get(ADDRESSES_FEATURE)),
+    advertisedEndpoints: parseAddresses(features.get(ADDRESSES_FEATURE)),
     ipv6Range: parseRange(features.get(IPV6_RANGE_FEATURE_KEY)),
     connectionId,
   };

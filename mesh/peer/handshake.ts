@@ -46,17 +46,17 @@ export function selectProtocolVersionRange(
 export class Handshake {
   readonly #options: HandshakeOptions;
   readonly #deps: KeyExchangeDeps;
-  readonly #range: ProtocolVersionRange;
+  readonly #versionRange: ProtocolVersionRange;
   readonly #connectionId: bigint;
   /** Bytes that are waiting to be written to the socket. A handshake makes at most four writes. */
-  readonly #writes: Uint8Array[] = [];
+  readonly #pendingWrites: Uint8Array[] = [];
   #version: ProtocolVersion | null = null;
-  #exchange: KeyExchange | null = null;
+  #keyExchange: KeyExchange | null = null;
 
   constructor(options: HandshakeOptions, { random }: { readonly random: Random }) {
     this.#options = options;
-    this.#deps = { random, write: (bytes) => void this.#writes.push(bytes) };
-    this.#range = selectProtocolVersionRange(options);
+    this.#deps = { random, write: (bytes) => void this.#pendingWrites.push(bytes) };
+    this.#versionRange = selectProtocolVersionRange(options);
     this.#connectionId = random.uint64();
   }
 
@@ -70,15 +70,15 @@ export class Handshake {
    * this router sends nothing encrypted.
    */
   get awaitsProof(): boolean {
-    return this.#exchange?.awaitsProof ?? false;
+    return this.#keyExchange?.awaitsProof ?? false;
   }
 
   start(): void {
-    this.#writes.push(this.#localHeader);
+    this.#pendingWrites.push(this.#localHeader);
   }
 
   pollWrite(): Uint8Array | null {
-    return this.#writes.shift() ?? null;
+    return this.#pendingWrites.shift() ?? null;
   }
 
   /**
@@ -88,12 +88,12 @@ export class Handshake {
    *   and close the session.
    */
   handleInput(input: InputBuffer): HandshakeResult | null {
-    if (this.#exchange === null) {
+    if (this.#keyExchange === null) {
       if (input.length < HEADER_BYTES) return null;
-      this.#exchange = this.#choose(input.take(HEADER_BYTES).slice());
-      this.#exchange.start();
+      this.#keyExchange = this.#createKeyExchange(input.take(HEADER_BYTES).slice());
+      this.#keyExchange.start();
     }
-    const result = this.#exchange.handleInput(input);
+    const result = this.#keyExchange.handleInput(input);
     if (result !== null) this.dispose();
     return result;
   }
@@ -103,16 +103,16 @@ export class Handshake {
    * is not wiped.
    */
   dispose(): void {
-    this.#exchange?.dispose();
-    this.#exchange = null;
+    this.#keyExchange?.dispose();
+    this.#keyExchange = null;
   }
 
   get #localHeader(): Uint8Array {
-    return concatBytes(IDENTIFIER, Uint8Array.of(this.#range.min, this.#range.max));
+    return concatBytes(IDENTIFIER, Uint8Array.of(this.#versionRange.min, this.#versionRange.max));
   }
 
   /** Creates the key exchange for the version negotiated from the peer's header. */
-  #choose(theirs: Uint8Array): KeyExchange {
+  #createKeyExchange(theirs: Uint8Array): KeyExchange {
     const version = this.#agreeOnVersion(theirs);
     this.#version = version;
     const { credentials } = this.#options;
@@ -129,7 +129,7 @@ export class Handshake {
         'the peer runs Weave Net 2, which needs the network password; this host is a worker and reaches it through an admin',
       );
     }
-    const waitsForProof = this.#range.max === 3;
+    const waitsForProof = this.#versionRange.max === 3;
     return new LegacyKeyExchange({ ...options, password, waitsForProof }, this.#deps);
   }
 
@@ -142,7 +142,7 @@ export class Handshake {
       throw new ProtocolError('not-weave', 'remote protocol header not recognised');
     }
     const [theirMin, theirMax] = theirs.subarray(IDENTIFIER.length) as unknown as [number, number];
-    const { min, max } = this.#range;
+    const { min, max } = this.#versionRange;
     const version = Math.min(max, theirMax);
     if (Math.max(min, theirMin) > version) {
       const legacyHint = min === 3 && theirMax === 2 ? ACCEPT_LEGACY_HINT : '';

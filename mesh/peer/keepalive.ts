@@ -22,7 +22,7 @@ export class Keepalive {
   #heartbeatAtMs = Number.POSITIVE_INFINITY;
   /** The time at which the last complete message was received. */
   #messageSinceMs = 0;
-  #running = false;
+  #isAdmitted = false;
 
   /** Starts the 10 s deadline for the peer's protocol header. */
   handleStarted(nowMs: number): void {
@@ -35,7 +35,7 @@ export class Keepalive {
   }
 
   handleAdmitted(nowMs: number): void {
-    this.#running = true;
+    this.#isAdmitted = true;
     this.#heartbeatAtMs = nowMs + HEARTBEAT_INTERVAL_MS;
     this.handleMessage(nowMs);
   }
@@ -48,7 +48,7 @@ export class Keepalive {
 
   /** Extends the read deadline when part of a message arrives. */
   handleProgress(nowMs: number): void {
-    if (!this.#running) return;
+    if (!this.#isAdmitted) return;
     const latestMs = this.#messageSinceMs + SLOW_MESSAGE_TIMEOUT_MS;
     this.#readDeadlineMs = Math.min(nowMs + READ_TIMEOUT_MS, latestMs);
   }

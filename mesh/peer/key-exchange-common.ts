@@ -17,7 +17,7 @@ import type { InputBuffer } from './input-buffer.js';
 export type ProtocolVersion = 2 | 3;
 
 export interface HandshakeOptions
-  extends Omit<HandshakeFeatureOptions, 'connectionId' | 'digests'> {
+  extends Omit<HandshakeFeatureOptions, 'connectionId' | 'supportsDigestSync'> {
   readonly outbound: boolean;
   /** The handshake credentials, or null if the network has no password. */
   readonly credentials: HandshakeCredentials | null;
@@ -47,7 +47,7 @@ export interface PeerHandshakeInfo extends Omit<ParsedHandshakeFeatures, 'connec
   /** The peer's authenticated 64-byte public host key, or null with protocol 2. */
   readonly hostKey: Uint8Array | null;
   /** The handshake hash, which is unique to this session but not secret. Null with protocol 2. */
-  readonly binding: Uint8Array | null;
+  readonly handshakeHash: Uint8Array | null;
 }
 
 export interface HandshakeResult {
@@ -124,7 +124,7 @@ export function buildLocalFeatureMap(
 ): HandshakeFeatureMap {
   return buildHandshakeFeatureMap({
     ...options,
-    digests: options.maxVersion >= 3,
+    supportsDigestSync: options.maxVersion >= 3,
     connectionId,
     extraFeatures: { ...options.extraFeatures, ...options.latestFeatures?.() },
   });

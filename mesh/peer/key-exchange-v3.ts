@@ -124,7 +124,7 @@ export class V3KeyExchange implements KeyExchange {
   handleInput(input: InputBuffer): HandshakeResult | null {
     if (this.#noise === null) {
       if (input.length < GREETING_BYTES) return null;
-      this.#noise = this.#begin(input.take(GREETING_BYTES));
+      this.#noise = this.#createNoiseHandshake(input.take(GREETING_BYTES));
     }
     if (this.#awaitsHello) {
       const hello = this.#takeMessage(input, NOISE_XX_FIRST_MESSAGE_BYTES + 1);
@@ -141,7 +141,7 @@ export class V3KeyExchange implements KeyExchange {
     this.#noise?.dispose();
   }
 
-  #begin(greeting: Uint8Array): NoiseHandshake {
+  #createNoiseHandshake(greeting: Uint8Array): NoiseHandshake {
     const { outbound, credentials, isProbe = false } = this.#options;
     const { own, theirs } = this.#headers;
     const sent = [own, this.#greeting, theirs, greeting];
@@ -192,7 +192,7 @@ export class V3KeyExchange implements KeyExchange {
         version: 3,
         sessionKey: noise.export(KeyDerivationLabel.data),
         hostKey,
-        binding: noise.hash,
+        handshakeHash: noise.hash,
         connectionUid: this.#options.connectionId ^ connectionId,
       },
       codec: new FrameCodec(noise.split(), MAX_CONTROL_FRAME_BYTES, true),

@@ -3,7 +3,7 @@
  * lets a host that has lost all its connections redial its neighbours.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { PeerState } from '../records/peer-presence-tracker.js';
+import type { PeerPresence } from '../records/peer-presence-tracker.js';
 
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;
@@ -25,10 +25,10 @@ export interface KnownPeer {
   readonly isForgotten?: boolean;
 }
 
-interface Neighbour {
+interface KnownNeighbour {
   readonly address: string;
   /** Alternative addresses that the neighbour has advertised. */
-  readonly others: readonly string[];
+  readonly alternativeAddresses: readonly string[];
   readonly nickname: string;
   /** Whether the neighbour is missing from the topology. */
   isAbsent: boolean;
@@ -41,7 +41,7 @@ interface Neighbour {
 
 export class KnownNeighbours {
   /** Neighbours by name, oldest first. The map holds at most MAX_NEIGHBOURS entries. */
-  readonly #all = new Map<PeerName, Neighbour>();
+  readonly #byName = new Map<PeerName, KnownNeighbour>();
   /**
    * The time at which the next absent neighbour is due to be forgotten, or Infinity if none is.
    * `updatePresence` updates this value.
@@ -53,45 +53,63 @@ export class KnownNeighbours {
   }
 
   /** Restores the list of neighbours that was saved before the router restarted. */
-  remember(peers: readonly KnownPeer[]): void {
+  restore(peers: readonly KnownPeer[]): void {
     for (const { name, address } of peers.slice(-MAX_NEIGHBOURS)) {
-      const unknown = { others: [], nickname: '', isAbsent: true, absentSinceMs: null };
-      this.#all.set(name, { address, ...unknown });
+      const unknown = {
+        alternativeAddresses: [],
+        nickname: '',
+        isAbsent: true,
+        absentSinceMs: null,
+      };
+      this.#byName.set(name, { address, ...unknown });
     }
   }
 
   has(name: PeerName): boolean {
-    return this.#all.has(name);
+    return this.#byName.has(name);
   }
 
   nameAt(address: string): PeerName | null {
-    for (const [name, known] of this.#all) if (known.address === address) return name;
+    for (const [name, known] of this.#byName) if (known.address === address) return name;
     return null;
   }
 
   /** Returns the neighbour's last known nickname, or an empty string if unknown. */
   nicknameOf(name: PeerName): string {
-    return this.#all.get(name)?.nickname ?? '';
+    return this.#byName.get(name)?.nickname ?? '';
   }
 
   list(): KnownPeer[] {
-    return [...this.#all].map(([name, { address }]) => ({ name, address }));
+    return [...this.#byName].map(([name, { address }]) => ({ name, address }));
   }
 
   absentAddresses(): string[] {
-    return [...this.#all.values()].filter(({ isAbsent }) => isAbsent).map(({ address }) => address);
+    return [...this.#byName.values()]
+      .filter(({ isAbsent }) => isAbsent)
+      .map(({ address }) => address);
   }
 
   /** Returns all known addresses of a neighbour, in order of preference. */
   addressesOf(name: PeerName): readonly string[] {
-    const known = this.#all.get(name);
-    return known === undefined ? [] : [known.address, ...known.others];
+    const known = this.#byName.get(name);
+    return known === undefined ? [] : [known.address, ...known.alternativeAddresses];
   }
 
   /** Records a currently connected neighbour. */
-  note(name: PeerName, address: string, others: readonly string[], nickname: string): void {
-    this.#all.delete(name);
-    this.#all.set(name, { address, others, nickname, isAbsent: false, absentSinceMs: null });
+  recordConnected(
+    name: PeerName,
+    address: string,
+    alternativeAddresses: readonly string[],
+    nickname: string,
+  ): void {
+    this.#byName.delete(name);
+    this.#byName.set(name, {
+      address,
+      alternativeAddresses,
+      nickname,
+      isAbsent: false,
+      absentSinceMs: null,
+    });
   }
 
   /**
@@ -103,12 +121,12 @@ export class KnownNeighbours {
   updatePresence(
     present: ReadonlySet<PeerName>,
     isAlone: boolean,
-    peerState: (peer: PeerName) => PeerState,
+    peerState: (peer: PeerName) => PeerPresence,
     nowMs: number,
   ): KnownPeer[] {
     const left: KnownPeer[] = [];
     this.#forgetAtMs = Number.POSITIVE_INFINITY;
-    for (const [name, known] of this.#all) {
+    for (const [name, known] of this.#byName) {
       // An isolated host cannot tell which peers are really gone, so it does not expire any.
       known.isAbsent = !present.has(name);
       if (!known.isAbsent || isAlone) known.absentSinceMs = null;
@@ -117,7 +135,7 @@ export class KnownNeighbours {
       const hasLeft = state === 'left' || state === 'removed';
       if (hasLeft) left.push({ name, address: known.address });
       const isGone = hasLeft || nowMs - (known.absentSinceMs ?? nowMs) > ABSENT_NEIGHBOUR_EXPIRY_MS;
-      if (isGone || this.#all.size > MAX_NEIGHBOURS) this.#all.delete(name);
+      if (isGone || this.#byName.size > MAX_NEIGHBOURS) this.#byName.delete(name);
       else if (known.absentSinceMs !== null) {
         this.#forgetAtMs = Math.min(
           this.#forgetAtMs,
@@ -129,21 +147,21 @@ export class KnownNeighbours {
   }
 
   /** Forgets the neighbours whose address matches, and returns those that were absent. */
-  forgetAt(matches: (address: string) => boolean): PeerName[] {
+  forgetByAddress(matches: (address: string) => boolean): PeerName[] {
     const absent: PeerName[] = [];
-    for (const [name, { address, isAbsent }] of this.#all) {
+    for (const [name, { address, isAbsent }] of this.#byName) {
       if (!matches(address)) continue;
-      this.#all.delete(name);
+      this.#byName.delete(name);
       if (isAbsent) absent.push(name);
     }
     return absent;
   }
 
   delete(name: PeerName): void {
-    this.#all.delete(name);
+    this.#byName.delete(name);
   }
 
   clear(): void {
-    this.#all.clear();
+    this.#byName.clear();
   }
 }

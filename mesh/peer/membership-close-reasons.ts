@@ -15,7 +15,7 @@ export function closeReasonForRejection(
 
 function describeRejection(
   peer: string,
-  { reason, byPeer }: MembershipRejection,
+  { reason, isFromRemotePeer }: MembershipRejection,
 ): [code: string, text: string] {
   switch (reason) {
     case 'silent':
@@ -23,7 +23,7 @@ function describeRejection(
     case 'unsupported':
       return [
         'certificate-unsupported',
-        byPeer
+        isFromRemotePeer
           ? `${peer} cannot enforce a restriction in its own or this host's certificate; upgrade Weave Net on that host`
           : `this host cannot enforce a restriction in its own certificate or that of ${peer}; upgrade Weave Net on this host`,
       ];
@@ -33,11 +33,11 @@ function describeRejection(
         `${peer} and this host use different network passwords; one of them must join again`,
       ];
     case 'removed':
-      return byPeer
+      return isFromRemotePeer
         ? ['removed', `${peer} says that this host was removed from the network`]
         : ['peer-removed', `${peer} was removed from the network`];
     case 'retired-ca':
-      return byPeer
+      return isFromRemotePeer
         ? [
             'new-password',
             `${peer} says that the network password has changed; this host must join again`,
@@ -47,14 +47,14 @@ function describeRejection(
             `${peer} uses an old network password and is not a member; it must join again`,
           ];
     case 'no-certificate':
-      return byPeer
+      return isFromRemotePeer
         ? [
             'no-certificate',
             `${peer} refused this host, which has no certificate and must join again`,
           ]
         : ['peer-uncertified', `${peer} has no certificate for this network; it must join again`];
     case 'name-held':
-      return byPeer
+      return isFromRemotePeer
         ? [
             'name-held',
             `${peer} refused this host because this host's peer name is registered to a different host key`,

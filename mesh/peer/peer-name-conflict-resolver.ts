@@ -230,7 +230,7 @@ export interface PeerNameConflictResolverDeps {
   /** Returns the other host keys that have a valid certificate for this host's peer name. */
   readonly rivalKeys: () => readonly Uint8Array[];
   /** Whether this host has no established connections. */
-  readonly isAlone: () => boolean;
+  readonly hasNoConnections: () => boolean;
   /** Whether all neighbours are legacy peers, which do not check for name collisions. */
   readonly hasOnlyLegacyNeighbours: () => boolean;
   /**
@@ -238,7 +238,7 @@ export interface PeerNameConflictResolverDeps {
    * same name. `uid` identifies the connecting host. `kept` is the owner's encoded reply if it
    * keeps the name, or null if the connecting host may be admitted.
    */
-  readonly onAnswer: (uid: bigint, kept: Uint8Array | null) => void;
+  readonly onOwnerReply: (uid: bigint, kept: Uint8Array | null) => void;
   /** Called when another host keeps this host's name. Returns true if this host gives it up. */
   readonly onConflict: (challenge: IdentityChallenge, holder: PeerNameOwner) => boolean;
 }
@@ -261,16 +261,16 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * Router processes that are known to have exited. Maps each UID to the time at which the exit was
    * noticed.
    */
-  readonly #gone = new LRUCache<bigint, number>({ max: MAX_REMEMBERED });
+  readonly #exitedUids = new LRUCache<bigint, number>({ max: MAX_REMEMBERED });
   /**
    * Recent peer name conflicts that this host has won. Maps the UID of the competing host to the
    * time of the decision.
    */
-  readonly #keptAgainst = new LRUCache<bigint, number>({ max: MAX_REMEMBERED });
-  readonly #claims = new TokenBucket(CLAIM_RATE, 0);
+  readonly #wonConflictsByUid = new LRUCache<bigint, number>({ max: MAX_REMEMBERED });
+  readonly #claimLimiter = new TokenBucket(CLAIM_RATE, 0);
   #startedMs = 0;
   #isMember = false;
-  #askedMs = Number.NEGATIVE_INFINITY;
+  #lastQueryAtMs = Number.NEGATIVE_INFINITY;
   /**
    * The UID that this router chose at random. A forged topology entry can change the current UID,
    * so only this one shows that a reply is not a replay.
@@ -283,7 +283,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * The times at which this router first and last saw a topology entry that another host published
    * under this router's peer name.
    */
-  readonly #rival = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
+  readonly #rivalEntrySeen = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
 
   constructor(options: PeerNameConflictResolverOptions, deps: PeerNameConflictResolverDeps) {
     this.#options = options;
@@ -309,7 +309,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (this.#conflict !== null) this.#conflict.isCutOff = false;
   }
 
-  own(nowMs: number): PeerNameClaim & { readonly namePriorityMs: number } {
+  ownClaim(nowMs: number): PeerNameClaim & { readonly namePriorityMs: number } {
     const namePriorityMs =
       Math.floor(nowMs - this.#startedMs) +
       (this.#isMember ? MEMBER_BONUS_MS : 0) +
@@ -318,17 +318,17 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /** Returns the feature map entry that announces this router's priority in name collisions. */
-  introduce(nowMs: number): Record<string, string> {
-    return { [NAME_PRIORITY_FEATURE_KEY]: `${this.own(nowMs).namePriorityMs}` };
+  buildHandshakeFeatures(nowMs: number): Record<string, string> {
+    return { [NAME_PRIORITY_FEATURE_KEY]: `${this.ownClaim(nowMs).namePriorityMs}` };
   }
 
   /** Records that the router with this UID has terminated. */
   handleEnded(uid: bigint, nowMs: number): void {
-    this.#gone.set(uid, nowMs);
+    this.#exitedUids.set(uid, nowMs);
   }
 
-  isGone(uid: bigint, nowMs: number): boolean {
-    return isFresh(this.#gone, uid, nowMs, GONE_MEMORY_MS);
+  hasExited(uid: bigint, nowMs: number): boolean {
+    return isFresh(this.#exitedUids, uid, nowMs, GONE_MEMORY_MS);
   }
 
   /**
@@ -378,10 +378,10 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * probably left over from before the restart. It is not ignored if a neighbour runs Weave Net 2,
    * because such a neighbour admits hosts without checking for duplicate names.
    */
-  isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
+  mayHaveConflict(hasLegacyPeers: boolean, nowMs: number): boolean {
     if (this.#hasConflict(nowMs)) return true;
-    const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
-    return nowMs - this.#askedMs < PEER_NAME_QUERY_TIMEOUT_MS && (hasLegacyPeers || !isStart);
+    const isStart = this.#lastQueryAtMs - this.#startedMs < GONE_MEMORY_MS;
+    return nowMs - this.#lastQueryAtMs < PEER_NAME_QUERY_TIMEOUT_MS && (hasLegacyPeers || !isStart);
   }
 
   /**
@@ -392,8 +392,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   handleRival({ uid, nickname }: { uid: bigint; nickname: string }, nowMs: number): void {
     this.#queryOwnName(nowMs);
     if (nowMs - this.#startedMs < GONE_MEMORY_MS) return;
-    if (nowMs - this.#rival.lastMs > QUIET_MS) this.#rival.sinceMs = nowMs;
-    this.#rival.lastMs = nowMs;
+    if (nowMs - this.#rivalEntrySeen.lastMs > QUIET_MS) this.#rivalEntrySeen.sinceMs = nowMs;
+    this.#rivalEntrySeen.lastMs = nowMs;
     // Do not give up the name if any neighbour runs version 3. Such a neighbour would have asked
     // this host before admitting another host with the same name, so the topology entry may be
     // forged.
@@ -403,7 +403,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     // router started recently, it reports a conflict after a timeout.
     const isYoung = nowMs - this.#startedMs < LEGACY_NAME_PRIORITY_MS;
     const timeoutMs = this.#deps.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
-    if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
+    if (isYoung && nowMs - this.#rivalEntrySeen.sinceMs >= timeoutMs) {
       this.#deps.onConflict('unverified', { nickname, address: '' });
     }
   }
@@ -431,7 +431,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
             ),
       ];
     }
-    if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
+    if (this.#conflictDurationMs(nowMs) < 3 * SILENT_MS) return [];
     return [
       createWarning(
         'peer-name-shared',
@@ -450,29 +450,29 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   /**
    * Returns how long another host has been using the local peer name, or 0 if the conflict is over.
    */
-  #disputeMs(nowMs: number): number {
-    const { sinceMs, lastMs } = this.#rival;
+  #conflictDurationMs(nowMs: number): number {
+    const { sinceMs, lastMs } = this.#rivalEntrySeen;
     return nowMs - lastMs > QUIET_MS ? 0 : lastMs - sinceMs;
   }
 
   #queryOwnName(nowMs: number): void {
-    if (nowMs - this.#askedMs < QUERY_INTERVAL_MS) return;
-    this.#askedMs = nowMs;
-    this.#spread(this.#signedMessage('question', 0n, nowMs), nowMs);
+    if (nowMs - this.#lastQueryAtMs < QUERY_INTERVAL_MS) return;
+    this.#lastQueryAtMs = nowMs;
+    this.#gossipMessage(this.#signedMessage('question', 0n, nowMs), nowMs);
   }
 
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): OpaqueGossipData | null {
     const message = decodePeerNameMessage(payload);
     const relayed = this.#relay.onGossip(payload, sender, nowMs);
     if (relayed === null || message.name !== this.#options.name) return relayed;
-    const own = this.own(nowMs);
-    if (this.#isOwnUid(message.uid) || !this.#claims.tryTake(nowMs)) return relayed;
+    const own = this.ownClaim(nowMs);
+    if (this.#isOwnUid(message.uid) || !this.#claimLimiter.tryTake(nowMs)) return relayed;
     // Do not give up the name because of a query, which may have been sent by this router before it
     // restarted. Only a reply proves that another host with this name is running.
     if (message.kind === 'question') {
       const sharesKey = this.#hasOurKey(message);
-      if (this.#keeps(own, message, sharesKey, nowMs)) {
-        this.#spread(this.#signedMessage('kept', message.uid, nowMs), nowMs);
+      if (this.#keepsName(own, message, sharesKey, nowMs)) {
+        this.#gossipMessage(this.#signedMessage('kept', message.uid, nowMs), nowMs);
       } else if (sharesKey) this.#queryOwnName(nowMs);
     } else this.#handleReply(message, '', nowMs);
     return relayed;
@@ -493,16 +493,19 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
       // Admit an original whose clone started first. The clone is then refused in turn.
       const isClone =
         isSameKey(key, newcomer.hostKey) && isOriginal(newcomer) && !isOriginal(message);
-      this.#deps.onAnswer(message.about, message.kind === 'released' || isClone ? null : payload);
+      this.#deps.onOwnerReply(
+        message.about,
+        message.kind === 'released' || isClone ? null : payload,
+      );
       return;
     }
     if (message.name !== this.#options.name) return;
-    const own = this.own(nowMs);
+    const own = this.ownClaim(nowMs);
     const isSame = this.#isOwnUid(message.uid);
-    if (!isSame && !this.#claims.tryTake(nowMs)) return;
+    if (!isSame && !this.#claimLimiter.tryTake(nowMs)) return;
     // A query is not signed, so a host with a key always keeps its name.
     const yields =
-      !isSame && this.#deps.hostKey === null && !this.#keeps(own, message, false, nowMs);
+      !isSame && this.#deps.hostKey === null && !this.#keepsName(own, message, false, nowMs);
     const reply = this.#signedMessage(isSame || yields ? 'released' : 'kept', message.uid, nowMs);
     this.sender?.unicast(source, encodePeerNameMessage(reply));
     if (yields) this.#deps.onConflict('unverified', { nickname: message.nickname, address: '' });
@@ -523,8 +526,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const { hostKey, uid } = this.#deps;
     const own = { name: peer.name, uid: uid(), namePriorityMs: session.ownNamePriorityMs };
     const sharesKey = isSameKey(hostKey?.publicKey ?? null, peer.hostKey);
-    if ((sharesKey && isOriginal(peer)) || !this.#keeps(own, peer, sharesKey, nowMs)) {
-      this.#report(sharesKey, { ...peer, address: session.remoteAddr }, nowMs);
+    if ((sharesKey && isOriginal(peer)) || !this.#keepsName(own, peer, sharesKey, nowMs)) {
+      this.#reportConflict(sharesKey, { ...peer, address: session.remoteAddr }, nowMs);
     }
   }
 
@@ -536,7 +539,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const reader = new ByteReader(refusal);
     const address = toSafeLinkAddress(decodeUtf8(reader.bytes(reader.u8())));
     const message = decodePeerNameMessage(reader.rest());
-    if (this.#claims.tryTake(nowMs)) this.#handleReply(message, address, nowMs);
+    if (this.#claimLimiter.tryTake(nowMs)) this.#handleReply(message, address, nowMs);
   }
 
   /** Reports a conflict if the message is another host's reply that it keeps this host's name. */
@@ -545,17 +548,17 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const isForThisRouter = name === this.#options.name && about === this.#randomUid;
     if (kind !== 'kept' || !isForThisRouter || this.#winsTie(uid, nowMs)) return;
     if (this.#deps.hostKey === null) this.#deps.onConflict('unverified', { nickname, address });
-    else if (this.#hasOurKey(message)) this.#report(true, { ...message, address }, nowMs);
+    else if (this.#hasOurKey(message)) this.#reportConflict(true, { ...message, address }, nowMs);
     else if (this.#deps.rivalKeys().some((key) => isFrom(key, message))) {
-      this.#report(false, { ...message, address }, nowMs);
+      this.#reportConflict(false, { ...message, address }, nowMs);
     }
   }
 
   /** Reports an authenticated conflict, and remembers it unless either host will resolve it. */
-  #report(sharesKey: boolean, other: PeerNameClaim & PeerNameOwner, nowMs: number): void {
+  #reportConflict(sharesKey: boolean, other: PeerNameClaim & PeerNameOwner, nowMs: number): void {
     const { nickname, address } = other;
     if (this.#deps.onConflict(sharesKey ? 'own-key' : 'other-key', { nickname, address })) return;
-    const isCutOff = this.#deps.isAlone();
+    const isCutOff = this.#deps.hasNoConnections();
     if (isCutOff || (sharesKey && isOriginal(other)))
       this.#conflict = { sharesKey, atMs: nowMs, isCutOff };
   }
@@ -564,11 +567,11 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * Decides whether this host keeps its peer name. A decision by priority is remembered for
    * VERDICT_MS.
    */
-  #keeps(own: PeerNameClaim, other: PeerNameClaim, sharesKey: boolean, nowMs: number): boolean {
+  #keepsName(own: PeerNameClaim, other: PeerNameClaim, sharesKey: boolean, nowMs: number): boolean {
     if (sharesKey && (isOriginal(own) || isOriginal(other))) return isOriginal(own);
-    if (isFresh(this.#keptAgainst, other.uid, nowMs, VERDICT_MS)) return true;
+    if (isFresh(this.#wonConflictsByUid, other.uid, nowMs, VERDICT_MS)) return true;
     if (yieldsTo(own, other)) return false;
-    this.#keptAgainst.set(other.uid, nowMs);
+    this.#wonConflictsByUid.set(other.uid, nowMs);
     return true;
   }
 
@@ -584,19 +587,19 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
 
   /** Breaks the tie when both hosts have decided to keep the name. The lower UID wins. */
   #winsTie(other: bigint, nowMs: number): boolean {
-    return isFresh(this.#keptAgainst, other, nowMs, VERDICT_MS) && this.#deps.uid() < other;
+    return isFresh(this.#wonConflictsByUid, other, nowMs, VERDICT_MS) && this.#deps.uid() < other;
   }
 
   #signedMessage(kind: PeerNameMessage['kind'], about: bigint, nowMs: number): PeerNameMessage {
-    const claim = { ...this.own(nowMs), kind, about };
+    const claim = { ...this.ownClaim(nowMs), kind, about };
     const proof = this.#deps.hostKey?.sign(PROOF_LABEL, encodeClaim(claim)) ?? NO_PROOF;
     return { ...claim, proof, nickname: this.#options.nickname };
   }
 
-  #spread(message: PeerNameMessage, nowMs: number): void {
+  #gossipMessage(message: PeerNameMessage, nowMs: number): void {
     // Record the message as seen, so that it is not relayed again when it comes back.
     const data = this.#relay.onGossip(encodePeerNameMessage(message), message.name, nowMs);
-    if (data !== null) this.sender?.neighbours(data);
+    if (data !== null) this.sender?.sendToRandomNeighbours(data);
   }
 }
 

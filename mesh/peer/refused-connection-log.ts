@@ -22,7 +22,7 @@ export class RefusedConnectionLog {
     max: MAX_REMEMBERED_REFUSALS,
   });
 
-  note(source: string, refusal: RefusedConnection, nowMs: number): void {
+  record(source: string, refusal: RefusedConnection, nowMs: number): void {
     this.#bySource.set(source, { ...refusal, atMs: nowMs });
   }
 

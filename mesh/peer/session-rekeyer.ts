@@ -40,7 +40,7 @@ const NOTHING: Uint8Array = new Uint8Array(0);
 export type RekeyAction =
   /**
    * The peer will soon encrypt datagrams with this new key. The caller must install it for
-   * decryption and then call `handleReady`. The key is secret. Copy it before passing another event
+   * decryption and then call `handleKeyReady`. The key is secret. Copy it before passing another event
    * to the session, because the buffer may not stay valid.
    */
   | { readonly type: 'renew-key'; readonly epoch: number; readonly key: Uint8Array }
@@ -49,9 +49,9 @@ export type RekeyAction =
 
 export interface SessionRekeyerOptions extends Omit<NoiseOptions, 'prologue' | 'psks'> {
   /** Hash of the session's handshake. */
-  readonly binding: Uint8Array;
+  readonly handshakeHash: Uint8Array;
   /** The cipher state for control messages, which is updated in place. */
-  readonly seals: SessionCiphers;
+  readonly ciphers: SessionCiphers;
 }
 
 export interface SessionRekeyerDeps {
@@ -73,11 +73,11 @@ export class SessionRekeyer {
    * produces epoch 1, and each rekey adds one.
    */
   #epoch = 1;
-  #binding: Uint8Array;
+  #handshakeHash: Uint8Array;
   /** The Noise handshake in progress, or null before the first rekey. */
   #noise: NoiseHandshake | null = null;
-  #answer = NOTHING;
-  #next: SessionCiphers | null = null;
+  #pendingResponse = NOTHING;
+  #nextCiphers: SessionCiphers | null = null;
   /**
    * The time at which the initiator starts the next rekey. For the responder, it is the earliest
    * time at which a rekey is accepted.
@@ -87,7 +87,7 @@ export class SessionRekeyer {
   constructor(options: SessionRekeyerOptions, deps: SessionRekeyerDeps, nowMs: number) {
     this.#options = options;
     this.#deps = deps;
-    this.#binding = options.binding;
+    this.#handshakeHash = options.handshakeHash;
     this.#dueAtMs = options.isInitiator ? nowMs + REKEY_INTERVAL_MS : nowMs;
   }
 
@@ -99,7 +99,7 @@ export class SessionRekeyer {
   handleTimeout(nowMs: number): void {
     if (!this.#options.isInitiator || this.#state !== 'idle' || nowMs < this.#dueAtMs) return;
     this.#state = 'asked';
-    this.#send(Step.ask, this.#begin().write());
+    this.#send(Step.ask, this.#createNoiseHandshake().write());
   }
 
   /**
@@ -108,7 +108,7 @@ export class SessionRekeyer {
    *   closed.
    */
   handleMessage(payload: Uint8Array, nowMs: number): void {
-    const { isInitiator, seals } = this.#options;
+    const { isInitiator, ciphers } = this.#options;
     const [step] = payload;
     const message = payload.subarray(5);
     if (readEpoch(payload) !== this.#epoch + 1) throw rekeyError('malformed');
@@ -116,30 +116,30 @@ export class SessionRekeyer {
       if (nowMs < this.#dueAtMs)
         throw rekeyError('the peer requested a rekey too soon after the previous one');
       this.#dueAtMs = nowMs + MIN_INTERVAL_MS;
-      const noise = this.#begin();
+      const noise = this.#createNoiseHandshake();
       noise.read(message);
-      this.#answer = noise.write();
-      this.#prepare(noise);
+      this.#pendingResponse = noise.write();
+      this.#prepareNewKeys(noise);
     } else if (step === Step.answer && this.#state === 'asked') {
       const noise = this.#noise as NoiseHandshake;
       noise.read(message);
-      seals.opener.dispose?.();
-      seals.opener = this.#prepare(noise).opener;
+      ciphers.opener.dispose?.();
+      ciphers.opener = this.#prepareNewKeys(noise).opener;
     } else if (step === Step.confirm && this.#state === 'answered' && message.length === 0) {
-      seals.opener.dispose?.();
-      seals.opener = (this.#next as SessionCiphers).opener;
+      ciphers.opener.dispose?.();
+      ciphers.opener = (this.#nextCiphers as SessionCiphers).opener;
       this.#finish();
     } else throw rekeyError('unexpected');
   }
 
   /** Continues the rekey once the overlay transports can decrypt with the new key. */
-  handleReady(epoch: number, nowMs: number): void {
+  handleKeyReady(epoch: number, nowMs: number): void {
     if (this.#state !== 'preparing' || epoch !== this.#epoch + 1) return;
-    const { isInitiator, seals } = this.#options;
+    const { isInitiator, ciphers } = this.#options;
     if (isInitiator) this.#send(Step.confirm, NOTHING);
-    else this.#send(Step.answer, this.#answer);
-    seals.sealer.dispose?.();
-    seals.sealer = (this.#next as SessionCiphers).sealer;
+    else this.#send(Step.answer, this.#pendingResponse);
+    ciphers.sealer.dispose?.();
+    ciphers.sealer = (this.#nextCiphers as SessionCiphers).sealer;
     if (isInitiator) {
       this.#dueAtMs = nowMs + REKEY_INTERVAL_MS;
       this.#finish();
@@ -150,8 +150,8 @@ export class SessionRekeyer {
     this.#noise?.dispose();
   }
 
-  #begin(): NoiseHandshake {
-    const prologue = concatBytes(encodeUtf8('weave-net 3 rekey'), this.#binding);
+  #createNoiseHandshake(): NoiseHandshake {
+    const prologue = concatBytes(encodeUtf8('weave-net 3 rekey'), this.#handshakeHash);
     this.#noise = new NoiseHandshake(NOISE_KK_PATTERN, { ...this.#options, prologue });
     return this.#noise;
   }
@@ -165,14 +165,14 @@ export class SessionRekeyer {
    * Passes the new data key to the overlay transports, and returns the new cipher state for control
    * messages.
    */
-  #prepare(noise: NoiseHandshake): SessionCiphers {
-    this.#next = noise.split();
-    this.#binding = noise.hash;
+  #prepareNewKeys(noise: NoiseHandshake): SessionCiphers {
+    this.#nextCiphers = noise.split();
+    this.#handshakeHash = noise.hash;
     this.#state = 'preparing';
     const key = noise.export(KeyDerivationLabel.data);
     noise.dispose();
     this.#deps.onAction({ type: 'renew-key', epoch: this.#epoch + 1, key });
-    return this.#next;
+    return this.#nextCiphers;
   }
 
   /** Completes the rekey after both directions have switched keys. */

@@ -38,11 +38,11 @@ export interface Session {
    * can complete the handshake under any name.
    */
   hasProvedName?: boolean;
-  readonly openedMs: number;
+  readonly openedAtMs: number;
   /** Whether an overlay transport currently carries data in both directions. */
   established: boolean;
   /** The time at which the session was first established, or null if it never was. */
-  establishedMs: number | null;
+  establishedAtMs: number | null;
   /**
    * The error that explains why no data is flowing to the peer. In a new session, this starts as
    * the error with which the previous session with that peer ended, if any. It is null while data
@@ -55,9 +55,9 @@ export interface Session {
    */
   observedEndpoint: Endpoint | null;
   /** Whether the socket's send buffer is full. */
-  blocked: boolean;
+  isWriteBlocked: boolean;
   /** Number of buffered bytes that belong to an incomplete message. */
-  heldBytes: number;
+  bufferedBytes: number;
   /**
    * The priority that this router announced in the handshake for resolving duplicate peer names
    * (see peer-name-conflict-resolver.ts), or null if it announced none.
@@ -81,8 +81,8 @@ export class SessionTable {
   /** The sessions that have been admitted, keyed by peer name. */
   readonly #byPeer = new Map<PeerName, AdmittedSession>();
   #deadline: TimerDeadline | null = null;
-  #deadlineStale = false;
-  #heldBytes = 0;
+  #isDeadlineStale = false;
+  #bufferedBytes = 0;
 
   get(connId: number): Session | undefined {
     return this.#byId.get(connId);
@@ -125,8 +125,8 @@ export class SessionTable {
    * admitted, and when the deadline passes.
    */
   nextTimeout(): TimerDeadline | null {
-    if (this.#deadlineStale) {
-      this.#deadlineStale = false;
+    if (this.#isDeadlineStale) {
+      this.#isDeadlineStale = false;
       this.#deadline = null;
       for (const session of this.#byId.values()) {
         this.#deadline = earliestTimeout(this.#deadline, session.connection.nextTimeout());
@@ -136,22 +136,22 @@ export class SessionTable {
   }
 
   /** Returns all sessions if the earliest deadline has passed, and an empty list otherwise. */
-  takeDue(nowMs: number): readonly Session[] {
+  takeAllIfDeadlinePassed(nowMs: number): readonly Session[] {
     const next = this.nextTimeout();
     if (next === null || nowMs < next.atMs) return [];
-    this.#deadlineStale = true;
+    this.#isDeadlineStale = true;
     return [...this.#byId.values()];
   }
 
   add(session: Session): void {
     this.#byId.set(session.connId, session);
-    this.#deadlineStale = true;
+    this.#isDeadlineStale = true;
   }
 
   /** Marks the session as admitted, replacing any other session with the same peer. */
   admit(session: Session, introduction: PeerHandshakeInfo): AdmittedSession {
     session.introduction = introduction;
-    this.#deadlineStale = true;
+    this.#isDeadlineStale = true;
     const admitted = session as AdmittedSession;
     this.#byPeer.set(introduction.name, admitted);
     return admitted;
@@ -162,20 +162,21 @@ export class SessionTable {
    * received data. If the total exceeds MAX_BUFFERED_INPUT_BYTES, returns the session with the
    * largest buffer, which the caller should close. Otherwise returns null.
    */
-  noteHeld(session: Session): Session | null {
-    const { heldBytes } = session.connection;
-    this.#heldBytes += heldBytes - session.heldBytes;
-    session.heldBytes = heldBytes;
-    if (this.#heldBytes <= MAX_BUFFERED_INPUT_BYTES) return null;
+  updateBufferedBytes(session: Session): Session | null {
+    const { bufferedBytes } = session.connection;
+    this.#bufferedBytes += bufferedBytes - session.bufferedBytes;
+    session.bufferedBytes = bufferedBytes;
+    if (this.#bufferedBytes <= MAX_BUFFERED_INPUT_BYTES) return null;
     let most = session;
-    for (const other of this.#byId.values()) if (other.heldBytes > most.heldBytes) most = other;
+    for (const other of this.#byId.values())
+      if (other.bufferedBytes > most.bufferedBytes) most = other;
     return most;
   }
 
   /** Removes a session. Returns false if it was not in the table. */
   remove(session: Session): boolean {
-    this.#heldBytes -= session.heldBytes;
-    session.heldBytes = 0;
+    this.#bufferedBytes -= session.bufferedBytes;
+    session.bufferedBytes = 0;
     const { introduction } = session;
     if (introduction !== null && this.#byPeer.get(introduction.name) === session) {
       this.#byPeer.delete(introduction.name);

@@ -26,7 +26,7 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
  *             configured peers.
  *   missing   It disappeared without notice, or stopped over an hour ago. This is an error.
  */
-export type PeerState = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
+export type PeerPresence = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
 
 const STATES = ['here', 'stopped', 'left'] as const;
 export type AnnouncedHostState = (typeof STATES)[number];
@@ -46,11 +46,11 @@ interface HostStateRecord {
   readonly state: AnnouncedHostState;
   readonly version: number;
   /** The time at which this record was received. */
-  readonly heardMs: number;
+  readonly receivedAtMs: number;
 }
 
-interface Dismissed {
-  readonly what: PeerDepartureKind;
+interface PeerDismissal {
+  readonly kind: PeerDepartureKind;
   /**
    * The version of the host's last state announcement before it was forgotten or removed, or 0 if
    * it had made none. An announcement with a different version means that the host has come back.
@@ -58,8 +58,8 @@ interface Dismissed {
   readonly version: number;
 }
 
-export interface PeerStateTrackerDeps {
-  readonly self: PeerName;
+export interface PeerPresenceTrackerDeps {
+  readonly localPeer: PeerName;
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the host's UID in the topology, or 0 if the host is absent. */
   readonly uidOf: (host: PeerName) => bigint;
@@ -72,20 +72,20 @@ export interface PeerStateTrackerDeps {
   readonly onChange: () => void;
 }
 
-export class PeerStateTracker {
-  readonly #deps: PeerStateTrackerDeps;
+export class PeerPresenceTracker {
+  readonly #deps: PeerPresenceTrackerDeps;
   /**
    * The latest state (running, stopped or left) that each peer has announced. The map has at most
    * one entry per host in the record store.
    */
-  readonly #hosts = new Map<PeerName, HostStateRecord>();
+  readonly #announcedStates = new Map<PeerName, HostStateRecord>();
   /**
    * The hosts that each peer has dropped with `weave forget` or `weave rmpeer`, keyed by that peer.
    * The map has at most one entry per host in the record store.
    */
-  readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
+  readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, PeerDismissal>>();
 
-  constructor(deps: PeerStateTrackerDeps) {
+  constructor(deps: PeerPresenceTrackerDeps) {
     const { records, nowMs, onChange } = deps;
     this.#deps = deps;
     const keep = <T>(map: Map<PeerName, T>, origin: PeerName, record: T | undefined): void => {
@@ -97,9 +97,9 @@ export class PeerStateTracker {
       decode: (content, { version }): HostStateRecord => {
         const reader = new ByteReader(content);
         const uid = reader.u64be();
-        return { uid, state: STATES[reader.u8()] ?? 'here', version, heardMs: nowMs() };
+        return { uid, state: STATES[reader.u8()] ?? 'here', version, receivedAtMs: nowMs() };
       },
-      onRecords: (host, [record]) => keep(this.#hosts, host, record),
+      onRecords: (host, [record]) => keep(this.#announcedStates, host, record),
     });
     records.subscribe(HOST_RECORD_TYPE.absent, {
       decode: readDismissed,
@@ -107,8 +107,8 @@ export class PeerStateTracker {
     });
   }
 
-  stateOf(host: PeerName): PeerState {
-    const { uid, state, heardMs } = this.#hosts.get(host) ?? UNKNOWN;
+  presenceOf(host: PeerName): PeerPresence {
+    const { uid, state, receivedAtMs } = this.#announcedStates.get(host) ?? UNKNOWN;
     const present = this.#deps.uidOf(host);
     // A stopped router stays in the topology for a few seconds, so check its announced state too.
     if (present !== 0n && (state === 'here' || uid !== present)) return 'here';
@@ -116,37 +116,40 @@ export class PeerStateTracker {
     for (const what of ['removed', 'left'] as const) {
       if (state === what || this.#isDismissed(host, what)) return what;
     }
-    const isLate = this.#deps.nowMs() - heardMs >= GRACE_MS;
+    const isLate = this.#deps.nowMs() - receivedAtMs >= GRACE_MS;
     return state === 'stopped' && !isLate ? 'stopped' : 'missing';
   }
 
   /** Returns the time since the host's last state announcement was received. */
-  silentMs(host: PeerName): number {
-    const { heardMs } = this.#hosts.get(host) ?? UNKNOWN;
-    return this.#deps.nowMs() - heardMs;
+  msSinceAnnouncement(host: PeerName): number {
+    const { receivedAtMs } = this.#announcedStates.get(host) ?? UNKNOWN;
+    return this.#deps.nowMs() - receivedAtMs;
   }
 
   /** Returns true if the host has announced that it left, or the local operator has removed it. */
   hasLeftPermanently(host: PeerName): boolean {
-    const { self } = this.#deps;
-    const hasLeft = this.#hosts.get(host)?.state === 'left';
-    return this.stateOf(host) !== 'here' && (hasLeft || this.#isDismissedBy(self, host, 'removed'));
+    const { localPeer } = this.#deps;
+    const hasLeft = this.#announcedStates.get(host)?.state === 'left';
+    return (
+      this.presenceOf(host) !== 'here' &&
+      (hasLeft || this.#isDismissedBy(localPeer, host, 'removed'))
+    );
   }
 
   /** Publishes the state of the local host. */
   publishState(state: AnnouncedHostState): void {
-    const { self, records, uidOf } = this.#deps;
-    const content = new ByteWriter().u64be(uidOf(self)).u8(STATES.indexOf(state));
+    const { localPeer, records, uidOf } = this.#deps;
+    const content = new ByteWriter().u64be(uidOf(localPeer)).u8(STATES.indexOf(state));
     records.publish(HOST_RECORD_TYPE.host, 0, content.finish());
   }
 
   /**
    * Records that the local operator has run `weave forget` or `weave rmpeer` for an absent host.
    */
-  dismiss(host: PeerName, what: PeerDepartureKind): void {
-    const version = this.#hosts.get(host)?.version ?? 0;
+  recordDeparture(host: PeerName, kind: PeerDepartureKind): void {
+    const version = this.#announcedStates.get(host)?.version ?? 0;
     const others = [...this.#localDismissals].filter(([name]) => name !== host);
-    this.#write([...others, [host, { what, version }]]);
+    this.#publishDismissals([...others, [host, { kind, version }]]);
   }
 
   /**
@@ -154,21 +157,21 @@ export class PeerStateTracker {
    * topology. This is the only way to notice the return of a Weave Net 2 peer, which does not
    * announce its state.
    */
-  noteReturns(): void {
+  clearReturnedHosts(): void {
     const absent = [...this.#localDismissals].filter(([host]) => this.#deps.uidOf(host) === 0n);
-    if (absent.length < this.#localDismissals.size) this.#write(absent);
+    if (absent.length < this.#localDismissals.size) this.#publishDismissals(absent);
   }
 
-  get #localDismissals(): ReadonlyMap<PeerName, Dismissed> {
-    return this.#dismissed.get(this.#deps.self) ?? new Map();
+  get #localDismissals(): ReadonlyMap<PeerName, PeerDismissal> {
+    return this.#dismissed.get(this.#deps.localPeer) ?? new Map();
   }
 
-  #write(list: readonly (readonly [PeerName, Dismissed])[]): void {
+  #publishDismissals(list: readonly (readonly [PeerName, PeerDismissal])[]): void {
     const latest = list.slice(-MAX_DISMISSED);
-    this.#dismissed.set(this.#deps.self, new Map(latest));
+    this.#dismissed.set(this.#deps.localPeer, new Map(latest));
     const writer = new ByteWriter();
-    for (const [host, { what, version }] of latest) {
-      writer.u48be(host).u8(DISMISSALS.indexOf(what)).u48be(version);
+    for (const [host, { kind, version }] of latest) {
+      writer.u48be(host).u8(DISMISSALS.indexOf(kind)).u48be(version);
     }
     this.#deps.records.publish(HOST_RECORD_TYPE.absent, 0, writer.finish());
   }
@@ -182,25 +185,25 @@ export class PeerStateTracker {
 
   #isDismissedBy(origin: PeerName, host: PeerName, what: PeerDepartureKind): boolean {
     const dismissal = this.#dismissed.get(origin)?.get(host);
-    const announced = this.#hosts.get(host);
-    if (dismissal?.what !== what) return false;
+    const announced = this.#announcedStates.get(host);
+    if (dismissal?.kind !== what) return false;
     // The announcement may have expired. It may also still be on its way, so another host's
     // dismissal, which could be outdated, is not enough.
-    if (announced === undefined && origin === this.#deps.self) return true;
+    if (announced === undefined && origin === this.#deps.localPeer) return true;
     return dismissal.version === (announced?.version ?? 0);
   }
 }
 
-const UNKNOWN = { uid: 0n, state: 'here', heardMs: 0 } as const;
+const UNKNOWN = { uid: 0n, state: 'here', receivedAtMs: 0 } as const;
 
-function readDismissed(content: Uint8Array): ReadonlyMap<PeerName, Dismissed> {
+function readDismissed(content: Uint8Array): ReadonlyMap<PeerName, PeerDismissal> {
   const reader = new ByteReader(content);
-  const all = new Map<PeerName, Dismissed>();
+  const all = new Map<PeerName, PeerDismissal>();
   while (reader.remainingBytes > 0 && all.size < MAX_DISMISSED) {
     const host = reader.u48be() as PeerName;
-    const what = DISMISSALS[reader.u8()];
+    const kind = DISMISSALS[reader.u8()];
     const version = reader.u48be();
-    if (what !== undefined) all.set(host, { what, version });
+    if (kind !== undefined) all.set(host, { kind, version });
   }
   return all;
 }

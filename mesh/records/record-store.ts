@@ -114,10 +114,10 @@ const AUTHORITY_BY_TYPE = new Map(
 );
 
 export interface RecordStoreDeps {
-  readonly self: PeerName;
+  readonly localPeer: PeerName;
   /** Host keys for signing and verification, or null if records are unsigned and always trusted. */
   readonly keys: MemberKeyring | null;
-  readonly isSigned?: SignatureVerifier | undefined;
+  readonly verifySignature?: SignatureVerifier | undefined;
   /** The members' roles. Null or absent if the network has no password. */
   readonly roles?: { hasAdminCertificate(host: PeerName): boolean } | null;
   /** Whether the host is in the topology. */
@@ -128,43 +128,43 @@ export interface RecordStoreDeps {
    * it tells the record's age and normally supersedes the records from before a restart.
    */
   readonly wallMs: () => number;
-  readonly count: (event: string) => void;
+  readonly countEvent: (event: string) => void;
 }
 
 /** The storage slot for one record, which holds its latest version. */
-interface Slot {
+interface RecordSlot {
   record: SignedRecord;
   digest: bigint;
   /** The decoded content, or null if the record is empty, malformed or has no subscriber. */
-  value: unknown;
+  decodedContent: unknown;
 }
 
-interface Origin {
+interface OriginRecords {
   /**
    * The public key with which this host's records were verified, or null if the network has no host
    * keys.
    */
-  key: Uint8Array | null;
+  publicKey: Uint8Array | null;
   /** Whether the host was an admin when the origins were last checked. */
   isAdmin: boolean;
   /** Record slots, keyed by record type and number. At most MAX_ORIGIN_BYTES bytes are stored. */
-  readonly slots: Map<number, Slot>;
+  readonly slots: Map<number, RecordSlot>;
   bytes: number;
   /** Whether this host's records are being rejected because they exceeded a storage limit. */
-  isRefused: boolean;
-  goneMs: number | null;
+  isOverLimit: boolean;
+  absentSinceMs: number | null;
 }
 
-interface Waiting {
+interface UnverifiedRecord {
   readonly record: SignedRecord;
   readonly sender: PeerName;
-  readonly sinceMs: number;
+  readonly queuedAtMs: number;
 }
 
 /** The progress of one scan of the queue of unverified records. The scan runs in batches. */
 interface RetryPass {
-  readonly cursor: Iterator<[string, Waiting]>;
-  readonly accepted: Set<Slot>;
+  readonly cursor: Iterator<[string, UnverifiedRecord]>;
+  readonly accepted: Set<RecordSlot>;
   resumeAtMs: number;
 }
 
@@ -174,9 +174,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * Lets neighbours compare their record stores efficiently. There is one digest for all the
    * records of each publishing host.
    */
-  readonly parts: DigestSyncState = {
+  readonly digestSync: DigestSyncState = {
     digests: () => this.#digests,
-    count: () => this.#digests.size,
+    partCount: () => this.#digests.size,
     stateOf: (origins) => toUpdate([...origins].flatMap((name) => this.#slotsOf(name as PeerName))),
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */
@@ -188,21 +188,21 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * The stored records, grouped by the host that published them. The map has at most one entry per
    * known peer or member.
    */
-  readonly #origins = new Map<PeerName, Origin>();
+  readonly #origins = new Map<PeerName, OriginRecords>();
   /** One combined digest per host, calculated by XORing the digests of all that host's records. */
   readonly #digests = new Map<PeerName, bigint>();
-  #bytes = 0;
+  #totalBytes = 0;
   /** The version of the most recently published local record. */
-  #version: number;
+  #lastPublishedVersion: number;
   /**
    * Received records whose signatures have not been verified yet, oldest first. Several versions of
    * a record may be queued, because some could be forged. The queue holds at most MAX_WAITING_BYTES
    * bytes.
    */
-  readonly #waiting = new Map<string, Waiting>();
-  #waitingBytes = 0;
+  readonly #unverifiedRecords = new Map<string, UnverifiedRecord>();
+  #unverifiedBytes = 0;
   #retryPass: RetryPass | null = null;
-  /** The time at which the next pass over `#waiting` starts. */
+  /** The time at which the next pass over `#unverifiedRecords` starts. */
   #retryAtMs: number | null = null;
   readonly #signatureLimiters = new LRUCache<PeerName, TokenBucket>({ max: MAX_NEIGHBOURS });
   #originCheckAtMs: number | null = null;
@@ -212,25 +212,27 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * The start time of an incoming bulk transfer of records, and the time at which to compare
    * digests with the neighbours. Null if there is no such transfer.
    */
-  #transfer: { readonly startMs: number; readonly compareAtMs: number } | null = null;
+  #bulkTransfer: { readonly startMs: number; readonly compareAtMs: number } | null = null;
   /**
    * The records from a bulk transfer that have not been relayed yet. They are later sent to
    * Weave Net 2 neighbours, which do not support digest comparison.
    */
-  readonly #unrelayed = new Set<Slot>();
+  readonly #unrelayedSlots = new Set<RecordSlot>();
 
   constructor(deps: RecordStoreDeps) {
     this.#deps = deps;
-    this.#version = Math.floor(deps.wallMs());
+    this.#lastPublishedVersion = Math.floor(deps.wallMs());
   }
 
   subscribe<T>(recordType: number, subscriber: RecordSubscriber<T>): void {
     this.#subscribers.set(recordType, subscriber as RecordSubscriber<unknown>);
   }
 
-  isOrigin(host: PeerName): boolean {
-    const { keys, self } = this.#deps;
-    return host === self || (keys === null ? this.#origins.has(host) : keys.keyOf(host) !== null);
+  publishesRecords(host: PeerName): boolean {
+    const { keys, localPeer } = this.#deps;
+    return (
+      host === localPeer || (keys === null ? this.#origins.has(host) : keys.keyOf(host) !== null)
+    );
   }
 
   recordsFrom(origin: PeerName, recordType: number): SignedRecord[] {
@@ -239,13 +241,13 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   publish(recordType: number, number: number, content: Uint8Array): void {
-    const slot = this.#write(recordType, number, content);
+    const slot = this.#writeLocalRecord(recordType, number, content);
     this.sender.broadcast(new RecordUpdate([slot]));
     this.#compareAtMs ??= this.#deps.nowMs() + REPEAT_MS;
   }
 
   /** Schedules a re-check of stored and queued records after a topology or membership change. */
-  reviewSoon(): void {
+  scheduleRecheck(): void {
     const atMs = this.#deps.nowMs() + DEBOUNCE_MS;
     this.#checkOriginsBy(atMs);
     this.#retryBy(atMs);
@@ -253,16 +255,16 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   handleTimeout(nowMs: number): void {
     if (nowMs >= this.#nextComparisonMs) {
-      this.#transfer = null;
+      this.#bulkTransfer = null;
       this.#compareAtMs = null;
       // Trigger a digest comparison, which is cheap if the neighbours already have every record.
-      this.sender.neighbours(new RecordUpdate(this.#unrelayed, true));
-      this.#unrelayed.clear();
+      this.sender.sendToRandomNeighbours(new RecordUpdate(this.#unrelayedSlots, true));
+      this.#unrelayedSlots.clear();
     }
     if (nowMs >= (this.#originCheckAtMs ?? Infinity)) this.#dropInvalidRecords(nowMs);
     if (nowMs < this.#nextRetryMs) return;
-    const updates = this.#retry(nowMs);
-    if (updates !== null) this.sender.neighbours(updates);
+    const updates = this.#retryUnverified(nowMs);
+    if (updates !== null) this.sender.sendToRandomNeighbours(updates);
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -285,9 +287,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (update === null || records.length < MAX_RECORDS_PER_MESSAGE) return update;
     this.#fullMessageRelays ??= new TokenBucket(FULL_MESSAGE_RELAY_RATE, nowMs);
     if (this.#fullMessageRelays.tryTake(nowMs)) return update;
-    for (const slot of slots) if (this.#find(slot.record) === slot) this.#unrelayed.add(slot);
-    const startMs = this.#transfer?.startMs ?? nowMs;
-    this.#transfer = {
+    for (const slot of slots) if (this.#find(slot.record) === slot) this.#unrelayedSlots.add(slot);
+    const startMs = this.#bulkTransfer?.startMs ?? nowMs;
+    this.#bulkTransfer = {
       startMs,
       compareAtMs: Math.min(nowMs + REPEAT_MS, startMs + MAX_TRANSFER_MS),
     };
@@ -323,41 +325,41 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   get #nextComparisonMs(): number {
-    return Math.min(this.#compareAtMs ?? Infinity, this.#transfer?.compareAtMs ?? Infinity);
+    return Math.min(this.#compareAtMs ?? Infinity, this.#bulkTransfer?.compareAtMs ?? Infinity);
   }
 
   get #nextRetryMs(): number {
     return this.#retryPass?.resumeAtMs ?? this.#retryAtMs ?? Infinity;
   }
 
-  #write(recordType: number, number: number, content: Uint8Array): Slot {
-    const { self: origin, keys } = this.#deps;
+  #writeLocalRecord(recordType: number, number: number, content: Uint8Array): RecordSlot {
+    const { localPeer: origin, keys } = this.#deps;
     assert(content.length <= MAX_RECORD_CONTENT_BYTES, 'record content exceeds the size limit');
-    const version = Math.max(this.#version + 1, Math.floor(this.#deps.wallMs()));
-    this.#version = Math.min(version, MAX_RECORD_VERSION);
-    const record = { origin, recordType, number, version: this.#version, content };
+    const version = Math.max(this.#lastPublishedVersion + 1, Math.floor(this.#deps.wallMs()));
+    this.#lastPublishedVersion = Math.min(version, MAX_RECORD_VERSION);
+    const record = { origin, recordType, number, version: this.#lastPublishedVersion, content };
     const signature = keys === null ? null : signRecord(keys.hostKey, record);
     return this.#put({ ...record, signature });
   }
 
   /** Verifies and stores received records. Returns the new records from other hosts. */
-  #merge(records: readonly SignedRecord[], sender: PeerName, nowMs: number): Slot[] {
-    const updates: Slot[] = [];
-    const republished: Slot[] = [];
+  #merge(records: readonly SignedRecord[], sender: PeerName, nowMs: number): RecordSlot[] {
+    const updates: RecordSlot[] = [];
+    const republished: RecordSlot[] = [];
     const changed = new Map<string, SignedRecord>();
     for (const record of records) {
       if (!this.#isNew(record) || !this.#verify(record, sender, nowMs)) continue;
       changed.set(`${record.origin} ${record.recordType}`, record);
-      if (record.origin === this.#deps.self) {
+      if (record.origin === this.#deps.localPeer) {
         // A peer has sent back a record that this router published before it restarted. Supersede
         // that record by publishing a higher version. The new version has the current content, if
         // there is any. Otherwise, a persistent record keeps its old content, and any other record
         // is deleted by publishing it empty.
-        this.#version = Math.max(this.#version, record.version);
+        this.#lastPublishedVersion = Math.max(this.#lastPublishedVersion, record.version);
         const old =
           record.recordType < FIRST_PERSISTENT_RECORD_TYPE ? new Uint8Array(0) : record.content;
         const content = this.#find(record)?.record.content ?? old;
-        republished.push(this.#write(record.recordType, record.number, content));
+        republished.push(this.#writeLocalRecord(record.recordType, record.number, content));
       } else updates.push(this.#put(record));
     }
     // Broadcast the republished records, because other peers also have the old versions.
@@ -368,11 +370,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return updates;
   }
 
-  #slotsOf(name: PeerName): Slot[] {
+  #slotsOf(name: PeerName): RecordSlot[] {
     return [...(this.#origins.get(name)?.slots.values() ?? [])];
   }
 
-  #find({ origin, recordType, number }: SignedRecord): Slot | undefined {
+  #find({ origin, recordType, number }: SignedRecord): RecordSlot | undefined {
     return this.#origins.get(origin)?.slots.get(slotKey(recordType, number));
   }
 
@@ -382,7 +384,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * reuses a version number.
    */
   #isNew(record: SignedRecord): boolean {
-    if (this.#origins.get(record.origin)?.isRefused === true) return false;
+    if (this.#origins.get(record.origin)?.isOverLimit === true) return false;
     const known = this.#find(record);
     if (known === undefined || record.version !== known.record.version) {
       return record.version > (known?.record.version ?? -1);
@@ -396,8 +398,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * known yet, and null if the network does not use host keys.
    */
   #keyOf(origin: PeerName): Uint8Array | null | undefined {
-    const { keys, self } = this.#deps;
-    if (origin === self) return keys?.hostKey.publicKey ?? null;
+    const { keys, localPeer } = this.#deps;
+    if (origin === localPeer) return keys?.hostKey.publicKey ?? null;
     return keys === null ? null : (keys.keyOf(origin) ?? undefined);
   }
 
@@ -407,8 +409,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * absent.
    */
   #isRetainable({ origin, recordType, version }: SignedRecord): boolean {
-    const { self, keys, isPresent, wallMs } = this.#deps;
-    if (origin === self || isPresent(origin)) return true;
+    const { localPeer, keys, isPresent, wallMs } = this.#deps;
+    if (origin === localPeer || isPresent(origin)) return true;
     if (recordType < FIRST_PERSISTENT_RECORD_TYPE) return false;
     // A network without host keys does not track membership, so expire its records by age.
     return keys !== null || (version > wallMs() - KEEP_MS && this.#origins.size < MAX_PEERS);
@@ -419,33 +421,33 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const isWaiting = key === undefined || !this.#isRetainable(record);
     if (key === null && !isWaiting) return true;
     if (isWaiting || this.#isRateLimited(sender, nowMs)) {
-      this.#enqueue({ record, sender, sinceMs: nowMs });
+      this.#enqueue({ record, sender, queuedAtMs: nowMs });
       return false;
     }
     const isValid = isRecordSignedBy(
       key ?? ALL_ZERO_HOST_KEY,
       record,
-      this.#deps.isSigned ?? isSignedBy,
+      this.#deps.verifySignature ?? isSignedBy,
     );
     const isFirst = isValid && record.number === 0 && this.#find(record) === undefined;
     if (!isFirst) this.#rateLimiterFor(sender, nowMs).tryTake(nowMs);
-    if (!isValid) this.#deps.count('records-forged');
+    if (!isValid) this.#deps.countEvent('records-forged');
     return isValid;
   }
 
-  #put(record: SignedRecord): Slot {
+  #put(record: SignedRecord): RecordSlot {
     const origin = this.#getOrCreateOrigin(record.origin);
     const at = slotKey(record.recordType, record.number);
-    const slot = origin.slots.get(at) ?? { record, digest: 0n, value: null };
+    const slot = origin.slots.get(at) ?? { record, digest: 0n, decodedContent: null };
     const before = origin.slots.has(at) ? sizeOf(slot.record) : 0;
     const digest = computeRecordDigest(record);
     this.#toggleDigest(record.origin, slot.digest ^ digest);
     slot.record = record;
     slot.digest = digest;
-    slot.value = this.#decode(record);
+    slot.decodedContent = this.#decode(record);
     origin.slots.set(at, slot);
     origin.bytes += sizeOf(record) - before;
-    this.#bytes += sizeOf(record) - before;
+    this.#totalBytes += sizeOf(record) - before;
     return slot;
   }
 
@@ -455,17 +457,17 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     else this.#digests.set(name, digest);
   }
 
-  #getOrCreateOrigin(name: PeerName): Origin {
+  #getOrCreateOrigin(name: PeerName): OriginRecords {
     let origin = this.#origins.get(name);
     if (origin === undefined) {
-      const key = this.#keyOf(name) ?? null;
+      const publicKey = this.#keyOf(name) ?? null;
       origin = {
-        key,
+        publicKey,
         isAdmin: this.#isAdmin(name),
         slots: new Map(),
         bytes: 0,
-        isRefused: false,
-        goneMs: null,
+        isOverLimit: false,
+        absentSinceMs: null,
       };
       this.#origins.set(name, origin);
     }
@@ -479,7 +481,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       return subscriber.decode(record.content, record);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
-      this.#deps.count('records-unreadable');
+      this.#deps.countEvent('records-unreadable');
       return null;
     }
   }
@@ -489,13 +491,13 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #hasAuthority(name: PeerName, recordType: number): boolean {
-    if (!this.#deps.roles || name === this.#deps.self) return true;
+    if (!this.#deps.roles || name === this.#deps.localPeer) return true;
     const needed = AUTHORITY_BY_TYPE.get(recordType) ?? 'member';
     return needed === 'member' || this.#origins.get(name)?.isAdmin === true;
   }
 
   /** Shows or hides a host's records after its promotion or demotion. */
-  #updateRole(name: PeerName, origin: Origin): void {
+  #updateRole(name: PeerName, origin: OriginRecords): void {
     if (origin.isAdmin === this.#isAdmin(name)) return;
     origin.isAdmin = !origin.isAdmin;
     for (const [recordType, needed] of AUTHORITY_BY_TYPE)
@@ -506,17 +508,17 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const subscriber = this.#subscribers.get(recordType);
     if (
       subscriber === undefined ||
-      (name === this.#deps.self && recordType < FIRST_PERSISTENT_RECORD_TYPE)
+      (name === this.#deps.localPeer && recordType < FIRST_PERSISTENT_RECORD_TYPE)
     )
       return;
     const slots = this.#slotsOf(name).filter(({ record }) => record.recordType === recordType);
     const read = this.#hasAuthority(name, recordType)
-      ? slots.filter(({ value }) => value !== null)
+      ? slots.filter(({ decodedContent }) => decodedContent !== null)
       : [];
     read.sort((a, b) => a.record.version - b.record.version);
     subscriber.onRecords(
       name,
-      read.map(({ value }) => value),
+      read.map(({ decodedContent }) => decodedContent),
     );
   }
 
@@ -525,19 +527,19 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * dropped immediately. If it has left the topology, only its persistent records are kept.
    */
   #dropInvalidRecords(nowMs: number): void {
-    const { self, isPresent } = this.#deps;
+    const { localPeer, isPresent } = this.#deps;
     this.#originCheckAtMs = null;
     let expiredHosts = 0;
     for (const [name, origin] of this.#origins) {
-      if (name === self) continue;
-      origin.goneMs = isPresent(name) ? null : (origin.goneMs ?? nowMs);
+      if (name === localPeer) continue;
+      origin.absentSinceMs = isPresent(name) ? null : (origin.absentSinceMs ?? nowMs);
       if (this.#hasKeyChanged(name, origin) || origin.slots.size === 0) {
         this.#expire(name, origin, this.#slotsOf(name), nowMs);
         continue;
       }
       this.#updateRole(name, origin);
-      if (origin.goneMs === null) continue;
-      const expiryMs = origin.goneMs + GRACE_MS;
+      if (origin.absentSinceMs === null) continue;
+      const expiryMs = origin.absentSinceMs + GRACE_MS;
       if (nowMs < expiryMs) this.#checkOriginsBy(expiryMs);
       else if (expiredHosts >= BATCH_SIZE) this.#checkOriginsBy(nowMs + PAUSE_MS);
       else {
@@ -548,43 +550,43 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     }
   }
 
-  #hasKeyChanged(name: PeerName, origin: Origin): boolean {
+  #hasKeyChanged(name: PeerName, origin: OriginRecords): boolean {
     const key = this.#keyOf(name) ?? ALL_ZERO_HOST_KEY;
-    return key !== origin.key && !equalBytes(key, origin.key ?? ALL_ZERO_HOST_KEY);
+    return key !== origin.publicKey && !equalBytes(key, origin.publicKey ?? ALL_ZERO_HOST_KEY);
   }
 
-  #expire(name: PeerName, origin: Origin, gone: readonly Slot[], nowMs: number): void {
+  #expire(name: PeerName, origin: OriginRecords, gone: readonly RecordSlot[], nowMs: number): void {
     this.#remove(name, origin, gone);
-    if (origin.slots.size === 0 && (origin.goneMs !== null || !origin.isRefused)) {
+    if (origin.slots.size === 0 && (origin.absentSinceMs !== null || !origin.isOverLimit)) {
       this.#origins.delete(name);
     }
     // Keep the dropped records in the retry queue for a while. If their host comes back, the
     // neighbours will not send these records again.
-    for (const { record } of gone) this.#enqueue({ record, sender: name, sinceMs: nowMs });
+    for (const { record } of gone) this.#enqueue({ record, sender: name, queuedAtMs: nowMs });
   }
 
-  #remove(name: PeerName, origin: Origin, slots: readonly Slot[]): void {
+  #remove(name: PeerName, origin: OriginRecords, slots: readonly RecordSlot[]): void {
     if (slots.length === 0) return;
     for (const slot of slots) {
       const { record, digest } = slot;
-      this.#unrelayed.delete(slot);
+      this.#unrelayedSlots.delete(slot);
       origin.slots.delete(slotKey(record.recordType, record.number));
       this.#toggleDigest(name, digest);
       origin.bytes -= sizeOf(record);
-      this.#bytes -= sizeOf(record);
+      this.#totalBytes -= sizeOf(record);
     }
     for (const recordType of this.#subscribers.keys()) this.#notifySubscriber(name, recordType);
   }
 
-  #enforceLimits(updates: readonly Slot[]): void {
-    const others = (): [PeerName, Origin][] =>
-      [...this.#origins].filter(([name]) => name !== this.#deps.self);
-    const refuse = ([name, origin]: [PeerName, Origin]): void => {
-      origin.isRefused = true;
-      this.#deps.count('records-too-many');
+  #enforceLimits(updates: readonly RecordSlot[]): void {
+    const others = (): [PeerName, OriginRecords][] =>
+      [...this.#origins].filter(([name]) => name !== this.#deps.localPeer);
+    const refuse = ([name, origin]: [PeerName, OriginRecords]): void => {
+      origin.isOverLimit = true;
+      this.#deps.countEvent('records-too-many');
       this.#remove(name, origin, [...origin.slots.values()]);
     };
-    while (this.#bytes > MAX_BYTES) {
+    while (this.#totalBytes > MAX_BYTES) {
       refuse(others().reduce((most, next) => (next[1].bytes > most[1].bytes ? next : most)));
     }
     for (const { record } of updates) {
@@ -606,23 +608,23 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return checks;
   }
 
-  #enqueue(waiting: Waiting): void {
+  #enqueue(waiting: UnverifiedRecord): void {
     const { record } = waiting;
     const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? ALL_ZERO_HOST_KEY)}`;
-    if (this.#waiting.has(id)) return;
-    this.#waiting.set(id, waiting);
-    this.#waitingBytes += sizeOf(record);
-    this.#retryBy(waiting.sinceMs + RETRY_MS);
-    for (const oldest of this.#waiting.keys()) {
-      if (this.#waitingBytes <= MAX_WAITING_BYTES) break;
+    if (this.#unverifiedRecords.has(id)) return;
+    this.#unverifiedRecords.set(id, waiting);
+    this.#unverifiedBytes += sizeOf(record);
+    this.#retryBy(waiting.queuedAtMs + RETRY_MS);
+    for (const oldest of this.#unverifiedRecords.keys()) {
+      if (this.#unverifiedBytes <= MAX_WAITING_BYTES) break;
       this.#dequeue(oldest);
     }
   }
 
   #dequeue(id: string): void {
-    const waiting = this.#waiting.get(id);
-    if (waiting !== undefined) this.#waitingBytes -= sizeOf(waiting.record);
-    this.#waiting.delete(id);
+    const waiting = this.#unverifiedRecords.get(id);
+    if (waiting !== undefined) this.#unverifiedBytes -= sizeOf(waiting.record);
+    this.#unverifiedRecords.delete(id);
   }
 
   /**
@@ -630,9 +632,13 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * only after the whole queue has been scanned. Relaying them earlier could trigger a digest
    * comparison, which would download the records that are still queued a second time.
    */
-  #retry(nowMs: number): GossipData | null {
+  #retryUnverified(nowMs: number): GossipData | null {
     if (this.#retryPass === null) {
-      this.#retryPass = { cursor: this.#waiting.entries(), accepted: new Set(), resumeAtMs: nowMs };
+      this.#retryPass = {
+        cursor: this.#unverifiedRecords.entries(),
+        accepted: new Set(),
+        resumeAtMs: nowMs,
+      };
       this.#retryAtMs = null;
     }
     const { cursor, accepted } = this.#retryPass;
@@ -641,13 +647,13 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       const next = cursor.next();
       if (next.done) {
         this.#retryPass = null;
-        if (this.#waiting.size > 0) this.#retryBy(nowMs + RETRY_MS);
+        if (this.#unverifiedRecords.size > 0) this.#retryBy(nowMs + RETRY_MS);
         // Skip any records that have been removed from the store since this scan accepted them.
         return toUpdate([...accepted].filter((slot) => this.#find(slot.record) === slot));
       }
-      const [id, { record, sender, sinceMs }] = next.value;
+      const [id, { record, sender, queuedAtMs }] = next.value;
       if (this.#keyOf(record.origin) === undefined || !this.#isRetainable(record)) {
-        if (nowMs - sinceMs > WAITING_MS) this.#dequeue(id);
+        if (nowMs - queuedAtMs > WAITING_MS) this.#dequeue(id);
       } else if (!this.#isRateLimited(sender, nowMs)) {
         this.#dequeue(id);
         for (const slot of this.#merge([record], sender, nowMs)) accepted.add(slot);
@@ -667,11 +673,11 @@ const sizeOf = ({ content }: SignedRecord): number => RECORD_OVERHEAD_BYTES + co
  */
 class RecordUpdate implements GossipData {
   /** The records to send. The set is never larger than the record store. */
-  readonly #slots: ReadonlySet<Slot>;
+  readonly #slots: ReadonlySet<RecordSlot>;
   /** Whether neighbours should compare digests instead of receiving the records. */
   readonly isBulk: boolean;
 
-  constructor(slots: Iterable<Slot>, isBulk = false) {
+  constructor(slots: Iterable<RecordSlot>, isBulk = false) {
     this.#slots = new Set(slots);
     this.isBulk = isBulk || this.#slots.size > MAX_PUSHED_RECORDS;
   }
@@ -685,5 +691,5 @@ class RecordUpdate implements GossipData {
   }
 }
 
-const toUpdate = (slots: readonly Slot[]): GossipData | null =>
+const toUpdate = (slots: readonly RecordSlot[]): GossipData | null =>
   slots.length === 0 ? null : new RecordUpdate(slots);

@@ -107,7 +107,7 @@ export interface RecordPubSub {
    * Returns whether the host publishes signed records itself. If so, other peers' claims about that
    * host must be ignored.
    */
-  isOrigin(host: PeerName): boolean;
+  publishesRecords(host: PeerName): boolean;
 }
 
 export type UnsignedRecord = Omit<SignedRecord, 'signature'>;

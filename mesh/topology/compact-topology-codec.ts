@@ -39,17 +39,17 @@ interface CompleteTopologyEntry {
 
 /**
  * The changes to one peer's topology entry. The delta can be applied to any version of the entry
- * from `since` onwards. The `version` field is the entry's version after the changes.
+ * from `baseVersion` onwards. The `version` field is the entry's version after the changes.
  */
 export interface TopologyEntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
   readonly kind: 'changes';
   /** The low 16 bits of the entry's UID. */
-  readonly uidMark: number;
-  readonly since: bigint;
-  readonly links: readonly PeerLink[];
-  readonly gone: readonly PeerName[];
+  readonly truncatedUid: number;
+  readonly baseVersion: bigint;
+  readonly changedLinks: readonly PeerLink[];
+  readonly removedLinks: readonly PeerName[];
   /** The checksum of the entry after the delta is applied. */
-  readonly sum: number;
+  readonly checksum: number;
 }
 
 export type TopologyEntryUpdate = CompleteTopologyEntry | TopologyEntryDelta;
@@ -62,7 +62,7 @@ export type TopologyEntryHeader = Pick<PeerEntry, 'name' | 'uid' | 'version' | '
 
 export type ReceivedTopologyEntryHeader = (
   | (TopologyEntryHeader & { readonly kind: 'complete' })
-  | Pick<TopologyEntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
+  | Pick<TopologyEntryDelta, 'kind' | 'name' | 'version' | 'truncatedUid'>
 ) & {
   /**
    * Whether this is an advance copy of the update. A peer sends such a copy to a newly connected
@@ -128,7 +128,7 @@ export class CompactTopologyWriter {
    * The host address that was last written for each peer, by the index of the peer's name. A
    * repeated address is omitted from the payload.
    */
-  readonly #hosts: (Host | undefined)[] = [];
+  readonly #hosts: (LinkHost | undefined)[] = [];
 
   get length(): number {
     return this.#bytes.length;
@@ -148,16 +148,16 @@ export class CompactTopologyWriter {
       this.#writeLinks([...connections.values()]);
       return this;
     }
-    const { uidMark, since, sum, gone, links } = update;
-    this.#bytes.u8(common + (gone.length === 0 ? 0 : FLAG.gone));
+    const { truncatedUid, baseVersion, checksum, removedLinks, changedLinks } = update;
+    this.#bytes.u8(common + (removedLinks.length === 0 ? 0 : FLAG.gone));
     this.#writeName(name);
     writeLeb128(this.#bytes, version);
-    this.#bytes.u16be(uidMark);
-    writeLeb128(this.#bytes, version - since);
-    this.#bytes.u32be(sum);
-    if (gone.length > 0) writeLeb128(this.#bytes, gone.length);
-    for (const peer of gone) this.#writeName(peer);
-    this.#writeLinks(links);
+    this.#bytes.u16be(truncatedUid);
+    writeLeb128(this.#bytes, version - baseVersion);
+    this.#bytes.u32be(checksum);
+    if (removedLinks.length > 0) writeLeb128(this.#bytes, removedLinks.length);
+    for (const peer of removedLinks) this.#writeName(peer);
+    this.#writeLinks(changedLinks);
     return this;
   }
 
@@ -220,9 +220,9 @@ export function decodeCompactTopology(
   payload: Uint8Array,
   isKnown: (head: ReceivedTopologyEntryHeader) => boolean = () => false,
 ): DecodedTopologyEntryUpdate[] {
-  const reader = new ChangesReader(payload);
+  const reader = new CompactTopologyReader(payload);
   const updates: DecodedTopologyEntryUpdate[] = [];
-  for (let count = 0; reader.remaining > 0; count++) {
+  for (let count = 0; reader.remainingBytes > 0; count++) {
     if (count >= MAX_PEERS) {
       throw new DecodeError('too-many-peers', `topology update has more than ${MAX_PEERS} peers`);
     }
@@ -232,21 +232,21 @@ export function decodeCompactTopology(
   return updates;
 }
 
-class ChangesReader {
+class CompactTopologyReader {
   readonly #bytes: ByteReader;
   /**
    * The peer names read so far. Later parts of the payload refer to these names by index. The size
    * of the payload limits the length of this list and of `#hosts`.
    */
   readonly #names: PeerName[] = [];
-  readonly #hosts: (Host | undefined)[] = [];
+  readonly #hosts: (LinkHost | undefined)[] = [];
   #linkCount = 0;
 
   constructor(payload: Uint8Array) {
     this.#bytes = new ByteReader(payload, 1);
   }
 
-  get remaining(): number {
+  get remainingBytes(): number {
     return this.#bytes.remainingBytes;
   }
 
@@ -273,19 +273,20 @@ class ChangesReader {
         entry: { name, uid, version, shortId, connections, nickname: text },
       };
     }
-    const head = { kind: 'changes', name, version, uidMark: bytes.u16be() } as const;
-    const since = version - readLeb128(bytes);
-    const sum = bytes.u32be();
-    const gone: PeerName[] = [];
+    const head = { kind: 'changes', name, version, truncatedUid: bytes.u16be() } as const;
+    const baseVersion = version - readLeb128(bytes);
+    const checksum = bytes.u32be();
+    const removedLinks: PeerName[] = [];
     const goneCount = (flags & FLAG.gone) === 0 ? 0 : readCount(bytes);
-    while (gone.length < goneCount) gone.push(this.#names[this.#readNameIndex()] as PeerName);
+    while (removedLinks.length < goneCount)
+      removedLinks.push(this.#names[this.#readNameIndex()] as PeerName);
     if (isKnown({ ...head, isEarly })) {
       this.#readLinks(null);
       return null;
     }
-    const links: PeerLink[] = [];
-    this.#readLinks((link) => links.push(link));
-    return { ...head, since, sum, gone, links };
+    const changedLinks: PeerLink[] = [];
+    this.#readLinks((link) => changedLinks.push(link));
+    return { ...head, baseVersion, checksum, removedLinks, changedLinks };
   }
 
   /** Reads a peer name, or a reference to an earlier one. Returns the name's index in `#names`. */
@@ -363,10 +364,10 @@ function writeText(writer: ByteWriter, text: string): void {
 }
 
 /** An IPv4 address as a number, or any other host as a string. */
-type Host = number | string;
+type LinkHost = number | string;
 
-interface Address {
-  readonly host: Host;
+interface LinkEndpoint {
+  readonly host: LinkHost;
   /** The port, or 0 if the address has none. */
   readonly port: number;
 }
@@ -378,7 +379,7 @@ const HOST_AND_PORT = /^(.*):([1-9]\d{0,4})$/s;
  * Splits an address into a host and a port. The split is lossless for any valid address:
  * `joinAddress` restores the input.
  */
-function splitAddress(text: string): Address {
+function splitAddress(text: string): LinkEndpoint {
   const match = IPV4_AND_PORT.exec(text);
   if (match !== null) {
     let host = 0;
@@ -392,7 +393,7 @@ function splitAddress(text: string): Address {
   return isPort ? { host, port } : { host: text, port: 0 };
 }
 
-function joinAddress(host: Host, port: number): string {
+function joinAddress(host: LinkHost, port: number): string {
   if (typeof host === 'string') {
     return toSafeLinkAddress(port === 0 ? host : `${host}:${port}`);
   }

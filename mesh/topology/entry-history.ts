@@ -26,11 +26,11 @@ const HEARD_MS = 10_000;
 const MAX_ROUNDS = 3;
 
 /** A version of the entry that was announced to neighbours. */
-interface Round extends Pick<PeerEntry, 'version' | 'shortId'> {
-  readonly atMs: number;
+interface Announcement extends Pick<PeerEntry, 'version' | 'shortId'> {
+  readonly announcedAtMs: number;
 }
 
-interface Change {
+interface LinkChange {
   /** The entry version that this change produced. */
   readonly version: bigint;
   readonly links: readonly PeerName[];
@@ -41,27 +41,27 @@ interface Change {
  * reused as long as those values are unchanged.
  */
 interface CachedUpdate extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
-  readonly oldest: Round;
+  readonly oldest: Announcement;
   readonly update: TopologyEntryUpdate;
 }
 
 export class TopologyEntryHistory {
   /** Recent announcements, oldest first. The list holds at most MAX_ROUNDS entries. */
-  readonly #rounds: Round[] = [];
+  readonly #announcements: Announcement[] = [];
   /** Recent link changes, oldest first. Together, they refer to at most MAX_LINKS links. */
-  readonly #changes: Change[] = [];
+  readonly #changes: LinkChange[] = [];
   #linkCount = 0;
   /**
    * The oldest entry version from which a delta can be built. Every link change after this version
    * is in `#changes`.
    */
-  #since: bigint;
+  #oldestBaseVersion: bigint;
   /** The last computed update, cached because it is sent to several neighbours. */
-  #last: CachedUpdate | null = null;
+  #cachedUpdate: CachedUpdate | null = null;
 
   /** Starts a history at the given entry version. */
   constructor(version: bigint) {
-    this.#since = version;
+    this.#oldestBaseVersion = version;
   }
 
   /**
@@ -69,7 +69,7 @@ export class TopologyEntryHistory {
    * instead of a delta.
    */
   get isNew(): boolean {
-    return this.#rounds.length < 2;
+    return this.#announcements.length < 2;
   }
 
   /** Records the links that were added, changed or removed in the given entry version. */
@@ -78,27 +78,27 @@ export class TopologyEntryHistory {
     this.#changes.push({ version, links });
     this.#linkCount += links.length;
     while (this.#linkCount > MAX_LINKS) {
-      const oldest = this.#changes.shift() as Change;
+      const oldest = this.#changes.shift() as LinkChange;
       this.#linkCount -= oldest.links.length;
-      this.#since = oldest.version;
+      this.#oldestBaseVersion = oldest.version;
     }
   }
 
   /** Records that this version is about to be announced to neighbours. */
   noteAnnounced({ version, shortId }: PeerEntry, nowMs: number): void {
-    const rounds = this.#rounds;
+    const rounds = this.#announcements;
     if (rounds.at(-1)?.version === version) return;
-    while (nowMs - (rounds[1]?.atMs ?? nowMs) >= HEARD_MS) rounds.shift();
-    rounds.push({ version, shortId, atMs: nowMs });
+    while (nowMs - (rounds[1]?.announcedAtMs ?? nowMs) >= HEARD_MS) rounds.shift();
+    rounds.push({ version, shortId, announcedAtMs: nowMs });
     if (rounds.length > MAX_ROUNDS) rounds.shift();
   }
 
   /** Returns the update to send: a delta if possible, and otherwise the complete entry. */
   updateFor(entry: PeerEntry): TopologyEntryUpdate {
-    const [oldest] = this.#rounds;
+    const [oldest] = this.#announcements;
     if (oldest === undefined || this.isNew) return { kind: 'complete', entry };
     const { uid, version, shortId } = entry;
-    const last = this.#last;
+    const last = this.#cachedUpdate;
     const isSame =
       last?.oldest === oldest &&
       last.uid === uid &&
@@ -106,30 +106,30 @@ export class TopologyEntryHistory {
       last.shortId === shortId;
     if (isSame) return last.update;
     const update = this.#updateSince(oldest, entry);
-    this.#last = { uid, version, shortId, oldest, update };
+    this.#cachedUpdate = { uid, version, shortId, oldest, update };
     return update;
   }
 
   #updateSince(
-    { version: baseVersion, shortId: baseShortId }: Round,
+    { version: baseVersion, shortId: baseShortId }: Announcement,
     entry: PeerEntry,
   ): TopologyEntryUpdate {
     const { name, uid, version, shortId, connections } = entry;
-    const since = baseVersion > this.#since ? baseVersion : this.#since;
+    const since = baseVersion > this.#oldestBaseVersion ? baseVersion : this.#oldestBaseVersion;
     const changes = this.#changes.filter((change) => change.version > since);
     const names = [...new Set(changes.flatMap(({ links }) => links))];
     const isMore = since >= version || names.length >= connections.size;
     if (isMore || shortId !== baseShortId) return { kind: 'complete', entry };
-    const links = names.flatMap((peer) => connections.get(peer) ?? []);
-    const gone = names.filter((peer) => !connections.has(peer));
-    const head = { name, version, uidMark: truncateUid(uid) };
+    const changedLinks = names.flatMap((peer) => connections.get(peer) ?? []);
+    const removedLinks = names.filter((peer) => !connections.has(peer));
+    const head = { name, version, truncatedUid: truncateUid(uid) };
     return {
       kind: 'changes',
       ...head,
-      since,
-      links,
-      gone,
-      sum: computeTopologyEntryChecksum(entry),
+      baseVersion: since,
+      changedLinks,
+      removedLinks,
+      checksum: computeTopologyEntryChecksum(entry),
     };
   }
 }
@@ -143,14 +143,14 @@ export function applyTopologyDelta(
   known: PeerEntry,
   changes: TopologyEntryDelta,
 ): DecodedPeer | null {
-  const { version, since, links, gone, sum } = changes;
-  if (truncateUid(known.uid) !== changes.uidMark || known.version < since) return null;
+  const { version, baseVersion, changedLinks, removedLinks, checksum } = changes;
+  if (truncateUid(known.uid) !== changes.truncatedUid || known.version < baseVersion) return null;
   const connections = new Map(known.connections);
-  for (const peer of gone) connections.delete(peer);
-  for (const link of links) connections.set(link.remotePeer, link);
+  for (const peer of removedLinks) connections.delete(peer);
+  for (const link of changedLinks) connections.set(link.remotePeer, link);
   const { name, uid, shortId, nickname } = known;
   const changed = { name, uid, version, shortId, nickname, connections };
-  return computeTopologyEntryChecksum(changed) === sum ? changed : null;
+  return computeTopologyEntryChecksum(changed) === checksum ? changed : null;
 }
 
 /**

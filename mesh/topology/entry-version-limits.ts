@@ -28,14 +28,14 @@ const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;
 
 export interface TopologyVersionLimitsDeps {
-  readonly self: PeerName;
+  readonly localPeer: PeerName;
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   readonly hasKey: (host: PeerName) => boolean;
   /**
    * Called when any host's version limit changes. Topology entries that were rejected earlier may
    * now be valid, and should be fetched again.
    */
-  readonly onRaised: () => void;
+  readonly onLimitChanged: () => void;
 }
 
 export class TopologyVersionLimits {
@@ -53,7 +53,7 @@ export class TopologyVersionLimits {
       onRecords: (host, [limit]) => {
         if (limit === undefined) this.#limits.delete(host);
         else this.#limits.set(host, limit);
-        deps.onRaised();
+        deps.onLimitChanged();
       },
     });
   }
@@ -66,20 +66,20 @@ export class TopologyVersionLimits {
    * Returns true if the host's entry may have this version. Hosts without a key, such as legacy
    * peers, have no limit.
    */
-  allows(host: PeerName, version: bigint): boolean {
+  allowsVersion(host: PeerName, version: bigint): boolean {
     if (version <= this.#limitOf(host)) return true;
-    return host === this.#deps.self ? version <= MAX_SUPERSEDED_VERSION : !this.hasKey(host);
+    return host === this.#deps.localPeer ? version <= MAX_SUPERSEDED_VERSION : !this.hasKey(host);
   }
 
   /**
    * Makes sure that this host's published version limit is at least `version`, and publishes a
    * higher limit if it is not. Call this before announcing a topology entry with that version.
    */
-  cover(version: bigint): void {
-    const { self, records } = this.#deps;
-    if (version <= this.#limitOf(self)) return;
+  raiseOwnLimitTo(version: bigint): void {
+    const { localPeer, records } = this.#deps;
+    if (version <= this.#limitOf(localPeer)) return;
     const limit = version < MAX_VERSION - HEADROOM ? version + HEADROOM : MAX_VERSION;
-    this.#limits.set(self, limit);
+    this.#limits.set(localPeer, limit);
     records.publish(HOST_RECORD_TYPE.versionLimit, 0, new ByteWriter().u64be(limit).finish());
   }
 

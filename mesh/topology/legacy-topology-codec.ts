@@ -43,7 +43,7 @@ const connectionSummary = gob.struct('connectionSummary', {
 
 const connectionSummaries = gob.slice(connectionSummary);
 
-type Summary = gob.ValueOf<typeof peerSummary>;
+type GobPeerSummary = gob.ValueOf<typeof peerSummary>;
 type ConnectionSummary = gob.ValueOf<typeof connectionSummary>;
 
 /**
@@ -91,7 +91,7 @@ export function estimateMaxEncodedBytes(peer: PeerEntry): number {
   return bytes;
 }
 
-function toPeer(summary: Summary, list: readonly ConnectionSummary[]): DecodedPeer {
+function toPeer(summary: GobPeerSummary, list: readonly ConnectionSummary[]): DecodedPeer {
   if (list.length > MAX_CONNECTIONS_PER_PEER) {
     throw new DecodeError(
       'too-many-connections',

@@ -35,7 +35,7 @@ const DEBOUNCE_MS = 50;
 /** Rate limit for publishing costs, because every host must verify and relay each new record. */
 const PUBLISH_RATE = { capacity: 10, refillMs: 2_000 } as const;
 /**
- * Maximum number of links to visit during the path searches in one call to `review`. Visiting this
+ * Maximum number of links to visit during the path searches in one call to `reviewLinks`. Visiting this
  * many takes a few milliseconds.
  */
 const MAX_SEARCH_STEPS = 50_000;
@@ -49,27 +49,27 @@ export interface LinkAvoidanceDeps {
    * Returns the peers that this host reaches through NAT hole punching. Such links are not
    * advertised in the topology.
    */
-  readonly directPeers: () => Iterable<PeerName>;
+  readonly holePunchedPeers: () => Iterable<PeerName>;
   /** Called when the router starts or stops routing around a link. */
   readonly onChange: () => void;
 }
 
 export class LinkAvoidance {
-  readonly #self: PeerName;
+  readonly #localPeer: PeerName;
   readonly #deps: LinkAvoidanceDeps;
   readonly #costs: LinkCostTable;
   /** The neighbours that have a working data link. There is at most one entry per connection. */
-  readonly #working = new Set<PeerName>();
+  readonly #neighboursWithWorkingLink = new Set<PeerName>();
   /** The cost of each open link that was set up by NAT hole punching, keyed by peer. */
   readonly #directCosts = new Map<PeerName, LinkCost>();
   readonly #publishLimit = new TokenBucket(PUBLISH_RATE, 0);
-  #avoided: ReadonlyMap<PeerName, string> = new Map();
+  #avoidedLinks: ReadonlyMap<PeerName, string> = new Map();
   #reviewedRoutes: Routes | null = null;
   #reviewAtMs: number | null = null;
-  #stepsLeft = 0;
+  #searchStepsLeft = 0;
 
   constructor(self: PeerName, deps: LinkAvoidanceDeps) {
-    this.#self = self;
+    this.#localPeer = self;
     this.#deps = deps;
     this.#costs = new LinkCostTable(self, deps.records, () => this.#reviewSoon(deps.nowMs()));
   }
@@ -78,19 +78,19 @@ export class LinkAvoidance {
    * The peers whose direct link the router is currently routing around. Each value is the reason,
    * such as `30% packet loss`.
    */
-  get avoided(): ReadonlyMap<PeerName, string> {
-    return this.#avoided;
+  get avoidedLinks(): ReadonlyMap<PeerName, string> {
+    return this.#avoidedLinks;
   }
 
   /** Records whether frames pass to and from a neighbour, and updates the topology. */
-  setWorking(peer: PeerName, works: boolean, nowMs: number): void {
-    if (works) this.#working.add(peer);
-    else this.#working.delete(peer);
+  setLinkWorking(peer: PeerName, works: boolean, nowMs: number): void {
+    if (works) this.#neighboursWithWorkingLink.add(peer);
+    else this.#neighboursWithWorkingLink.delete(peer);
     // Decide which links to avoid before updating the topology, so that a link that is known to be
     // bad is not advertised even briefly.
-    if (works) this.review(nowMs);
-    else if (this.#avoided.has(peer)) this.#reviewSoon(nowMs);
-    this.#deps.topology.linkEstablished(peer, works && !this.#avoided.has(peer), nowMs);
+    if (works) this.reviewLinks(nowMs);
+    else if (this.#avoidedLinks.has(peer)) this.#reviewSoon(nowMs);
+    this.#deps.topology.setLinkEstablished(peer, works && !this.#avoidedLinks.has(peer), nowMs);
   }
 
   /** Sets and publishes the cost of a link, or clears it if `cost` is null. */
@@ -113,13 +113,13 @@ export class LinkAvoidance {
 
   /** Forgets a closed link. The data plane reports its cost again if the link is reopened. */
   handleClosed(peer: PeerName, nowMs: number): void {
-    this.#working.delete(peer);
-    if (this.#costs.delete(peer) || this.#avoided.has(peer)) this.#reviewSoon(nowMs);
+    this.#neighboursWithWorkingLink.delete(peer);
+    if (this.#costs.delete(peer) || this.#avoidedLinks.has(peer)) this.#reviewSoon(nowMs);
   }
 
   /** Re-evaluates which links to avoid, if the routing table has changed since the last check. */
-  settle(nowMs: number): void {
-    if (this.#reviewedRoutes !== this.#deps.topology.routes.routes) this.review(nowMs);
+  reviewIfRoutesChanged(nowMs: number): void {
+    if (this.#reviewedRoutes !== this.#deps.topology.routes.routes) this.reviewLinks(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -134,21 +134,22 @@ export class LinkAvoidance {
       if (this.#publishLimit.tryTake(nowMs)) this.#costs.publish();
       else this.#reviewAtMs = Math.ceil(this.#publishLimit.nextTokenMs(nowMs));
     }
-    this.review(nowMs);
+    this.reviewLinks(nowMs);
   }
 
   /** Decides which links to avoid, and applies the changes. */
-  review(nowMs: number): void {
+  reviewLinks(nowMs: number): void {
     const { topology, log, onChange } = this.#deps;
     this.#reviewedRoutes = topology.routes.routes;
-    const before = this.#avoided;
+    const before = this.#avoidedLinks;
     if (this.#costs.isEmpty && this.#directCosts.size === 0 && before.size === 0) return;
     const now = this.#selectAvoided();
-    this.#avoided = now;
+    this.#avoidedLinks = now;
     const changed = [...before.keys(), ...now.keys()].filter((p) => before.has(p) !== now.has(p));
     for (const peer of changed) {
       const reason = now.get(peer);
-      if (this.#working.has(peer)) topology.linkEstablished(peer, reason === undefined, nowMs);
+      if (this.#neighboursWithWorkingLink.has(peer))
+        topology.setLinkEstablished(peer, reason === undefined, nowMs);
       const text = reason === undefined ? 'no longer avoiding link' : 'avoiding degraded link';
       log.info(text, text, { peer: formatPeerName(peer), ...(reason && { reason }) }, nowMs);
     }
@@ -160,13 +161,13 @@ export class LinkAvoidance {
   }
 
   #selectAvoided(): Map<PeerName, string> {
-    const links = [...this.#working, ...this.#deps.directPeers()]
+    const links = [...this.#neighboursWithWorkingLink, ...this.#deps.holePunchedPeers()]
       .map((peer) => {
-        const shared = this.#costs.between(this.#self, peer);
+        const shared = this.#costs.costBetween(this.#localPeer, peer);
         const direct = this.#directCosts.get(peer) ?? shared;
         const cost = direct.ms > shared.ms ? direct : shared;
         const { ms } = cost;
-        const limitMs = ms / (this.#avoided.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
+        const limitMs = ms / (this.#avoidedLinks.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
         return { peer, ms, reason: describeLinkCost(cost), limitMs };
       })
       // Skip links that are too cheap for a relayed path to beat. Such a path costs at least as
@@ -175,16 +176,19 @@ export class LinkAvoidance {
       .sort((a, b) => a.ms - b.ms || a.peer - b.peer);
     const avoided = new Map<PeerName, string>();
     if (links.length === 0) return avoided;
-    this.#stepsLeft = MAX_SEARCH_STEPS;
-    const paths = this.#findPathCosts(this.#self, Math.max(...links.map((link) => link.limitMs)));
+    this.#searchStepsLeft = MAX_SEARCH_STEPS;
+    const paths = this.#findPathCosts(
+      this.#localPeer,
+      Math.max(...links.map((link) => link.limitMs)),
+    );
     const kept: PeerName[] = [];
     for (const { peer, ms, reason, limitMs } of links) {
       const hasBetterPath =
         (paths.get(peer) ?? Infinity) < limitMs &&
-        (this.#working.has(peer) || this.#minRelayedCostMs(peer) < limitMs);
+        (this.#neighboursWithWorkingLink.has(peer) || this.#minRelayedCostMs(peer) < limitMs);
       if (hasBetterPath || this.#attractsTransit(peer, kept, ms, limitMs)) {
         avoided.set(peer, reason);
-      } else if (this.#isInUse(this.#self, peer)) kept.push(peer);
+      } else if (this.#isInUse(this.#localPeer, peer)) kept.push(peer);
     }
     return avoided;
   }
@@ -200,9 +204,9 @@ export class LinkAvoidance {
     const relay = this.#deps.topology.routes.routes.unicast.get(peer);
     if (relay === undefined) return Infinity;
     const onwardMs = this.#isInUse(relay, peer)
-      ? this.#costs.between(relay, peer).ms
+      ? this.#costs.costBetween(relay, peer).ms
       : 2 * GOOD_LINK_COST_MS;
-    return this.#costs.between(this.#self, relay).ms + onwardMs;
+    return this.#costs.costBetween(this.#localPeer, relay).ms + onwardMs;
   }
 
   /**
@@ -212,7 +216,7 @@ export class LinkAvoidance {
    * of this host's links are bad.
    */
   #attractsTransit(peer: PeerName, kept: PeerName[], costMs: number, limitMs: number): boolean {
-    if (!this.#working.has(peer)) return false;
+    if (!this.#neighboursWithWorkingLink.has(peer)) return false;
     const connections = this.#deps.topology.table.peers.get(peer)?.connections;
     const relayed = kept
       .filter((other) => !this.#isInUse(peer, other))
@@ -236,8 +240,8 @@ export class LinkAvoidance {
     for (const from of queue) {
       queue.delete(from);
       for (const to of peers.get(from)?.connections.keys() ?? []) {
-        if (this.#stepsLeft-- <= 0) return best;
-        const ms = (best.get(from) as number) + this.#costs.between(from, to).ms;
+        if (this.#searchStepsLeft-- <= 0) return best;
+        const ms = (best.get(from) as number) + this.#costs.costBetween(from, to).ms;
         if (ms >= (best.get(to) ?? limitMs) || !this.#isInUse(from, to)) continue;
         best.set(to, ms);
         queue.add(to);

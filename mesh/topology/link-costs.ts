@@ -31,24 +31,24 @@ export const describeLinkCost = (cost: LinkCost): string => REASONS[cost.reason]
 type CostsByPeer = ReadonlyMap<PeerName, LinkCost>;
 
 export class LinkCostTable {
-  readonly #self: PeerName;
+  readonly #localPeer: PeerName;
   readonly #records: RecordPubSub;
   /** The costs of this host's own links, keyed by peer. There is at most one entry per link. */
-  readonly #local = new Map<PeerName, Partial<Record<LinkCostSource, LinkCost | null>>>();
+  readonly #localCosts = new Map<PeerName, Partial<Record<LinkCostSource, LinkCost | null>>>();
   /** The costs that other hosts have published. The record store limits their total size. */
-  readonly #remote = new Map<PeerName, CostsByPeer>();
+  readonly #remoteCosts = new Map<PeerName, CostsByPeer>();
   #isPublished = true;
 
   /** `onChange` is called when the costs published by another host change. */
   constructor(self: PeerName, records: RecordPubSub, onChange: () => void) {
-    this.#self = self;
+    this.#localPeer = self;
     this.#records = records;
     records.subscribe(HOST_RECORD_TYPE.linkCosts, {
       decode: decodeLinkCosts,
       onRecords: (host, [costs]) => {
         if (host === self) return;
-        if (costs === undefined) this.#remote.delete(host);
-        else this.#remote.set(host, costs);
+        if (costs === undefined) this.#remoteCosts.delete(host);
+        else this.#remoteCosts.set(host, costs);
         onChange();
       },
     });
@@ -58,7 +58,7 @@ export class LinkCostTable {
    * Whether the table is empty, which means that no host reports a lossy, unstable or slow link.
    */
   get isEmpty(): boolean {
-    return this.#local.size + this.#remote.size === 0;
+    return this.#localCosts.size + this.#remoteCosts.size === 0;
   }
 
   /** Whether the latest changes to this host's link costs have been published. */
@@ -67,7 +67,7 @@ export class LinkCostTable {
   }
 
   /** Returns the higher of the costs that the two ends of a link report. */
-  between(a: PeerName, b: PeerName): LinkCost {
+  costBetween(a: PeerName, b: PeerName): LinkCost {
     return higher(this.#reportedBy(a, b), this.#reportedBy(b, a));
   }
 
@@ -76,17 +76,17 @@ export class LinkCostTable {
    * transport). A null cost means that this source has found no problem with the link.
    */
   set(peer: PeerName, source: LinkCostSource, cost: LinkCost | null): void {
-    if ((this.#local.get(peer)?.[source] ?? null) === cost) return;
-    const costs = { ...this.#local.get(peer), [source]: cost };
+    if ((this.#localCosts.get(peer)?.[source] ?? null) === cost) return;
+    const costs = { ...this.#localCosts.get(peer), [source]: cost };
     if (costs.probes || costs.transport) {
-      this.#local.set(peer, costs);
+      this.#localCosts.set(peer, costs);
       this.#isPublished = false;
     } else this.delete(peer);
   }
 
   /** Removes the costs of a local link. Returns false if it had none. */
   delete(peer: PeerName): boolean {
-    if (!this.#local.delete(peer)) return false;
+    if (!this.#localCosts.delete(peer)) return false;
     this.#isPublished = false;
     return true;
   }
@@ -95,8 +95,8 @@ export class LinkCostTable {
   publish(): void {
     this.#isPublished = true;
     const writer = new ByteWriter();
-    for (const peer of [...this.#local.keys()].slice(0, MAX_PUBLISHED_LINKS)) {
-      const { ms, reason, lossPercent = 0 } = this.#reportedBy(this.#self, peer);
+    for (const peer of [...this.#localCosts.keys()].slice(0, MAX_PUBLISHED_LINKS)) {
+      const { ms, reason, lossPercent = 0 } = this.#reportedBy(this.#localPeer, peer);
       const text = encodeUtf8(reason);
       writer.u48be(peer).u16be(Math.min(ms, MAX_COST_MS)).u8(lossPercent);
       writer.u8(text.length).bytes(text);
@@ -105,8 +105,8 @@ export class LinkCostTable {
   }
 
   #reportedBy(host: PeerName, peer: PeerName): LinkCost {
-    if (host !== this.#self) return this.#remote.get(host)?.get(peer) ?? GOOD_LINK;
-    const costs = this.#local.get(peer);
+    if (host !== this.#localPeer) return this.#remoteCosts.get(host)?.get(peer) ?? GOOD_LINK;
+    const costs = this.#localCosts.get(peer);
     return higher(costs?.transport ?? GOOD_LINK, costs?.probes ?? GOOD_LINK);
   }
 }

@@ -29,50 +29,50 @@ export interface TopologyView {
 
 /**
  * Adjacency lists in compressed sparse row form. Peers are indexed in name order, so comparing
- * indexes compares names. The neighbours of peer i are `targets[starts[i]] … targets[starts[i + 1]
- * - 1]`.
+ * indexes compares names. The neighbours of peer i are
+ * `edgeTargets[edgeOffsets[i]] … edgeTargets[edgeOffsets[i + 1] - 1]`.
  */
 export interface AdjacencyGraph {
-  readonly starts: Int32Array;
-  readonly targets: Int32Array;
+  readonly edgeOffsets: Int32Array;
+  readonly edgeTargets: Int32Array;
 }
 
-interface Graphs {
+interface GraphPair {
   /** The graph of all reported links. */
-  readonly all: AdjacencyGraph;
+  readonly allLinks: AdjacencyGraph;
   /** The graph of links that both ends report as established. */
-  readonly strict: AdjacencyGraph;
+  readonly establishedLinks: AdjacencyGraph;
 }
 
-export interface LinkGraphs extends Graphs {
+export interface LinkGraphs extends GraphPair {
   /** Peer names in ascending order. */
   readonly names: readonly PeerName[];
   readonly indexOf: ReadonlyMap<PeerName, number>;
 }
 
 /**
- * The cached links of one peer. `number` is an ID that the cache assigns to the peer. Unlike the
+ * The cached links of one peer. `cacheId` is an ID that the cache assigns to the peer. Unlike the
  * peer's index in the graph, it does not change when other peers join or leave.
  */
 interface CachedPeer {
   readonly name: PeerName;
-  readonly number: number;
+  readonly cacheId: number;
   /**
    * The sequence number of the last full topology scan in which this peer was present. It is used
    * to detect peers that have joined or left.
    */
-  reading: number;
+  lastScanNumber: number;
   connections: PeerRoutingInput['connections'] | null;
   /**
    * The peer's links, with one element per link. An established link is stored as the remote peer's
-   * `number`, and any other link as `-1 - number`.
+   * `cacheId`, and any other link as `-1 - cacheId`.
    */
   links: Int32Array;
 }
 
 const NO_LINKS = new Int32Array(0);
 const ABSENT = -1;
-/** The number of entries for departed peers that the cache always tolerates (see `#known`). */
+/** The number of entries for departed peers that the cache always tolerates (see `#cachedPeers`). */
 const MAX_GONE = 1_000;
 
 export class LinkGraphBuilder {
@@ -80,19 +80,19 @@ export class LinkGraphBuilder {
    * The cached links of each peer, keyed by peer name. The cache is rebuilt when its size exceeds
    * twice the number of peers plus MAX_GONE.
    */
-  #known = new Map<PeerName, CachedPeer>();
+  #cachedPeers = new Map<PeerName, CachedPeer>();
   /**
    * The cached peers in the order in which the topology last listed them. That order rarely
    * changes, so the next read can usually find each peer by position instead of by a map lookup.
    */
-  #sequence: CachedPeer[] = [];
-  #reading = 0;
+  #peersInTopologyOrder: CachedPeer[] = [];
+  #scanNumber = 0;
   #names: readonly PeerName[] = [];
   #indexOf: ReadonlyMap<PeerName, number> = new Map();
   /** The current peers, sorted by name. */
-  #order: readonly CachedPeer[] = [];
-  /** Maps a peer's cache ID (`CachedPeer.number`) to its index in `#order`. */
-  #indexes = new Int32Array(0);
+  #peersSortedByName: readonly CachedPeer[] = [];
+  /** Maps a peer's cache ID (`CachedPeer.cacheId`) to its index in `#peersSortedByName`. */
+  #indexByCacheId = new Int32Array(0);
   #graphs: LinkGraphs | null = null;
 
   /**
@@ -101,14 +101,14 @@ export class LinkGraphBuilder {
   read(view: TopologyView, self: PeerName): LinkGraphs {
     const { peers } = view;
     let changed = view.takeChangedLinks?.() ?? null;
-    if (this.#known.size > 2 * peers.size + MAX_GONE) {
-      this.#known = new Map();
-      this.#sequence = [];
+    if (this.#cachedPeers.size > 2 * peers.size + MAX_GONE) {
+      this.#cachedPeers = new Map();
+      this.#peersInTopologyOrder = [];
       this.#names = [];
       changed = null;
     }
     const last = this.#graphs;
-    let graphs: Graphs;
+    let graphs: GraphPair;
     if (changed === null || last === null) {
       this.#readAll(peers, self);
       graphs = this.#buildAll();
@@ -122,7 +122,8 @@ export class LinkGraphBuilder {
       }
       if (different.length === 0) return last;
       const steps = different.reduce((sum, { links }) => sum + links.length ** 2, 0);
-      graphs = steps <= this.#order.length ? this.#patch(last, different) : this.#buildAll();
+      graphs =
+        steps <= this.#peersSortedByName.length ? this.#patch(last, different) : this.#buildAll();
     }
     this.#graphs = { names: this.#names, indexOf: this.#indexOf, ...graphs };
     return this.#graphs;
@@ -137,11 +138,14 @@ export class LinkGraphBuilder {
   }
 
   /** Rebuilds only the adjacency lists of the changed peers and their neighbours. */
-  #patch({ all, strict }: LinkGraphs, different: readonly CachedPeer[]): Graphs {
+  #patch(
+    { allLinks: all, establishedLinks: strict }: LinkGraphs,
+    different: readonly CachedPeer[],
+  ): GraphPair {
     const allLists = new Map<number, Int32Array>();
     const affected = new Set<number>();
-    for (const { number, links } of different) {
-      const index = this.#indexes[number] as number;
+    for (const { cacheId, links } of different) {
+      const index = this.#indexByCacheId[cacheId] as number;
       const targets = this.#targetsOf(index, links);
       for (const target of targets) affected.add(target);
       for (const target of listOf(all, index)) affected.add(target);
@@ -150,27 +154,31 @@ export class LinkGraphBuilder {
     }
     const strictLists = new Map<number, Int32Array>();
     for (const index of affected) {
-      const { number, links } = this.#order[index] as CachedPeer;
+      const { cacheId, links } = this.#peersSortedByName[index] as CachedPeer;
       const isMutual = (link: number): boolean => {
-        const target = link < 0 ? undefined : this.#order[this.#indexes[link] ?? ABSENT];
-        return target?.links.includes(number) === true;
+        const target =
+          link < 0 ? undefined : this.#peersSortedByName[this.#indexByCacheId[link] ?? ABSENT];
+        return target?.links.includes(cacheId) === true;
       };
       strictLists.set(index, this.#targetsOf(index, links.filter(isMutual)));
     }
-    return { all: replaceLists(all, allLists), strict: replaceLists(strict, strictLists) };
+    return {
+      allLinks: replaceLists(all, allLists),
+      establishedLinks: replaceLists(strict, strictLists),
+    };
   }
 
   /** Converts links to graph indexes, dropping absent peers and self-links. */
   #targetsOf(index: number, links: Int32Array): Int32Array {
     return links
-      .map((link) => this.#indexes[link < 0 ? -1 - link : link] ?? ABSENT)
+      .map((link) => this.#indexByCacheId[link < 0 ? -1 - link : link] ?? ABSENT)
       .filter((target) => target !== ABSENT && target !== index);
   }
 
   #readAll(peers: TopologyView['peers'], self: PeerName): void {
-    const last = this.#reading++;
+    const last = this.#scanNumber++;
     let isSame = peers.size === this.#names.length;
-    const sequence = this.#sequence;
+    const sequence = this.#peersInTopologyOrder;
     let place = 0;
     for (const [name, { connections }] of peers) {
       let known = sequence[place];
@@ -179,8 +187,8 @@ export class LinkGraphBuilder {
         sequence[place] = known;
       }
       place++;
-      if (known.reading !== last) isSame = false;
-      known.reading = this.#reading;
+      if (known.lastScanNumber !== last) isSame = false;
+      known.lastScanNumber = this.#scanNumber;
       if (known.connections === connections && name !== self) continue;
       this.#reread(known, connections);
     }
@@ -189,11 +197,11 @@ export class LinkGraphBuilder {
   }
 
   #getOrCreate(name: PeerName): CachedPeer {
-    let known = this.#known.get(name);
+    let known = this.#cachedPeers.get(name);
     if (known === undefined) {
-      const number = this.#known.size;
-      known = { name, number, reading: ABSENT, connections: null, links: NO_LINKS };
-      this.#known.set(name, known);
+      const cacheId = this.#cachedPeers.size;
+      known = { name, cacheId, lastScanNumber: ABSENT, connections: null, links: NO_LINKS };
+      this.#cachedPeers.set(name, known);
     }
     return known;
   }
@@ -202,8 +210,8 @@ export class LinkGraphBuilder {
     const links = new Int32Array(connections.size);
     let length = 0;
     for (const { remotePeer, established } of connections.values()) {
-      const { number } = this.#getOrCreate(remotePeer);
-      links[length++] = established ? number : -1 - number;
+      const { cacheId } = this.#getOrCreate(remotePeer);
+      links[length++] = established ? cacheId : -1 - cacheId;
     }
     return links;
   }
@@ -212,18 +220,18 @@ export class LinkGraphBuilder {
     const names = [...Float64Array.from(keys).sort()] as PeerName[];
     this.#names = names;
     this.#indexOf = new Map(names.map((name, index) => [name, index]));
-    this.#order = names.map((name) => this.#getOrCreate(name));
+    this.#peersSortedByName = names.map((name) => this.#getOrCreate(name));
   }
 
-  #buildAll(): Graphs {
-    const order = this.#order;
+  #buildAll(): GraphPair {
+    const order = this.#peersSortedByName;
     const count = order.length;
-    const indexes = new Int32Array(this.#known.size).fill(ABSENT);
-    this.#indexes = indexes;
+    const indexes = new Int32Array(this.#cachedPeers.size).fill(ABSENT);
+    this.#indexByCacheId = indexes;
     let total = 0;
     for (let index = 0; index < count; index++) {
-      const { number, links } = order[index] as CachedPeer;
-      indexes[number] = index;
+      const { cacheId, links } = order[index] as CachedPeer;
+      indexes[cacheId] = index;
       total += links.length;
     }
     const starts = new Int32Array(count + 1);
@@ -241,20 +249,20 @@ export class LinkGraphBuilder {
       }
       starts[index + 1] = length;
     }
-    const all = { starts, targets: targets.subarray(0, length) };
-    return { all, strict: strictPart(all, established) };
+    const allLinks = { edgeOffsets: starts, edgeTargets: targets.subarray(0, length) };
+    return { allLinks, establishedLinks: strictPart(allLinks, established) };
   }
 }
 
-const listOf = ({ starts, targets }: AdjacencyGraph, index: number): Int32Array =>
-  targets.subarray(starts[index], starts[index + 1]);
+const listOf = ({ edgeOffsets, edgeTargets }: AdjacencyGraph, index: number): Int32Array =>
+  edgeTargets.subarray(edgeOffsets[index], edgeOffsets[index + 1]);
 
 /** Returns a copy of the graph with the given adjacency lists replaced. */
 function replaceLists(
   graph: AdjacencyGraph,
   lists: ReadonlyMap<number, Int32Array>,
 ): AdjacencyGraph {
-  const { starts, targets } = graph;
+  const { edgeOffsets: starts, edgeTargets: targets } = graph;
   const indexes = Int32Array.from(lists.keys()).sort();
   let length = targets.length;
   for (const [index, list] of lists) length += list.length - listOf(graph, index).length;
@@ -279,14 +287,17 @@ function replaceLists(
   }
   copyTo(starts.length - 1);
   newStarts[starts.length - 1] = length;
-  return { starts: newStarts, targets: newTargets };
+  return { edgeOffsets: newStarts, edgeTargets: newTargets };
 }
 
 /**
  * Returns the subgraph of links that are established in both directions.
  * @param established One flag for each link in the graph.
  */
-function strictPart({ starts, targets }: AdjacencyGraph, established: Uint8Array): AdjacencyGraph {
+function strictPart(
+  { edgeOffsets: starts, edgeTargets: targets }: AdjacencyGraph,
+  established: Uint8Array,
+): AdjacencyGraph {
   const count = starts.length - 1;
   // Build the reverse graph, which lists the peers that report an established link to each peer.
   const ends = new Int32Array(count + 1);
@@ -321,5 +332,5 @@ function strictPart({ starts, targets }: AdjacencyGraph, established: Uint8Array
     }
     strictStarts[index + 1] = length;
   }
-  return { starts: strictStarts, targets: strictTargets.subarray(0, length) };
+  return { edgeOffsets: strictStarts, edgeTargets: strictTargets.subarray(0, length) };
 }

@@ -67,7 +67,7 @@ export const FULL_MESH_LIMIT_FEATURE_KEY = 'FullMeshLimit';
 export const parseFullMeshLimitHandshakeField = (feature: string | undefined): number =>
   feature !== undefined && /^\d{1,6}$/.test(feature) ? Number(feature) : Number.POSITIVE_INFINITY;
 
-type Peers = ReadonlyMap<PeerName, PeerEntry>;
+type PeerEntries = ReadonlyMap<PeerName, PeerEntry>;
 
 export interface LinkSelection {
   /**
@@ -75,21 +75,21 @@ export interface LinkSelection {
    * by a hash of their names. Connections to ring neighbours keep the mesh connected, so they are
    * opened even at the connection limit.
    */
-  readonly ring: ReadonlySet<PeerName>;
-  readonly peers: ReadonlySet<PeerName>;
+  readonly hashRingNeighbours: ReadonlySet<PeerName>;
+  readonly selectedPeers: ReadonlySet<PeerName>;
   /** The selected peers that have recent workload traffic. */
-  readonly busy: ReadonlySet<PeerName>;
+  readonly peersWithTraffic: ReadonlySet<PeerName>;
   /** Whether to connect to all other peers too, at a lower priority. */
-  readonly all: boolean;
+  readonly isFullMesh: boolean;
 }
 
 export interface LinkSelectorOptions {
-  readonly self: PeerName;
+  readonly localPeer: PeerName;
   /**
    * The full mesh limit. In networks of up to this many hosts, this router connects to every peer.
    * Infinity means that it always does.
    */
-  readonly eager: number;
+  readonly fullMeshLimit: number;
   /** Maximum number of connections, or 0 for no limit. */
   readonly connLimit: number;
 }
@@ -98,17 +98,17 @@ export class LinkSelector {
   /**
    * The full mesh limit. In networks of up to this many hosts, this router connects to every peer.
    */
-  readonly eager: number;
-  readonly #self: PeerName;
-  readonly #limit: number;
-  readonly #rings: number;
+  readonly fullMeshLimit: number;
+  readonly #localPeer: PeerName;
+  readonly #connLimit: number;
+  readonly #hashRingCount: number;
   /** The minimum number of links that every peer should keep. */
   readonly #minLinks: number;
   /**
    * The time at which workload traffic was last exchanged with each peer. The size of the map is
    * limited by the number of known peers.
    */
-  readonly #traffic = new Map<PeerName, number>();
+  readonly #lastTrafficAtMs = new Map<PeerName, number>();
   /**
    * The neighbours whose connections are no longer needed, each with the time at which that was
    * first noticed. The size of the map is limited by the number of connections.
@@ -122,15 +122,18 @@ export class LinkSelector {
   #closesEarly = false;
 
   constructor(
-    { self, eager, connLimit }: LinkSelectorOptions,
+    { localPeer, fullMeshLimit, connLimit }: LinkSelectorOptions,
     { random }: { readonly random: Random },
   ) {
     this.#random = random;
-    this.#self = self;
-    this.#limit = connLimit === 0 ? Number.POSITIVE_INFINITY : connLimit;
-    this.eager = eager === Number.POSITIVE_INFINITY ? eager : Math.min(eager, this.#limit + 1);
-    this.#rings = Math.max(1, Math.min(MAX_RINGS, Math.floor(this.#limit / 2)));
-    this.#minLinks = Math.max(1, Math.min(ENOUGH_LINKS, this.#limit - 1));
+    this.#localPeer = localPeer;
+    this.#connLimit = connLimit === 0 ? Number.POSITIVE_INFINITY : connLimit;
+    this.fullMeshLimit =
+      fullMeshLimit === Number.POSITIVE_INFINITY
+        ? fullMeshLimit
+        : Math.min(fullMeshLimit, this.#connLimit + 1);
+    this.#hashRingCount = Math.max(1, Math.min(MAX_RINGS, Math.floor(this.#connLimit / 2)));
+    this.#minLinks = Math.max(1, Math.min(ENOUGH_LINKS, this.#connLimit - 1));
   }
 
   /**
@@ -139,33 +142,40 @@ export class LinkSelector {
    */
   noteTraffic(peer: PeerName, nowMs: number): boolean {
     const isNew = !this.#hasTraffic(peer, nowMs);
-    this.#traffic.set(peer, nowMs);
+    this.#lastTrafficAtMs.set(peer, nowMs);
     return isNew;
   }
 
   /** Discards the traffic record of a peer that has left the mesh. */
   forget(peer: PeerName): void {
-    this.#traffic.delete(peer);
+    this.#lastTrafficAtMs.delete(peer);
   }
 
-  choose(peers: Peers, nowMs: number): LinkSelection {
-    const ring = this.#ringOf(this.#self, peers);
-    const all = peers.size <= this.eager || this.#lacksLinks(ring, peers, nowMs);
-    const busy = new Set<PeerName>();
-    for (const peer of this.#traffic.keys()) {
-      if (this.#hasTraffic(peer, nowMs)) busy.add(peer);
-      else this.#traffic.delete(peer);
+  selectLinks(peers: PeerEntries, nowMs: number): LinkSelection {
+    const hashRingNeighbours = this.#hashRingNeighboursOf(this.#localPeer, peers);
+    const isFullMesh =
+      peers.size <= this.fullMeshLimit || this.#lacksLinks(hashRingNeighbours, peers, nowMs);
+    const peersWithTraffic = new Set<PeerName>();
+    for (const peer of this.#lastTrafficAtMs.keys()) {
+      if (this.#hasTraffic(peer, nowMs)) peersWithTraffic.add(peer);
+      else this.#lastTrafficAtMs.delete(peer);
     }
-    return { ring, peers: new Set([...ring, ...busy]), busy, all };
+    return {
+      hashRingNeighbours,
+      selectedPeers: new Set([...hashRingNeighbours, ...peersWithTraffic]),
+      peersWithTraffic,
+      isFullMesh,
+    };
   }
 
   /**
    * Returns true if a peer should be accepted despite the connection limit, because it has too few
    * other links or is a ring neighbour.
    */
-  isNeedy(peer: PeerName, otherLinks: number, peers: Peers): boolean {
-    const hasEnoughLinks = otherLinks >= this.#requiredLinks(this.#ringOf(peer, peers));
-    return !hasEnoughLinks || this.#ringOf(this.#self, peers).has(peer);
+  needsLink(peer: PeerName, otherLinks: number, peers: PeerEntries): boolean {
+    const hasEnoughLinks =
+      otherLinks >= this.#requiredLinks(this.#hashRingNeighboursOf(peer, peers));
+    return !hasEnoughLinks || this.#hashRingNeighboursOf(this.#localPeer, peers).has(peer);
   }
 
   start(nowMs: number): void {
@@ -176,7 +186,7 @@ export class LinkSelector {
    * Handles a new connection. If this router is now over its connection limit, the next check for
    * unneeded connections is brought forward.
    */
-  noteLink(peers: Peers, nowMs: number): void {
+  noteLinkAdded(peers: PeerEntries, nowMs: number): void {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? nowMs, this.#nextReviewMs(peers, nowMs));
   }
 
@@ -185,14 +195,14 @@ export class LinkSelector {
    * this router checks its other unneeded connections immediately. Closing them together lets one
    * topology update announce them all.
    */
-  noteEnded(neighbour: PeerName, nowMs: number): void {
+  noteLinkClosed(neighbour: PeerName, nowMs: number): void {
     const sinceMs = this.#unneededSinceMs.get(neighbour);
     if (sinceMs === undefined || nowMs - sinceMs < EARLY_CLOSE_GRACE_PERIOD_MS) return;
     this.#closesEarly = true;
     this.#reviewAtMs = nowMs;
   }
 
-  /** Returns the time at which `review` is next due. */
+  /** Returns the time at which `findUnneededLinks` is next due. */
   nextTimeout(): TimerDeadline | null {
     return this.#reviewAtMs === null
       ? null
@@ -203,30 +213,36 @@ export class LinkSelector {
    * Returns the neighbours whose connections can be closed.
    * @param eagerOf Returns the largest network size at which a neighbour wants a full mesh.
    */
-  review(peers: Peers, eagerOf: (neighbour: PeerName) => number, nowMs: number): PeerName[] {
+  findUnneededLinks(
+    peers: PeerEntries,
+    eagerOf: (neighbour: PeerName) => number,
+    nowMs: number,
+  ): PeerName[] {
     const waitMs = this.#closesEarly ? EARLY_CLOSE_GRACE_PERIOD_MS : UNNEEDED_LINK_GRACE_PERIOD_MS;
     this.#closesEarly = false;
     this.#reviewAtMs = this.#nextReviewMs(peers, nowMs);
-    const links = linksOf(this.#self, peers);
-    const isOver = links.size > this.#limit;
+    const links = linksOf(this.#localPeer, peers);
+    const isOver = links.size > this.#connLimit;
     const before = this.#unneededSinceMs;
     this.#unneededSinceMs = new Map();
-    if (peers.size <= this.eager * MARGIN && !isOver) return [];
-    const chosen = this.choose(peers, nowMs);
-    const rings = new HashRings(peers.keys(), this.#rings);
+    if (peers.size <= this.fullMeshLimit * MARGIN && !isOver) return [];
+    const chosen = this.selectLinks(peers, nowMs);
+    const rings = new HashRings(peers.keys(), this.#hashRingCount);
     const hasEnoughLinks = (peer: PeerName): boolean =>
       this.#hasEnoughRingLinks(peer, peers, rings);
     // Keep all connections if this router wants a full mesh and is within its connection limit.
     // Also keep them all if this router has too few connections to its hash ring neighbours.
-    if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
+    if ((chosen.isFullMesh && !isOver) || !hasEnoughLinks(this.#localPeer)) return [];
     // Keep the connections to peers that count this router as a hash ring neighbour. Those peers
     // may use more rings than this router does, so all MAX_RINGS rings are normally checked. While
     // this router is over its connection limit, only its own rings are checked.
-    const others = isOver ? chosen.ring : findHashRingNeighbours(this.#self, peers.keys());
+    const others = isOver
+      ? chosen.hashRingNeighbours
+      : findHashRingNeighbours(this.#localPeer, peers.keys());
     for (const neighbour of links.keys()) {
       const isWanted =
         others.has(neighbour) || (!isOver && peers.size <= eagerOf(neighbour) * MARGIN);
-      if (chosen.peers.has(neighbour) || isWanted) continue;
+      if (chosen.selectedPeers.has(neighbour) || isWanted) continue;
       this.#unneededSinceMs.set(neighbour, before.get(neighbour) ?? nowMs);
     }
     const ending = [...this.#unneededSinceMs]
@@ -243,14 +259,14 @@ export class LinkSelector {
    * connection limit, the interval is randomised, so that two routers do not close a peer's last
    * two links at the same time.
    */
-  #nextReviewMs(peers: Peers, nowMs: number): number {
-    const isOver = linksOf(this.#self, peers).size > this.#limit;
+  #nextReviewMs(peers: PeerEntries, nowMs: number): number {
+    const isOver = linksOf(this.#localPeer, peers).size > this.#connLimit;
     if (!isOver) return nowMs + REVIEW_INTERVAL_MS;
     return nowMs + OVER_LIMIT_INTERVAL_MS * (1 + this.#random.float());
   }
 
   #hasTraffic(peer: PeerName, nowMs: number): boolean {
-    const lastMs = this.#traffic.get(peer);
+    const lastMs = this.#lastTrafficAtMs.get(peer);
     return lastMs !== undefined && nowMs - lastMs < LINK_IDLE_TIMEOUT_MS;
   }
 
@@ -258,8 +274,8 @@ export class LinkSelector {
    * Returns true if this router has had too few links for a while, for example because its ring
    * neighbours are behind a firewall.
    */
-  #lacksLinks(ring: ReadonlySet<PeerName>, peers: Peers, nowMs: number): boolean {
-    const links = linksOf(this.#self, peers);
+  #lacksLinks(ring: ReadonlySet<PeerName>, peers: PeerEntries, nowMs: number): boolean {
+    const links = linksOf(this.#localPeer, peers);
     if (links.size >= this.#requiredLinks(ring)) this.#fewLinksSinceMs = null;
     else this.#fewLinksSinceMs ??= nowMs;
     return this.#fewLinksSinceMs !== null && nowMs - this.#fewLinksSinceMs >= FEW_LINKS_TIMEOUT_MS;
@@ -269,7 +285,7 @@ export class LinkSelector {
    * Returns whether the peer has enough links to its hash ring neighbours. Only those links count,
    * because neither end ever closes them.
    */
-  #hasEnoughRingLinks(name: PeerName, peers: Peers, rings: HashRings): boolean {
+  #hasEnoughRingLinks(name: PeerName, peers: PeerEntries, rings: HashRings): boolean {
     const links = peers.get(name)?.connections;
     if (links === undefined) return false;
     const ring = rings.neighboursOf(name);
@@ -286,19 +302,19 @@ export class LinkSelector {
     return Math.min(this.#minLinks, ring.size);
   }
 
-  #ringOf(name: PeerName, peers: Peers): Set<PeerName> {
-    return findHashRingNeighbours(name, peers.keys(), this.#rings);
+  #hashRingNeighboursOf(name: PeerName, peers: PeerEntries): Set<PeerName> {
+    return findHashRingNeighbours(name, peers.keys(), this.#hashRingCount);
   }
 }
 
-const linksOf = (name: PeerName, peers: Peers): PeerEntry['connections'] =>
+const linksOf = (name: PeerName, peers: PeerEntries): PeerEntry['connections'] =>
   peers.get(name)?.connections ?? new Map();
 
 /**
  * Returns the neighbours that have few links. They are sent every update, because random gossip
  * could miss them.
  */
-export function listPoorlyConnectedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
+export function listPoorlyConnectedNeighbours(self: PeerEntry, peers: PeerEntries): PeerName[] {
   return [...self.connections.keys()].filter(
     (name) => (peers.get(name)?.connections.size ?? 0) < ENOUGH_LINKS,
   );
@@ -348,12 +364,12 @@ export class HashRings {
    * The order of the peers in each hash ring, as a sorted array. Each element packs two numbers as
    * `ringPosition * peerCount + peerIndex`, where `peerIndex` refers to `#names`.
    */
-  readonly #orders: readonly Float64Array[];
+  readonly #peerOrderByRing: readonly Float64Array[];
 
   constructor(names: Iterable<PeerName>, count = MAX_RINGS) {
     const all = [...names];
     this.#names = all;
-    this.#orders = Array.from({ length: count }, (_, ring) => {
+    this.#peerOrderByRing = Array.from({ length: count }, (_, ring) => {
       const order = new Float64Array(all.length);
       for (let i = 0; i < all.length; i++) {
         order[i] = ringPosition(all[i] as PeerName, ring) * all.length + i;
@@ -365,7 +381,7 @@ export class HashRings {
   neighboursOf(self: PeerName): Set<PeerName> {
     const before: PeerName[] = [];
     const after: PeerName[] = [];
-    for (const [ring, order] of this.#orders.entries()) {
+    for (const [ring, order] of this.#peerOrderByRing.entries()) {
       const selfPosition = ringPosition(self, ring) * order.length;
       let from = 0;
       let to = order.length;
@@ -374,8 +390,8 @@ export class HashRings {
         if ((order[middle] as number) < selfPosition) from = middle + 1;
         else to = middle;
       }
-      before.push(...this.#next(order, from - 1, -1, self));
-      after.push(...this.#next(order, from, 1, self));
+      before.push(...this.#walkRing(order, from - 1, -1, self));
+      after.push(...this.#walkRing(order, from, 1, self));
     }
     return new Set([...before, ...after]);
   }
@@ -385,7 +401,7 @@ export class HashRings {
    * ends. Returns a list with the first peer other than `self`, or an empty list if there is no
    * such peer.
    */
-  #next(order: Float64Array, from: number, step: 1 | -1, self: PeerName): PeerName[] {
+  #walkRing(order: Float64Array, from: number, step: 1 | -1, self: PeerName): PeerName[] {
     const count = order.length;
     for (let i = 0; i < Math.min(2, count); i++) {
       const key = order[(from + i * step + 2 * count) % count] as number;

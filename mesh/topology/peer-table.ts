@@ -39,7 +39,7 @@ import { ShortIdRegistry } from './short-id-registry.js';
 export type { PeerEntry, PeerLink } from './peer-entry.js';
 
 export interface PeerTableOptions {
-  readonly self: {
+  readonly localPeer: {
     readonly name: PeerName;
     readonly nickname: string;
     /** This router's UID. Must not be 0. */
@@ -57,15 +57,15 @@ export interface PeerTableDeps {
    * these limits in cryptographically signed records (see entry-version-limits.ts). A network
    * without a password has no such limits, and accepts any version.
    */
-  readonly members?: TopologyVersionLimits | null;
+  readonly versionLimits?: TopologyVersionLimits | null;
 }
 
 /** The side effects of a change, which the caller must handle. */
 interface TopologyChangeEffects {
   /** Whether the local entry has changed and must be announced to neighbours. */
-  readonly selfChanged: boolean;
+  readonly hasOwnEntryChanged: boolean;
   /** Whether a short ID (a peer's ID in VXLAN headers) has moved to a different peer. */
-  readonly mappingChanged: boolean;
+  readonly hasShortIdOwnerChanged: boolean;
 }
 
 export interface TopologyUpdateResult extends TopologyChangeEffects {
@@ -73,45 +73,45 @@ export interface TopologyUpdateResult extends TopologyChangeEffects {
    * The peers whose entries were in the update. If the update was a broadcast, all these entries
    * are relayed.
    */
-  readonly received: ReadonlySet<PeerName>;
+  readonly receivedPeers: ReadonlySet<PeerName>;
   /** The peers whose entries were new or newer. For plain gossip, these entries are relayed. */
-  readonly improved: ReadonlySet<PeerName>;
+  readonly updatedPeers: ReadonlySet<PeerName>;
   /**
    * The peers whose deltas could not be applied. Their complete entries must be fetched.
    */
-  readonly missing: ReadonlySet<PeerName>;
+  readonly peersNeedingFullEntry: ReadonlySet<PeerName>;
   /**
    * Previously unknown peers that the update mentions only as the far end of a link. A placeholder
    * entry was created for each of them.
    */
-  readonly linked: ReadonlySet<PeerName>;
+  readonly peersKnownOnlyFromLinks: ReadonlySet<PeerName>;
   /**
    * The peers for which the sender has the same entry version as this router. Their entries need
    * not be sent back to the sender.
    */
-  readonly shared: ReadonlySet<PeerName>;
+  readonly peersWithSameVersion: ReadonlySet<PeerName>;
   /**
    * The peers whose entries in this update are advance copies. Each of these peers will announce
    * the same entry to all its neighbours shortly.
    */
-  readonly early: ReadonlySet<PeerName>;
+  readonly peersSentInAdvance: ReadonlySet<PeerName>;
   /**
    * Set if the update contained an entry with this router's peer name but a different UID, and that
    * entry was not outdated. The entry is either left over from before this router restarted, or
    * comes from another host with the same name.
    */
-  readonly rival: Pick<PeerEntry, 'uid' | 'nickname'> | null;
+  readonly conflictingOwnEntry: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
 
 export interface AddPeerResult extends TopologyChangeEffects {
   readonly entry: PeerEntry;
-  readonly created: boolean;
+  readonly isNew: boolean;
   /**
    * Whether the table already had an entry for this peer with a different UID. That entry is either
    * a placeholder or dates from before the peer restarted. In both cases the peer needs the
    * complete gossip state.
    */
-  readonly restarted: boolean;
+  readonly hasRestarted: boolean;
 }
 
 export interface GarbageCollectionResult extends TopologyChangeEffects {
@@ -138,8 +138,8 @@ interface MutableEntry extends PeerEntry {
 }
 
 interface MutableEffects {
-  selfChanged: boolean;
-  mappingChanged: boolean;
+  hasOwnEntryChanged: boolean;
+  hasShortIdOwnerChanged: boolean;
 }
 
 export class PeerTable {
@@ -148,7 +148,7 @@ export class PeerTable {
   readonly #self: MutableEntry;
   readonly #random: Random;
   readonly #displayName: NonNullable<PeerTableDeps['displayName']>;
-  readonly #members: PeerTableDeps['members'];
+  readonly #versionLimits: PeerTableDeps['versionLimits'];
   /**
    * Topology entries, keyed by peer name. The table holds at most MAX_PEERS entries. An update that
    * would exceed this limit is rejected entirely.
@@ -187,7 +187,7 @@ export class PeerTable {
    * second before it announces its link to that peer, and there is no way to ask it to resend the
    * entry.
    */
-  readonly #premature = new Map<PeerName, DecodedPeer>();
+  readonly #unlinkedEntries = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
     'topology-updates': 0,
     'topology-updates-refused': 0,
@@ -204,9 +204,9 @@ export class PeerTable {
   constructor(options: PeerTableOptions, deps: PeerTableDeps) {
     this.#random = deps.random;
     this.#displayName = deps.displayName ?? ((_name, nickname) => nickname);
-    this.#members = deps.members;
-    const nickname = toSafeNickname(options.self.nickname);
-    this.#self = { ...emptyEntry(options.self.name), ...options.self, nickname };
+    this.#versionLimits = deps.versionLimits;
+    const nickname = toSafeNickname(options.localPeer.nickname);
+    this.#self = { ...emptyEntry(options.localPeer.name), ...options.localPeer, nickname };
     this.self = this.#self;
     this.#staleDigests.add(this.#self);
     this.#peers.set(this.#self.name, this.#self);
@@ -237,7 +237,7 @@ export class PeerTable {
   }
 
   /** Whether the table has reached MAX_PEERS. */
-  get full(): boolean {
+  get isFull(): boolean {
     return this.#peers.size >= MAX_PEERS;
   }
 
@@ -251,14 +251,19 @@ export class PeerTable {
    * is left unchanged, because only topology gossip may modify it (wire-protocol.md C27).
    * @throws {ProtocolError} With code `too-many-peers`. The table is unchanged in that case.
    */
-  introduce(name: PeerName, nickname: string, uid: bigint, shortId: number | null): AddPeerResult {
-    const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
+  addFromHandshake(
+    name: PeerName,
+    nickname: string,
+    uid: bigint,
+    shortId: number | null,
+  ): AddPeerResult {
+    const effects: MutableEffects = { hasOwnEntryChanged: false, hasShortIdOwnerChanged: false };
     const known = this.#peers.get(name);
-    const restarted = known !== undefined && known.uid !== uid;
+    const hasRestarted = known !== undefined && known.uid !== uid;
     if (known !== undefined && !isPlaceholder(known)) {
-      return { entry: known, created: false, restarted, ...effects };
+      return { entry: known, isNew: false, hasRestarted, ...effects };
     }
-    if (known === undefined && this.full) {
+    if (known === undefined && this.isFull) {
       throw new ProtocolError('too-many-peers', `the topology is full (limit: ${MAX_PEERS} peers)`);
     }
     const entry = known ?? this.#addPlaceholder(name);
@@ -268,7 +273,7 @@ export class PeerTable {
     entry.uid = uid;
     this.#setShortId(entry, shortId, effects);
     this.#claimShortId(effects);
-    return { entry, created: known === undefined, restarted, ...effects };
+    return { entry, isNew: known === undefined, hasRestarted, ...effects };
   }
 
   /**
@@ -312,24 +317,26 @@ export class PeerTable {
   applyUpdate(payload: Uint8Array): TopologyUpdateResult {
     let update: readonly DecodedPeer[];
     let refused: ReadonlySet<PeerName>;
-    const missing = new Set<PeerName>();
-    const shared = new Set<PeerName>();
-    const early = new Set<PeerName>();
+    const peersNeedingFullEntry = new Set<PeerName>();
+    const peersWithSameVersion = new Set<PeerName>();
+    const peersSentInAdvance = new Set<PeerName>();
     let stale = 0;
     try {
       const isKnown = (head: ReceivedTopologyEntryHeader): boolean => {
-        if (head.isEarly) early.add(head.name);
+        if (head.isEarly) peersSentInAdvance.add(head.name);
         const known = this.#peers.get(head.name);
         if (known === undefined || !isStale(head, known) || !this.#isVersionAllowed(known))
           return false;
-        if (isSameVersion(head, known)) shared.add(head.name);
+        if (isSameVersion(head, known)) peersWithSameVersion.add(head.name);
         stale++;
         return true;
       };
       const incoming = isCompactTopologyUpdate(payload)
         ? decodeCompactTopology(payload, isKnown)
         : decodeTopology(payload).map((entry) => ({ kind: 'complete', entry }) as const);
-      update = this.#withPremature(this.#expandAndValidate(incoming, missing));
+      update = this.#restoreUnlinkedEntries(
+        this.#expandAndValidate(incoming, peersNeedingFullEntry),
+      );
       refused = this.#excessKeylessPeers(update);
       if (refused.size > 0) update = update.filter(({ name }) => !refused.has(name));
       this.#checkLimits(update, refused);
@@ -339,24 +346,33 @@ export class PeerTable {
     }
     this.#counters['topology-updates'] += 1;
     this.#counters['topology-entries-stale'] += stale;
-    const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
-    let rival: DecodedPeer | null = null;
-    const received = new Set<PeerName>();
-    const improved = new Set<PeerName>();
+    const effects: MutableEffects = { hasOwnEntryChanged: false, hasShortIdOwnerChanged: false };
+    let conflictingOwnEntry: DecodedPeer | null = null;
+    const receivedPeers = new Set<PeerName>();
+    const updatedPeers = new Set<PeerName>();
     for (const peer of update) {
-      received.add(peer.name);
+      receivedPeers.add(peer.name);
       if (peer.name === this.#self.name) {
-        if (this.#handleOwnEntry(peer, effects)) rival = peer;
-      } else if (this.#store(peer, effects)) improved.add(peer.name);
+        if (this.#handleOwnEntry(peer, effects)) conflictingOwnEntry = peer;
+      } else if (this.#store(peer, effects)) updatedPeers.add(peer.name);
     }
-    const linked = this.#addMissingTargets(update, refused);
+    const peersKnownOnlyFromLinks = this.#addMissingTargets(update, refused);
     this.#claimShortId(effects);
-    this.#counters['topology-entries-improved'] += improved.size;
+    this.#counters['topology-entries-improved'] += updatedPeers.size;
     for (const { name, uid, version } of update) {
       const entry = this.#peers.get(name);
-      if (entry?.version === version && entry.uid === uid) shared.add(name);
+      if (entry?.version === version && entry.uid === uid) peersWithSameVersion.add(name);
     }
-    return { received, improved, missing, linked, shared, early, rival, ...effects };
+    return {
+      receivedPeers,
+      updatedPeers,
+      peersNeedingFullEntry,
+      peersKnownOnlyFromLinks,
+      peersWithSameVersion,
+      peersSentInAdvance,
+      conflictingOwnEntry,
+      ...effects,
+    };
   }
 
   /**
@@ -434,7 +450,7 @@ export class PeerTable {
    * Splits the known peers in `names` into batches whose encoded size is at most `maxBytes`. A
    * larger entry, which can be up to about 8 MB, gets a batch of its own.
    */
-  *batches(names: Iterable<PeerName>, maxBytes: number): Generator<readonly PeerName[]> {
+  *splitIntoBatches(names: Iterable<PeerName>, maxBytes: number): Generator<readonly PeerName[]> {
     let batch: PeerName[] = [];
     let bytes = 0;
     for (const name of names) {
@@ -457,7 +473,7 @@ export class PeerTable {
    * count as part of a path.
    */
   collectGarbage(): GarbageCollectionResult {
-    const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
+    const effects: MutableEffects = { hasOwnEntryChanged: false, hasShortIdOwnerChanged: false };
     if (!this.#mayHaveGarbage) return { removed: [], ...effects };
     this.#mayHaveGarbage = false;
     const reached = new Set<PeerName>([this.#self.name]);
@@ -469,8 +485,8 @@ export class PeerTable {
     for (const entry of this.#peers.values()) {
       if (reached.has(entry.name)) continue;
       removed.push(entry.name);
-      if (this.#recentlyAdded.has(entry.name) && this.#premature.size < MAX_PREMATURE) {
-        this.#premature.set(entry.name, { ...entry });
+      if (this.#recentlyAdded.has(entry.name) && this.#unlinkedEntries.size < MAX_PREMATURE) {
+        this.#unlinkedEntries.set(entry.name, { ...entry });
       }
       this.#peers.delete(entry.name);
       this.#digests.delete(entry.name);
@@ -492,22 +508,22 @@ export class PeerTable {
    * Discards the entries that were set aside until a link to their peer arrives. They must not be
    * kept for long, because the peer may restart in the meantime.
    */
-  forgetPremature(): void {
-    this.#premature.clear();
+  discardUnlinkedEntries(): void {
+    this.#unlinkedEntries.clear();
   }
 
   /**
    * Restores entries that were removed as unreachable, if this update contains a link to their
    * peer. The restored entries are appended to `update`.
    */
-  #withPremature(update: DecodedPeer[]): DecodedPeer[] {
-    if (this.#premature.size === 0) return update;
+  #restoreUnlinkedEntries(update: DecodedPeer[]): DecodedPeer[] {
+    if (this.#unlinkedEntries.size === 0) return update;
     // The loop also visits the entries that it appends.
     for (const { connections } of update) {
       for (const target of connections.keys()) {
-        const entry = this.#premature.get(target);
+        const entry = this.#unlinkedEntries.get(target);
         if (entry !== undefined) update.push(entry);
-        this.#premature.delete(target);
+        this.#unlinkedEntries.delete(target);
       }
     }
     return update;
@@ -553,7 +569,7 @@ export class PeerTable {
    * applies until the host's key is known.
    */
   #isVersionAllowed({ name, version }: TopologyEntryHeader): boolean {
-    return this.#members?.allows(name, version) ?? true;
+    return this.#versionLimits?.allowsVersion(name, version) ?? true;
   }
 
   /**
@@ -563,7 +579,7 @@ export class PeerTable {
    */
   #excessKeylessPeers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
     const fresh = new Set<PeerName>();
-    const isKeyless = (name: PeerName): boolean => this.#members?.hasKey(name) === false;
+    const isKeyless = (name: PeerName): boolean => this.#versionLimits?.hasKey(name) === false;
     for (const { name, connections } of update) {
       for (const peer of [name, ...connections.keys()]) {
         if (!this.#peers.has(peer) && isKeyless(peer)) fresh.add(peer);
@@ -629,14 +645,14 @@ export class PeerTable {
     if (peer.version === MAX_VERSION && peer.uid > self.uid) self.uid = peer.uid;
     advance(self);
     this.#noteChange(self);
-    effects.selfChanged = true;
+    effects.hasOwnEntryChanged = true;
     return !isForged;
   }
 
   /** Picks a new UID, so that two clones of a running VM become distinct routers. */
-  renew(): void {
+  renewUid(): void {
     this.#self.uid = this.#random.uint64() || 1n;
-    this.repeat();
+    this.republishOwnEntry();
   }
 
   /** Updates the nicknames of the other peers after the certified host names have changed. */
@@ -650,14 +666,14 @@ export class PeerTable {
   /** Changes the local nickname. */
   rename(nickname: string): void {
     this.#self.nickname = toSafeNickname(nickname);
-    this.repeat();
+    this.republishOwnEntry();
   }
 
   /**
    * Increments the local entry's version and clears its history, so that the complete entry is
    * announced.
    */
-  repeat(): void {
+  republishOwnEntry(): void {
     const self = this.#self;
     advance(self);
     self.history = new TopologyEntryHistory(self.version);
@@ -725,7 +741,7 @@ export class PeerTable {
     const inherited = this.shortIds.remove(entry.name, entry.shortId);
     const takenOver = this.shortIds.add(entry.name, shortId);
     entry.shortId = shortId;
-    if (inherited || takenOver) effects.mappingChanged = true;
+    if (inherited || takenOver) effects.hasShortIdOwnerChanged = true;
   }
 
   /**
@@ -736,18 +752,18 @@ export class PeerTable {
   #claimShortId(effects: MutableEffects): void {
     const { name, shortId } = this.#self;
     if (shortId === null || this.shortIds.owns(name, shortId)) return;
-    const chosen = this.shortIds.choose(this.#random);
+    const chosen = this.shortIds.chooseUnused(this.#random);
     if (chosen === null) return;
     this.#setShortId(this.#self, chosen, effects);
     this.#raiseVersion([]);
     this.#counters['topology-short-id-moves'] += 1;
-    effects.selfChanged = true;
+    effects.hasOwnEntryChanged = true;
   }
 
   #noteChange(entry: MutableEntry): void {
     this.#revision += 1;
     this.#staleDigests.add(entry);
-    if (entry === this.#self) this.#members?.cover(entry.version);
+    if (entry === this.#self) this.#versionLimits?.raiseOwnLimitTo(entry.version);
   }
 
   /** Increments the local entry's version, and records which links have changed. */
@@ -807,7 +823,8 @@ function isStale(head: ReceivedTopologyEntryHeader, known: PeerEntry): boolean {
 }
 
 function isSameVersion(head: ReceivedTopologyEntryHeader, { uid, version }: PeerEntry): boolean {
-  const isSame = head.kind === 'complete' ? head.uid === uid : head.uidMark === truncateUid(uid);
+  const isSame =
+    head.kind === 'complete' ? head.uid === uid : head.truncatedUid === truncateUid(uid);
   return isSame && head.version === version;
 }
 

@@ -14,7 +14,7 @@ import { Routes, type TopologyView } from './routes.js';
 export const ROUTE_RECALCULATION_DELAY_MS = 100;
 /**
  * Scales the delay before routes are recalculated after a change to other peers' links. The delay
- * in milliseconds is `Routes.cost` divided by this constant. For 200 hosts with ten links each,
+ * in milliseconds is `Routes.computationSteps` divided by this constant. For 200 hosts with ten links each,
  * that is 0.3 seconds.
  */
 const COST_PER_DELAY_MS = 10;
@@ -25,14 +25,14 @@ const MAX_DELAY_MS = 1_000;
  */
 const MIN_RECALCULATION_GAP_MS = 25;
 /**
- * A topology counts as small if its `Routes.cost` is below this value. Gossip routes are refreshed
+ * A topology counts as small if its `Routes.computationSteps` is below this value. Gossip routes are refreshed
  * more often in a small topology. The value corresponds to about 50 fully meshed hosts, or 250
  * hosts with ten links each.
  */
 const SMALL_COST = 4_000;
 /**
  * Limits the CPU time spent on route calculation. The minimum pause between two calculations, in
- * milliseconds, is `Routes.cost` divided by this constant. For example, a topology with a million
+ * milliseconds, is `Routes.computationSteps` divided by this constant. For example, a topology with a million
  * links takes a third of a second to calculate, and is recalculated about once per second.
  */
 const COST_PER_PAUSE_MS = 2_000;
@@ -66,26 +66,26 @@ export interface RouteSchedulerDeps {
 export class RouteScheduler {
   readonly #localPeer: PeerName;
   readonly #deps: RouteSchedulerDeps;
-  readonly #reader = new LinkGraphBuilder();
+  readonly #graphBuilder = new LinkGraphBuilder();
   #graphs: LinkGraphs;
   #routes: Routes;
-  #dueMs: number | null = null;
-  #lastMs = Number.NEGATIVE_INFINITY;
-  #recalculations = 0;
+  #dueAtMs: number | null = null;
+  #lastRecalculationAtMs = Number.NEGATIVE_INFINITY;
+  #recalculationCount = 0;
   /** Duration of the last recalculation, or 0 if there is no clock. */
-  #tookMs = 0;
+  #lastDurationMs = 0;
   /**
    * The CPU time in milliseconds that remains for computing broadcast routes. It can be negative
    * after an expensive graph traversal.
    */
   #walkBudgetMs = WALK_BUDGET_MS;
   #walkBudgetAtMs = Number.NEGATIVE_INFINITY;
-  #walksRefused = 0;
+  #skippedBroadcastCount = 0;
 
   constructor(options: { readonly localPeer: PeerName }, deps: RouteSchedulerDeps) {
     this.#localPeer = options.localPeer;
     this.#deps = deps;
-    this.#graphs = this.#reader.read(deps.topology, options.localPeer);
+    this.#graphs = this.#graphBuilder.read(deps.topology, options.localPeer);
     this.#routes = new Routes(this.#graphs, options.localPeer);
   }
 
@@ -94,29 +94,29 @@ export class RouteScheduler {
     return this.#routes;
   }
 
-  get recalculations(): number {
-    return this.#recalculations;
+  get recalculationCount(): number {
+    return this.#recalculationCount;
   }
 
   /** The number of broadcasts that were not relayed because the CPU budget was exhausted. */
-  get walksRefused(): number {
-    return this.#walksRefused;
+  get skippedBroadcastCount(): number {
+    return this.#skippedBroadcastCount;
   }
 
   /**
    * Schedules a recalculation after a topology change.
    * @param isUrgent Whether the change may affect the path of local traffic.
    */
-  request(nowMs: number, isUrgent = true): void {
+  requestRecalculation(nowMs: number, isUrgent = true): void {
     const delayMs = isUrgent ? ROUTE_RECALCULATION_DELAY_MS : this.#debounceMs();
-    const dueMs = Math.max(nowMs + delayMs, this.#lastMs + this.#gapMs());
-    this.#dueMs = Math.min(this.#dueMs ?? dueMs, dueMs);
+    const dueMs = Math.max(nowMs + delayMs, this.#lastRecalculationAtMs + this.#minIntervalMs());
+    this.#dueAtMs = Math.min(this.#dueAtMs ?? dueMs, dueMs);
   }
 
   /** Returns up-to-date routes, or null if it is too soon for another recalculation. */
-  current(nowMs: number): Routes | null {
-    if (this.#dueMs === null) return this.#routes;
-    if (nowMs - this.#lastMs < this.#gapMs()) return null;
+  upToDateRoutes(nowMs: number): Routes | null {
+    if (this.#dueAtMs === null) return this.#routes;
+    if (nowMs - this.#lastRecalculationAtMs < this.#minIntervalMs()) return null;
     this.#recalculate(nowMs);
     return this.#routes;
   }
@@ -126,16 +126,18 @@ export class RouteScheduler {
    * network is recalculated less often, so its routes may be slightly stale. Looking up a
    * destination that has no route triggers an earlier recalculation.
    */
-  forGossip(nowMs: number): GossipRoutes {
+  routesForGossip(nowMs: number): GossipRoutes {
     const refresh = (pauseMs: number): void => {
-      if (nowMs - this.#lastMs >= pauseMs) this.current(nowMs);
+      if (nowMs - this.#lastRecalculationAtMs >= pauseMs) this.upToDateRoutes(nowMs);
     };
-    refresh(this.#routes.cost < SMALL_COST ? MIN_RECALCULATION_GAP_MS : this.#debounceMs());
+    refresh(
+      this.#routes.computationSteps < SMALL_COST ? MIN_RECALCULATION_GAP_MS : this.#debounceMs(),
+    );
     return {
       unicastHop: (destination, isOwn = false) => {
-        if (!this.#routes.unicastAll.has(destination)) refresh(MIN_RECALCULATION_GAP_MS);
+        if (!this.#routes.gossipUnicast.has(destination)) refresh(MIN_RECALCULATION_GAP_MS);
         const strict = isOwn ? this.#routes.unicast.get(destination) : undefined;
-        return strict ?? this.#routes.unicastAll.get(destination);
+        return strict ?? this.#routes.gossipUnicast.get(destination);
       },
       broadcastHops: (source) => this.#broadcastHops(source, nowMs),
       randomNeighbours: (exclude) => this.#routes.randomNeighbours(exclude, this.#deps.random),
@@ -143,11 +145,11 @@ export class RouteScheduler {
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#dueMs !== null && nowMs >= this.#dueMs) this.#recalculate(nowMs);
+    if (this.#dueAtMs !== null && nowMs >= this.#dueAtMs) this.#recalculate(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
-    return this.#dueMs === null ? null : { atMs: this.#dueMs, reason: 'route recalculation' };
+    return this.#dueAtMs === null ? null : { atMs: this.#dueAtMs, reason: 'route recalculation' };
   }
 
   /**
@@ -157,42 +159,42 @@ export class RouteScheduler {
    */
   #broadcastHops(source: PeerName, nowMs: number): readonly PeerName[] {
     const routes = this.#routes;
-    if (routes.knowsBroadcastAll(source)) return routes.broadcastAll(source);
+    if (routes.hasCachedGossipBroadcastHops(source)) return routes.gossipBroadcastHops(source);
     const filled = this.#walkBudgetMs + (nowMs - this.#walkBudgetAtMs) * WALK_SHARE;
     this.#walkBudgetMs = Math.min(WALK_BUDGET_MS, filled);
     this.#walkBudgetAtMs = nowMs;
     if (this.#walkBudgetMs <= 0) {
-      this.#walksRefused++;
+      this.#skippedBroadcastCount++;
       return [];
     }
     const { clock } = this.#deps;
     const startedMs = clock?.nowMs() ?? 0;
-    const hops = routes.broadcastAll(source);
+    const hops = routes.gossipBroadcastHops(source);
     const tookMs = clock ? clock.nowMs() - startedMs : routes.linkCount / WALK_LINKS_PER_MS;
     this.#walkBudgetMs -= tookMs;
     return hops;
   }
 
   #debounceMs(): number {
-    const delayMs = Math.min(this.#routes.cost / COST_PER_DELAY_MS, MAX_DELAY_MS);
+    const delayMs = Math.min(this.#routes.computationSteps / COST_PER_DELAY_MS, MAX_DELAY_MS);
     return Math.max(Math.floor(delayMs), ROUTE_RECALCULATION_DELAY_MS);
   }
 
-  #gapMs(): number {
-    const estimateMs = Math.floor(this.#routes.cost / COST_PER_PAUSE_MS);
+  #minIntervalMs(): number {
+    const estimateMs = Math.floor(this.#routes.computationSteps / COST_PER_PAUSE_MS);
     // If the calculation is cheap, use its estimated duration. The measured duration of such a
     // short calculation mostly reflects other load on the host.
     if (estimateMs < MIN_RECALCULATION_GAP_MS) return estimateMs;
-    return Math.max(estimateMs, Math.ceil(this.#tookMs * PAUSE_PER_WORK));
+    return Math.max(estimateMs, Math.ceil(this.#lastDurationMs * PAUSE_PER_WORK));
   }
 
   #recalculate(nowMs: number): void {
     const { topology, onRecalculated, clock } = this.#deps;
     const startedMs = clock?.nowMs() ?? 0;
-    this.#dueMs = null;
-    this.#lastMs = nowMs;
-    this.#recalculations++;
-    const graphs = this.#reader.read(topology, this.#localPeer);
+    this.#dueAtMs = null;
+    this.#lastRecalculationAtMs = nowMs;
+    this.#recalculationCount++;
+    const graphs = this.#graphBuilder.read(topology, this.#localPeer);
     // Keep the existing routes if no link has changed.
     if (graphs !== this.#graphs) this.#routes = new Routes(graphs, this.#localPeer, this.#routes);
     this.#graphs = graphs;
@@ -201,6 +203,6 @@ export class RouteScheduler {
       unicast: this.#routes.unicast,
       broadcast: this.#routes.broadcast,
     });
-    this.#tookMs = clock ? clock.nowMs() - startedMs : 0;
+    this.#lastDurationMs = clock ? clock.nowMs() - startedMs : 0;
   }
 }

@@ -49,11 +49,11 @@ export class Routes {
   readonly broadcast: ReadonlyMap<PeerName, readonly PeerName[]>;
   readonly #names: readonly PeerName[];
   readonly #indexOf: ReadonlyMap<PeerName, number>;
-  readonly #self: number;
-  readonly #all: AdjacencyGraph;
-  readonly #strict: AdjacencyGraph;
-  /** The cached result of `unicastAll`, or null until it is first needed. */
-  #unicastAll: ReadonlyMap<PeerName, PeerName> | null;
+  readonly #localIndex: number;
+  readonly #allLinks: AdjacencyGraph;
+  readonly #establishedLinks: AdjacencyGraph;
+  /** The cached result of `cachedGossipUnicast`, or null until it is first needed. */
+  #cachedGossipUnicast: ReadonlyMap<PeerName, PeerName> | null;
   /**
    * The intermediate arrays from which `unicast` and `broadcast` were built. The next route
    * calculation compares its own arrays with these, and reuses a table if they are equal.
@@ -65,39 +65,43 @@ export class Routes {
    * millisecond. It grows with the number of links, and with the number of peers times the number
    * of neighbours.
    */
-  readonly cost: number;
+  readonly computationSteps: number;
   /**
    * Cached broadcast hops by source. The size of the map is limited by the number of known peers,
    * because unknown sources are not cached.
    */
-  readonly #broadcastAll = new Map<PeerName, readonly PeerName[]>();
-  #weighted: { readonly names: readonly PeerName[]; readonly weights: Int32Array } | null = null;
+  readonly #cachedGossipBroadcastHops = new Map<PeerName, readonly PeerName[]>();
+  #cachedWeightedNeighbours: {
+    readonly names: readonly PeerName[];
+    readonly weights: Int32Array;
+  } | null = null;
 
   /**
    * Computes the routing tables for data frames, which use only established links.
    * @param last The previous routes. Tables that have not changed are reused from them.
    */
   constructor(
-    { names, indexOf, all, strict }: LinkGraphs,
+    { names, indexOf, allLinks, establishedLinks }: LinkGraphs,
     self: PeerName,
     last: Routes | null = null,
   ) {
     const similar = last !== null && last.#names === names ? last : null;
     this.#names = names;
     this.#indexOf = indexOf;
-    this.#self = indexOf.get(self) ?? UNREACHED;
-    this.#all = all;
-    this.#strict = strict;
+    this.#localIndex = indexOf.get(self) ?? UNREACHED;
+    this.#allLinks = allLinks;
+    this.#establishedLinks = establishedLinks;
     this.peers = similar?.peers ?? new Set(names);
-    this.#strictHops = this.#firstHops(strict);
+    this.#strictHops = this.#firstHops(establishedLinks);
     this.unicast =
       similar !== null && isSame(similar.#strictHops, this.#strictHops)
         ? similar.unicast
         : this.#unicastTable(this.#strictHops);
     // Usually all links are established, in which case both unicast tables are identical.
-    this.#unicastAll = strict.targets.length === all.targets.length ? this.unicast : null;
-    const neighbours = Int32Array.from(this.#neighbours(strict));
-    this.#strictMissed = [neighbours, ...this.#findMissed(strict, neighbours)];
+    this.#cachedGossipUnicast =
+      establishedLinks.edgeTargets.length === allLinks.edgeTargets.length ? this.unicast : null;
+    const neighbours = Int32Array.from(this.#neighbours(establishedLinks));
+    this.#strictMissed = [neighbours, ...this.#findMissed(establishedLinks, neighbours)];
     const missed = this.#strictMissed;
     this.broadcast =
       similar !== null &&
@@ -105,41 +109,43 @@ export class Routes {
       similar.#strictMissed.every((before, i) => isSame(before, missed[i]))
         ? similar.broadcast
         : this.#strictBroadcastTable();
-    this.cost = all.targets.length + (names.length * neighbours.length) / 2;
+    this.computationSteps = allLinks.edgeTargets.length + (names.length * neighbours.length) / 2;
   }
 
   /**
    * Maps each destination peer to the next hop for gossip, which may also use links that are not
    * established yet. There is no entry for this router itself.
    */
-  get unicastAll(): ReadonlyMap<PeerName, PeerName> {
-    this.#unicastAll ??= this.#unicastTable(this.#firstHops(this.#all));
-    return this.#unicastAll;
+  get gossipUnicast(): ReadonlyMap<PeerName, PeerName> {
+    this.#cachedGossipUnicast ??= this.#unicastTable(this.#firstHops(this.#allLinks));
+    return this.#cachedGossipUnicast;
   }
 
-  /** The number of links between known peers, which bounds the cost of `broadcastAll`. */
+  /** The number of links between known peers, which bounds the cost of `cachedGossipBroadcastHops`. */
   get linkCount(): number {
-    return this.#all.targets.length;
+    return this.#allLinks.edgeTargets.length;
   }
 
-  /** Returns true if `broadcastAll` can answer for this source without a graph traversal. */
-  knowsBroadcastAll(source: PeerName): boolean {
-    return this.#broadcastAll.has(source) || !this.#indexOf.has(source);
+  /** Returns true if `cachedGossipBroadcastHops` can answer for this source without a graph traversal. */
+  hasCachedGossipBroadcastHops(source: PeerName): boolean {
+    return this.#cachedGossipBroadcastHops.has(source) || !this.#indexOf.has(source);
   }
 
   /**
    * Returns the neighbours to which this router forwards gossip broadcasts from `source`. Links
    * that are not established yet are also used. The list is empty if the source is unknown.
    */
-  broadcastAll(source: PeerName): readonly PeerName[] {
-    const known = this.#broadcastAll.get(source);
+  gossipBroadcastHops(source: PeerName): readonly PeerName[] {
+    const known = this.#cachedGossipBroadcastHops.get(source);
     if (known !== undefined) return known;
     const start = this.#indexOf.get(source);
-    if (start === undefined || this.#self === UNREACHED) return [];
-    const { met, firstHop } = walk(this.#all, this.#names.length, start, this.#self);
-    const hops = met ? this.#neighbours(this.#all).filter((r) => firstHop[r] === UNREACHED) : [];
+    if (start === undefined || this.#localIndex === UNREACHED) return [];
+    const { met, firstHop } = walk(this.#allLinks, this.#names.length, start, this.#localIndex);
+    const hops = met
+      ? this.#neighbours(this.#allLinks).filter((r) => firstHop[r] === UNREACHED)
+      : [];
     const names = hops.map((index) => this.#names[index] as PeerName);
-    this.#broadcastAll.set(source, names);
+    this.#cachedGossipBroadcastHops.set(source, names);
     return names;
   }
 
@@ -147,17 +153,23 @@ export class Routes {
    * Returns the next hop for each peer that receives broadcasts from `source` through this router,
    * over established links. This takes about 1.5 ms with 1,000 hosts.
    */
-  branches(source: PeerName): ReadonlyMap<PeerName, PeerName> {
+  broadcastBranches(source: PeerName): ReadonlyMap<PeerName, PeerName> {
     const start = this.#indexOf.get(source);
-    if (start === undefined || this.#self === UNREACHED) return new Map();
-    const { firstHop } = walk(this.#strict, this.#names.length, start, UNREACHED, this.#self);
+    if (start === undefined || this.#localIndex === UNREACHED) return new Map();
+    const { firstHop } = walk(
+      this.#establishedLinks,
+      this.#names.length,
+      start,
+      UNREACHED,
+      this.#localIndex,
+    );
     return this.#unicastTable(firstHop.map((hop) => (hop === start ? UNREACHED : hop)));
   }
 
   /** Returns the number of neighbours that `randomNeighbours` selects. */
   randomNeighbourCount(except: PeerName | null): number {
     const { names } = this.#weightedNeighbours();
-    return this.#needed(names.length - (except !== null && names.includes(except) ? 1 : 0));
+    return this.#gossipFanout(names.length - (except !== null && names.includes(except) ? 1 : 0));
   }
 
   /**
@@ -183,29 +195,34 @@ export class Routes {
     return picked;
   }
 
-  #needed(candidates: number): number {
-    return Math.floor(Math.min(2 * Math.log2(this.unicastAll.size + 1), candidates));
+  #gossipFanout(candidates: number): number {
+    return Math.floor(Math.min(2 * Math.log2(this.gossipUnicast.size + 1), candidates));
   }
 
   /** Returns all next hops, each with the number of destinations that are routed through it. */
   #weightedNeighbours(): { readonly names: readonly PeerName[]; readonly weights: Int32Array } {
-    if (this.#weighted === null) {
+    if (this.#cachedWeightedNeighbours === null) {
       const counts = new Map<PeerName, number>();
-      for (const hop of this.unicastAll.values()) counts.set(hop, (counts.get(hop) ?? 0) + 1);
-      this.#weighted = { names: [...counts.keys()], weights: Int32Array.from(counts.values()) };
+      for (const hop of this.gossipUnicast.values()) counts.set(hop, (counts.get(hop) ?? 0) + 1);
+      this.#cachedWeightedNeighbours = {
+        names: [...counts.keys()],
+        weights: Int32Array.from(counts.values()),
+      };
     }
-    return this.#weighted;
+    return this.#cachedWeightedNeighbours;
   }
 
   #neighbours(graph: AdjacencyGraph): number[] {
-    if (this.#self === UNREACHED) return [];
-    const { starts, targets } = graph;
-    return [...targets.subarray(starts[this.#self], starts[this.#self + 1])];
+    if (this.#localIndex === UNREACHED) return [];
+    const { edgeOffsets, edgeTargets } = graph;
+    return [
+      ...edgeTargets.subarray(edgeOffsets[this.#localIndex], edgeOffsets[this.#localIndex + 1]),
+    ];
   }
 
   #firstHops(graph: AdjacencyGraph): Int32Array {
-    if (this.#self === UNREACHED) return NO_INDEXES;
-    return walk(graph, this.#names.length, this.#self, UNREACHED).firstHop;
+    if (this.#localIndex === UNREACHED) return NO_INDEXES;
+    return walk(graph, this.#names.length, this.#localIndex, UNREACHED).firstHop;
   }
 
   #unicastTable(firstHop: Int32Array): ReadonlyMap<PeerName, PeerName> {
@@ -213,7 +230,7 @@ export class Routes {
     const names = this.#names;
     for (let index = 0; index < firstHop.length; index++) {
       const hop = firstHop[index] as number;
-      if (hop === UNREACHED || index === this.#self) continue;
+      if (hop === UNREACHED || index === this.#localIndex) continue;
       table.set(names[index] as PeerName, names[hop] as PeerName);
     }
     return table;
@@ -238,11 +255,11 @@ export class Routes {
   #findMissed(graph: AdjacencyGraph, neighbours: Int32Array): Int32Array[] {
     const count = this.#names.length;
     if (neighbours.length === 0) return [];
-    const levels = levelsFrom(graph, count, this.#self);
+    const levels = levelsFrom(graph, count, this.#localIndex);
     const groups: Int32Array[] = [];
     for (let at = 0; at < neighbours.length; at += NEIGHBOURS_AT_ONCE) {
       const some = [...neighbours.subarray(at, at + NEIGHBOURS_AT_ONCE)];
-      const starts = some.map((r) => [r, ...lowerNeighbours(graph, r, this.#self)]);
+      const starts = some.map((r) => [r, ...lowerNeighbours(graph, r, this.#localIndex)]);
       const missedBy = new Int32Array(count);
       searchTogether(graph, count, starts, levels, (source, missed) => {
         missedBy[source] = missed;
@@ -306,7 +323,7 @@ function walk(
   stop: number,
   root: number = start,
 ): { readonly met: boolean; readonly firstHop: Int32Array } {
-  const { starts, targets } = graph;
+  const { edgeOffsets, edgeTargets } = graph;
   const firstHop = new Int32Array(count).fill(UNREACHED);
   const queue = new Int32Array(count);
   firstHop[start] = start;
@@ -319,9 +336,9 @@ function walk(
     for (let at = levelStart; at < levelEnd; at++) {
       const current = queue[at] as number;
       if (current === stop) return { met: true, firstHop };
-      const end = starts[current + 1] as number;
-      for (let edge = starts[current] as number; edge < end; edge++) {
-        const target = targets[edge] as number;
+      const end = edgeOffsets[current + 1] as number;
+      for (let edge = edgeOffsets[current] as number; edge < end; edge++) {
+        const target = edgeTargets[edge] as number;
         if (firstHop[target] !== UNREACHED) continue;
         firstHop[target] = current === root ? target : (firstHop[current] as number);
         queue[length++] = target;
@@ -335,7 +352,7 @@ function walk(
 
 /** Groups peers by their distance from `start`. Element d holds the peers at distance d. */
 function levelsFrom(graph: AdjacencyGraph, count: number, start: number): readonly Int32Array[] {
-  const { starts, targets } = graph;
+  const { edgeOffsets, edgeTargets } = graph;
   const reached = new Uint8Array(count);
   const queue = new Int32Array(count);
   const levels: Int32Array[] = [];
@@ -346,8 +363,12 @@ function levelsFrom(graph: AdjacencyGraph, count: number, start: number): readon
     let length = end;
     for (let at = from; at < end && length < count; at++) {
       const current = queue[at] as number;
-      for (let edge = starts[current] as number; edge < (starts[current + 1] as number); edge++) {
-        const target = targets[edge] as number;
+      for (
+        let edge = edgeOffsets[current] as number;
+        edge < (edgeOffsets[current + 1] as number);
+        edge++
+      ) {
+        const target = edgeTargets[edge] as number;
         if (reached[target] === 1) continue;
         reached[target] = 1;
         queue[length++] = target;
@@ -367,7 +388,7 @@ function levelsFrom(graph: AdjacencyGraph, count: number, start: number): readon
  *   did not reach that peer within d steps.
  */
 function searchTogether(
-  { starts, targets }: AdjacencyGraph,
+  { edgeOffsets, edgeTargets }: AdjacencyGraph,
   count: number,
   searches: readonly (readonly number[])[],
   levels: readonly Int32Array[],
@@ -403,8 +424,12 @@ function searchTogether(
       const bits = fresh[peer] as number;
       fresh[peer] = 0;
       if (complete === count) continue;
-      for (let edge = starts[peer] as number; edge < (starts[peer + 1] as number); edge++) {
-        const target = targets[edge] as number;
+      for (
+        let edge = edgeOffsets[peer] as number;
+        edge < (edgeOffsets[peer + 1] as number);
+        edge++
+      ) {
+        const target = edgeTargets[edge] as number;
         const newBits = bits & ~(reached[target] as number);
         if (newBits === 0) continue;
         const before = coming[target] as number;
@@ -419,10 +444,10 @@ function searchTogether(
 
 /** Returns the neighbours of `peer` whose index is lower than `limit`. */
 function lowerNeighbours(graph: AdjacencyGraph, peer: number, limit: number): number[] {
-  const { starts, targets } = graph;
+  const { edgeOffsets, edgeTargets } = graph;
   const lower: number[] = [];
-  for (let edge = starts[peer] as number; edge < (starts[peer + 1] as number); edge++) {
-    const target = targets[edge] as number;
+  for (let edge = edgeOffsets[peer] as number; edge < (edgeOffsets[peer + 1] as number); edge++) {
+    const target = edgeTargets[edge] as number;
     if (target < limit) lower.push(target);
   }
   return lower;

@@ -16,7 +16,7 @@ export const SHORT_ID_COUNT = 4096;
 /** Number of random draws to try before falling back to listing all free IDs. */
 const RANDOM_DRAWS = 10;
 
-interface Claimants {
+interface ShortIdClaimants {
   /** The current owner, or null if the ID had an owner but is now free. */
   owner: PeerName | null;
   /**
@@ -32,7 +32,7 @@ function isUsableShortId(shortId: number | null): shortId is number {
 
 export class ShortIdRegistry {
   /** The peers that announce each ID. The map holds at most SHORT_ID_COUNT entries. */
-  readonly #claimants = new Map<number, Claimants>();
+  readonly #claimants = new Map<number, ShortIdClaimants>();
   /** The cached result of `owners`, or null if it must be recomputed. */
   #owners: ReadonlyMap<PeerName, number> | null = null;
 
@@ -114,7 +114,7 @@ export class ShortIdRegistry {
   }
 
   /** Returns a random unowned ID, or null if all 4096 are taken. */
-  choose(random: Random): number | null {
+  chooseUnused(random: Random): number | null {
     for (let i = 0; i < RANDOM_DRAWS; i++) {
       const drawn = randomIntBelow(random, SHORT_ID_COUNT);
       if (this.ownerOf(drawn) === null) return drawn;

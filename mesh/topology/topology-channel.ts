@@ -75,7 +75,7 @@ class TopologyUpdate implements GossipData {
     this.#receivedFrom = receivedFrom;
   }
 
-  newTo(neighbour: PeerName): GossipData | null {
+  filterForNeighbour(neighbour: PeerName): GossipData | null {
     const names = [...this.#names].filter((name) => !this.#receivedFrom.get(name)?.has(neighbour));
     if (names.length === this.#names.size) return this;
     return names.length === 0
@@ -89,7 +89,7 @@ class TopologyUpdate implements GossipData {
     return isLarge || this.#topology.countNew(this.#names) > MAX_NEW_PEERS;
   }
 
-  *encodeShort(): Iterable<Uint8Array> {
+  *encodeCompact(): Iterable<Uint8Array> {
     const names = this.#names.values();
     for (;;) {
       const options = { maxBytes: TOPOLOGY_UPDATE_CHUNK_BYTES, isEarly: this.isEarly };
@@ -108,19 +108,19 @@ class TopologyUpdate implements GossipData {
     const topology = this.#topology;
     const { revision } = topology;
     if (this.#encodedRevision !== revision) {
-      const batches = topology.batches(this.#names, MAX_MESSAGE_BYTES);
+      const batches = topology.splitIntoBatches(this.#names, MAX_MESSAGE_BYTES);
       const first = batches.next();
       const second = batches.next();
-      if (!second.done) return this.#pieces();
+      if (!second.done) return this.#encodeChunks();
       this.#encoded = first.done ? [] : [topology.encode(first.value)];
       this.#encodedRevision = revision;
     }
     return this.#encoded;
   }
 
-  *#pieces(): Iterable<Uint8Array> {
+  *#encodeChunks(): Iterable<Uint8Array> {
     const topology = this.#topology;
-    for (const names of topology.batches(this.#names, PIECE_BYTES)) {
+    for (const names of topology.splitIntoBatches(this.#names, PIECE_BYTES)) {
       const payload = topology.encode(names);
       if (payload.length > 0) yield payload;
     }
@@ -148,7 +148,7 @@ class TopologyUpdate implements GossipData {
     return this;
   }
 
-  get heldBytes(): number {
+  get bufferedBytes(): number {
     return this.#names.size * BYTES_PER_NAME;
   }
 }
@@ -164,17 +164,17 @@ export interface TopologyChannelDeps {
 
 export class TopologyChannel implements GossipChannel {
   readonly name = TOPOLOGY_CHANNEL;
-  readonly startsOwnComparison = true;
+  readonly startsOwnDigestSync = true;
   /**
    * Lets neighbours compare their topologies efficiently. There is one digest for each peer's
    * entry.
    */
-  readonly parts: DigestSyncState;
+  readonly digestSync: DigestSyncState;
   readonly #deps: TopologyChannelDeps;
 
   constructor(deps: TopologyChannelDeps) {
     this.#deps = deps;
-    this.parts = {
+    this.digestSync = {
       digests: () => deps.topology.digests(),
       stateOf: (keys) => {
         const { peers } = deps.topology;
@@ -204,7 +204,7 @@ export class TopologyChannel implements GossipChannel {
     return update;
   }
 
-  cut(payload: Uint8Array): Iterable<Uint8Array> {
+  splitPayload(payload: Uint8Array): Iterable<Uint8Array> {
     // Updates in the compact encoding are already small enough. In a gob update, each peer is
     // encoded as a pair of values: a summary and a list of links. Split the update only between
     // pairs.
@@ -229,7 +229,7 @@ export class TopologyChannel implements GossipChannel {
    * @throws {DecodeError} If the update is invalid.
    */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
-    return this.deltaUpdate(this.#apply(payload, source, nowMs).received);
+    return this.deltaUpdate(this.#apply(payload, source, nowMs).receivedPeers);
   }
 
   /**

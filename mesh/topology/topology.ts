@@ -3,7 +3,7 @@
  * recalculation, gossip about the local entry, garbage collection and dialling.
  * Source: docs/reference/wire-protocol.md 3.12, 3.13, 6 and 7.
  *
- *   linkAdded ─> linkEstablished ─> linkRemoved      our own links, one per neighbour
+ *   addLink ─> setLinkEstablished ─> removeLink      our own links, one per neighbour
  *   channel                                          gossip about the links of other peers
  *
  * Changes arrive in bursts, so most of this work is debounced.
@@ -92,7 +92,7 @@ export interface NewNeighbourLink {
    * connection uses IPv6, this address is published too, so that IPv4-only peers can dial the
    * neighbour.
    */
-  readonly ipv4: Ip | null;
+  readonly publicIpv4: Ip | null;
   /** Whether the neighbour supports digest comparison (see gossip/digest-sync.ts). */
   readonly comparesDigests: boolean;
 }
@@ -107,7 +107,10 @@ export type TopologyEvent =
    * either left over from before this router restarted, or comes from another host with the same
    * name.
    */
-  | { readonly type: 'rival-seen'; readonly rival: NonNullable<TopologyUpdateResult['rival']> }
+  | {
+      readonly type: 'rival-seen';
+      readonly rival: NonNullable<TopologyUpdateResult['conflictingOwnEntry']>;
+    }
   /** A peer has been removed from the table because it is no longer reachable. */
   | { readonly type: 'peer-removed'; readonly peer: PeerName };
 
@@ -118,7 +121,7 @@ export interface TopologyDeps extends PeerTableDeps {
 
 export class Topology {
   /** Returns true while further chunks of a large update are waiting to be processed. */
-  awaitsMore: () => boolean = () => false;
+  hasUnprocessedChunks: () => boolean = () => false;
   /** The peer table. Other classes may read it but must not modify it. */
   readonly table: PeerTable;
   readonly routes: RouteScheduler;
@@ -132,7 +135,7 @@ export class Topology {
    * that already have the current version. The size of the map is limited by the number of peers
    * times the number of neighbours.
    */
-  #changed = new Map<PeerName, Set<PeerName>>();
+  #entriesToAnnounce = new Map<PeerName, Set<PeerName>>();
   #updateAtMs: number | null = null;
   /** The time at which the local entry is next announced, or null if it is unchanged. */
   #localAnnouncementAtMs: number | null = null;
@@ -152,23 +155,23 @@ export class Topology {
    * relayed yet, because the peer will soon announce the entry itself (see EARLY_MS). The size of
    * the set is limited by the number of known peers.
    */
-  readonly #early = new Set<PeerName>();
+  readonly #peersSentInAdvance = new Set<PeerName>();
   #earlyAtMs: number | null = null;
   /**
    * Peers whose complete topology entry must be requested, because a delta could not be applied.
    * Each value is the neighbour to ask. The size of the map is limited by the number of known
    * peers.
    */
-  readonly #missing = new Map<PeerName, PeerName>();
+  readonly #peersNeedingFullEntry = new Map<PeerName, PeerName>();
   /**
    * Peers that are known only from other peers' links. Their entries are requested if they do not
    * arrive soon. Each value is the neighbour to ask. The size of the map is limited by the number
    * of known peers.
    */
-  readonly #linked = new Map<PeerName, PeerName>();
+  readonly #peersKnownOnlyFromLinks = new Map<PeerName, PeerName>();
   #fetchAtMs: number | null = null;
-  #collectAtMs: number | null = null;
-  #collectedMs = Number.NEGATIVE_INFINITY;
+  #garbageCollectionAtMs: number | null = null;
+  #lastGarbageCollectionAtMs = Number.NEGATIVE_INFINITY;
   #forgetAtMs: number | null = null;
   #incompleteSinceMs: number | null = null;
 
@@ -192,7 +195,7 @@ export class Topology {
       onEvent({ type: 'forwarding-changed', tables: sent });
     };
     this.routes = new RouteScheduler(
-      { localPeer: options.self.name },
+      { localPeer: options.localPeer.name },
       { topology: table, random, clock, onRecalculated },
     );
     this.#channel = new TopologyChannel({
@@ -208,7 +211,7 @@ export class Topology {
   start(sender: TopologyGossipSender, nowMs: number): void {
     this.#sender = sender;
     // The data path needs tables that contain this router before any peer joins.
-    this.routes.request(nowMs);
+    this.routes.requestRecalculation(nowMs);
   }
 
   /**
@@ -216,21 +219,21 @@ export class Topology {
    * the complete state of all gossip channels.
    *
    * If a new connection replaces an existing one to the same neighbour, call this method again
-   * without calling `linkRemoved` first.
+   * without calling `removeLink` first.
    * @throws {ProtocolError} With code `too-many-peers`. The topology is unchanged in that case.
    */
-  linkAdded(link: NewNeighbourLink, nowMs: number): boolean {
+  addLink(link: NewNeighbourLink, nowMs: number): boolean {
     const { name, nickname, uid, shortId, outbound, comparesDigests } = link;
     const replaces = this.table.self.connections.has(name);
     // A neighbour that had no route until now needs the complete gossip state. If up-to-date routes
     // are not available, assume that it had no route.
-    const routes = comparesDigests ? this.routes.routes : this.routes.current(nowMs);
+    const routes = comparesDigests ? this.routes.routes : this.routes.upToDateRoutes(nowMs);
     const hadRoute = !replaces && routes?.unicast.has(name) === true;
-    const { restarted } = this.table.introduce(name, nickname, uid, shortId);
-    const address = toLinkAddress(link.remoteTcpAddr, outbound, link.ipv4);
+    const { hasRestarted } = this.table.addFromHandshake(name, nickname, uid, shortId);
+    const address = toLinkAddress(link.remoteTcpAddr, outbound, link.publicIpv4);
     this.table.addConnection({ remotePeer: name, ...address });
-    this.#linksChanged([name], nowMs);
-    const needsFullState = restarted || !hadRoute;
+    this.#handleLinksChanged([name], nowMs);
+    const needsFullState = hasRestarted || !hadRoute;
     if (comparesDigests && needsFullState) {
       this.#pendingComparisons.set(
         name,
@@ -241,11 +244,11 @@ export class Topology {
   }
 
   /** Records whether an overlay transport currently carries data to and from the neighbour. */
-  linkEstablished(name: PeerName, works: boolean, nowMs: number): void {
+  setLinkEstablished(name: PeerName, works: boolean, nowMs: number): void {
     if (!this.table.setEstablished(name, works)) return;
-    this.#linksChanged([], nowMs);
+    this.#handleLinksChanged([], nowMs);
     // A link is only used once both ends report it, so notify the neighbour immediately.
-    if (works) this.#sender?.neighbour(name, this.#channel.earlyUpdate());
+    if (works) this.#sender?.sendToNeighbour(name, this.#channel.earlyUpdate());
     else {
       // Announce the loss quickly. The neighbour may keep sending on the dead link until the update
       // reaches it.
@@ -258,12 +261,12 @@ export class Topology {
   }
 
   /** Removes the link to a neighbour whose connection has closed without being replaced. */
-  linkRemoved(name: PeerName, nowMs: number): void {
+  removeLink(name: PeerName, nowMs: number): void {
     this.#pendingComparisons.delete(name);
     if (!this.table.removeConnection(name)) return;
-    this.#linksChanged([], nowMs);
-    if (this.#mayCollect(nowMs)) this.#collectGarbage(nowMs);
-    else this.#collectAtMs ??= nowMs + COLLECTION_DELAY_MS;
+    this.#handleLinksChanged([], nowMs);
+    if (this.#mayCollectGarbage(nowMs)) this.#collectGarbage(nowMs);
+    else this.#garbageCollectionAtMs ??= nowMs + COLLECTION_DELAY_MS;
   }
 
   rename(nickname: string, nowMs: number): void {
@@ -276,52 +279,53 @@ export class Topology {
    * been removed from the network, to overwrite any entry that the removed host may have forged for
    * this router.
    */
-  repeatSelf(nowMs: number): void {
-    this.table.repeat();
+  republishOwnEntry(nowMs: number): void {
+    this.table.republishOwnEntry();
     this.#scheduleAnnouncement([], nowMs);
   }
 
   /** Announces a new UID after this VM has been cloned while running. */
-  renewSelf(nowMs: number): void {
-    this.table.renew();
+  renewUid(nowMs: number): void {
+    this.table.renewUid();
     this.#scheduleAnnouncement([], nowMs);
   }
 
   /** Schedules a digest comparison with all neighbours, in case they have missed updates. */
-  compareSoon(nowMs: number): void {
+  scheduleDigestSync(nowMs: number): void {
     this.#settleAtMs ??= nowMs + SETTLE_DELAY_MS;
   }
 
   handleTimeout(nowMs: number): void {
     const isComplete = !this.#isIncomplete(nowMs);
-    if (isComplete && nowMs >= (this.#collectAtMs ?? Infinity)) this.#collectGarbage(nowMs);
+    if (isComplete && nowMs >= (this.#garbageCollectionAtMs ?? Infinity))
+      this.#collectGarbage(nowMs);
     // Remove unreachable peers before sending any topology update. Otherwise neighbours would keep
     // announcing dead hosts to each other.
     const isSending = nowMs >= (this.#updateAtMs ?? Infinity) || nowMs >= this.#comparisonAtMs();
-    if (isComplete && isSending && this.table.mayHaveGarbage && this.#mayCollect(nowMs)) {
+    if (isComplete && isSending && this.table.mayHaveGarbage && this.#mayCollectGarbage(nowMs)) {
       this.#collectGarbage(nowMs);
     }
     if (this.#updateAtMs !== null && nowMs >= this.#updateAtMs) this.#sendUpdates(nowMs);
     if (this.#earlyAtMs !== null && nowMs >= this.#earlyAtMs) {
       this.#earlyAtMs = null;
-      this.#relay([...this.#early], nowMs);
+      this.#relayEntries([...this.#peersSentInAdvance], nowMs);
     }
     this.#compareWithNewNeighbours(nowMs);
     if (this.#settleAtMs !== null && nowMs >= this.#settleAtMs) {
       this.#settleAtMs = null;
-      this.#sender?.compare(null);
+      this.#sender?.compareDigests(null);
     }
     if (this.#fetchAtMs !== null && nowMs >= this.#fetchAtMs) this.#fetchMissing();
     if (this.#forgetAtMs !== null && nowMs >= this.#forgetAtMs) {
       this.#forgetAtMs = null;
-      this.table.forgetPremature();
+      this.table.discardUnlinkedEntries();
     }
     this.routes.handleTimeout(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
     const update = wakeUp(this.#updateAtMs, 'topology update');
-    const collection = wakeUp(this.#collectAtMs, 'garbage collection');
+    const collection = wakeUp(this.#garbageCollectionAtMs, 'garbage collection');
     const fetch = wakeUp(this.#fetchAtMs, 'fetch missing topology entries');
     const compareAtMs = this.#comparisonAtMs();
     const settle = wakeUp(compareAtMs === Infinity ? null : compareAtMs, 'topology comparison');
@@ -338,14 +342,14 @@ export class Topology {
    * Schedules a route recalculation and a topology announcement after a local link change.
    * @param others Peers whose topology entries are announced together with the local entry.
    */
-  #linksChanged(others: readonly PeerName[], nowMs: number): void {
-    this.routes.request(nowMs);
+  #handleLinksChanged(others: readonly PeerName[], nowMs: number): void {
+    this.routes.requestRecalculation(nowMs);
     this.#scheduleAnnouncement(others, nowMs);
   }
 
   #scheduleAnnouncement(others: readonly PeerName[], nowMs: number): void {
     for (const name of [this.table.self.name, ...others]) {
-      this.#changed.set(name, new Set());
+      this.#entriesToAnnounce.set(name, new Set());
     }
     this.#localAnnouncementAtMs ??= nowMs + TOPOLOGY_ANNOUNCEMENT_DELAY_MS;
     this.#updateAtMs ??= this.#localAnnouncementAtMs;
@@ -356,7 +360,7 @@ export class Topology {
       .filter(([, atMs]) => nowMs >= atMs)
       .map(([name]) => name);
     for (const name of due) this.#pendingComparisons.delete(name);
-    if (due.length > 0) this.#sender?.compare(due);
+    if (due.length > 0) this.#sender?.compareDigests(due);
   }
 
   #sendUpdates(nowMs: number): void {
@@ -365,42 +369,53 @@ export class Topology {
     if (isOwnDue) this.#localAnnouncementAtMs = null;
     this.#updateAtMs = this.#localAnnouncementAtMs;
     this.#isRelaying = false;
-    const known = [...this.#changed.keys()].filter((name) => this.table.peers.has(name));
+    const known = [...this.#entriesToAnnounce.keys()].filter((name) => this.table.peers.has(name));
     const names = new Set(known);
     if (!isOwnDue) names.delete(self);
     this.table.noteAnnounced(names, nowMs);
-    const updates = this.#channel.deltaUpdate(names, this.#changed);
-    this.#changed = isOwnDue ? new Map() : new Map([[self, new Set()]]);
+    const updates = this.#channel.deltaUpdate(names, this.#entriesToAnnounce);
+    this.#entriesToAnnounce = isOwnDue ? new Map() : new Map([[self, new Set()]]);
     if (updates === null) return;
-    if (updates.isBulk === true) this.compareSoon(nowMs);
+    if (updates.isBulk === true) this.scheduleDigestSync(nowMs);
     this.#sender?.spreadLimited(updates, BULK_NEIGHBOURS);
   }
 
   /** Schedules the follow-up work after a received update has been merged into the table. */
   #handleUpdate(result: TopologyUpdateResult, sender: PeerName, nowMs: number): void {
-    const { improved, selfChanged, missing, linked, shared, early } = result;
-    for (const name of missing) this.#missing.set(name, sender);
-    for (const name of linked) this.#linked.set(name, sender);
-    if (missing.size + linked.size > 0) this.#fetchAtMs ??= nowMs + RELAY_DELAY_MS;
-    const updates = [...improved].filter((name) => !early.has(name));
-    for (const name of shared) if (!early.has(name) && this.#early.has(name)) updates.push(name);
-    for (const name of improved) if (early.has(name)) this.#early.add(name);
-    if (this.#early.size > 0) this.#earlyAtMs ??= nowMs + EARLY_MS;
-    this.#relay(updates, nowMs);
-    if (improved.size > 0) {
+    const {
+      updatedPeers,
+      hasOwnEntryChanged,
+      peersNeedingFullEntry,
+      peersKnownOnlyFromLinks,
+      peersWithSameVersion,
+      peersSentInAdvance,
+    } = result;
+    for (const name of peersNeedingFullEntry) this.#peersNeedingFullEntry.set(name, sender);
+    for (const name of peersKnownOnlyFromLinks) this.#peersKnownOnlyFromLinks.set(name, sender);
+    if (peersNeedingFullEntry.size + peersKnownOnlyFromLinks.size > 0)
+      this.#fetchAtMs ??= nowMs + RELAY_DELAY_MS;
+    const updates = [...updatedPeers].filter((name) => !peersSentInAdvance.has(name));
+    for (const name of peersWithSameVersion)
+      if (!peersSentInAdvance.has(name) && this.#peersSentInAdvance.has(name)) updates.push(name);
+    for (const name of updatedPeers)
+      if (peersSentInAdvance.has(name)) this.#peersSentInAdvance.add(name);
+    if (this.#peersSentInAdvance.size > 0) this.#earlyAtMs ??= nowMs + EARLY_MS;
+    this.#relayEntries(updates, nowMs);
+    if (updatedPeers.size > 0) {
       this.#deps.onEvent({ type: 'addresses-learnt' });
-      this.routes.request(nowMs, this.#confirmsLocalLink(improved));
+      this.routes.requestRecalculation(nowMs, this.#confirmsLocalLink(updatedPeers));
     }
-    for (const name of shared) this.#changed.get(name)?.add(sender);
-    if (selfChanged) this.#scheduleAnnouncement([], nowMs);
-    if (result.rival !== null) this.#deps.onEvent({ type: 'rival-seen', rival: result.rival });
-    this.#collectAtMs ??= nowMs + COLLECTION_DELAY_MS;
+    for (const name of peersWithSameVersion) this.#entriesToAnnounce.get(name)?.add(sender);
+    if (hasOwnEntryChanged) this.#scheduleAnnouncement([], nowMs);
+    if (result.conflictingOwnEntry !== null)
+      this.#deps.onEvent({ type: 'rival-seen', rival: result.conflictingOwnEntry });
+    this.#garbageCollectionAtMs ??= nowMs + COLLECTION_DELAY_MS;
   }
 
-  #relay(names: Iterable<PeerName>, nowMs: number): void {
+  #relayEntries(names: Iterable<PeerName>, nowMs: number): void {
     for (const name of names) {
-      this.#early.delete(name);
-      this.#changed.set(name, new Set());
+      this.#peersSentInAdvance.delete(name);
+      this.#entriesToAnnounce.set(name, new Set());
       if (this.#isRelaying) continue;
       this.#isRelaying = true;
       // Add jitter, so that two neighbours do not send each other the same update simultaneously.
@@ -431,24 +446,24 @@ export class Topology {
    */
   #fetchMissing(): void {
     this.#fetchAtMs = null;
-    for (const [name, from] of this.#linked) {
-      if (this.table.peers.get(name)?.version === 0n) this.#missing.set(name, from);
+    for (const [name, from] of this.#peersKnownOnlyFromLinks) {
+      if (this.table.peers.get(name)?.version === 0n) this.#peersNeedingFullEntry.set(name, from);
     }
-    this.#linked.clear();
-    for (const neighbour of new Set(this.#missing.values())) {
-      const names = [...this.#missing].filter(([, from]) => from === neighbour);
-      this.#sender?.fetch(neighbour, new Set(names.map(([name]) => name)));
+    this.#peersKnownOnlyFromLinks.clear();
+    for (const neighbour of new Set(this.#peersNeedingFullEntry.values())) {
+      const names = [...this.#peersNeedingFullEntry].filter(([, from]) => from === neighbour);
+      this.#sender?.requestStateParts(neighbour, new Set(names.map(([name]) => name)));
     }
-    this.#missing.clear();
+    this.#peersNeedingFullEntry.clear();
   }
 
   /**
    * Returns whether enough time has passed since the last garbage collection. The pause is only
    * significant in very large topologies.
    */
-  #mayCollect(nowMs: number): boolean {
+  #mayCollectGarbage(nowMs: number): boolean {
     const pauseMs = Math.floor(this.routes.routes.linkCount / LINKS_PER_COLLECTION_PAUSE_MS);
-    return nowMs - this.#collectedMs >= pauseMs;
+    return nowMs - this.#lastGarbageCollectionAtMs >= pauseMs;
   }
 
   /**
@@ -464,19 +479,21 @@ export class Topology {
    * time, because the rest of the update may contain links to them.
    */
   #isIncomplete(nowMs: number): boolean {
-    this.#incompleteSinceMs = this.awaitsMore() ? (this.#incompleteSinceMs ?? nowMs) : null;
+    this.#incompleteSinceMs = this.hasUnprocessedChunks()
+      ? (this.#incompleteSinceMs ?? nowMs)
+      : null;
     return nowMs - (this.#incompleteSinceMs ?? -Infinity) < MAX_COLLECTION_DELAY_MS;
   }
 
   /** Removes peers that are no longer reachable over any links. */
   #collectGarbage(nowMs: number): void {
-    this.#collectAtMs = null;
-    this.#collectedMs = nowMs;
-    const { removed, selfChanged } = this.table.collectGarbage();
-    if (selfChanged) this.#scheduleAnnouncement([], nowMs);
+    this.#garbageCollectionAtMs = null;
+    this.#lastGarbageCollectionAtMs = nowMs;
+    const { removed, hasOwnEntryChanged } = this.table.collectGarbage();
+    if (hasOwnEntryChanged) this.#scheduleAnnouncement([], nowMs);
     if (removed.length === 0) return;
     this.#forgetAtMs ??= nowMs + PREMATURE_MS;
-    this.routes.request(nowMs);
+    this.routes.requestRecalculation(nowMs);
     for (const peer of removed) this.#deps.onEvent({ type: 'peer-removed', peer });
   }
 }

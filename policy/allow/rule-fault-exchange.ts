@@ -65,7 +65,7 @@ export class RuleFaultExchange {
     const hosts = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =
         name === topology.self.name ? this.#publishedFault : this.#remoteFaults.get(name);
-      const fault = records.isOrigin(name) ? published?.text : 'Weave Net 2';
+      const fault = records.publishesRecords(name) ? published?.text : 'Weave Net 2';
       return fault ? `${nickname} (${fault})` : [];
     });
     return hosts.sort();

@@ -30,7 +30,7 @@ import {
 } from '../../core/http/io/route-helpers.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
-import type { MemberService } from '../../membership/index.js';
+import type { RemovalAndRotationService } from '../../membership/index.js';
 import type { PeerCommands } from './peer-commands.js';
 
 const renameRequest = z.strictObject({
@@ -113,14 +113,14 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
 }
 
 export const createMemberApiRoutes = (
-  members: Pick<MemberService, 'change'>,
+  members: Pick<RemovalAndRotationService, 'changeMembers'>,
   rename: (request: RenameHostRequest) => RenameHostReply,
 ): Route[] => [
   createPostRoute(RENAME_HOST_ENDPOINT, renameRequest, rename),
   createPostRoute(
     CHANGE_MEMBERS_ENDPOINT,
     changeMembersRequest,
-    (request) => members.change(request),
+    (request) => members.changeMembers(request),
     {
       mayBlock: true,
     },

@@ -17,9 +17,9 @@ import {
   HostNaming,
   JoinService,
   loadOrCreateHostKey,
-  MemberService,
-  type MemberServiceDeps,
   MembershipMonitor,
+  RemovalAndRotationService,
+  type RemovalAndRotationServiceDeps,
   readMemberDirectory,
 } from '../../membership/index.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
@@ -95,7 +95,7 @@ export function createPeerManagementFeature(
     {
       env,
       members,
-      isNameWithheld: (label, peer) => naming?.isWithheld(label, peer) ?? false,
+      isNameWithheld: (label, peer) => naming?.isNameWithheld(label, peer) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
     },
@@ -131,7 +131,7 @@ export function createPeerManagementFeature(
 }
 
 export interface MembershipFeature extends RouterFeature {
-  readonly service: MemberService;
+  readonly service: RemovalAndRotationService;
   readonly monitor: MembershipMonitor;
   /** The operations that a Kubernetes node uses to follow its password Secret. */
   readonly forNode: RouterMembershipOperations;
@@ -144,7 +144,10 @@ export function startMembership(
   {
     ipam,
     ...cluster
-  }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf' | 'storeInSecret' | 'describeEndingNames'>,
+  }: Pick<
+    RemovalAndRotationServiceDeps,
+    'ipam' | 'kubernetesNodeOf' | 'storeInSecret' | 'describeEndingNames'
+  >,
 ): MembershipFeature | null {
   if (members === null || naming === null) return null;
   const deps = { env, store, members, mesh: peering.runner, ipam };
@@ -154,7 +157,12 @@ export function startMembership(
     return legacyPeers.filter((name) => toDnsLabel(nicknameOf(name)) === label);
   };
   const confirmations = () => peering.mesh.membershipConfirmations();
-  const service = new MemberService({ ...deps, ...cluster, membersStore, confirmations });
+  const service = new RemovalAndRotationService({
+    ...deps,
+    ...cluster,
+    membersStore,
+    confirmations,
+  });
   const monitor = new MembershipMonitor(deps);
   let pollsWithPeers = 0;
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'name of this host', () => {

@@ -46,7 +46,7 @@ export class LanDiscovery {
     const { mesh } = deps;
     const { clock, random, log } = deps.env;
     this.#neighbours = new MulticastDiscovery(
-      { name, port, key: deriveLanAnnouncementKey(psk) },
+      { name, port, hmacKey: deriveLanAnnouncementKey(psk) },
       { random, isKnown: (peer) => mesh.canReach(peer) },
       clock.nowMs(),
     );

@@ -106,7 +106,7 @@ export class PeerCommands {
     this.#deps.assertAdmin();
     const replaces = peer === undefined ? undefined : parsePeerName(peer);
     const limits = { validMs: seconds * 1000, uses, isAdmin, replaces };
-    const { expiresAtMs, ...issued } = this.#deps.join.issue(limits);
+    const { expiresAtMs, ...issued } = this.#deps.join.issueToken(limits);
     return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
   }
 

@@ -15,7 +15,7 @@ import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { toSafeNickname } from '../../core/untrusted-text.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
-import type { MembersStore } from '../../membership/index.js';
+import type { MembershipStore } from '../../membership/index.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
@@ -67,7 +67,7 @@ export interface PeerManagementContext {
   readonly version: string;
   readonly env: Env;
   readonly store: StoredState<PeersState>;
-  readonly members: MembersStore;
+  readonly members: MembershipStore;
   /**
    * Collects the cleanup functions to run on shutdown. Each component registers its own function
    * when it starts.
@@ -345,7 +345,7 @@ export class PeerConnectionService {
         maxVersion: config.maxProtocolVersion,
         discovery: config.discovery,
         connLimit: config.connLimit,
-        eager: config.eager,
+        fullMeshLimit: config.eager,
         trustedSubnets: config.trustedSubnets,
         isOverlayAddress: (ip) => overlay.some((network) => cidrContains(network, ip)),
         ciphers: config.ciphers,
@@ -353,8 +353,8 @@ export class PeerConnectionService {
       },
       {
         ...env,
-        evidence: this.#machine,
-        overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes],
+        identityEvidence: this.#machine,
+        transports: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes],
       },
     );
   }
@@ -366,8 +366,8 @@ export class PeerConnectionService {
       mesh: this.mesh,
       tcp: new TcpTransport(
         {
-          addresses: config.host,
-          port: config.port,
+          localAddresses: config.host,
+          listenPort: config.port,
           beforeDial: (remote) => {
             // Check every attempt, because the host may be exposed after a peer has been added.
             if (host.routes.overlayNetworkOf(remote.ip) !== null) {
@@ -382,7 +382,7 @@ export class PeerConnectionService {
         env,
       ),
       ...env,
-      onMembersChanged: () => members.update(),
+      onMembersChanged: () => members.handleMembershipChanged(),
       onNameLost: (holder) => onIdentityChange({ type: 'name-lost', holder }),
       onKeyRevoked: () => onIdentityChange({ type: 'key-revoked' }),
       onTargetsChanged: (texts, neighbours) => {

@@ -33,7 +33,7 @@ const MAX_SUSPECTS = 64;
 const REQUEST_RATE = { capacity: 256, refillMs: 10 } as const;
 
 export interface LivenessCheckerDeps {
-  readonly mesh: Pick<Mesh, 'registerChannel' | 'routes' | 'topology' | 'records' | 'testLink'>;
+  readonly mesh: Pick<Mesh, 'registerChannel' | 'routes' | 'topology' | 'records' | 'probeLink'>;
   readonly sleeve: Pick<SleeveTransport, 'ping'>;
   readonly clock: Clock;
 }
@@ -62,7 +62,7 @@ export class LivenessChecker {
       onGossipBroadcast: (payload, _source, nowMs) => {
         const suspects = decodeSuspects(payload);
         for (const peer of suspects) {
-          if (this.#requests.tryTake(nowMs)) deps.mesh.testLink(peer, nowMs);
+          if (this.#requests.tryTake(nowMs)) deps.mesh.probeLink(peer, nowMs);
         }
         return toGossip(suspects);
       },
@@ -74,7 +74,7 @@ export class LivenessChecker {
     // Weave Net 2 does not answer echo requests, so it can be probed only as a neighbour.
     const canProbe = (peer: PeerName): boolean =>
       peer !== mesh.topology.self.name &&
-      (mesh.routes.unicast.get(peer) === peer || mesh.records.isOrigin(peer));
+      (mesh.routes.unicast.get(peer) === peer || mesh.records.publishesRecords(peer));
     this.#silent = new Set([...mesh.routes.unicast.keys()].filter(canProbe));
     const allReplied = new Promise<void>((resolve) => {
       this.#onAllReplied = resolve;
@@ -86,7 +86,7 @@ export class LivenessChecker {
       for (const peer of pending) this.#probe(peer);
       if (round >= ROUNDS_BEFORE_SUSPICION) {
         const suspects = pending.slice(0, MAX_SUSPECTS);
-        for (const peer of suspects) mesh.testLink(peer, clock.nowMs());
+        for (const peer of suspects) mesh.probeLink(peer, clock.nowMs());
         this.#sender.broadcast(toGossip(suspects));
       }
       await waitAtMost(allReplied, ROUND_MS);

@@ -30,7 +30,7 @@ import {
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
 } from '../../fastdp/packet/sealed-frame.js';
-import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay-transport.js';
+import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import { GuardedBuffer, GuardedPort } from './guarded-ports.js';
 
 export const RIG_PEERS = {
@@ -225,7 +225,7 @@ export class DataPlaneRig {
 
   #connect(name: PeerName, port: GuardedPort): Neighbour {
     const connId = name === REMOTE ? 1 : 2;
-    const peering: OverlayConnectionParams = {
+    const peering: TransportConnectionParams = {
       connId,
       localPeer: LOCAL,
       remotePeer: name,

@@ -20,7 +20,7 @@ const announcement = (name: number): Uint8Array =>
 /** Delivers the input as an announcement, both unchanged and spliced with a valid announcement. */
 function fuzzAnnouncement(input: Uint8Array): void {
   const neighbours = new MulticastDiscovery(
-    { name: SELF, port: 6783, key: KEY },
+    { name: SELF, port: 6783, hmacKey: KEY },
     { random: new SeededRandom(1), isKnown: (peer) => peer === 3 },
     0,
   );

@@ -47,7 +47,7 @@ function queryTarget(): FuzzTarget {
   const network = parseCidr('10.32.0.0/16');
   const zone = new LocalDnsZone(
     { domain: 'weave.local.', ttlSeconds: 1 },
-    { table: names.table, overlayNetworks: () => [network] },
+    { nameTable: names.table, overlayNetworks: () => [network] },
   );
   return {
     name: 'dns-query',
@@ -127,7 +127,8 @@ function gossipTarget(seeds: Uint8Array[]): FuzzTarget {
       isGone = true;
       names.handlePeerGone(11 as PeerName, 1000);
       names.handleTimeout(20_000);
-      if (names.own().length !== 1) throw new Error('a remote peer changed the local names');
+      if (names.listLocalEntries().length !== 1)
+        throw new Error('a remote peer changed the local names');
       if (names.table.hasEntriesOf(11 as PeerName))
         throw new Error('a departed peer still has names');
     },
@@ -166,7 +167,7 @@ const pages: FuzzTarget = {
   run(input) {
     const names = newNames();
     try {
-      names.replace(11 as PeerName, decodeDnsNameEntries(input, 11 as PeerName));
+      names.replaceEntriesOf(11 as PeerName, decodeDnsNameEntries(input, 11 as PeerName));
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
     }

@@ -99,7 +99,7 @@ function feed(init: IpamInitMode, inputs: readonly Uint8Array[]): void {
     allocator.handleTimeout(nowMs);
     drain(allocator);
   }
-  allocator.explain(0);
+  allocator.listProblems(0);
   check(allocator, 0);
   for (const payload of allocator.completeState().encode()) decodeIpamState(payload);
 }
@@ -114,7 +114,7 @@ const RANGE_CLAIM = {
 
 function ringState(change: (ring: Ring) => void): IpamGossipState {
   const ring = new Ring(cidrToRange(UNIVERSE), OTHER);
-  ring.divide([SELF, OTHER]);
+  ring.divideAmong([SELF, OTHER]);
   change(ring);
   return {
     nowSeconds: 0n,
@@ -128,8 +128,8 @@ function ringState(change: (ring: Ring) => void): IpamGossipState {
 const base = UNIVERSE.address;
 const states = [
   ringState(() => {}),
-  ringState((ring) => ring.transfer(SELF, OTHER, 100)),
-  ringState((ring) => ring.grant({ start: base + 192, end: base + 200 }, SELF)),
+  ringState((ring) => ring.transferAll(SELF, OTHER, 100)),
+  ringState((ring) => ring.grantRange({ start: base + 192, end: base + 200 }, SELF)),
 ];
 const vote: IpamGossipState = {
   ...(states[0] as IpamGossipState),

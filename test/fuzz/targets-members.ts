@@ -22,7 +22,7 @@ import type { FuzzTarget } from './target.js';
 const [LOCAL, PEER, REMOVED] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 const hostKey = hostKeyOf(LOCAL);
 const peer = { name: PEER, publicKey: hostKeyOf(PEER).publicKey };
-const deps = { random: new SeededRandom(1), wallMs: () => 0, isSigned: () => true };
+const deps = { random: new SeededRandom(1), wallMs: () => 0, verifySignature: () => true };
 
 const restore = (state: StoredMembershipState): NetworkMembership =>
   new NetworkMembership({ name: LOCAL, hostKey, password: null, state }, deps);
@@ -77,10 +77,10 @@ function exchangeMessages(members: NetworkMembership, payloads: readonly Uint8Ar
     isNameFree: () => true,
     onDecided: () => {},
   });
-  exchange.meet(1, peer, 0);
+  exchange.startExchange(1, peer, 0);
   for (const payload of payloads) {
     exchange.handleMessage(1, payload, 0);
-    exchange.settle(0);
+    exchange.processPending(0);
   }
 }
 

@@ -44,7 +44,7 @@ const frames: FuzzTarget = {
     const reports = parseMembershipReports(frame);
     if (reports.length * 4 > input.length) throw new Error(`${reports.length} reports`);
     const table = new LocalMulticastListenerTable(0);
-    table.handle({ type: 'report', mac: frame.sourceMac as Mac, reports }, 0);
+    table.handleMessage({ type: 'report', mac: frame.sourceMac as Mac, reports }, 0);
     table.handleTimeout(0);
     for (const group of table.groups)
       if (multicastGroupToMac(group) <= 0) throw new Error('no address');
@@ -53,8 +53,8 @@ const frames: FuzzTarget = {
 
 const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
 const G6 = readMulticastGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
-const seedOf = (author: PeerName, needs: MulticastSubscription): Uint8Array => {
-  const content = encodeMulticastSubscriptions({ uid: 5n, needs });
+const seedOf = (author: PeerName, subscription: MulticastSubscription): Uint8Array => {
+  const content = encodeMulticastSubscriptions({ uid: 5n, subscription });
   const page = {
     origin: author,
     recordType: HOST_RECORD_TYPE.groups,
@@ -75,12 +75,12 @@ const pages: FuzzTarget = {
   ],
   run(input) {
     const records = new RecordStore({
-      self: SELF,
+      localPeer: SELF,
       keys: null,
       isPresent: () => true,
       nowMs: () => 0,
       wallMs: () => 0,
-      count: () => {},
+      countEvent: () => {},
     });
     const table = new MulticastTable(
       SELF,

@@ -15,18 +15,18 @@ const SELF = 1 as PeerName;
 
 const OWNER = 5 as PeerName;
 const members = new TopologyVersionLimits({
-  self: SELF,
+  localPeer: SELF,
   records: { subscribe: () => {}, publish: () => {} },
   hasKey: (name) => name === OWNER,
-  onRaised: () => {},
+  onLimitChanged: () => {},
 });
 
 function newTable(): PeerTable {
   const topology = new PeerTable(
-    { self: { name: SELF, nickname: 'self', uid: 100n, shortId: 7 } },
-    { random: seededRandom(1), members },
+    { localPeer: { name: SELF, nickname: 'self', uid: 100n, shortId: 7 } },
+    { random: seededRandom(1), versionLimits: members },
   );
-  topology.introduce(2 as PeerName, 'two', 200n, 8);
+  topology.addFromHandshake(2 as PeerName, 'two', 200n, 8);
   topology.addConnection(link(2));
   return topology;
 }
@@ -54,17 +54,17 @@ function applyAndUse(payloads: readonly Uint8Array[]): void {
     { ownPort: 6783, discovery: true, connLimit: 0 },
     {
       random: seededRandom(2),
-      view: () => ({
+      meshState: () => ({
         connections: [],
         peers: topology.peers,
-        self: SELF,
+        localPeer: SELF,
         connectedPeers: new Set([2 as PeerName]),
         connectionCount: 1,
-        chosen: {
-          ring: new Set(),
-          peers: new Set<PeerName>(),
-          busy: new Set<PeerName>(),
-          all: true,
+        linkSelection: {
+          hashRingNeighbours: new Set(),
+          selectedPeers: new Set<PeerName>(),
+          peersWithTraffic: new Set<PeerName>(),
+          isFullMesh: true,
         },
         peerState: () => 'missing',
       }),
@@ -78,11 +78,11 @@ function applyAndUse(payloads: readonly Uint8Array[]): void {
     }
     check(topology);
     const routes = computeRoutes(topology, SELF);
-    for (const source of topology.peers.keys()) routes.broadcastAll(source);
+    for (const source of topology.peers.keys()) routes.gossipBroadcastHops(source);
     routes.randomNeighbours(null, seededRandom(index));
-    dialer.refresh(index);
+    dialer.refreshTargets(index);
     const again = topology.applyUpdate(topology.encode(topology.peers.keys()));
-    if (again.improved.size > 0) throw new Error('reapplying the local table changed it');
+    if (again.updatedPeers.size > 0) throw new Error('reapplying the local table changed it');
   }
 }
 
@@ -113,12 +113,12 @@ const changes = [
     {
       kind: 'changes',
       name: 3 as PeerName,
-      uidMark: 1,
+      truncatedUid: 1,
       version: 2n,
-      since: 1n,
-      links: [],
-      gone: [1 as PeerName],
-      sum: 0,
+      baseVersion: 1n,
+      changedLinks: [],
+      removedLinks: [1 as PeerName],
+      checksum: 0,
     },
   ]),
 ];

@@ -25,7 +25,7 @@ function setUp(flags: number) {
 }
 
 const warningsOf = ({ members }: MemberNode): string =>
-  listMembershipWarnings(members, { keys: members.list(), labelOf: String })
+  listMembershipWarnings(members, { certifiedKeys: members.list(), displayNameOf: String })
     .map(formatProblem)
     .join();
 

@@ -29,8 +29,8 @@ function dropUpdates({ mesh }: SimNode, isLost: () => boolean): void {
     broadcast: (data) => {
       if (!isLost()) sender.broadcast(data);
     },
-    neighbours: (data) => {
-      if (!isLost()) sender.neighbours(data);
+    sendToRandomNeighbours: (data) => {
+      if (!isLost()) sender.sendToRandomNeighbours(data);
     },
   });
   const register = mesh.registerChannel.bind(mesh);
@@ -63,7 +63,7 @@ function replicatedState({ names, allocator }: FullHost): string {
   const entries = [...names.table.all()]
     .filter(({ tombstone }) => tombstone === 0)
     .map(({ hostname, data, version }) => `${hostname} ${data} ${version}`);
-  return `${entries.sort().join()} ${allocator.machine.parts.digests().get(0)}`;
+  return `${entries.sort().join()} ${allocator.machine.digestSync.digests().get(0)}`;
 }
 
 function agree(hosts: readonly FullHost[]): boolean {

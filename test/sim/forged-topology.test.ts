@@ -29,7 +29,9 @@ const SILENT: GossipChannel = {
 /** Makes the node gossip this payload, and nothing else, on the topology channel. */
 function gossipForgery(attacker: SimNode, payload: Uint8Array): void {
   const data = fixedGossipData(payload);
-  attacker.mesh.registerChannel({ ...SILENT, completeState: () => data }).neighbours(data);
+  attacker.mesh
+    .registerChannel({ ...SILENT, completeState: () => data })
+    .sendToRandomNeighbours(data);
 }
 
 /** Returns a forged topology entry with the maximum version and no links. */
@@ -74,7 +76,9 @@ test('a host replaces a forged copy of its topology entry within seconds, even a
     for (let round = 0; round < 8; round++) {
       const version = victim.mesh.topology.self.version + 2n ** 32n - random.pick([99n, 2n ** 31n]);
       const uid = random.pick([MAX_UINT64, victim.mesh.topology.self.uid]);
-      sender.neighbours(fixedGossipData(encodeTopology([entry(victim.name, { uid, version })])));
+      sender.sendToRandomNeighbours(
+        fixedGossipData(encodeTopology([entry(victim.name, { uid, version })])),
+      );
       network.run(4_000);
       assert.ok(victim.mesh.topology.self.version > version);
       assert.ok(canAllReach(others, victim), `round ${round}`);

@@ -44,7 +44,7 @@ function start(random: SeededRandom): {
     isBusy && random.chance(LAG_CHANCE) ? random.float() * MAX_LAG_MS : 0;
   const hosts: WorkloadHost[] = [];
   for (let name = 1; name <= HOSTS; name++) {
-    const options = { eager: EAGER, password: encodeUtf8('secret'), channels: [], lagMs };
+    const options = { fullMeshLimit: EAGER, password: encodeUtf8('secret'), channels: [], lagMs };
     const host = addWorkloadHost(network, { name: name as PeerName, ...options });
     if (hosts.length > 0) host.node.connect([random.pick(hosts).node]);
     hosts.push(host);

@@ -25,7 +25,7 @@ interface NetworkShape {
 }
 
 const SHAPES: Readonly<Record<string, NetworkShape>> = {
-  '60 hosts': { count: 60, optionsOf: () => ({ eager: 10 }) },
+  '60 hosts': { count: 60, optionsOf: () => ({ fullMeshLimit: 10 }) },
   'hosts behind NATs': { count: 12, isClosed: (name) => name > 2 },
   'legacy and v3 peers': {
     count: 8,

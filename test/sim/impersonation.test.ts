@@ -71,7 +71,7 @@ class Fixture {
   /** Returns whether all hosts can reach each other and agree on DNS names and range owners. */
   agrees(): boolean {
     const nodes = this.hosts.map(({ node }) => node);
-    const registered = showNames(this.hosts.flatMap(({ names }) => names.own()));
+    const registered = showNames(this.hosts.flatMap(({ names }) => names.listLocalEntries()));
     const owners = showOwners(this.hosts[0] as FullHost);
     return this.hosts.every((host) => {
       const { unicast } = host.node.mesh.routes;

@@ -42,7 +42,7 @@ class Workloads {
   }
 
   get hasData(): boolean {
-    return this.#left === 0 && this.#host.allocator?.isArriving === false;
+    return this.#left === 0 && this.#host.allocator?.isCheckingConflicts === false;
   }
 }
 

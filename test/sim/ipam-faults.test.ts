@@ -23,7 +23,7 @@ const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(4, 250));
  * A deliberately broken merge rule that always keeps the local entry. The simulation must detect
  * it.
  */
-const BROKEN: IpamTuning = { ...DEFAULT_IPAM_TUNING, resolve: () => 'keep' };
+const BROKEN: IpamTuning = { ...DEFAULT_IPAM_TUNING, resolveRingConflict: () => 'keep' };
 
 /**
  * Creates a network with a small range, so that hosts run out and request space from each other.

@@ -118,8 +118,8 @@ test('a partitioned mesh reconnects and exchanges missed gossip when the partiti
     const peersGone = new Set((left[0] as SimNode).gone);
     assert.deepEqual(peersGone, new Set(right.map(({ name }) => name)));
     // Give each half some state that the other half must receive after the partition heals.
-    left[0]?.sender().neighbours(wordsOf(left[0], 'left'));
-    right[0]?.sender().neighbours(wordsOf(right[0], 'right'));
+    left[0]?.sender().sendToRandomNeighbours(wordsOf(left[0], 'left'));
+    right[0]?.sender().sendToRandomNeighbours(wordsOf(right[0], 'right'));
     network.run(5_000);
     network.heal();
     network.runUntil(
@@ -201,7 +201,7 @@ test('a connection carries gossip but no frames while UDP is blocked', () => {
       pending.map(({ peer }) => peer?.name),
       [b.name],
     );
-    assert.equal(a.mesh.routes.unicastAll.get(b.name), b.name);
+    assert.equal(a.mesh.routes.gossipUnicast.get(b.name), b.name);
     network.unblockUdp();
     network.runUntil(() => isFullMesh([a, b, c]), 12 * MINUTE, 'direct path');
     network.runUntil(() => a.mesh.routes.unicast.get(b.name) === b.name, 5_000, 'direct route');

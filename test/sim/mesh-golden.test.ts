@@ -32,7 +32,7 @@ for (const [name, password, maxVersion] of [
     const [a, b] = nodes as [SimNode, SimNode];
     b.connect([a]);
     network.run(40 * SECOND);
-    a.sender().neighbours(new WordSetGossip(['alpha']));
+    a.sender().sendToRandomNeighbours(new WordSetGossip(['alpha']));
     a.sender().broadcast(new WordSetGossip(['beta']));
     b.sender().unicast(a.name, encodeUtf8('gamma'));
     network.run(SECOND);
@@ -64,7 +64,7 @@ function summarise(nodes: readonly SimNode[]): string[] {
 
 test('a seven-router simulation with a partition, a crash and a restart matches the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(2));
-  const nodes = network.addNodes(7, { eager: 4, connLimit: 5 });
+  const nodes = network.addNodes(7, { fullMeshLimit: 4, connLimit: 5 });
   const lines: string[] = [];
   const recordStatus = (what: string): void => void lines.push(`== ${what}`, ...summarise(nodes));
   for (const [i, node] of nodes.entries()) if (i > 0) node.connect([nodes[i >> 1] as SimNode]);
@@ -76,7 +76,7 @@ test('a seven-router simulation with a partition, a crash and a restart matches 
   nodes.splice(5, 1)[0]?.kill();
   network.run(SECOND);
   recordStatus('healed, without one');
-  const again = network.restart(nodes[1] as SimNode, { eager: 4 });
+  const again = network.restart(nodes[1] as SimNode, { fullMeshLimit: 4 });
   nodes[1] = again;
   again.connect([nodes[0] as SimNode, nodes[4] as SimNode]);
   network.run(12 * MINUTE);

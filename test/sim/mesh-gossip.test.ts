@@ -38,7 +38,7 @@ test('gossip reaches all routers, including those that join later', () => {
     const { network, nodes } = chain(random, 5);
     const [first] = nodes as [SimNode];
     first.words.words.add('alpha');
-    first.sender().neighbours(new WordSetGossip(['alpha']));
+    first.sender().sendToRandomNeighbours(new WordSetGossip(['alpha']));
     const allKnow = (): boolean => nodes.every(({ words }) => words.words.has('alpha'));
     network.runUntil(allKnow, 5_000, 'alpha gossiped to every host');
     const late = network.addNode({ name: 50 as SimNode['name'] });
@@ -75,7 +75,7 @@ test('a router relays gossip for channels that it does not implement', () => {
     }));
     const [first, , , last] = nodes as [SimNode, SimNode, SimNode, SimNode];
     first.channels.get('secret')?.words.add('one');
-    first.sender('secret').neighbours(new WordSetGossip(['one']));
+    first.sender('secret').sendToRandomNeighbours(new WordSetGossip(['one']));
     first.sender('secret').broadcast(new WordSetGossip(['two']));
     first.sender('secret').unicast(last.name, encodeUtf8('three'));
     network.run(10_000);
@@ -111,7 +111,7 @@ test('invalid gossip is counted as an error without closing the connection', () 
   forSeeds(2400, 2, (random) => {
     const { network, nodes } = chain(random, 2);
     const [first, second] = nodes as [SimNode, SimNode];
-    first.sender().neighbours(new WordSetGossip(['poison']));
+    first.sender().sendToRandomNeighbours(new WordSetGossip(['poison']));
     network.runUntil(
       () => second.status().counters['gossip-failed'] === 1,
       5_000,
@@ -134,7 +134,8 @@ test('gossip updates queued on a stalled connection are merged into a few messag
     const [first, second] = nodes as [SimNode, SimNode];
     network.run(5_000);
     const before = second.status().counters['messages-received-tag-4'] ?? 0;
-    for (let i = 0; i < 1000; i++) first.sender().neighbours(new WordSetGossip([`w${i}`]));
+    for (let i = 0; i < 1000; i++)
+      first.sender().sendToRandomNeighbours(new WordSetGossip([`w${i}`]));
     network.run(5_000);
     assert.equal(second.words.words.size, 1000);
     const count = (second.status().counters['messages-received-tag-4'] ?? 0) - before;

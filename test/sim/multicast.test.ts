@@ -282,8 +282,8 @@ test('multicast state for a host is removed when the host leaves', () => {
     mesh.network.run(1_000);
     for (const { needs, table } of mesh.hosts) {
       assert.equal(needs.has(gone.node.name), false);
-      const { groups, everything } = table.status();
-      const hosts = [...groups.flatMap(({ listeners }) => listeners), ...everything];
+      const { groups, hostsReceivingAllGroups } = table.status();
+      const hosts = [...groups.flatMap(({ listeners }) => listeners), ...hostsReceivingAllGroups];
       assert.ok(hosts.every(({ host }) => host !== gone.node.name));
     }
   });

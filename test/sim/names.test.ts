@@ -76,7 +76,7 @@ class NamesMesh {
    */
   agrees(peers: readonly Peer[] = this.peers): boolean {
     const wanted = this.#serialise(
-      peers.flatMap(({ names }) => [...names.own()].map(computeNameEntryKey)),
+      peers.flatMap(({ names }) => [...names.listLocalEntries()].map(computeNameEntryKey)),
     );
     return peers.every(
       ({ names }) =>

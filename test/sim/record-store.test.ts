@@ -66,7 +66,7 @@ test('all hosts converge on the genuine replicated records despite restarts, par
     attacker.node.kill();
     converge(network, nodes, 10 * MINUTE);
     const digestsOf = ({ mesh }: SimNode) =>
-      [...mesh.records.parts.digests()].sort(([a], [b]) => a - b);
+      [...mesh.records.digestSync.digests()].sort(([a], [b]) => a - b);
     const [first] = nodes as [SimNode];
     const isEqual = (): boolean =>
       nodes.every((node) => `${digestsOf(node)}` === `${digestsOf(first)}`);

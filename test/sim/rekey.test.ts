@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { OverlayConnectionParams } from '../../mesh/overlay-transport.js';
+import type { TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
 import { DataPath } from './world/data-path.js';
 import {
@@ -100,12 +100,12 @@ test('peers reconnect and carry traffic after a connection breaks during a rekey
 
 test('an attacker with a memory dump of a router can decrypt traffic only until the next rekey', (t) => {
   const keys = watchKeys(t);
-  let peering: OverlayConnectionParams | undefined;
+  let peering: TransportConnectionParams | undefined;
   const { prepare } = DataPath.prototype;
   t.mock.method(
     DataPath.prototype,
     'prepare',
-    function spy(this: DataPath, given: OverlayConnectionParams) {
+    function spy(this: DataPath, given: TransportConnectionParams) {
       if (given.localPeer === 2)
         peering = { ...given, sessionKey: given.sessionKey?.slice() ?? null };
       prepare.call(this, given);
@@ -127,10 +127,10 @@ test('an attacker with a memory dump of a router can decrypt traffic only until 
       aegis: aead,
     };
     const copy = new DataPlane({ localPeer: 2 as PeerName }, deps);
-    const { connId, localPeer, remotePeer } = peering as OverlayConnectionParams;
+    const { connId, localPeer, remotePeer } = peering as TransportConnectionParams;
     const peers = [localPeer, remotePeer];
     copy.setForwarding(computeForwardingTables(localPeer, peers, [[localPeer, remotePeer]]));
-    copy.prepare(peering as OverlayConnectionParams);
+    copy.prepare(peering as TransportConnectionParams);
     copy.confirm(connId, network.nowMs);
     const handle = plane.handleDatagram.bind(plane);
     t.mock.method(plane, 'handleDatagram', (...args: Parameters<typeof handle>) => {

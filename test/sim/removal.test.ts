@@ -31,7 +31,7 @@ function membersOf(
   const options = { name, hostKey: hostKeyOf(name), password: networkPassword(PASSWORD) };
   return new NetworkMembership(
     { ...options, state: state ?? null },
-    { random, wallMs: () => 0, isSigned: hostKeys.isSigned },
+    { random, wallMs: () => 0, verifySignature: hostKeys.isSigned },
   );
 }
 

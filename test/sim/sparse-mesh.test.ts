@@ -21,7 +21,7 @@ function start(random: SeededRandom, count: number): { network: SimNetwork; node
   const network = new SimNetwork(random);
   const nodes: SimNode[] = [];
   for (let name = 1; name <= count; name++) {
-    const node = network.addNode({ name: name as PeerName, eager: EAGER });
+    const node = network.addNode({ name: name as PeerName, fullMeshLimit: EAGER });
     if (nodes.length > 0) node.connect([random.pick(nodes)]);
     nodes.push(node);
     network.run(random.below(1_000));
@@ -103,7 +103,10 @@ test('a router configured for a full mesh stays connected to every host, even if
   forSeeds(4800, 1, (random) => {
     const { network, nodes } = start(random, 16);
     // Like a legacy peer, this node does not advertise how many connections it wants.
-    const eager = network.addNode({ name: 99 as PeerName, eager: Number.POSITIVE_INFINITY });
+    const eager = network.addNode({
+      name: 99 as PeerName,
+      fullMeshLimit: Number.POSITIVE_INFINITY,
+    });
     eager.connect([random.pick(nodes)]);
     const hasAll = (): boolean => linksOf(eager).size === nodes.length;
     network.runUntil(hasAll, 2 * MINUTE, 'connections to all peers');

@@ -84,7 +84,7 @@ class Impersonator {
   #gossip(name: string, payload: Uint8Array): void {
     const data: GossipData = { encode: () => [payload], merge: () => data };
     const channel: PartialGossipChannel = { name, onGossip: () => null, completeState: () => data };
-    this.#node.mesh.registerChannel(channel).neighbours(data);
+    this.#node.mesh.registerChannel(channel).sendToRandomNeighbours(data);
   }
 }
 

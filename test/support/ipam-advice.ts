@@ -3,6 +3,6 @@ import { formatProblem } from '../../core/problem.js';
 import type { IpamStateMachine } from '../../ipam/allocator-types.js';
 
 export const ipamCheckLines = (
-  allocator: Pick<IpamStateMachine, 'explain'> | null | undefined,
+  allocator: Pick<IpamStateMachine, 'listProblems'> | null | undefined,
   nowMs: number,
-): string[] => (allocator?.explain(nowMs) ?? []).map(formatProblem);
+): string[] => (allocator?.listProblems(nowMs) ?? []).map(formatProblem);

@@ -4,11 +4,11 @@ import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
 
 export const LEGACY_IPAM_TUNING: IpamTuning = {
   ...DEFAULT_IPAM_TUNING,
-  freeReportMs: 0,
+  freeCountUpdateIntervalMs: 0,
   startHoldMs: 0,
   stallHoldMs: 0,
   handshakeEnabled: false,
-  restingAddresses: 0,
+  maxRecentlyFreedAddresses: 0,
   claimBlockSize: 1,
-  takeOverIncrement: PEER_LEAVE_VERSION_INCREMENT,
+  takeoverVersionIncrement: PEER_LEAVE_VERSION_INCREMENT,
 };

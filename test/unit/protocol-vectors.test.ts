@@ -46,7 +46,7 @@ import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
 import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
 import * as claims from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
-import { PeerStateTracker } from '../../mesh/records/peer-presence-tracker.js';
+import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.js';
 import * as records from '../../mesh/records/signed-record.js';
 import * as changes from '../../mesh/topology/compact-topology-codec.js';
 import {
@@ -90,7 +90,7 @@ function publishedRecords(write: (store: records.RecordPubSub) => void): object 
   const contents: Record<number, Uint8Array> = {};
   write({
     subscribe: () => {},
-    isOrigin: () => true,
+    publishesRecords: () => true,
     publish: (type, _number, content) => {
       contents[type] = content;
     },
@@ -143,10 +143,11 @@ function session(input: Input): object {
   sendMessage();
   const [initiatorKeys, responderKeys] = ends.map(({ rig }) => {
     assert.deepEqual([rig.reason, rig.messages.length], [null, 2]);
-    const { binding, sessionKey, connectionUid } = rig.introduction ?? assert.fail('no session');
+    const { handshakeHash, sessionKey, connectionUid } =
+      rig.introduction ?? assert.fail('no session');
     const [secondKey] = rig.keys.flatMap((action) => ('key' in action ? [action.key] : []));
     return {
-      handshake_hash: binding,
+      handshake_hash: handshakeHash,
       connection_uid: connectionUid,
       session_keys: [sessionKey, secondKey],
     };
@@ -201,7 +202,7 @@ function trustRecordOf(input: Input): trust.TrustRecord {
 function trustRecord(input: Input): object {
   const record = trustRecordOf(input);
   const members = membershipOf(input);
-  const parts = new TrustRecordChannel(members, () => []).parts;
+  const parts = new TrustRecordChannel(members, () => []).digestSync;
   const knownKeys = new Set(parts.digests().keys());
   assert.deepEqual(members.receive([record], 'gossip').added, [record]);
   const [key, digest] = [...parts.digests()].find(([candidate]) => !knownKeys.has(candidate)) ?? [];
@@ -241,7 +242,7 @@ function membershipMessages(input: Input): object {
 function digests({ channel: name, count, parts }: Input): object {
   const channelOf = (all: [string, string][]): PartialGossipChannel => {
     const sums = new Map(all.map(([key, sum]) => [parsePeerName(key), BigInt(sum)]));
-    return { name, parts: { digests: () => sums, stateOf: () => null } };
+    return { name, digestSync: { digests: () => sums, stateOf: () => null } };
   };
   const local = channelOf(Object.entries(parts));
   const remote = channelOf([]);
@@ -270,11 +271,11 @@ function topology(input: Input): object {
       kind: 'changes',
       name,
       version,
-      uidMark: changes.truncateUid(uid),
-      since: BigInt(input.changes_since),
-      sum: changes.computeTopologyEntryChecksum(entry),
-      gone: input.removed.map(parsePeerName),
-      links,
+      truncatedUid: changes.truncateUid(uid),
+      baseVersion: BigInt(input.changes_since),
+      checksum: changes.computeTopologyEntryChecksum(entry),
+      removedLinks: input.removed.map(parsePeerName),
+      changedLinks: links,
     },
   ] as const;
   const both = changes.encodeCompactTopology(updates);
@@ -323,11 +324,11 @@ function pair({ initiator, responder }: Input): object {
       {
         keys: { hostKey: keyOf(own), keyOf: () => keyOf(other).publicKey },
         random: scriptedRandom(own.random),
-        candidates: () => [{ ...endpoint, isObserved: true }],
+        localCandidates: () => [{ ...endpoint, isObserved: true }],
         onKey: (_peer, { key }) => agreed.push(key),
-        onPaired: ({ linkKey }) => agreed.push(linkKey),
-        onMtu: () => {},
-        count: () => {},
+        onKeyAgreed: ({ linkKey }) => agreed.push(linkKey),
+        onPathMtu: () => {},
+        countEvent: () => {},
       },
     );
     pairing.sender = { ...NOOP_GOSSIP_SENDER, unicast: (_to, payload) => sent.push(payload) > 0 };
@@ -456,7 +457,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   },
   '8.2 groups': ({ uid, groups, reason }) => {
     const read = (hex: string) => readMulticastGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
-    const subscriptions = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
+    const subscriptions = { uid: BigInt(uid), subscription: reason ?? new Set(groups.map(read)) };
     return {
       [records.HOST_RECORD_TYPE.groups]: roundTrip(
         subscriptions,
@@ -468,9 +469,13 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '8.2 host state': ({ uid, state, absent }) =>
     publishedRecords((store) => {
       const deps = { records: store, uidOf: () => BigInt(uid), nowMs: () => 0, onChange: () => {} };
-      const states = new PeerStateTracker({ ...deps, self: 1 as PeerName, isRevoked: () => false });
+      const states = new PeerPresenceTracker({
+        ...deps,
+        localPeer: 1 as PeerName,
+        isRevoked: () => false,
+      });
       states.publishState(state);
-      states.dismiss(parsePeerName(absent), 'removed');
+      states.recordDeparture(parsePeerName(absent), 'removed');
     }),
   '8.2 router information': ({ version, started, looped_ports }) =>
     publishedRecords((store) => {
@@ -553,5 +558,5 @@ test('a trust record with an unknown entry and an extended entry is stored uncha
   assert.deepEqual(stored?.entries, [
     { ...known.entries[0], unknown: { flags: 0, extension: toHex(encodeUtf8('more')) } },
   ]);
-  assert.deepEqual([stored?.unknownEntries, stored?.bytes], [1, bytes]);
+  assert.deepEqual([stored?.unknownEntryCount, stored?.bytes], [1, bytes]);
 });

@@ -125,7 +125,7 @@ export class AddressService implements IpamOperations {
     };
     const { universe, defaultSubnet, init, reclaimAfterMs } = config;
     const uid = random.uint64() || 1n;
-    const machine = new Allocator(
+    const allocator = new Allocator(
       {
         localPeer,
         nickname,
@@ -139,23 +139,23 @@ export class AddressService implements IpamOperations {
         random,
         mesh: view,
         keys: deps.members,
-        hasEnded: (ident) => workloads.registry.isResting(ident),
+        hasWorkloadExited: (ident) => workloads.registry.isResting(ident),
       },
     );
-    this.runner = new IpamRunner({ machine, store: this.#store, clock, log, readClocks });
+    this.runner = new IpamRunner({ allocator, store: this.#store, clock, log, readClocks });
     this.client = new IpamClient({
-      machine,
+      allocator,
       runner: this.runner,
       clock,
       prober: deps.probes,
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
     });
-    this.runner.onArrived = (stranded) => {
+    this.runner.onConflictCheckDone = (stranded) => {
       this.#stranded = stranded;
       if (stranded.length === 0) mesh.onPending();
       else void this.#renumber();
     };
-    mesh.dataHold = () => this.#dataHold();
+    mesh.dataHoldReason = () => this.#dataHold();
     deps.probes.onLateReply = (answer) => this.client.recordUnmanaged(answer);
     this.workloads = workloads;
   }
@@ -232,7 +232,7 @@ export class AddressService implements IpamOperations {
       ipv6Range: range && formatCidr(range),
       renumbered: (this.#renumbering?.recent ?? []).map(formatRenumberedWorkload),
       status: this.client.status(),
-      problems: this.client.explain(),
+      problems: this.client.listProblems(),
       store: this.runner.storeStatus(),
       counters: this.client.counters(),
     };
@@ -250,7 +250,7 @@ export class AddressService implements IpamOperations {
     // enough, because a new conflict check can empty it while renumbering is still in progress.
     const isBusy = this.#isRenumbering || this.#stranded.length > 0;
     if (isBusy) return 'local workloads are being renumbered';
-    return this.runner.isArriving ? 'the address conflict check is in progress' : null;
+    return this.runner.isCheckingConflicts ? 'the address conflict check is in progress' : null;
   }
 
   async #renumber(): Promise<void> {

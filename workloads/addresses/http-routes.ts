@@ -54,7 +54,7 @@ export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
         sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
     },
     createGetRoute(WorkloadEndpoints.ipamCheck, () => ({
-      problems: ipam.client.explain(),
+      problems: ipam.client.listProblems(),
     })),
   ];
 }

@@ -157,15 +157,15 @@ export class IpamJournal {
   }
 
   /** Appends a change, and resolves once it is on disk. */
-  async append({ head, holders }: IpamStateDelta): Promise<void> {
+  async append({ stateWithoutAllocations, changedAllocations }: IpamStateDelta): Promise<void> {
     const updated: ParsedAllocation[] = [];
     const deleted: string[] = [];
-    for (const [ident, allocation] of holders) {
+    for (const [ident, allocation] of changedAllocations) {
       if (allocation === null) deleted.push(ident);
       else updated.push(allocation);
     }
     const change: Change = {};
-    if (head !== null) change.snapshotHeader = head;
+    if (stateWithoutAllocations !== null) change.snapshotHeader = stateWithoutAllocations;
     if (updated.length > 0) change.updated = updated;
     if (deleted.length > 0) change.deleted = deleted;
     if (Object.keys(change).length > 0) await this.#append(change);

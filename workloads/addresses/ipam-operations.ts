@@ -15,7 +15,7 @@ export interface IpamOperations {
   readonly keepsSources: boolean;
   readonly client: Pick<
     IpamClient,
-    'allocate' | 'claim' | 'explain' | 'free' | 'freeAll' | 'list' | 'lookup' | 'prime'
+    'allocate' | 'claim' | 'listProblems' | 'free' | 'freeAll' | 'list' | 'lookup' | 'prime'
   >;
   /**
    * Starts tracking `ident` as a workload, so that its addresses are released when it exits.

@@ -99,7 +99,7 @@ export class HostDnsNameRegistrar {
       // Validate the hostname, because a malicious peer could otherwise inject lines into
       // /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);
-      if (!names.isLocal(hostname) || !isValidHostnameLabel(label)) continue;
+      if (!names.isInLocalDomain(hostname) || !isValidHostnameLabel(label)) continue;
       hosts.set(origin, { peer: origin, hostname, address: data });
     }
     const sorted = [...hosts.values()].sort((a, b) => (a.hostname < b.hostname ? -1 : 1));

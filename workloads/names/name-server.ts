@@ -50,7 +50,13 @@ export class NameServer {
     this.#options = options;
     this.#deps = deps;
     this.#domain = names.domain;
-    const { listen, ttlSeconds, upstreamTimeoutMs, resolvConfPath, allowed } = config;
+    const {
+      listen,
+      ttlSeconds,
+      upstreamTimeoutMs,
+      resolvConfPath,
+      allowed: allowedClientCidrs,
+    } = config;
     this.#server = new DnsServer(
       {
         domain: names.domain,
@@ -58,17 +64,17 @@ export class NameServer {
         ttlSeconds,
         upstreamTimeoutMs,
         resolvConfPath,
-        allowed,
+        allowedClientCidrs,
       },
       {
-        table: names.table,
+        nameTable: names.table,
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         forwardZone: () => deps.lans.clusterDns(),
         clock,
         random,
         log,
-        onAddresses: (addresses) => void this.#redirectClients(addresses),
+        onListenAddressesChanged: (addresses) => void this.#redirectClients(addresses),
       },
     );
   }

@@ -111,7 +111,7 @@ export class NameService implements DnsNameOperations {
       },
     );
     members?.subscribe(() => this.table.handleHostNamesChanged());
-    this.#names.onOwnChanged = () => workloadStore.touch();
+    this.#names.onLocalEntriesChanged = () => workloadStore.touch();
     this.server = new NameServer(this.#names, options, deps);
     this.#workloads = new WorkloadDnsNameRegistrar(config.naming, {
       names: this.#names,
@@ -219,7 +219,7 @@ export class NameService implements DnsNameOperations {
       ...this.server.report(),
       entries: [...table.allVisible()],
       hiddenNames: this.#names
-        .own()
+        .listLocalEntries()
         .filter(
           (entry) =>
             entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID &&
@@ -227,9 +227,9 @@ export class NameService implements DnsNameOperations {
         )
         .map(({ hostname }) => hostname),
       tombstones: table.tombstoneCount,
-      lastSeen: table.lastSeen,
+      lastSeen: table.droppedPeerEntries,
       counters,
-      clockSkewS: this.#names.clockSkewS(this.#deps.env.clock.nowMs()),
+      clockSkewS: this.#names.clockSkewSeconds(this.#deps.env.clock.nowMs()),
     };
   }
 
@@ -273,7 +273,7 @@ export class NameService implements DnsNameOperations {
         `cannot derive a DNS name for ${containerId}; specify one`,
       );
     const shown = hostname.replace(/\.$/, '');
-    if (!this.#names.isLocal(hostname)) {
+    if (!this.#names.isInLocalDomain(hostname)) {
       const text = `${shown} is outside this network's DNS domain, ${this.domain}; nothing was added`;
       throw new RequestError('name-foreign', text);
     }
@@ -345,7 +345,7 @@ export class NameService implements DnsNameOperations {
   copyNames(before: string, after: string): void {
     const former = this.#withDerivedIpv6([before]).map(stripPrefixLength);
     const next = this.#withDerivedIpv6([after]).map(stripPrefixLength);
-    for (const { hostname, containerId, data, isAutomatic } of this.#names.own()) {
+    for (const { hostname, containerId, data, isAutomatic } of this.#names.listLocalEntries()) {
       const address = next[former.indexOf(data)];
       if (address !== undefined) {
         this.#names.register(hostname, containerId, parseAddressRecord(address), isAutomatic);
@@ -384,19 +384,21 @@ export class NameService implements DnsNameOperations {
 
   #storedNames(): StoredDnsName[] {
     const { registry: workloadRegistry } = this.#deps.workloads;
-    return this.#names.own().map(({ hostname, containerId, type, data, isAutomatic }) => {
-      const isHost =
-        containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
-      return {
-        hostname,
-        containerId,
-        type,
-        data,
-        attached: isHost || workloadRegistry.isAttached(containerId),
-        isDerivedIpv6: this.#isDerivedIpv6(data),
-        ...(isAutomatic && { isAutomatic }),
-      };
-    });
+    return this.#names
+      .listLocalEntries()
+      .map(({ hostname, containerId, type, data, isAutomatic }) => {
+        const isHost =
+          containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
+        return {
+          hostname,
+          containerId,
+          type,
+          data,
+          attached: isHost || workloadRegistry.isAttached(containerId),
+          isDerivedIpv6: this.#isDerivedIpv6(data),
+          ...(isAutomatic && { isAutomatic }),
+        };
+      });
   }
 
   #isDerivedIpv6(data: string): boolean {
@@ -425,7 +427,10 @@ export class NameService implements DnsNameOperations {
       if (attached && !isPresent) continue;
       // Skip records that are outside the current DNS domain, or that were derived from a previous
       // IPv6 prefix.
-      if (!this.#names.isLocal(hostname) || (isDerivedIpv6 && !this.#isDerivedIpv6(record.data)))
+      if (
+        !this.#names.isInLocalDomain(hostname) ||
+        (isDerivedIpv6 && !this.#isDerivedIpv6(record.data))
+      )
         continue;
       try {
         this.#names.register(hostname, containerId, record, isAutomatic);

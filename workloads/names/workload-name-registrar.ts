@@ -114,7 +114,7 @@ export class WorkloadDnsNameRegistrar {
     isDerived: boolean,
   ): void {
     for (const name of names) {
-      if (!this.#deps.names.isLocal(name)) continue;
+      if (!this.#deps.names.isInLocalDomain(name)) continue;
       for (const cidr of cidrs) {
         this.#deps.names.register(
           name,

@@ -54,7 +54,7 @@ export interface WorkloadListener {
  * workload registry. Each service is registered through `use` when it starts.
  */
 export interface RegistryActionHandlers {
-  readonly addresses: Pick<IpamClient, 'cancelRequestsFor' | 'findOwner' | 'workloadGone'>;
+  readonly addresses: Pick<IpamClient, 'cancelRequestsFor' | 'findOwner' | 'handleWorkloadRemoved'>;
   readonly names: Pick<DnsNameRegistry, 'remove'>;
   /** Reattaches a restarted container. */
   readonly attach: (
@@ -334,7 +334,7 @@ export class WorkloadRegistryRunner {
           addresses?.cancelRequestsFor(action.id);
         return;
       case 'release-addresses':
-        addresses?.workloadGone(action.id);
+        addresses?.handleWorkloadRemoved(action.id);
         return;
       case 'save':
         this.#deps.workloadStore.touch();

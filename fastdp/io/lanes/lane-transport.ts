@@ -7,9 +7,9 @@ import { getLaneUdpPort } from '../../../core/mesh-ports.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type {
   ForwardingTables,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import { LinkControlMessageType } from '../../link/reachability-monitor.js';
 import type { SleeveTransport } from '../sleeve-transport.js';
@@ -40,7 +40,7 @@ export class LaneTransport implements OverlayTransport {
   readonly name: string;
   readonly isPartial = true;
   readonly isLane = true;
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   readonly #laneIndex: number;
   readonly #sleeve: SleeveTransport;
   readonly #steering: TapQueueSteering;
@@ -65,7 +65,7 @@ export class LaneTransport implements OverlayTransport {
     plane.onEvent = (event) => this.#handleEvent(event);
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
     const port = remotePort === null ? null : getLaneUdpPort(remotePort, this.#laneIndex);
     const failureReason =
@@ -148,7 +148,7 @@ export class LaneTransport implements OverlayTransport {
     this.onEvent({ type: 'control', connId, subTag: LinkControlMessageType.laneState, data });
   }
 
-  #handleEvent(event: OverlayEvent): void {
+  #handleEvent(event: TransportEvent): void {
     // A `seen` event reports the public address of this thread's UDP port. Discard the event,
     // because other peers only need the address of the primary thread's port.
     if (event.type === 'seen') return;

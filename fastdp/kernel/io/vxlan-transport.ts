@@ -10,10 +10,10 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { createUnderlayPath } from '../../../core/socket-address.js';
 import {
   type ForwardingTables,
-  type OverlayConnectionParams,
-  type OverlayEvent,
   type OverlayTransport,
   PEER_ACTIVITY_REPORT_INTERVAL_MS,
+  type TransportConnectionParams,
+  type TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import { getPathMtu } from '../../../sys/udp/udp-socket-pair.js';
 import type { PeerTraffic } from '../../status.js';
@@ -59,7 +59,7 @@ export interface FastPathCounters {
 export class VxlanTransport implements OverlayTransport {
   readonly name = 'fastdp';
   readonly isPartial = true;
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   /**
    * The 12-bit short peer ID that this host used before the router restarted. It is read from the
    * VXLAN routes that the previous process left in the kernel, and is null if there are none.
@@ -170,7 +170,7 @@ export class VxlanTransport implements OverlayTransport {
     return true;
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.#runAndDeliverEvents((nowMs) => this.#tunnels.prepare(peering, nowMs));
   }
 

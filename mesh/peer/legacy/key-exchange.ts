@@ -68,14 +68,14 @@ export class LegacyKeyExchange implements KeyExchange {
   #keyPair: KeyPair | null = null;
   #sessionKey: Uint8Array | null = null;
   /** The codec, or null until flags and keys have been exchanged. */
-  #frames: FrameCodec | null = null;
-  #featuresSent = false;
+  #codec: FrameCodec | null = null;
+  #hasSentFeatures = false;
   /**
    * The identity that the peer sent, which is only stored when probing a router. The probe sends
    * that identity back as its own. The router then believes that it has connected to itself, and
    * closes the connection without reporting an error.
    */
-  #mirrored: LocalIdentity | null = null;
+  #probedPeerIdentity: LocalIdentity | null = null;
   #isDone = false;
 
   constructor(options: LegacyKeyExchangeOptions, deps: KeyExchangeDeps) {
@@ -87,7 +87,7 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   get awaitsProof(): boolean {
-    return this.#frames !== null && !this.#featuresSent;
+    return this.#codec !== null && !this.#hasSentFeatures;
   }
 
   start(): void {
@@ -100,8 +100,8 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   handleInput(input: InputBuffer): HandshakeResult | null {
-    this.#frames ??= this.#readFlag(input);
-    return this.#frames === null ? null : this.#readFeatures(input, this.#frames);
+    this.#codec ??= this.#readFlag(input);
+    return this.#codec === null ? null : this.#readFeatures(input, this.#codec);
   }
 
   dispose(): void {
@@ -135,14 +135,14 @@ export class LegacyKeyExchange implements KeyExchange {
   #features(): HandshakeFeatureMap {
     const { connectionId, identity } = this.#options;
     return buildLocalFeatureMap(
-      { ...this.#options, identity: this.#mirrored ?? identity },
+      { ...this.#options, identity: this.#probedPeerIdentity ?? identity },
       connectionId,
     );
   }
 
   #sendFeatures(frames: FrameCodec): void {
-    if (this.#options.isProbe === true && this.#mirrored === null) return;
-    this.#featuresSent = true;
+    if (this.#options.isProbe === true && this.#probedPeerIdentity === null) return;
+    this.#hasSentFeatures = true;
     this.#deps.write(frames.encode(encodeFeatures(this.#features())));
   }
 
@@ -152,8 +152,8 @@ export class LegacyKeyExchange implements KeyExchange {
       if (message === null) return null;
       const features = decodeFeatures(message);
       const parsed = parseFeatures(features);
-      if (this.#options.isProbe === true) this.#mirrored = parsed;
-      if (!this.#featuresSent) this.#sendFeatures(frames);
+      if (this.#options.isProbe === true) this.#probedPeerIdentity = parsed;
+      if (!this.#hasSentFeatures) this.#sendFeatures(frames);
       frames.allowLargeFrames();
       return this.#finish(features, parsed, frames);
     } catch (error) {
@@ -161,7 +161,7 @@ export class LegacyKeyExchange implements KeyExchange {
       // receives a message that it cannot decrypt. The reply is the same for every error, so it
       // does not reveal whether the peer's message could be decrypted.
       const { random, write } = this.#deps;
-      if (this.awaitsProof) write(frames.frame(random.bytes(REFUSAL_BYTES)));
+      if (this.awaitsProof) write(frames.addLengthPrefix(random.bytes(REFUSAL_BYTES)));
       throw error;
     }
   }
@@ -197,7 +197,7 @@ export class LegacyKeyExchange implements KeyExchange {
         version: 2,
         sessionKey: this.#sessionKey,
         hostKey: null,
-        binding: null,
+        handshakeHash: null,
         connectionUid: this.#options.connectionId ^ connectionId,
       },
       codec,

@@ -20,7 +20,7 @@ export class LegacyMessageCipher {
   readonly #key: Uint8Array;
   /** The nonce buffer, which is reused for every message. */
   readonly #nonce = new Uint8Array(NONCE_BYTES);
-  readonly #view = new DataView(this.#nonce.buffer);
+  readonly #nonceView = new DataView(this.#nonce.buffer);
   /** The sequence number of the next message. No session lasts long enough to reach 2^53. */
   #sequence = 0;
 
@@ -47,8 +47,8 @@ export class LegacyMessageCipher {
   }
 
   #currentNonce(): Uint8Array {
-    this.#view.setUint32(SEQUENCE_OFFSET, Math.floor(this.#sequence / 2 ** 32));
-    this.#view.setUint32(SEQUENCE_OFFSET + 4, this.#sequence >>> 0);
+    this.#nonceView.setUint32(SEQUENCE_OFFSET, Math.floor(this.#sequence / 2 ** 32));
+    this.#nonceView.setUint32(SEQUENCE_OFFSET + 4, this.#sequence >>> 0);
     return this.#nonce;
   }
 }

@@ -102,7 +102,11 @@ async function importAddresses(
   }
   const snapshot = legacyStateToSnapshot(peer, ring, owned, random.uint64() || 1n);
   if (snapshot === null) return 0;
-  const change = { head: null, holders: new Map(), snapshot: () => snapshot };
+  const change = {
+    stateWithoutAllocations: null,
+    changedAllocations: new Map(),
+    snapshot: () => snapshot,
+  };
   const store = new IpamFileStore({ dbPrefix }, { log });
   await store.save(change);
   await store.close();

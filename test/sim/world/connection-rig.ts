@@ -64,7 +64,7 @@ export class ConnectionRig {
         minVersion: 2,
         maxVersion: 2,
         trustsRemote: false,
-        overlays: ['sleeve'],
+        transportNames: ['sleeve'],
         ciphers: ['nacl'],
         extraFeatures: {},
         ...rest,

@@ -7,10 +7,10 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import type {
   ForwardingTables,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
   PairKey,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import { aead, FakeDatagrams, plainSecretbox } from './data-planes.js';
 import { Driver } from './driver.js';
@@ -19,7 +19,7 @@ import { ipOfName, type SimNetwork } from './sim-network.js';
 
 export class DataPath implements OverlayTransport {
   readonly name = 'sleeve';
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   /** Called for each frame that is written to the bridge. */
   onFrame: (frame: Uint8Array) => void = () => {};
   /** Called for each received datagram, after this router has decrypted as much of it as it can. */
@@ -61,7 +61,7 @@ export class DataPath implements OverlayTransport {
     this.#driver.input((nowMs) => this.plane.handleFrame(frame, 0, frame.length, nowMs));
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.#driver.input(() => this.plane.prepare(peering));
   }
 

@@ -14,8 +14,8 @@ import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
 import type {
   DataCipher,
   ForwardingTables,
-  OverlayAttributes,
-  OverlayEvent,
+  TransportAttributes,
+  TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import { loadAesGcmBackend } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';
@@ -126,7 +126,7 @@ export interface DataPlaneNode {
   readonly datagrams: FakeDatagrams;
   readonly established: Set<number>;
   readonly failed: Map<number, string>;
-  readonly attributes: Map<number, OverlayAttributes>;
+  readonly attributes: Map<number, TransportAttributes>;
   /** Peers whose workloads have exchanged frames with local workloads. */
   readonly active: Set<PeerName>;
 }
@@ -424,7 +424,7 @@ export class DataPlaneNetwork {
     }
   }
 
-  #sendOverTcp(event: Extract<OverlayEvent, { type: 'control' | 'datagram' }>): void {
+  #sendOverTcp(event: Extract<TransportEvent, { type: 'control' | 'datagram' }>): void {
     const { connId } = event;
     const ends = this.#connections.find(({ ends }) =>
       ends.some((end) => end.connId === connId),

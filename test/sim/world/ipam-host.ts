@@ -95,7 +95,7 @@ export class IpamHost {
   start(): void {
     this.starts += 1;
     const { name, universe, init, reclaimAfterMs, tuning } = this.#options;
-    const { random, mesh, nowMs, keys, isSigned } = this.#deps;
+    const { random, mesh, nowMs, keys, verifySignature } = this.#deps;
     this.allocator = new Allocator(
       {
         localPeer: name,
@@ -106,7 +106,7 @@ export class IpamHost {
         init,
         reclaimAfterMs,
       },
-      { random, mesh, keys, isSigned },
+      { random, mesh, keys, verifySignature },
       tuning,
     );
     const { prefixLength } = universe;
@@ -122,7 +122,7 @@ export class IpamHost {
     // Release addresses that were persisted but not delivered to a workload before the crash.
     const living = new Set(inUse.map(({ ident }) => ident as string));
     for (const { ident } of this.allocator.list()) {
-      if (!living.has(ident)) this.allocator.workloadGone(ident, nowMs());
+      if (!living.has(ident)) this.allocator.handleWorkloadRemoved(ident, nowMs());
     }
     this.drain();
   }
@@ -303,11 +303,14 @@ export class IpamHost {
 }
 
 /** Returns the persisted state after applying one journal entry. */
-function applied(disk: IpamSnapshot, { head, holders }: IpamStateDelta): IpamSnapshot {
+function applied(
+  disk: IpamSnapshot,
+  { stateWithoutAllocations, changedAllocations }: IpamStateDelta,
+): IpamSnapshot {
   const owned = new Map(disk.owned.map((holder) => [holder.ident, holder]));
-  for (const [ident, holder] of holders) {
+  for (const [ident, holder] of changedAllocations) {
     if (holder === null) owned.delete(ident);
     else owned.set(ident, holder);
   }
-  return { ...disk, ...head, owned: [...owned.values()] };
+  return { ...disk, ...stateWithoutAllocations, owned: [...owned.values()] };
 }

@@ -274,7 +274,7 @@ export class IpamWorld {
       { name, universe, init, reclaimAfterMs, tuning },
       {
         keys: (!this.#isLegacy(name) && this.options.keys?.of(name)) || null,
-        isSigned: this.options.keys?.isSigned,
+        verifySignature: this.options.keys?.isSigned,
         random: this.#random,
         nowMs: () => this.nowMs,
         mesh: {

@@ -16,9 +16,9 @@ import {
 } from '../../../fastdp/kernel/vxlan-tunnel-manager.js';
 import type {
   ForwardingTables,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import { Driver } from './driver.js';
 import { ipOfName, type SimNetwork } from './sim-network.js';
@@ -70,7 +70,7 @@ class Tables implements FastPathMapOperations {
 export class KernelPath implements OverlayTransport {
   readonly name = 'fastdp';
   readonly isPartial = true;
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   readonly #underlay: Underlay;
   readonly #others: Map<Ip, KernelPath>;
   readonly #ip: Ip;
@@ -117,7 +117,7 @@ export class KernelPath implements OverlayTransport {
     return true;
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.#driver.input((nowMs) => this.#paths.prepare(peering, nowMs));
   }
 

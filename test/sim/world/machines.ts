@@ -53,7 +53,7 @@ export class SimAllocator {
         init: { mode: 'seed', peers: SEEDS },
         reclaimAfterMs: null,
       },
-      { random, keys: members, isSigned: hostKeys.isSigned, mesh: meshViewOf(node) },
+      { random, keys: members, verifySignature: hostKeys.isSigned, mesh: meshViewOf(node) },
     );
     this.machine = machine;
     this.#driver = node.drive({
@@ -83,7 +83,7 @@ export class SimAllocator {
     };
     return {
       name: machine.name,
-      parts: machine.parts,
+      digestSync: machine.digestSync,
       onGossip: (...message) => drained(machine.onGossip(...message)),
       onGossipBroadcast: (...message) => drained(machine.onGossipBroadcast(...message)),
       onGossipUnicast: (...message) => drained(machine.onGossipUnicast(...message)),

@@ -114,7 +114,7 @@ export class MaliciousMember {
     if (payload === null) return;
     const typed = random.chance(0.5) ? payload : concatBytes(Uint8Array.of(1), payload);
     const sendMethods = [
-      () => sender.neighbours(fixedGossipData(payload)),
+      () => sender.sendToRandomNeighbours(fixedGossipData(payload)),
       () => sender.broadcast(fixedGossipData(payload)),
       () => sender.unicast(victim, typed),
     ];

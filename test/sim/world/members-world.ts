@@ -60,7 +60,7 @@ export class MembersWorld extends SimNetwork {
     const parsed = password === undefined ? null : networkPassword(encodeUtf8(password));
     const members = new NetworkMembership(
       { name, hostKey, password: parsed, state, grant },
-      { random: this.random, wallMs: () => this.nowMs, isSigned: this.hostKeys.isSigned },
+      { random: this.random, wallMs: () => this.nowMs, verifySignature: this.hostKeys.isSigned },
     );
     return this.addNode({ ...rest, name, members }, ip) as MemberNode;
   }

@@ -383,7 +383,11 @@ export class MembershipHistory {
   }
 
   #newHost(): CheckedHost {
-    return new CheckedHost(this.#code, { random: this.#random, wallMs: () => 0, isSigned });
+    return new CheckedHost(this.#code, {
+      random: this.#random,
+      wallMs: () => 0,
+      verifySignature: isSigned,
+    });
   }
 
   #newName(): PeerName {

@@ -115,15 +115,15 @@ export class CheckedHost {
   }
 
   openSession(peer: AuthenticatedHost): void {
-    this.#exchange.settle(0);
+    this.#exchange.processPending(0);
     this.outbox = [];
     this.session = 'pending';
-    this.#exchange.meet(CONN_ID, peer, 0);
+    this.#exchange.startExchange(CONN_ID, peer, 0);
   }
 
   handleMessage(payload: Uint8Array): void {
     this.#exchange.handleMessage(CONN_ID, payload, 0);
-    this.#exchange.settle(0);
+    this.#exchange.processPending(0);
   }
 
   closeSession(): void {

@@ -47,6 +47,6 @@ export function newMesh(
       ...options,
       members: options.members ?? membersOf(options.name, password),
     },
-    { random: new SeededRandom(1), overlays: [quietOverlay()], log: silentLogger, ...deps },
+    { random: new SeededRandom(1), transports: [quietOverlay()], log: silentLogger, ...deps },
   );
 }

@@ -91,16 +91,16 @@ export class SimNode implements SimHost {
     this.overlays = names.map((name) => new SimOverlay(name, ip, network));
     const { random } = network;
     const identity = { uid: random.uint64() | 1n, shortId: random.below(4096) };
-    const overlays = options.dataPaths ?? this.overlays;
-    this.#parts.push(...overlays);
-    const { isSigned } = network.hostKeys;
+    const transports = options.dataPaths ?? this.overlays;
+    this.#parts.push(...transports);
+    const { isSigned: verifySignature } = network.hostKeys;
     const members = options.members ?? membersOf(options.name, options.password ?? null);
     this.members = members;
     const hasKey = (options.maxVersion ?? 3) >= 3 && members === null;
     const keys = hasKey ? { keys: network.hostKeys.of(options.name) } : {};
     this.mesh = newMesh(
       { ...identity, ...options, members },
-      { random, overlays, isSigned, evidence: options.evidence, ...keys },
+      { random, transports, verifySignature, identityEvidence: options.evidence, ...keys },
     );
     for (const name of options.channels ?? ['words']) this.#addChannel(new SimChannel(name));
     this.mesh.onPeerGone((name) => this.gone.push(name));

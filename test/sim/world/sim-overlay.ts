@@ -5,9 +5,9 @@
 import type { PeerName } from '../../../core/peer-name.js';
 import type {
   ForwardingTables,
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import type { SimWorld } from './sim-world.js';
 
@@ -17,7 +17,7 @@ const TIMEOUT_MS = 60_000;
 const ESTABLISHED = 1;
 
 interface Link {
-  readonly peering: OverlayConnectionParams;
+  readonly peering: TransportConnectionParams;
   acknowledged: boolean;
   heard: boolean;
   lastHeardMs: number;
@@ -25,7 +25,7 @@ interface Link {
 
 export class SimOverlay implements OverlayTransport {
   readonly name: string;
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   forwarding: ForwardingTables = { peers: new Set(), unicast: new Map(), broadcast: new Map() };
   readonly forgotten: PeerName[] = [];
   readonly links = new Map<number, Link>();
@@ -39,7 +39,7 @@ export class SimOverlay implements OverlayTransport {
     this.#network = network;
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     const lastHeardMs = this.#network.nowMs;
     this.links.set(peering.connId, { peering, acknowledged: false, heard: false, lastHeardMs });
   }

@@ -90,7 +90,7 @@ export class FakeIpam implements IpamOperations {
     this.calls.push('leave');
   }
 
-  explain(): readonly Problem[] {
+  listProblems(): readonly Problem[] {
     this.calls.push('check');
     return this.problems;
   }

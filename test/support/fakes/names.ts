@@ -43,7 +43,7 @@ export class FakeNames implements DnsNameOperations {
   ): Promise<void> {
     if (checkAlive) this.checked.push(containerId);
     const hostname = name ?? (checkAlive ? `${containerId}.${this.domain}` : null);
-    if (hostname === null || !this.names.isLocal(hostname)) return;
+    if (hostname === null || !this.names.isInLocalDomain(hostname)) return;
     this.names.register(hostname, containerId, record);
   }
 
@@ -85,7 +85,7 @@ export class FakeNames implements DnsNameOperations {
   /** Returns the local records as sorted `name data container` lines. */
   live(): string[] {
     return this.names
-      .own()
+      .listLocalEntries()
       .map(({ hostname, data, containerId }) => `${hostname} ${data} ${containerId}`)
       .sort();
   }

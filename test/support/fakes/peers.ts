@@ -84,7 +84,7 @@ export class FakePeers implements PeerCommandHandlers {
 }
 
 export class FakeMembers {
-  /** Handles `POST /members`. A test can replace it with a real `MemberService`. */
+  /** Handles `POST /members`. A test can replace it with a real `RemovalAndRotationService`. */
   handle = async (_request: ChangeMembersRequest): Promise<ChangeMembersReply> => ({
     isApplied: true,
     removed: [],
@@ -101,7 +101,7 @@ export class FakeMembers {
     faults: [],
   });
 
-  change(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
+  changeMembers(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
     return this.handle(request);
   }
 }

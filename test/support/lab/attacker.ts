@@ -159,7 +159,7 @@ export class Attacker {
         outbound: true,
         identity: { name, nickname, uid, shortId: null },
         trustsRemote: false,
-        overlays: ['sleeve'],
+        transportNames: ['sleeve'],
         ciphers: ['aes-256-gcm', 'nacl'],
         extraFeatures: {},
       },

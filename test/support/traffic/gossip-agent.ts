@@ -27,7 +27,7 @@ const connection = new Connection(
     remoteAddr: `${host}:6783`,
     localAddr: '',
     trustsRemote: false,
-    overlays: ['sleeve'],
+    transportNames: ['sleeve'],
     ciphers: ['nacl'],
     extraFeatures: {},
   },

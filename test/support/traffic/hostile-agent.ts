@@ -66,7 +66,7 @@ class Session {
         // Use protocol version 2, which requires only the password.
         maxVersion: 2,
         trustsRemote: false,
-        overlays: ['sleeve'],
+        transportNames: ['sleeve'],
         ciphers: ['nacl'],
         extraFeatures: {},
       },

@@ -1,5 +1,5 @@
 /**
- * Tests `weave remove` and `weave password rotate` against a real `MemberService`: host selection,
+ * Tests `weave remove` and `weave password rotate` against a real `RemovalAndRotationService`: host selection,
  * confirmation prompts and output.
  */
 import assert from 'node:assert/strict';
@@ -16,7 +16,7 @@ async function network(t: TestContext) {
   const admin = rig.addAdmin(2);
   for (const worker of [3, 4]) rig.addWorker(worker, '11'.repeat(8));
   addRule(rig.members, 'web [db]');
-  control.members.handle = (request) => rig.service.change(request);
+  control.members.handle = (request) => rig.service.changeMembers(request);
   const run = (...words: string[]) => {
     control.reporter.base = rig.report();
     return weave(words);

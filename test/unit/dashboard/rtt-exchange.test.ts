@@ -24,7 +24,7 @@ test('a host republishes its RTT measurements only when they change significantl
       reader = subscriber as RecordSubscriber<unknown>;
     },
     publish: (_subject, _number, content) => pages.push(content),
-    isOrigin: () => true,
+    publishesRecords: () => true,
   };
   const trips = new RttExchange(book, 0);
   const measure = (ms: number, nowMs: number): number => {

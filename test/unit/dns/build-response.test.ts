@@ -27,7 +27,7 @@ function zoneOfMany(): LocalDnsZone {
   }
   return new LocalDnsZone(
     { domain: 'weave.local.', ttlSeconds: 1 },
-    { table, overlayNetworks: () => [] },
+    { nameTable: table, overlayNetworks: () => [] },
   );
 }
 
@@ -77,7 +77,7 @@ test("a reverse lookup prefers a name that the user chose to the host's automati
   ]);
   const zone = new LocalDnsZone(
     { domain: 'weave.local.', ttlSeconds: 1 },
-    { table, overlayNetworks: () => [] },
+    { nameTable: table, overlayNetworks: () => [] },
   );
   const answer = zone.resolve('1.0.32.10.in-addr.arpa.', 'PTR');
   assert.equal(answer.kind === 'answer' && answer.records[0]?.data, 'b.weave.local.');
@@ -91,7 +91,7 @@ test("a CNAME chain that exceeds the client's size limit is truncated", () => {
   }
   const zone = new LocalDnsZone(
     { domain: 'weave.local.', ttlSeconds: 1 },
-    { table, overlayNetworks: () => [] },
+    { nameTable: table, overlayNetworks: () => [] },
   );
   const query = encode({ type: 'query', questions: [{ type: 'A', name: nameAt(0) }] });
   const verdict = classifyDnsQuery(query, zone, () => false);

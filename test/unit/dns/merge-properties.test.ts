@@ -66,11 +66,11 @@ test('merging DNS entries is idempotent and reports exactly the entries that cha
     fc.property(entries, entries, (a, b) => {
       const table = merged(a);
       const before = new Set(stateOf(table));
-      const { changed } = table.merge(b);
+      const { changedEntries } = table.merge(b);
       const fresh = stateOf(table).filter((text) => !before.has(text));
-      assert.deepEqual(changed.map(textOf).sort(), fresh);
-      assert.deepEqual(table.merge(b).changed, []);
-      assert.deepEqual(table.merge(a).changed, []);
+      assert.deepEqual(changedEntries.map(textOf).sort(), fresh);
+      assert.deepEqual(table.merge(b).changedEntries, []);
+      assert.deepEqual(table.merge(a).changedEntries, []);
     }),
   );
 });
@@ -96,7 +96,7 @@ test('the forward and reverse DNS indexes contain exactly the live entries', () 
     fc.property(entries, entries, fc.boolean(), (a, b, drop) => {
       const table = merged(a, b);
       if (drop) table.dropPeer(1 as PeerName);
-      table.expire(1_000_000);
+      table.expireTombstones(1_000_000);
       const live = [...table.all()].filter(isLiveNameEntry);
       for (const name of ['web.weave.local.', 'a.b.', 'weave.local.']) {
         const wanted = live.filter(({ hostname }) => hostname.toLowerCase() === name);

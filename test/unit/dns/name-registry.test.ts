@@ -85,14 +85,14 @@ for (const vector of vectors.merges) {
     const table = new DnsNameTable();
     table.merge(vector.ours.map(fromVector));
     const before = listed([...table.all()]);
-    const { changed } = table.merge(vector.incoming.map(fromVector));
+    const { changedEntries } = table.merge(vector.incoming.map(fromVector));
     const after = listed([...table.all()]);
     if (vector.panic !== undefined) {
       // Weave Net 2 panics on a message that contains an entry twice. Here the newer entry wins.
       assert.equal(after.length, 1);
       assert.equal(after[0]?.version, 1);
     } else if (vector.name === REPEATS) {
-      assert.deepEqual([after, changed], [before, []]);
+      assert.deepEqual([after, changedEntries], [before, []]);
     } else {
       const sameSet = (a: DnsNameEntry[], b: DnsNameEntry[]) =>
         assert.deepEqual(
@@ -101,7 +101,7 @@ for (const vector of vectors.merges) {
         );
       sameSet(after, expected(vector.after));
       // The vectors list only the entries that changed as new.
-      sameSet(listed(changed), expected(vector.new));
+      sameSet(listed(changedEntries), expected(vector.new));
     }
   });
 }
@@ -173,7 +173,7 @@ function perform(rig: NamesFixture, step: Step) {
   switch (step.event) {
     case 'put': {
       const fqdn = (step.fqdn ?? '').replace(/\.?$/, '.');
-      if (names.isLocal(fqdn)) names.register(fqdn, container, parseAddressRecord(ip));
+      if (names.isInLocalDomain(fqdn)) names.register(fqdn, container, parseAddressRecord(ip));
       return null;
     }
     case 'delete':
@@ -204,7 +204,7 @@ test('DNS tombstones are kept for 30 minutes', () => {
   for (const { age_s: ageS, kept } of vectors.tombstone_expiry) {
     const table = new DnsNameTable();
     table.merge([entry({ tombstone: 1_700_000_000 - ageS, version: 1 })]);
-    table.expire(1_700_000_000);
+    table.expireTombstones(1_700_000_000);
     assert.equal(table.size, kept ? 1 : 0, `age ${ageS}`);
     assert.equal(table.tombstoneCount, table.size);
   }
@@ -214,7 +214,7 @@ test('a DNS tombstone with a timestamp far in the future still expires', () => {
   const table = new DnsNameTable();
   const dayS = 86_400;
   table.merge([entry({ tombstone: 1_700_000_000 + 365 * dayS, version: 1 })]);
-  table.expire(1_700_000_000);
+  table.expireTombstones(1_700_000_000);
   assert.equal(table.size, 0);
 });
 
@@ -283,7 +283,7 @@ test('a forged DNS entry with the maximum version number cannot remove or restor
   assert.deepEqual(seen(), ['10.32.0.7']);
   assert.deepEqual(us.addresses('web.weave.local.'), ['10.32.0.7']);
   us.names.remove({ containerId: 'c1' });
-  assert.deepEqual([seen(), us.names.own()], [[], []]);
+  assert.deepEqual([seen(), us.names.listLocalEntries()], [[], []]);
   us.names.register('web.weave.local.', 'c1', address);
   assert.deepEqual(seen(), ['10.32.0.7']);
   us.names.remove({ hostname: 'web.weave.local.' });
@@ -356,8 +356,12 @@ test('DNS gossip from a peer with excessive clock skew is ignored without closin
   assert.deepEqual(rig.all(), []);
   assert.deepEqual(rig.warnings, ['clock-skew']);
   assert.equal(rig.names.counters['names-clock-skew'], 1);
-  assert.equal(rig.names.clockSkewS(rig.nowMs), 901, 'the clock skew is reported');
-  assert.equal(rig.names.clockSkewS(rig.nowMs + 200_000), null, 'the clock skew report expires');
+  assert.equal(rig.names.clockSkewSeconds(rig.nowMs), 901, 'the clock skew is reported');
+  assert.equal(
+    rig.names.clockSkewSeconds(rig.nowMs + 200_000),
+    null,
+    'the clock skew report expires',
+  );
   assert.notEqual(rig.gossip([entry()], rig.nowS - 899), null);
 });
 
@@ -365,7 +369,7 @@ test("a peer's clock skew raises no DNS warning if the peer publishes signed DNS
   const rig = new NamesFixture();
   rig.names.publishesSignedNames = () => true;
   assert.equal(rig.gossip([entry()], rig.nowS + 31_536_000), null);
-  assert.deepEqual([rig.warnings, rig.names.clockSkewS(rig.nowMs)], [[], null]);
+  assert.deepEqual([rig.warnings, rig.names.clockSkewSeconds(rig.nowMs)], [[], null]);
 });
 
 test('DNS names from a different domain are stored unchanged and raise a warning', () => {
@@ -414,7 +418,7 @@ test('hostile peers cannot exceed the DNS table limit or block local registratio
   assert.equal(table.size, MAX_REMOTE_DNS_ENTRIES);
   assert.ok(before < MAX_REMOTE_DNS_ENTRIES, 'some deeply nested names were rejected');
   const own = entry({ origin: LOCAL_PEER, hostname: 'mine.weave.local.' });
-  assert.equal(table.merge([own]).refused, 0);
+  assert.equal(table.merge([own]).refusedCount, 0);
 });
 
 test('registering more DNS names than the per-host limit fails with the error code names-full', () => {
@@ -440,7 +444,7 @@ test('the subdomain and reverse DNS indexes contain only live entries', () => {
   assert.equal([...table.lookUpReverse('1.0.32.10.in-addr.arpa.')].length, 0);
   rig.names.remove({ containerId: 'c2' });
   assert.ok(!table.hasNamesBelow('b.weave.local.'));
-  assert.equal(rig.names.own().length, 0);
+  assert.equal(rig.names.listLocalEntries().length, 0);
   assert.ok(rig.all().every(({ origin }) => origin === LOCAL_PEER));
 });
 
@@ -460,7 +464,7 @@ test('removing a DNS name does not scan the whole table', () => {
   assert.equal(names.remove({ hostname: 'N18.weave.local.' })[0]?.containerId, 'c18');
   assert.equal(names.remove({ hostname: 'n19.weave.local.', containerId: 'c20' }).length, 0);
   assert.equal(scans, 0);
-  assert.equal(names.own().length, 8_998);
+  assert.equal(names.listLocalEntries().length, 8_998);
 });
 
 test('only large DNS updates are marked as bulk gossip traffic', () => {
@@ -484,7 +488,10 @@ test('a host at its limit of names can replace a name in one signed record', () 
   const names = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER }, (_, index) =>
     entry({ containerId: `c${index}` }),
   );
-  rig.names.replace(REMOTE_PEER, names);
-  rig.names.replace(REMOTE_PEER, [...names.slice(1), entry({ hostname: 'new.weave.local.' })]);
+  rig.names.replaceEntriesOf(REMOTE_PEER, names);
+  rig.names.replaceEntriesOf(REMOTE_PEER, [
+    ...names.slice(1),
+    entry({ hostname: 'new.weave.local.' }),
+  ]);
   assert.deepEqual(rig.addresses('new.weave.local.'), ['10.32.0.1']);
 });

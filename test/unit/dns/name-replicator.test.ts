@@ -49,29 +49,29 @@ class Host {
   readonly #world: TestNetwork;
   readonly #channels = new Map<string, PartialGossipChannel>();
 
-  constructor(world: TestNetwork, self: PeerName, hostKey: HostKey) {
+  constructor(world: TestNetwork, localPeer: PeerName, hostKey: HostKey) {
     this.#world = world;
     const nowMs = (): number => world.nowMs;
     const clock = { nowMs, wallMs: () => START_MS + world.nowMs };
     const isPresent = (peer: PeerName): boolean => world.known.has(peer);
     this.names = new DnsNameRegistry(
-      { localPeer: self, domain: 'weave.local.' },
+      { localPeer, domain: 'weave.local.' },
       { clock, isKnownPeer: isPresent, warn: () => {} },
     );
     const keyOf = (peer: PeerName) => world.keys.get(peer)?.publicKey ?? null;
     this.records = new RecordStore({
-      self,
+      localPeer,
       keys: { hostKey, keyOf },
       isPresent,
       ...clock,
-      count: () => {},
+      countEvent: () => {},
     });
     const registerChannel = (channel: PartialGossipChannel): GossipSender => {
       this.#channels.set(channel.name, channel);
       const send = (data: GossipData): void => {
         for (const payload of data.encode()) this.sent.push([channel.name, payload]);
       };
-      return { unicast: () => true, broadcast: send, neighbours: send };
+      return { unicast: () => true, broadcast: send, sendToRandomNeighbours: send };
     };
     this.records.sender = registerChannel(this.records);
     const topology = {
@@ -103,7 +103,7 @@ class Host {
   }
 
   pass(ms: number): void {
-    this.records.reviewSoon();
+    this.records.scheduleRecheck();
     this.#world.nowMs += ms;
     this.records.handleTimeout(this.#world.nowMs);
     this.names.handleTimeout(this.#world.nowMs);
@@ -270,11 +270,14 @@ test("reverse lookups on every host prefer a chosen name to a container's automa
   const bob = world.host(BOB).names;
   const registerAndExpect = (label: string, isDerived: boolean, expected: string): void => {
     alice.register(`${label}.weave.local.`, 'c1', { type: 'A', data: '10.32.0.1' }, isDerived);
-    bob.replace(ALICE, decodeDnsNameEntries(encodeDnsNameEntries(alice.own()), ALICE));
+    bob.replaceEntriesOf(
+      ALICE,
+      decodeDnsNameEntries(encodeDnsNameEntries(alice.listLocalEntries()), ALICE),
+    );
     for (const { table, domain } of [alice, bob]) {
       const zone = new LocalDnsZone(
         { domain, ttlSeconds: 1 },
-        { table, overlayNetworks: () => [] },
+        { nameTable: table, overlayNetworks: () => [] },
       );
       const answer = zone.resolve('1.0.32.10.in-addr.arpa.', 'PTR');
       assert.equal(answer.kind === 'answer' && answer.records[0]?.data, `${expected}.${domain}`);

@@ -23,7 +23,7 @@ test('a DNS client is served as soon as it is allowed, and stays allowed until t
   assert.equal(limits.admit('a', 0), 'serve');
   isServed = false;
   assert.equal(limits.admit('a', 0), 'serve');
-  limits.forget();
+  limits.clear();
   assert.equal(limits.admit('a', 0), 'stranger');
 });
 
@@ -58,63 +58,75 @@ function upstreamsWith(...addresses: string[]) {
     random: new SeededRandom(1),
     onLoop: (address) => loops.push(address),
   });
-  upstreams.set(addresses);
+  upstreams.setAddresses(addresses);
   const probed = (nowMs: number): readonly string[] =>
-    upstreams.startProbes(nowMs).map(({ address }) => address);
+    upstreams.startLoopProbes(nowMs).map(({ address }) => address);
   return { upstreams, loops, probed };
 }
 
 test('a failing upstream resolver is moved to the end of the list and reported if it keeps failing', () => {
   const { upstreams } = upstreamsWith('a', 'b', 'c', 'a');
   upstreams.noteSlow('b', 1000);
-  assert.deepEqual(upstreams.order(1000), ['a', 'c', 'b']);
+  assert.deepEqual(upstreams.listInQueryOrder(1000), ['a', 'c', 'b']);
   upstreams.noteAnswer('b');
   upstreams.noteFailure('a', 1000);
-  assert.deepEqual(upstreams.order(1000), ['b', 'c', 'a']);
-  assert.deepEqual(upstreams.order(40_000), ['a', 'b', 'c']);
-  assert.deepEqual(upstreams.silent, []);
+  assert.deepEqual(upstreams.listInQueryOrder(1000), ['b', 'c', 'a']);
+  assert.deepEqual(upstreams.listInQueryOrder(40_000), ['a', 'b', 'c']);
+  assert.deepEqual(upstreams.unresponsiveAddresses, []);
   for (const _again of [1, 2]) upstreams.noteFailure('a', 50_000);
-  assert.deepEqual(upstreams.silent, ['a']);
+  assert.deepEqual(upstreams.unresponsiveAddresses, ['a']);
   upstreams.noteAnswer('a');
-  assert.deepEqual([upstreams.order(50_000), upstreams.silent], [['a', 'b', 'c'], []]);
+  assert.deepEqual(
+    [upstreams.listInQueryOrder(50_000), upstreams.unresponsiveAddresses],
+    [['a', 'b', 'c'], []],
+  );
 });
 
 test('the router detects a DNS forwarding loop when its own probe query comes back to it', () => {
   const { upstreams, loops, probed } = upstreamsWith('a', 'b', 'c');
-  const [a, b, c] = upstreams.startProbes(0);
+  const [a, b, c] = upstreams.startLoopProbes(0);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
   // systemd-resolved and unbound never forward special-use names such as `.invalid`.
   assert.match(a.name, /^[0-9a-f]{16}\.weave-loop-probe\.example\.com\.$/);
-  assert.equal(upstreams.noteQuery('www.example.'), false);
-  assert.equal(upstreams.noteQuery(`0011223344556677.${a.name.slice(17)}`), false);
-  for (const { name } of [b, b, c]) assert.equal(upstreams.noteQuery(name), true);
+  assert.equal(upstreams.detectOwnLoopProbe('www.example.'), false);
+  assert.equal(upstreams.detectOwnLoopProbe(`0011223344556677.${a.name.slice(17)}`), false);
+  for (const { name } of [b, b, c]) assert.equal(upstreams.detectOwnLoopProbe(name), true);
   upstreams.noteProbeEnd(a, false);
   upstreams.noteProbeEnd(b, false);
   // Resolver c forwards to several servers in parallel, and another one answered, so it is not a
   // loop.
   upstreams.noteProbeEnd(c, true);
-  assert.deepEqual([loops, upstreams.loops, upstreams.addresses], [['b'], ['b'], ['a', 'c']]);
+  assert.deepEqual(
+    [loops, upstreams.loopingAddresses, upstreams.addresses],
+    [['b'], ['b'], ['a', 'c']],
+  );
   // The state of a resolver is kept when resolv.conf is rewritten.
-  upstreams.set(['b', 'd']);
+  upstreams.setAddresses(['b', 'd']);
   assert.deepEqual([upstreams.addresses, probed(1000)], [['d'], ['d']]);
-  upstreams.set(['d']);
-  assert.deepEqual(upstreams.loops, []);
+  upstreams.setAddresses(['d']);
+  assert.deepEqual(upstreams.loopingAddresses, []);
 });
 
 test('the DNS forwarding loop warning is raised when a loop appears and cleared when the loop is fixed', () => {
   const { upstreams, probed } = upstreamsWith('127.0.0.53');
   const probe = (nowMs: number, comesBack: boolean): void => {
-    const [sent] = upstreams.startProbes(nowMs);
+    const [sent] = upstreams.startLoopProbes(nowMs);
     assert.ok(sent !== undefined);
-    if (comesBack) upstreams.noteQuery(sent.name);
+    if (comesBack) upstreams.detectOwnLoopProbe(sent.name);
     upstreams.noteProbeEnd(sent, !comesBack);
   };
   probe(0, false);
   assert.deepEqual(probed(100_000), [], 'no probes while the upstreams are healthy');
   upstreams.noteFailure('127.0.0.53', 200_000);
   probe(200_000, true);
-  assert.deepEqual([upstreams.loops, upstreams.order(200_000)], [['127.0.0.53'], []]);
+  assert.deepEqual(
+    [upstreams.loopingAddresses, upstreams.listInQueryOrder(200_000)],
+    [['127.0.0.53'], []],
+  );
   assert.deepEqual(probed(210_000), []);
   probe(230_000, false);
-  assert.deepEqual([upstreams.loops, upstreams.order(300_000)], [[], ['127.0.0.53']]);
+  assert.deepEqual(
+    [upstreams.loopingAddresses, upstreams.listInQueryOrder(300_000)],
+    [[], ['127.0.0.53']],
+  );
 });

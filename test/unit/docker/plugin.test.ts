@@ -52,7 +52,7 @@ class FakeAddresses implements DockerAddressAllocator {
       if (this.held.get(address) === ident) this.held.delete(address);
     },
     findOwner: (address) => this.held.get(address) ?? null,
-    explain: () => [createFault('none-free', 'addresses', 'all addresses are in use')],
+    listProblems: () => [createFault('none-free', 'addresses', 'all addresses are in use')],
   };
 }
 

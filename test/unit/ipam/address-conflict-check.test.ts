@@ -4,7 +4,12 @@ import { test } from 'node:test';
 import { AddressConflictCheck } from '../../../ipam/address-conflict-check.js';
 
 test('the address conflict check always schedules its timer in the future, even with fractional milliseconds', () => {
-  const inputs = { contacts: 1, isAgreed: () => false, isConfirmed: false, undecided: 1 };
+  const inputs = {
+    otherPeerCount: 1,
+    isRingAgreed: () => false,
+    isConfirmed: false,
+    pendingTransferCount: 1,
+  };
   for (let startMs = 0.1; startMs < 100_000; startMs *= 1.01) {
     const check = new AddressConflictCheck();
     for (let nowMs = startMs; !check.update(inputs, nowMs); ) {

@@ -78,7 +78,7 @@ interface Host {
 function applyRegistryActions({ allocator, book }: Host, nowMs: number): void {
   for (let action = book.pollAction(); action !== null; action = book.pollAction()) {
     if (action.type === 'ended') allocator.cancelRequestsFor(action.id, nowMs);
-    if (action.type === 'release-addresses') allocator.workloadGone(action.id, nowMs);
+    if (action.type === 'release-addresses') allocator.handleWorkloadRemoved(action.id, nowMs);
   }
 }
 
@@ -149,7 +149,7 @@ export class AllocatorReplay {
           isAbsenceExpected: () => false,
           admitsLegacyPeers: () => true,
         },
-        hasEnded: (ident) => book.isResting(ident),
+        hasWorkloadExited: (ident) => book.isResting(ident),
       },
       LEGACY_IPAM_TUNING,
     );
@@ -236,7 +236,7 @@ export class AllocatorReplay {
       case 'prune_owned':
         for (const other of allocator.list()) {
           const isRunning = (step['running'] as string[]).includes(other.ident);
-          if (!isRunning) allocator.workloadGone(other.ident, now);
+          if (!isRunning) allocator.handleWorkloadRemoved(other.ident, now);
         }
         return undefined;
       case 'rmpeer':

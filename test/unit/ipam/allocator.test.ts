@@ -30,7 +30,7 @@ test('an address found in use at startup is released when its workload is remove
   const cidr = parseIpv4Cidr('10.0.0.9/24');
   const peer = rig.add(1, null, [{ ident: 'c9', cidr, watched: true }]);
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.9']);
-  peer.allocator.workloadGone('c9', rig.nowMs);
+  peer.allocator.handleWorkloadRemoved('c9', rig.nowMs);
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
@@ -40,7 +40,7 @@ test('removing a workload releases all its addresses, including those not marked
   const subnet = parseIpv4Cidr('10.0.0.128/25');
   const { allocator } = rig.get(1);
   allocator.allocate({ ident: 'c1', subnet, watched: false }, rig.nowMs);
-  allocator.workloadGone('c1', rig.nowMs);
+  allocator.handleWorkloadRemoved('c1', rig.nowMs);
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
@@ -432,12 +432,21 @@ test('the block that is donated with a specific address excludes disputed addres
   const localPeer = 1 as PeerName;
   const state = new AllocationState(
     { localPeer, universe: { start: 0, end: 4096 }, tuning: DEFAULT_IPAM_TUNING },
-    { claims: { blocked: [] }, unmanaged: { ranges: [] }, outbox: { log() {} }, count() {} },
+    {
+      claims: { blockedRanges: [] },
+      unmanagedAddresses: { ranges: [] },
+      outbox: { log() {} },
+      countEvent() {},
+    },
   );
   state.createRing([localPeer]);
   const ours = { token: 0 as Ipv4, peer: localPeer, version: 0, free: 0 };
   const theirs = { ...ours, token: 40 as Ipv4, peer: 3 as PeerName };
-  state.conflicts.note({ kind: 'inside', start: 40, end: 4096, ours, theirs, text: '' }, '', 0);
+  state.conflicts.recordConflict(
+    { kind: 'inside', start: 40, end: 4096, ours, theirs, text: '' },
+    '',
+    0,
+  );
   assert.deepEqual(state.donate({ start: 35, end: 36 }, 2 as PeerName), { start: 32, end: 40 });
 });
 

@@ -19,8 +19,12 @@ function change(
   holders: readonly (readonly [string, StoredAllocation | null])[],
   uid = '',
 ): IpamStateDelta {
-  const head = uid === '' ? null : ({ uid } as IpamSnapshot);
-  return { head, holders: new Map(holders), snapshot: () => ({ uid }) as IpamSnapshot };
+  const stateWithoutAllocations = uid === '' ? null : ({ uid } as IpamSnapshot);
+  return {
+    stateWithoutAllocations,
+    changedAllocations: new Map(holders),
+    snapshot: () => ({ uid }) as IpamSnapshot,
+  };
 }
 
 test('merging unsaved IPAM changes updates the batch in place and keeps the latest change for each owner', () => {
@@ -38,11 +42,14 @@ test('merging unsaved IPAM changes updates the batch in place and keeps the late
       ['c', holder('c')],
     ]),
   );
-  assert.equal(joined.head?.uid, '1');
-  assert.deepEqual([...joined.holders.keys()].sort(), ['a', 'b', 'c']);
-  assert.equal(joined.holders.get('a'), null);
-  assert.equal(joined.holders, first.holders);
+  assert.equal(joined.stateWithoutAllocations?.uid, '1');
+  assert.deepEqual([...joined.changedAllocations.keys()].sort(), ['a', 'b', 'c']);
+  assert.equal(joined.changedAllocations.get('a'), null);
+  assert.equal(joined.changedAllocations, first.changedAllocations);
   const last = mergeIpamChanges(joined, change([['b', holder('b', true)]], '2'));
-  assert.deepEqual([last.head?.uid, last.holders.get('b')?.watched], ['2', true]);
+  assert.deepEqual(
+    [last.stateWithoutAllocations?.uid, last.changedAllocations.get('b')?.watched],
+    ['2', true],
+  );
   assert.equal(last.snapshot().uid, '2');
 });

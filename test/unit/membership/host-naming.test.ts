@@ -53,7 +53,7 @@ test("a Weave Net 2 host's name is withheld from all other joining hosts", (t) =
   const rig = new MemberRig();
   rig.online.set(nameOf(2), 'Old.example.org');
   const { naming } = start(t, rig);
-  assert.equal(naming.isWithheld('old', nameOf(3)), true);
-  assert.equal(naming.isWithheld('old', nameOf(2)), false);
-  assert.equal(naming.isWithheld('new', nameOf(3)), false);
+  assert.equal(naming.isNameWithheld('old', nameOf(3)), true);
+  assert.equal(naming.isNameWithheld('old', nameOf(2)), false);
+  assert.equal(naming.isNameWithheld('new', nameOf(3)), false);
 });

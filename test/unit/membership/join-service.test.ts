@@ -72,7 +72,7 @@ function serve(t: TestContext) {
 }
 
 const tokenOf = (service: JoinService, limits: JoinTokenLimits = ONE) =>
-  parseJoinToken(service.issue(limits).token) ?? assert.fail();
+  parseJoinToken(service.issueToken(limits).token) ?? assert.fail();
 
 let nextName = 100;
 
@@ -126,7 +126,7 @@ test('only an admin token transfers the password, and the certificate is saved b
   assert.ok(saved.state.records.includes(certificate));
   assert.equal(joinAs(t, service, tokenOf(service, ADMIN), host).password, PASSWORD);
   assert.equal(members.hasAdminCertificate(HOST), true);
-  assert.throws(() => service.issue({ ...ANY, isAdmin: true }), /only one host/);
+  assert.throws(() => service.issueToken({ ...ANY, isAdmin: true }), /only one host/);
 });
 
 test('a removal voids all tokens, and the removed key is refused without using up a new token', (t) => {
@@ -231,9 +231,9 @@ test('a worker token neither demotes an admin nor certifies its key under a seco
 test('reports that a password is guessable until it has been replaced by a generated one', (t) => {
   const { start, membersOf } = serve(t);
   const members = membersOf('sesame');
-  assert.equal(start(members).issue(ONE).isPasswordGuessable, true);
+  assert.equal(start(members).issueToken(ONE).isPasswordGuessable, true);
   members.prepareRotation().apply();
-  assert.equal(start(members).issue(ONE).isPasswordGuessable, false);
+  assert.equal(start(members).issueToken(ONE).isPasswordGuessable, false);
 });
 
 test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {

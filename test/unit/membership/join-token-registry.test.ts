@@ -32,10 +32,10 @@ test('an expired token stays invalid when the clock resets to 1970', () => {
 test('a join token limited to two uses admits exactly two hosts, even across a restart', () => {
   const tokens = new JoinTokenRegistry([], systemRandom);
   const { id } = tokens.issue({ validMs: DAY_MS, uses: 2 }, 0, '');
-  tokens.use(id);
+  tokens.consumeUse(id);
   const restarted = new JoinTokenRegistry(tokens.list(), systemRandom);
   assert.equal(typeof restarted.find(id, 0, ''), 'object');
-  restarted.use(id);
+  restarted.consumeUse(id);
   assert.equal(restarted.find(id, 0, ''), JoinRejectionCode.usedUp);
 });
 

@@ -10,8 +10,8 @@ import type { IpamStatus } from '../../../ipam/allocator-types.js';
 import { buildMembersReport } from '../../../membership/build-members-report.js';
 import { MembershipMonitor } from '../../../membership/membership-monitor.js';
 import {
-  MemberService,
-  type MemberServiceDeps,
+  RemovalAndRotationService,
+  type RemovalAndRotationServiceDeps,
 } from '../../../membership/removal-and-rotation-service.js';
 import type {
   MembershipOptions,
@@ -69,7 +69,7 @@ export class MemberRig {
   });
   readonly members = this.#create(1, { password: networkPassword(encodeUtf8(PASSWORD)) });
   readonly deps = this.#createDeps();
-  readonly service = new MemberService(this.deps);
+  readonly service = new RemovalAndRotationService(this.deps);
   readonly monitor = new MembershipMonitor(this.deps);
 
   /** Starts an online host with the current password, and returns its membership. */
@@ -122,7 +122,7 @@ export class MemberRig {
     return new NetworkMembership({ name, hostKey: hostKeyOf(name), ...options }, deps);
   }
 
-  #createDeps(): MemberServiceDeps & { readonly env: MemberRig['env'] } {
+  #createDeps(): RemovalAndRotationServiceDeps & { readonly env: MemberRig['env'] } {
     const rig = this;
     const state = peersStateSchema.parse({});
     const online = () => [...this.online].map(([name, nickname]) => ({ name, nickname }));
@@ -178,7 +178,7 @@ export class MemberRig {
         },
       },
       describeEndingNames: () => [],
-      nodeOf: (peer) => (this.nodes.has(peer) ? 'node-a' : null),
+      kubernetesNodeOf: (peer) => (this.nodes.has(peer) ? 'node-a' : null),
       confirmations: () => [...this.online.keys()].filter((name) => !this.silent.has(name)),
     };
   }

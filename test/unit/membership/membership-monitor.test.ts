@@ -167,7 +167,7 @@ test('a host warns if it has no certificate, its peer name is taken, or the netw
   const warn = (status: 'member' | 'uncertified' | 'shadowed', count: number): string =>
     listMembershipWarnings(
       { name: nameOf(1), isAdmin: false, status, isPasswordExposed: false },
-      { keys: Array(count).fill(key), labelOf: String },
+      { certifiedKeys: Array(count).fill(key), displayNameOf: String },
     )
       .map(formatProblem)
       .join();

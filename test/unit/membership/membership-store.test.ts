@@ -23,7 +23,7 @@ import { encodeUtf8, toHex } from '../../../core/bytes.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import { MembersStore } from '../../../membership/membership-store.js';
+import { MembershipStore } from '../../../membership/membership-store.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { discardHostKey } from '../../../router/peers/change-identity.js';
 import { systemRandom } from '../../../sys/random.js';
@@ -40,7 +40,7 @@ function createHost(t: TestContext, password: string) {
   const dbPrefix = join(folder, 'db');
   const passwordFile = join(folder, 'password');
   const health = newHealth();
-  const stores: MembersStore[] = [];
+  const stores: MembershipStore[] = [];
   t.after(async () => {
     for (const store of stores) await store.flush();
     rmSync(folder, { recursive: true, force: true });
@@ -52,10 +52,10 @@ function createHost(t: TestContext, password: string) {
     passwordFile,
   });
   /** Creates the store of a new router process, after the previous one has saved its state. */
-  const create = async (): Promise<MembersStore> => {
+  const create = async (): Promise<MembershipStore> => {
     await stores.at(-1)?.flush();
     const options = { dbPrefix, ...configured(), isMember: hasStoredMembership(dbPrefix) };
-    const store = new MembersStore(options, testEnv({ health }));
+    const store = new MembershipStore(options, testEnv({ health }));
     stores.push(store);
     return store;
   };
@@ -173,7 +173,7 @@ test('a retired password is ignored with a warning, and a reload with the curren
   const first = await host.start();
   issuer.prepareRotation().apply();
   first.members.receive([...issuer.store.records.values()], 'gossip');
-  first.store.update();
+  first.store.handleMembershipChanged();
   const { store, members } = await host.start();
   assert.deepEqual([members.status, members.isAdmin], ['member', false]);
   assert.match(problemLines(host.health).join(), /not the current network password and is ignored/);
@@ -238,6 +238,6 @@ test("a worker whose state is corrupt is told the reset command for the router's
   writeFileSync(`${dbPrefix}members.json`, '{');
   const resetCommand = () => 'weave reset --force && rm -rf /state';
   const options = { dbPrefix, password: null, passwordFile: null, isMember: true, resetCommand };
-  const store = new MembersStore(options, testEnv());
+  const store = new MembershipStore(options, testEnv());
   assert.throws(() => store.open(NAME), /run 'weave reset --force && rm -rf \/state'/);
 });

@@ -19,13 +19,13 @@ async function preview(
   rig: MemberRig,
   request: ChangeMembersRequest,
 ): Promise<MembersChangePreview> {
-  const reply = await rig.service.change({ ...request, dryRun: true });
+  const reply = await rig.service.changeMembers({ ...request, dryRun: true });
   assert.ok(!reply.isApplied);
   return reply;
 }
 
 async function apply(rig: MemberRig, request: ChangeMembersRequest): Promise<MembersChangeResult> {
-  const reply = await rig.service.change(request);
+  const reply = await rig.service.changeMembers(request);
   assert.ok(reply.isApplied);
   return reply;
 }
@@ -142,7 +142,7 @@ test('a compromised admin host cannot block a confirmed password rotation by rev
   const { previewId } = await preview(rig, { remove: [peerOf(2)] });
   stolen.admit(identityOf(1, 7), WORKER);
   replicate(stolen, rig.members);
-  await assert.rejects(rig.service.change({ remove: [peerOf(2)] }), { code: 'not-member' });
+  await assert.rejects(rig.service.changeMembers({ remove: [peerOf(2)] }), { code: 'not-member' });
   await apply(rig, { remove: [peerOf(2)], previewId });
   assert.deepEqual(rig.acceptedHosts(), []);
   assert.deepEqual([rig.members.isAdmin, rig.members.identityToReplace], [true, 'key']);
@@ -153,13 +153,16 @@ test('a worker that becomes an admin after the preview causes a second preview',
   rig.addWorker(2);
   const first = await preview(rig, { remove: [peerOf(2)] });
   rig.addAdmin(2);
-  const second = await rig.service.change({ remove: [peerOf(2)], previewId: first.previewId });
+  const second = await rig.service.changeMembers({
+    remove: [peerOf(2)],
+    previewId: first.previewId,
+  });
   assert.ok(!second.isApplied && second.rotation !== null);
   assert.deepEqual(rig.acceptedHosts(), [1, 2]);
   await apply(rig, { remove: [peerOf(2)], previewId: second.previewId });
   assert.deepEqual(rig.acceptedHosts(), [1]);
   const again = { remove: [], previewId: second.previewId };
-  await assert.rejects(rig.service.change(again), { code: 'preview-expired' });
+  await assert.rejects(rig.service.changeMembers(again), { code: 'preview-expired' });
 });
 
 test('`since` rotates the password and drops the hosts and rules first seen after that time', async () => {
@@ -191,7 +194,7 @@ test('a worker refuses changes and names the admins, unless it is forced to crea
   const admin = rig.addAdmin(2);
   addRule(admin, 'web [db]');
   rig.rotateOn(admin);
-  await assert.rejects(rig.service.change({ remove: [], dryRun: true }), {
+  await assert.rejects(rig.service.changeMembers({ remove: [], dryRun: true }), {
     code: 'not-admin',
     message: 'host1 is a worker. Run this command on an admin: host2.',
   });
@@ -205,9 +208,14 @@ test('refuses to remove this host, a Kubernetes node or a malformed peer name', 
   const rig = new MemberRig();
   rig.addAdmin(2);
   rig.nodes.add(peerOf(2));
-  await assert.rejects(rig.service.change({ remove: [peerOf(1)] }), /cannot remove itself/);
-  await assert.rejects(rig.service.change({ remove: [peerOf(2)] }), /kubectl delete node node-a/);
-  await assert.rejects(rig.service.change({ remove: ['host2'] }), { code: 'member-invalid' });
+  await assert.rejects(rig.service.changeMembers({ remove: [peerOf(1)] }), /cannot remove itself/);
+  await assert.rejects(
+    rig.service.changeMembers({ remove: [peerOf(2)] }),
+    /kubectl delete node node-a/,
+  );
+  await assert.rejects(rig.service.changeMembers({ remove: ['host2'] }), {
+    code: 'member-invalid',
+  });
   rig.service.rotateTo(rig.members.generatePassword(), [peerOf(2)]);
   assert.deepEqual(rig.acceptedHosts(), [1]);
 });
@@ -224,7 +232,7 @@ test('if the disk fails, a rotation changes nothing and a revocation takes effec
   rig.addWorker(2);
   rig.diskError = new Error('disk full');
   const { caKey } = rig.members;
-  await assert.rejects(rig.service.change({ remove: [] }), /disk full/);
+  await assert.rejects(rig.service.changeMembers({ remove: [] }), /disk full/);
   assert.equal(rig.members.caKey, caKey);
   const { faults } = await apply(rig, { remove: [peerOf(2)] });
   assert.match(faults.join(), /failed to save it: disk full/);

@@ -20,9 +20,9 @@ function statesAfter(code: string, direct: boolean): string[] {
     sessions: { table: { admitted: () => [] }, refusals: () => [], warnings: () => [] },
     dialer: { targets: () => [target], configuredTargets: () => [] },
     gossip: {},
-    overlays: {},
-    direct: [],
-    avoided: new Map(),
+    transports: {},
+    directLinks: [],
+    avoidedLinks: new Map(),
     counters: { all: () => ({}) },
   } as unknown as MeshStatusSources;
   const options = { members: null, trustedSubnets: [] } as unknown as MeshOptions;

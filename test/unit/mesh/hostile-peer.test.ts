@@ -49,7 +49,7 @@ function setUp(remembered: readonly PeerName[] = [], hasKeys = true, random = ne
     localAddr: '192.0.2.2:40000',
     identity: { name: remoteName, nickname: 'theirs', uid: 2n, shortId: 2 },
     trustsRemote: false,
-    overlays: ['sleeve'],
+    transportNames: ['sleeve'],
   };
   const hostile = new Connection(options, { random });
   let nowMs = 1000;
@@ -121,12 +121,12 @@ function setUp(remembered: readonly PeerName[] = [], hasKeys = true, random = ne
 
 /** A valid topology payload that includes the local peer and several others. */
 const validTopology = (() => {
-  const self = { name: remoteName, nickname: 'theirs', uid: 2n, shortId: 2 };
-  const topology = new PeerTable({ self }, { random: new SeededRandom(2) });
+  const localPeer = { name: remoteName, nickname: 'theirs', uid: 2n, shortId: 2 };
+  const topology = new PeerTable({ localPeer }, { random: new SeededRandom(2) });
   for (let i = 1; i < 9; i++) {
     if (i === remoteName) continue;
     const remotePeer = i as PeerName;
-    topology.introduce(remotePeer, `peer${i}`, BigInt(i) << 60n, i);
+    topology.addFromHandshake(remotePeer, `peer${i}`, BigInt(i) << 60n, i);
     topology.addConnection({ remotePeer, remoteTcpAddr: `192.0.2.${i}:6783`, outbound: true });
   }
   return topology.encode(topology.peers.keys());
@@ -201,15 +201,15 @@ test('a new peer is refused while the topology table is full of fake peers', () 
   ]);
   sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
   pass(0);
-  assert.equal(mesh.topology.full, true);
+  assert.equal(mesh.topology.isFull, true);
   assert.equal(call(former), false);
   assert.equal(call(1_000 as PeerName), true, 'a peer with an entry is admitted');
 });
 
 test("a forged topology entry with the maximum version does not override a host's signed entry", () => {
   const { sendMessage, pass, mesh } = setUp();
-  const self = { name: victim, nickname: 'victim', uid: 7n, shortId: 50 };
-  const there = new PeerTable({ self }, { random: new SeededRandom(3) });
+  const localPeer = { name: victim, nickname: 'victim', uid: 7n, shortId: 50 };
+  const there = new PeerTable({ localPeer }, { random: new SeededRandom(3) });
   there.addConnection(link(remoteName));
   const sendTopology = (payload: Uint8Array): void =>
     sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));

@@ -31,7 +31,7 @@ function isAdmitted(rotates: boolean): boolean {
       localAddr: '192.0.2.2:40000',
       identity: { name: 2 as PeerName, nickname: '', uid: 2n, shortId: null },
       credentials: membersOf(2 as PeerName, password),
-      overlays: ['sleeve'],
+      transportNames: ['sleeve'],
       ciphers: ['nacl'],
       extraFeatures: {},
     },

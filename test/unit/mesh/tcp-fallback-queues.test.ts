@@ -4,20 +4,20 @@ import { test } from 'node:test';
 import {
   MAX_SESSION_QUEUE_BYTES,
   MAX_TOTAL_QUEUE_BYTES,
-  SessionDatagramQueues,
+  TcpFallbackQueues,
 } from '../../../mesh/tcp-fallback-queues.js';
 
 const DATAGRAM = new Uint8Array(60_000);
 
 /** Offers 60 MB to a session's queue, and returns the number of bytes that it accepted. */
-function fill(queues: SessionDatagramQueues, connId: number): number {
+function fill(queues: TcpFallbackQueues, connId: number): number {
   let bytes = 0;
   for (let i = 0; i < 1_000; i++) if (queues.add(connId, DATAGRAM, 0)) bytes += DATAGRAM.length;
   return bytes;
 }
 
 test('datagram queues for stalled TCP sessions use bounded memory and do not block other sessions', () => {
-  const queues = new SessionDatagramQueues();
+  const queues = new TcpFallbackQueues();
   const accepted = Array.from({ length: 50 }, (_, connId) => fill(queues, connId));
   assert.ok(Math.max(...accepted) <= MAX_SESSION_QUEUE_BYTES);
   assert.ok(accepted.reduce((a, b) => a + b) <= MAX_TOTAL_QUEUE_BYTES + 50 * DATAGRAM.length);
@@ -31,7 +31,7 @@ test('datagram queues for stalled TCP sessions use bounded memory and do not blo
 });
 
 test('a TCP session queue drops new datagrams while its oldest datagram exceeds the queueing delay limit', () => {
-  const queues = new SessionDatagramQueues();
+  const queues = new TcpFallbackQueues();
   assert.deepEqual(
     [0, 40, 60].map((nowMs) => queues.add(1, DATAGRAM, nowMs)),
     [true, true, false],

@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import type {
-  OverlayConnectionParams,
-  OverlayEvent,
   OverlayTransport,
+  TransportConnectionParams,
+  TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import {
   findSharedTransports,
@@ -19,7 +19,7 @@ import {
 } from '../../../mesh/transport-selector.js';
 
 class Recorder implements OverlayTransport {
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   readonly name: string;
   isPartial = false;
   readonly calls: string[] = [];
@@ -29,7 +29,7 @@ class Recorder implements OverlayTransport {
     this.name = name;
   }
 
-  prepare(peering: OverlayConnectionParams): void {
+  prepare(peering: TransportConnectionParams): void {
     this.key = peering.sessionKey;
     this.calls.push(`prepare ${peering.connId}`);
   }
@@ -67,7 +67,7 @@ class Recorder implements OverlayTransport {
 function setUp(names: readonly string[], theirs: readonly string[], isSealed = true) {
   const overlays = names.map((name) => new Recorder(name));
   const overlaySwitch = new TransportSelector({ overlays, onPending: () => {} });
-  const peering: OverlayConnectionParams = {
+  const peering: TransportConnectionParams = {
     connId: 7,
     localPeer: 1 as PeerName,
     remotePeer: 2 as PeerName,
@@ -145,14 +145,14 @@ test('rate-limits control messages before they reach the data plane', () => {
 test('a connection starts on the first transport that works, and switches to a preferred transport once it is available', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
-  const used = () => overlaySwitch.choice(7)?.overlay;
+  const used = () => overlaySwitch.selectedTransport(7)?.transportName;
   assert.equal(used(), 'fastdp');
   sleeve.onEvent({ type: 'attributes', connId: 7, attributes: { mtu: 1410 } });
   sleeve.onEvent({ type: 'established', connId: 7 });
   assert.equal(used(), 'sleeve');
-  assert.deepEqual(overlaySwitch.choice(7)?.attributes, { mtu: 1410 });
+  assert.deepEqual(overlaySwitch.selectedTransport(7)?.attributes, { mtu: 1410 });
   assert.match(
-    overlaySwitch.choice(7)?.reason ?? '',
+    overlaySwitch.selectedTransport(7)?.reason ?? '',
     /the preferred transport, fastdp, is not working yet/,
   );
   fastdp.onEvent({ type: 'established', connId: 7 });
@@ -169,14 +169,14 @@ test('a connection closes only when all of its transports have failed', () => {
   fastdp.onEvent({ type: 'failed', connId: 7, code: 'a', reason: 'no device' });
   fastdp.onEvent({ type: 'established', connId: 7 });
   assert.deepEqual(poll(), []);
-  assert.equal(overlaySwitch.choice(7)?.overlay, 'sleeve');
-  assert.match(overlaySwitch.choice(7)?.reason ?? '', /fastdp failed: no device/);
+  assert.equal(overlaySwitch.selectedTransport(7)?.transportName, 'sleeve');
+  assert.match(overlaySwitch.selectedTransport(7)?.reason ?? '', /fastdp failed: no device/);
   overlaySwitch.handleControl(7, Uint8Array.of(0, 1), 0);
   assert.equal(overlaySwitch.counters['overlay-control-after-failure'], 1);
   sleeve.onEvent({ type: 'failed', connId: 7, code: 'b', reason: 'silence' });
   sleeve.onEvent({ type: 'failed', connId: 7, code: 'b', reason: 'silence' });
   assert.deepEqual(poll(), [{ type: 'exhausted', connId: 7, code: 'b', reason: 'silence' }]);
-  assert.equal(overlaySwitch.choice(7), null);
+  assert.equal(overlaySwitch.selectedTransport(7), null);
 });
 
 test('each transport gets its own copy of the session key, and its events are ignored after stop()', () => {
@@ -197,12 +197,12 @@ test('traffic uses a fallback transport only while the preferred transport is do
   fastdp.onEvent({ type: 'established', connId: 7 });
   sleeve.onEvent({ type: 'established', connId: 7 });
   fastdp.onEvent({ type: 'held', connId: 7, reason: 'no heartbeat for 5 s' });
-  const choice = overlaySwitch.choice(7);
-  assert.equal(choice?.overlay, 'sleeve');
+  const choice = overlaySwitch.selectedTransport(7);
+  assert.equal(choice?.transportName, 'sleeve');
   assert.match(choice?.reason ?? '', /fastdp is currently not working: no heartbeat for 5 s/);
   assert.equal(choice?.isPreferredSilent, true);
   fastdp.onEvent({ type: 'established', connId: 7 });
-  assert.equal(overlaySwitch.choice(7)?.overlay, 'fastdp');
+  assert.equal(overlaySwitch.selectedTransport(7)?.transportName, 'fastdp');
   const fault = 'no heartbeat for 5 s';
   assert.deepEqual(poll(), [
     { type: 'established', connId: 7, overlay: 'fastdp' },
@@ -219,7 +219,7 @@ test('the connection status explains why the preferred transport is not in use',
   ): string | null | undefined => {
     const { overlays, overlaySwitch } = setUp(names, theirs);
     overlays.at(-1)?.onEvent({ type: 'established', connId: 7 });
-    return overlaySwitch.choice(7)?.fault;
+    return overlaySwitch.selectedTransport(7)?.fallbackReason;
   };
   assert.equal(fault(['sleeve'], ['fastdp', 'sleeve']), null);
   assert.equal(fault(['fastdp', 'sleeve'], ['sleeve']), 'the peer does not support this transport');
@@ -241,7 +241,7 @@ test('a connection is not established if its only working transport cannot carry
 test('a new session key is ready once every working transport has installed it', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
-  const ready = (epoch: number): OverlayEvent => ({ type: 'key-ready', connId: 7, epoch });
+  const ready = (epoch: number): TransportEvent => ({ type: 'key-ready', connId: 7, epoch });
   const key = new Uint8Array(32).fill(8);
   overlaySwitch.renewKey(7, 2, key);
   assert.deepEqual(fastdp.calls.slice(1), ['renew 7 2 8']);
@@ -279,7 +279,7 @@ test('additional data plane threads are reported as part of the active transport
   for (const lane of [first, second]) Object.assign(lane, { isPartial: true, isLane: true });
   for (const overlay of overlays) overlay.onEvent({ type: 'established', connId: 7 });
   for (const overlay of [sleeve, second]) overlay.onEvent({ type: 'held', connId: 7, reason: '' });
-  const { overlay, attributes } = overlaySwitch.choice(7) ?? {};
-  assert.deepEqual([overlay, attributes], ['sleeve', { lanes: 1, blocked: 'lane2' }]);
+  const { transportName, attributes } = overlaySwitch.selectedTransport(7) ?? {};
+  assert.deepEqual([transportName, attributes], ['sleeve', { lanes: 1, blocked: 'lane2' }]);
   assert.equal(overlaySwitch.counters['overlay-switched'], 0);
 });

@@ -40,9 +40,12 @@ test('the listener accepts a burst of inbound connections immediately, then one 
   assert.equal(entered, ACCEPT_RATE_LIMIT_BURST);
   const next = gate.nextTimeout(1000);
   assert.equal(next?.atMs, 1000 + ACCEPT_INTERVAL_MS);
-  assert.equal(gate.take(1000 + ACCEPT_INTERVAL_MS)?.caller.connId, ACCEPT_RATE_LIMIT_BURST + 1);
+  assert.equal(
+    gate.take(1000 + ACCEPT_INTERVAL_MS)?.connection.connId,
+    ACCEPT_RATE_LIMIT_BURST + 1,
+  );
   assert.equal(gate.remove(ACCEPT_RATE_LIMIT_BURST + 2), true);
-  assert.equal(gate.take(2000)?.caller.connId, ACCEPT_RATE_LIMIT_BURST + 3);
+  assert.equal(gate.take(2000)?.connection.connId, ACCEPT_RATE_LIMIT_BURST + 3);
   assert.equal(gate.nextTimeout(2000), null);
 });
 
@@ -84,7 +87,7 @@ test('1,000 authenticated hosts connect within 5 s, while unauthenticated hosts 
       // Each handshake completes within one 10 ms step.
       const entering: number[] = [];
       for (let next = gate.take(nowMs); next !== null; next = gate.take(nowMs)) {
-        entering.push(next.caller.connId);
+        entering.push(next.connection.connId);
       }
       for (const id of entering) {
         if (isAdmitted) gate.refundToken(from(id).remoteAddr, nowMs);
@@ -133,8 +136,8 @@ test('a connection flood from one address does not evict connections from other 
     /^198\.51\.100\.7:/,
     "a late arrival evicts one of the flooder's connections",
   );
-  assert.equal(gate.take(0)?.caller.connId, 1);
-  assert.equal(gate.take(0)?.caller.connId, 2);
+  assert.equal(gate.take(0)?.connection.connId, 1);
+  assert.equal(gate.take(0)?.connection.connId, 2);
 });
 
 test('the accept rate limiter treats an IPv6 /64 as a single source', () => {
@@ -146,8 +149,8 @@ test('the accept rate limiter treats an IPv6 /64 as a single source', () => {
     const evicted = gate.add({ ...inbound(i), remoteAddr });
     if (evicted !== null) assert.match(evicted.remoteAddr, /^\[2001:db8:0:2::/);
   }
-  assert.equal(gate.take(0)?.caller.connId, 1);
-  assert.equal(gate.take(0)?.caller.connId, 2);
+  assert.equal(gate.take(0)?.connection.connId, 1);
+  assert.equal(gate.take(0)?.connection.connId, 2);
 });
 
 test('a host that floods the accept queue does not starve other hosts', () => {
@@ -160,7 +163,7 @@ test('a host that floods the accept queue does not starve other hosts', () => {
   const taken: (string | undefined)[] = [];
   for (let i = 0; i < 4; i++) {
     nowMs += ACCEPT_INTERVAL_MS;
-    taken.push(gate.take(nowMs)?.caller.remoteAddr);
+    taken.push(gate.take(nowMs)?.connection.remoteAddr);
   }
   const isOther = (address?: string): boolean => others.includes(address ?? '');
   assert.deepEqual(taken.filter(isOther), others);
@@ -170,11 +173,11 @@ test('a host that floods the accept queue does not starve other hosts', () => {
 test('data received on a connection in the accept queue is buffered up to a limit', () => {
   const gate = new AcceptRateLimiter();
   gate.add(inbound(1));
-  assert.equal(gate.hold(1, encodeUtf8('wea')), true);
-  assert.equal(gate.hold(1, encodeUtf8('ve')), true);
-  assert.equal(gate.hold(7, encodeUtf8('another peer')), true);
-  assert.equal(gate.hold(1, new Uint8Array(MAX_QUEUED_CONNECTION_BUFFER_BYTES)), false);
-  assert.deepEqual(gate.take(0)?.early, encodeUtf8('weave'));
+  assert.equal(gate.bufferEarlyBytes(1, encodeUtf8('wea')), true);
+  assert.equal(gate.bufferEarlyBytes(1, encodeUtf8('ve')), true);
+  assert.equal(gate.bufferEarlyBytes(7, encodeUtf8('another peer')), true);
+  assert.equal(gate.bufferEarlyBytes(1, new Uint8Array(MAX_QUEUED_CONNECTION_BUFFER_BYTES)), false);
+  assert.deepEqual(gate.take(0)?.earlyBytes, encodeUtf8('weave'));
 });
 
 test('a protocol header received while a connection is in the accept queue is processed once it is accepted', () => {
@@ -223,11 +226,11 @@ test('repeated log lines are rate-limited, and the number of suppressed lines is
 test('the list of recently refused addresses is limited in size and its entries expire', () => {
   const refusals = new RefusedConnectionLog();
   const refusal = (port: number) => ({ address: `192.0.2.1:${port}`, code: 'c', text: 't' });
-  refusals.note('192.0.2.1', refusal(1), 0);
-  refusals.note('192.0.2.1', refusal(2), 10);
+  refusals.record('192.0.2.1', refusal(1), 0);
+  refusals.record('192.0.2.1', refusal(2), 10);
   assert.deepEqual(refusals.list(20), [refusal(2)]);
   assert.deepEqual(refusals.list(11 + REFUSAL_RETENTION_MS), []);
-  for (let i = 0; i < MAX_REMEMBERED_REFUSALS + 5; i++) refusals.note(`ip${i}`, refusal(i), 0);
+  for (let i = 0; i < MAX_REMEMBERED_REFUSALS + 5; i++) refusals.record(`ip${i}`, refusal(i), 0);
   assert.equal(refusals.list(0).length, MAX_REMEMBERED_REFUSALS);
   refusals.forget('ip30');
   assert.equal(refusals.list(0).length, MAX_REMEMBERED_REFUSALS - 1);
@@ -242,8 +245,8 @@ test('a router relays only a limited number of unknown gossip channels', () => {
         broadcastHops: () => [],
         randomNeighbours: () => [],
       }),
-      fewLinked: () => [],
-      connectionTo: () => undefined,
+      poorlyConnectedNeighbours: () => [],
+      connIdOf: () => undefined,
       onError: () => assert.fail(),
     },
   );
@@ -272,13 +275,13 @@ test('a router forgets unknown gossip channels once they are idle, and never rel
         broadcastHops: () => [3 as PeerName],
         randomNeighbours: (except) => [...ends.keys()].filter((peer) => peer !== except),
       }),
-      fewLinked: () => [],
-      connectionTo: (peer) => ends.get(peer),
+      poorlyConnectedNeighbours: () => [],
+      connIdOf: (peer) => ends.get(peer),
       onError: () => assert.fail(),
     },
   );
-  const parts = { digests: () => new Map([[1, 1n]]), stateOf: () => null };
-  const words = { name: 'words', parts, completeState: () => null };
+  const digestSync = { digests: () => new Map([[1, 1n]]), stateOf: () => null };
+  const words = { name: 'words', digestSync, completeState: () => null };
   const take = (): null => null;
   gossip.register({ ...words, onGossip: take, onGossipBroadcast: take, onGossipUnicast: take });
   gossip.addConnection(20, false, 0);
@@ -294,15 +297,15 @@ test('a router forgets unknown gossip channels once they are idle, and never rel
   gossip.spreadCompleteState();
   sendGossip('digests', 'gossip', 0);
   sendGossip('digests', 'broadcast', 0);
-  assert.equal(gossip.next(30)?.channel, 'digests');
-  assert.equal(gossip.next(30), null, 'only local gossip is queued');
+  assert.equal(gossip.takeNextMessage(30)?.channel, 'digests');
+  assert.equal(gossip.takeNextMessage(30), null, 'only local gossip is queued');
 
   for (let i = 0; i < MAX_RELAY_ONLY_CHANNELS; i++) sendGossip(`invented-${i}`, 'gossip', 0);
-  while (gossip.next(30) !== null);
+  while (gossip.takeNextMessage(30) !== null);
   sendGossip('nameserver', 'gossip', 1_000);
-  assert.equal(gossip.next(30), null);
+  assert.equal(gossip.takeNextMessage(30), null);
   sendGossip('nameserver', 'gossip', 40_000);
-  assert.equal(gossip.next(30)?.channel, 'nameserver');
+  assert.equal(gossip.takeNextMessage(30)?.channel, 'nameserver');
 });
 
 test('inbound connections that send nothing are limited in number and time out', () => {

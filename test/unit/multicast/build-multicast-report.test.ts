@@ -46,7 +46,7 @@ const STATUS = {
       ],
     },
   ],
-  everything: [{ host: HOST2_PEER, reason: 'it runs Weave Net 2' }],
+  hostsReceivingAllGroups: [{ host: HOST2_PEER, reason: 'it runs Weave Net 2' }],
 };
 
 function reportInput(

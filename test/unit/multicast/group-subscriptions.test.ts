@@ -29,11 +29,11 @@ test('multicast subscriptions that a host published before it restarted are igno
   };
   const needs = new GroupSubscriptionTable({ records, uidOf: () => uid });
   const changes: (MulticastSubscription | null)[] = [];
-  needs.onNeeds = (_host, now) => changes.push(now);
-  reader?.onRecords(B, [{ uid: 20n, needs: new Set([G]) }]);
+  needs.onSubscriptionChanged = (_host, now) => changes.push(now);
+  reader?.onRecords(B, [{ uid: 20n, subscription: new Set([G]) }]);
   uid = 21n;
   needs.handlePeersChanged();
-  reader?.onRecords(B, [{ uid: 21n, needs: new Set([G6]) }]);
+  reader?.onRecords(B, [{ uid: 21n, subscription: new Set([G6]) }]);
   needs.handlePeersChanged();
   uid = null;
   needs.handlePeersChanged();
@@ -48,10 +48,10 @@ test('multicast subscription records survive a round trip unless they are oversi
     new Set([G, G6]),
     'stalled',
   ];
-  const encode = (needs: MulticastSubscription): Uint8Array =>
-    encodeMulticastSubscriptions({ uid: 5n, needs });
+  const encode = (subscription: MulticastSubscription): Uint8Array =>
+    encodeMulticastSubscriptions({ uid: 5n, subscription });
   for (const needs of all)
-    assert.deepEqual(decodeMulticastSubscriptions(encode(needs)), { uid: 5n, needs });
+    assert.deepEqual(decodeMulticastSubscriptions(encode(needs)), { uid: 5n, subscription: needs });
   assert.equal(encode(new Set([G])).length, 15);
   const many = Array.from({ length: 1_025 }, (_, i) =>
     String.fromCharCode(239, i >> 8, i & 255, 1),

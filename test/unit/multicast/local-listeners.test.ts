@@ -48,7 +48,7 @@ class Bridge {
 
   report(mac: Mac, groups: readonly MulticastGroup[], isLeaving: boolean): void {
     const reports = groups.map((group) => ({ group, isLeaving }));
-    if (reports.length > 0) this.table.handle({ type: 'report', mac, reports }, this.nowMs);
+    if (reports.length > 0) this.table.handleMessage({ type: 'report', mac, reports }, this.nowMs);
     this.#answer();
   }
 
@@ -172,7 +172,7 @@ test('a multicast listener expires after 210 s without answering queries', () =>
 test('a newly seen MAC address is sent a unicast IGMP general query', () => {
   const bridge = settled();
   bridge.listening.set(A, new Set([G]));
-  bridge.table.handle({ type: 'arrived', mac: A }, bridge.nowMs);
+  bridge.table.handleMessage({ type: 'arrived', mac: A }, bridge.nowMs);
   bridge.run(0);
   bridge.report(B, [], false);
   assert.equal(bridge.groups, '239.1.0.1');
@@ -181,7 +181,7 @@ test('a newly seen MAC address is sent a unicast IGMP general query', () => {
 
 test('a host with a local multicast router subscribes to all multicast groups', () => {
   const bridge = settled();
-  bridge.table.handle({ type: 'router', mac: A }, bridge.nowMs);
+  bridge.table.handleMessage({ type: 'router', mac: A }, bridge.nowMs);
   assert.equal(bridge.table.incompleteReason, 'router');
   bridge.run(250_000);
   assert.notEqual(bridge.table.incompleteReason, null);
@@ -202,7 +202,7 @@ test('the multicast listener table is rebuilt after it overflows or misses IGMP 
   bridge.run(1);
   assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');
-  bridge.table.handle({ type: 'missed' }, bridge.nowMs);
+  bridge.table.handleMessage({ type: 'missed' }, bridge.nowMs);
   assert.equal(bridge.table.incompleteReason, 'report-rate');
 });
 

@@ -23,13 +23,15 @@ class Host {
   readonly table: MulticastTable;
 
   constructor() {
-    const write = (_subject: number, _number: number, content: Uint8Array): void => {
-      const { needs } = decodeMulticastSubscriptions(content);
+    const publish = (_subject: number, _number: number, content: Uint8Array): void => {
+      const { subscription } = decodeMulticastSubscriptions(content);
       const text =
-        typeof needs === 'string' ? needs : [...needs].map(formatMulticastGroup).join(' ');
+        typeof subscription === 'string'
+          ? subscription
+          : [...subscription].map(formatMulticastGroup).join(' ');
       this.published.push(`${this.nowMs} ${text}`);
     };
-    const records = { subscribe: () => {}, publish: write };
+    const records = { subscribe: () => {}, publish };
     this.table = new MulticastTable(
       LOCAL,
       { records, hosts: () => [LOCAL, OTHER], uidOf: () => 7n },
@@ -97,16 +99,16 @@ test('a host that joins multicast groups faster than it may announce them subscr
   assert.equal(host.published.length, 21);
   host.run(100);
   assert.match(host.published.at(-1) ?? '', /239\.1\.0\.59$/);
-  assert.deepEqual(host.table.status().everything, [
+  assert.deepEqual(host.table.status().hostsReceivingAllGroups, [
     { host: OTHER, reason: 'the host has just started or is running Weave Net 2' },
   ]);
 });
 
 test('a router component can temporarily subscribe the host to all multicast groups', () => {
   const host = new Host();
-  host.table.needEverything('rules', 'legacy-containers', host.nowMs);
+  host.table.setReceiveAllGroups('rules', 'legacy-containers', host.nowMs);
   host.run(100);
-  host.table.needEverything('rules', null, host.nowMs);
+  host.table.setReceiveAllGroups('rules', null, host.nowMs);
   host.run(100);
   assert.deepEqual(
     host.published.map((text) => text.replace(/^\d+ /, '')),
@@ -118,7 +120,7 @@ test('a host publishes its new reason for receiving all multicast groups', () =>
   const host = new Host();
   host.table.handleMessage({ type: 'missed' }, host.nowMs);
   host.run(100);
-  host.table.needEverything('rules', 'legacy-containers', host.nowMs);
+  host.table.setReceiveAllGroups('rules', 'legacy-containers', host.nowMs);
   host.run(100_000);
   assert.deepEqual(
     host.published.map((text) => text.replace(/^\d+ /, '')),

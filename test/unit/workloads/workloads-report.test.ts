@@ -47,9 +47,9 @@ const metrics = (
 /** Reconstructs the name service state that would produce the given report. */
 function dnsInput(dns: DnsStatusReport): DnsReportInput {
   const counters = new DnsCounters();
-  counters.answered('A', 'NOERROR');
-  counters.answered('A', 'NOERROR');
-  counters.drop('flood');
+  counters.countAnswer('A', 'NOERROR');
+  counters.countAnswer('A', 'NOERROR');
+  counters.countDrop('flood');
   return {
     domain: dns.Domain,
     ttlSeconds: dns.TTL,
@@ -73,7 +73,7 @@ function dnsInput(dns: DnsStatusReport): DnsReportInput {
       loops: [],
       silent: [],
       emptyResolvConf: null,
-      counts: counters.read(),
+      counts: counters.snapshot(),
     },
   };
 }

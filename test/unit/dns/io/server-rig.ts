@@ -54,11 +54,11 @@ export class DnsServerFixture {
         ttlSeconds: 1,
         upstreamTimeoutMs: 1000,
         resolvConfPath: rig.resolvConfPath,
-        allowed: [],
+        allowedClientCidrs: [],
         ...rest,
       },
       {
-        table: rig.names.table,
+        nameTable: rig.names.table,
         overlayNetworks: () => rig.networks,
         forwardZone: () => rig.forwardZone,
         clock: systemClock,

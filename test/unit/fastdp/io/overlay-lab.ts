@@ -12,7 +12,7 @@ import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { DataPathFeature } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
-import type { DataCipher, OverlayEvent } from '../../../../mesh/overlay-transport.js';
+import type { DataCipher, TransportEvent } from '../../../../mesh/overlay-transport.js';
 import { generousTimeoutMs } from '../../../support/wait.js';
 import { addNetns, addVethPair, type TestNetns } from '../../sys/netns-lab.js';
 
@@ -29,7 +29,7 @@ export interface LabHost {
   readonly overlay: SleeveTransport;
   readonly host: TestNetns;
   readonly workload: TestNetns;
-  readonly events: OverlayEvent[];
+  readonly events: TransportEvent[];
 }
 
 async function addHost(

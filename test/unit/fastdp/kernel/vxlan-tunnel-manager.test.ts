@@ -17,7 +17,10 @@ import {
   type VxlanSender,
   VxlanTunnelManager,
 } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
-import type { OverlayConnectionParams, OverlayEvent } from '../../../../mesh/overlay-transport.js';
+import type {
+  TransportConnectionParams,
+  TransportEvent,
+} from '../../../../mesh/overlay-transport.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;
@@ -78,7 +81,7 @@ interface End {
   readonly peer: PeerName;
   readonly tables: Tables;
   paths: VxlanTunnelManager;
-  readonly events: OverlayEvent[];
+  readonly events: TransportEvent[];
   readonly other: () => End;
   /** Largest frame, in bytes, that this host can send without loss. 0 drops everything. */
   maxDeliveredBytes: number;
@@ -152,7 +155,7 @@ class Network {
     this.#pass(end);
   }
 
-  connect(options: Partial<OverlayConnectionParams> = {}): number {
+  connect(options: Partial<TransportConnectionParams> = {}): number {
     const connId = ++this.#connections;
     for (const end of [this.a, this.b]) {
       end.paths.prepare(

@@ -20,7 +20,7 @@ describe('IPAM space requests', () => {
     let peers = peersOf(ONE, TWO);
     for (let nowMs = 0; nowMs <= 14_000; nowMs += 100) {
       if (nowMs === 7_000) peers = peersOf(TWO, ONE);
-      const peer = searches.choose(RANGE, peers, nowMs);
+      const peer = searches.chooseDonor(RANGE, peers, nowMs);
       if (peer !== null) asked.push([nowMs, peer]);
     }
     assert.deepEqual(asked, [
@@ -37,12 +37,12 @@ describe('IPAM space requests', () => {
 
   it('a request for address space that one peer denies is sent to a different peer', () => {
     const searches = new FreeSpaceRequestTracker();
-    assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 0), ONE);
+    assert.equal(searches.chooseDonor(RANGE, peersOf(ONE, TWO), 0), ONE);
     searches.handleDenied(RANGE, ONE);
-    assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 1), TWO);
-    assert.equal(searches.choose(RANGE, peersOf(ONE), 2), null, 'the peer already refused');
+    assert.equal(searches.chooseDonor(RANGE, peersOf(ONE, TWO), 1), TWO);
+    assert.equal(searches.chooseDonor(RANGE, peersOf(ONE), 2), null, 'the peer already refused');
     searches.forgetDenials();
-    assert.equal(searches.choose(RANGE, peersOf(ONE), 3), ONE);
+    assert.equal(searches.chooseDonor(RANGE, peersOf(ONE), 3), ONE);
   });
 
   it('a request for address space is retried with backoff while all peers with free addresses are unreachable', () => {
@@ -51,26 +51,26 @@ describe('IPAM space requests', () => {
     const peers = { isReachable: () => isReachable, rank: () => [ONE] };
     const tries: number[] = [];
     for (let nowMs = 0; nowMs <= 4_000; nowMs = searches.nextRepeatMs()) {
-      assert.equal(searches.choose(RANGE, peers, nowMs), null);
-      assert.equal(searches.choose(RANGE, peers, nowMs + 1), null, 'no immediate retry');
+      assert.equal(searches.chooseDonor(RANGE, peers, nowMs), null);
+      assert.equal(searches.chooseDonor(RANGE, peers, nowMs + 1), null, 'no immediate retry');
       tries.push(nowMs);
     }
     assert.deepEqual(tries, [0, 500, 1_500, 3_500]);
     isReachable = true;
-    assert.equal(searches.choose(RANGE, peers, 3_600), ONE, 'a peer can be reached');
+    assert.equal(searches.chooseDonor(RANGE, peers, 3_600), ONE, 'a peer can be reached');
     assert.equal(searches.nextRepeatMs(), 4_100);
   });
 
   it('a pending request for address space reports when its next retry is due, until that time passes', () => {
     const searches = new FreeSpaceRequestTracker();
     assert.equal(searches.nextRepeatMs(), Number.POSITIVE_INFINITY);
-    searches.choose(RANGE, peersOf(ONE), 1_000);
+    searches.chooseDonor(RANGE, peersOf(ONE), 1_000);
     assert.equal(searches.nextRepeatMs(), 1_500);
-    searches.endOverdue(1_499);
+    searches.clearOverdueRequests(1_499);
     assert.equal(searches.nextRepeatMs(), 1_500);
-    searches.endOverdue(1_500);
+    searches.clearOverdueRequests(1_500);
     assert.equal(searches.nextRepeatMs(), Number.POSITIVE_INFINITY);
-    searches.keep(() => false);
-    assert.equal(searches.choose(RANGE, peersOf(ONE), 1_500), ONE);
+    searches.retainSearches(() => false);
+    assert.equal(searches.chooseDonor(RANGE, peersOf(ONE), 1_500), ONE);
   });
 });

@@ -56,15 +56,15 @@ class SlowStore implements IpamStore {
   }
 }
 
-const readClocks = (): ClockReadings => ({ monotonicMs: 0, bootMs: 0, wallMs: 0 });
+const readClocks = (): ClockReadings => ({ monotonicMs: 0, sinceBootMs: 0, wallMs: 0 });
 
 function rig(log: Logger = silentLogger) {
-  const machine = new ScriptedAllocator();
+  const allocator = new ScriptedAllocator();
   const store = new SlowStore();
   let nowMs = 0;
   const clock = { nowMs: () => nowMs++, wallMs: () => 0 };
-  const runner = new IpamRunner({ machine, store, clock, readClocks, log });
-  const client = new IpamClient({ machine, runner, clock });
+  const runner = new IpamRunner({ allocator, store, clock, readClocks, log });
+  const client = new IpamClient({ allocator, runner, clock });
   const sent: string[] = [];
   const broadcasts: GossipData[] = [];
   runner.start(null, [], {
@@ -73,11 +73,11 @@ function rig(log: Logger = silentLogger) {
       sent.push('broadcast');
       broadcasts.push(data);
     },
-    neighbours: () => {},
+    sendToRandomNeighbours: () => {},
   });
   const encode = (data: GossipData | null): string =>
     [...(data?.encode() ?? [])].map((bytes) => Buffer.from(bytes).toString()).join();
-  return { machine, store, runner, client, sent, broadcasts, encode };
+  return { machine: allocator, store, runner, client, sent, broadcasts, encode };
 }
 
 const SUBNET = parseCidr('10.32.0.0/12');
@@ -110,16 +110,16 @@ test('workload traffic is blocked until address conflicts have been saved and re
   await store.finishWrite();
   await granted;
   let told = 0;
-  runner.onArrived = (strays) => {
+  runner.onConflictCheckDone = (strays) => {
     told = strays.length;
   };
   machine.arrive('c1');
   runner.handlePeersChanged();
   await turn();
-  assert.deepEqual([told, runner.isArriving], [0, true]);
+  assert.deepEqual([told, runner.isCheckingConflicts], [0, true]);
   await store.finishWrite();
   await waitFor('the conflict report', 1000, () => told === 1, 1);
-  assert.equal(runner.isArriving, false);
+  assert.equal(runner.isCheckingConflicts, false);
 });
 
 test('IPAM gossip sent during a disk write contains only state that has been saved', async () => {
@@ -152,7 +152,7 @@ test('allocations wait while the disk is full and resume when a write succeeds',
   });
   await waitFor('two failures', 5_000, () => runner.storeStatus().failures === 2);
   assert.match(
-    client.explain()[0]?.message ?? '',
+    client.listProblems()[0]?.message ?? '',
     /cannot save address data \(ENOSPC.*free disk space/,
   );
   assert.deepEqual([granted, errors.length], [false, 1]);
@@ -212,7 +212,7 @@ test('an aborted allocation request leaves no address allocated', async () => {
 });
 
 test('an address that answers an ARP probe is not allocated', async () => {
-  const machine = new ScriptedAllocator();
+  const allocator = new ScriptedAllocator();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const used = parseIp('10.32.0.1');
   const mac = 0x0a0b0c0d0e0f as Mac;
@@ -230,20 +230,24 @@ test('an address that answers an ARP probe is not allocated', async () => {
   };
   const store = { load: () => null, save: async () => {}, setAside: () => {} };
   const runner = new IpamRunner({
-    machine,
+    allocator,
     store,
     clock,
     readClocks,
     log: silentLogger,
   });
-  const client = new IpamClient({ machine, runner, clock, prober });
-  runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
+  const client = new IpamClient({ allocator, runner, clock, prober });
+  runner.start(null, [], {
+    unicast: () => true,
+    broadcast: () => {},
+    sendToRandomNeighbours: () => {},
+  });
   const granted = client.allocate(any('c1'));
   await waitFor('the first address probe', 1000, () => answers.get(used), 1);
   answers.get(used)?.();
   const second = nextIp(used);
   await waitFor('the second address probe', 1000, () => answers.get(second), 1);
-  assert.deepEqual(machine.noted, [toIpv4(used)]);
+  assert.deepEqual(allocator.noted, [toIpv4(used)]);
   assert.equal(client.findOwner(used), null, 'the address was released');
   answers.get(second)?.();
   assert.equal((await granted).cidr.address, second);
@@ -257,46 +261,54 @@ test('an address that answers an ARP probe is not allocated', async () => {
   // A late ARP reply is recorded only if the address is allocated on this host.
   client.recordUnmanaged({ address: second, mac });
   client.recordUnmanaged({ address: used, mac });
-  assert.deepEqual(machine.noted, [used, second].map(toIpv4));
+  assert.deepEqual(allocator.noted, [used, second].map(toIpv4));
 });
 
 test('an IP allocation made just before the host was suspended is redone after the host resumes', async () => {
-  const machine = new ScriptedAllocator();
+  const allocator = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   let seconds = 0;
-  const readTimes = (): ClockReadings => ({ monotonicMs: 0, bootMs: seconds * 1000, wallMs: 0 });
+  const readTimes = (): ClockReadings => ({
+    monotonicMs: 0,
+    sinceBootMs: seconds * 1000,
+    wallMs: 0,
+  });
   const runner = new IpamRunner({
-    machine,
+    allocator,
     store,
     clock,
     readClocks: readTimes,
     log: silentLogger,
   });
-  const client = new IpamClient({ machine, runner, clock });
-  runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
+  const client = new IpamClient({ allocator, runner, clock });
+  runner.start(null, [], {
+    unicast: () => true,
+    broadcast: () => {},
+    sendToRandomNeighbours: () => {},
+  });
   const granted = client.allocate(any('c1'));
   await turn();
   // The host is suspended during the write, so another peer may own the address by now.
   seconds = 100;
   await store.finishWrite();
-  await waitFor('second decision', 1000, () => machine.list().length === 1 && store.isWriting, 1);
+  await waitFor('second decision', 1000, () => allocator.list().length === 1 && store.isWriting, 1);
   await store.finishWrite();
   if (store.isWriting) await store.finishWrite();
   assert.equal((await granted).cidr.address, parseIp('10.32.0.2'));
-  assert.deepEqual(machine.events, ['stall']);
+  assert.deepEqual(allocator.events, ['stall']);
   assert.equal(client.findOwner(parseIp('10.32.0.1')), null);
 });
 
 test('an unusable IPAM state file is renamed to a backup at startup', () => {
-  const machine = new ScriptedAllocator();
+  const allocator = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
-  const sender = { unicast: () => true, broadcast: () => {}, neighbours: () => {} };
+  const sender = { unicast: () => true, broadcast: () => {}, sendToRandomNeighbours: () => {} };
   const outcomes = ['other-peer', 'other-range', 'damaged', 'restored', 'empty'] as const;
   for (const outcome of outcomes) {
-    machine.outcome = outcome;
-    const runner = new IpamRunner({ machine, store, clock, readClocks, log: silentLogger });
+    allocator.outcome = outcome;
+    const runner = new IpamRunner({ allocator, store, clock, readClocks, log: silentLogger });
     runner.start(null, [], sender);
     assert.equal(runner.channel.onGossip(new Uint8Array(), 1 as PeerName, 0), null);
   }
@@ -314,11 +326,15 @@ test('a late rollback does not release an address that now belongs to another wo
 
 /** Returns a client whose disk writes finish immediately, and whose claims all fail their probe. */
 function rigWithFastDisk(): IpamClient {
-  const machine = new ScriptedAllocator();
+  const allocator = new ScriptedAllocator();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const store = { load: () => null, save: async () => {}, setAside: () => {} };
-  const runner = new IpamRunner({ machine, store, clock, readClocks, log: silentLogger });
-  runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
+  const runner = new IpamRunner({ allocator, store, clock, readClocks, log: silentLogger });
+  runner.start(null, [], {
+    unicast: () => true,
+    broadcast: () => {},
+    sendToRandomNeighbours: () => {},
+  });
   const prober = {
     findOwner: () => turn(null),
     expectUnused: async () => {
@@ -326,7 +342,7 @@ function rigWithFastDisk(): IpamClient {
       throw new RequestError('address-in-use', 'an interface answers for it');
     },
   };
-  return new IpamClient({ machine, runner, clock, prober });
+  return new IpamClient({ allocator, runner, clock, prober });
 }
 
 test('a repeated allocation does not return the address that its aborted predecessor released', async () => {

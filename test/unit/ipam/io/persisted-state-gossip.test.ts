@@ -25,9 +25,9 @@ test('all IPAM gossip messages use the last saved state while a disk write is in
     gossip.onGossipBroadcast(...received),
     gossip.completeState()?.merge(gossip.completeState() as GossipData),
   ];
-  gossip.noteDurable([encodeUtf8('persisted')]);
-  gossip.setAhead(true);
+  gossip.notePersisted([encodeUtf8('persisted')]);
+  gossip.setHasUnsavedChanges(true);
   for (const data of pending) assert.deepEqual(decoded(data), ['persisted']);
-  gossip.setAhead(false);
+  gossip.setHasUnsavedChanges(false);
   for (const data of pending) assert.deepEqual(decoded(data), ['current']);
 });

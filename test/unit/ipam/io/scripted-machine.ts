@@ -38,7 +38,7 @@ class State implements GossipData {
 
 export class ScriptedAllocator implements IpamStateMachine {
   readonly name = 'IPallocation';
-  readonly isArriving = false;
+  readonly isCheckingConflicts = false;
   readonly counters = {};
   /** Whether allocation requests are left pending. */
   holdBack = false;
@@ -165,7 +165,7 @@ export class ScriptedAllocator implements IpamStateMachine {
 
   cancelRequestsFor(): void {}
 
-  workloadGone(): void {}
+  handleWorkloadRemoved(): void {}
 
   leave(): void {}
 
@@ -193,7 +193,7 @@ export class ScriptedAllocator implements IpamStateMachine {
     throw new Error('not scripted');
   }
 
-  explain(): [] {
+  listProblems(): [] {
     return [];
   }
 
@@ -227,7 +227,11 @@ export class ScriptedAllocator implements IpamStateMachine {
       })),
     };
     const whole = snapshot as IpamSnapshot;
-    const change = { head: whole, holders: new Map(), snapshot: () => whole };
+    const change = {
+      stateWithoutAllocations: whole,
+      changedAllocations: new Map(),
+      snapshot: () => whole,
+    };
     this.#actions.push({ type: 'persist', change });
   }
 }

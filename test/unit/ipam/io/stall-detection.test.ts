@@ -11,7 +11,7 @@ import {
   type StallDetectionResult,
 } from '../../../../ipam/io/stall-detection.js';
 
-const START = { monotonicMs: 1_000, bootMs: 500_000, wallMs: 1.7e12 };
+const START = { monotonicMs: 1_000, sinceBootMs: 500_000, wallMs: 1.7e12 };
 
 for (const [name, passed, expected] of [
   ['a normal interval between ticks', [5_000, 5_000, 5_000], 'none'],
@@ -25,7 +25,7 @@ for (const [name, passed, expected] of [
     const [monotonic, boot, wall] = passed;
     const now = {
       monotonicMs: START.monotonicMs + monotonic,
-      bootMs: START.bootMs + boot,
+      sinceBootMs: START.sinceBootMs + boot,
       wallMs: START.wallMs + wall,
     };
     assert.equal(detectStall(START, now), expected);
@@ -39,5 +39,5 @@ test('the process stall detector raises no false alarm with the real system cloc
   const later = readClocks();
   for (const now of [soon, later]) assert.equal(detectStall(before, now), 'none');
   const passedMs = later.monotonicMs - before.monotonicMs;
-  assert.ok(Math.abs(later.bootMs - before.bootMs - passedMs) < 1_000);
+  assert.ok(Math.abs(later.sinceBootMs - before.sinceBootMs - passedMs) < 1_000);
 });

@@ -33,14 +33,14 @@ for (const [hosts, members, isAccepted] of [
     const claims = new ClaimTable(universe);
     const state = new AllocationState(
       { localPeer: SELF, universe, tuning },
-      { claims, unmanaged: { ranges: [] }, outbox: { log: ignore }, count: ignore },
+      { claims, unmanagedAddresses: { ranges: [] }, outbox: { log: ignore }, countEvent: ignore },
     );
     state.createRing([DONOR]);
     const handshakes = new RangeHandshakeManager(tuning, {
       random: new SeededRandom(1),
       mesh,
       claims,
-      local: new LocalRanges(SELF, state, mesh),
+      localRanges: new LocalRanges(SELF, state, mesh),
       peers: { isV3Peer: () => true },
       signatures: { hasKey: (peer) => peer <= members },
       departures: { mayConfirm: () => true },
@@ -49,13 +49,13 @@ for (const [hosts, members, isAccepted] of [
         ping: ignore,
         sendRing: ignore,
       },
-      conflictReporter: { refuseRange: ignore },
+      conflictReporter: { reportRangeMismatch: ignore },
     });
     handshakes.updateTopology(new Set(peers), 0);
     handshakes.prepareSpaceRequest(DONOR, 0);
     const request = sent.get(DONOR) ?? assert.fail('the donor received no handshake');
     const reply = { ...request, epoch: 9n, confirms: request.epoch, answers: request.number };
-    handshakes.handle(DONOR, { ...reply, transfer, confirmedBy: peers }, 0);
+    handshakes.handleMessage(DONOR, { ...reply, transfer, confirmedBy: peers }, 0);
     assert.deepEqual(handshakes.confirmedDonation, isAccepted ? transfer : null);
   });
 }

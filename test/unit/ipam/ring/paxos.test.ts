@@ -83,19 +83,19 @@ test('Paxos state matches the message exchanges captured from Weave Net 2', () =
       if (step.event === 'propose') node.propose();
       if (step.event === 'receive') {
         const sender = nodes.get(step.from ?? '') as PaxosNode;
-        const { learnt, changed } = node.merge(sender.knowledge);
+        const { learnt, changed } = node.merge(sender.entries);
         assert.equal(learnt, step.learnt, where);
         if (step.claims_changed !== undefined) assert.equal(changed, step.claims_changed, where);
       }
       if (step.state !== undefined) {
         assert.deepEqual(
-          node.knowledge.map(showEntry).sort(),
+          node.entries.map(showEntry).sort(),
           step.state.map(showText).sort(),
           where,
         );
       }
       if (step.consensus !== undefined) {
-        const agreed = node.agreed();
+        const agreed = node.agreedValue();
         assert.equal(agreed !== null, step.consensus.reached, where);
         if (agreed !== null) {
           assert.equal(showNames(agreed.value), step.consensus.value_sorted?.join(' '), where);
@@ -111,7 +111,7 @@ test('a Paxos node remembers its last promise after it is restored from saved st
   other.setQuorum(2);
   other.propose();
   const node = new PaxosNode(first);
-  node.merge(other.knowledge);
+  node.merge(other.entries);
   const again = new PaxosNode(first);
   again.restore([node.ownEntry as PaxosNodeEntry]);
   assert.deepEqual(again.ownEntry, node.ownEntry);

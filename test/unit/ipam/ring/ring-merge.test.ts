@@ -60,7 +60,7 @@ function merge({ ours, theirs, in_use }: MergeCase): { updated: boolean; entries
     breakTie: breakTieByFreeAddressCount,
   });
   ring.install(result.entries, result.seeds);
-  return { updated: result.changed, entries: formatRingEntries(ring.entries) };
+  return { updated: result.hasChanged, entries: formatRingEntries(ring.entries) };
 }
 
 const parseIpv4Number = (address: number) => address as ReturnType<typeof parseIpv4>;

@@ -79,7 +79,7 @@ const expectEntries = (ring: Ring, text: RingVector, name: string): void =>
 test('the initial split of the allocation range matches Weave Net 2', () => {
   for (const { start, end, peers, ring: expected } of ops.division) {
     const ring = new Ring(rangeFromVector([start, end]), parsePeerName(expected.peer));
-    ring.divide(peers.map(parsePeerName));
+    ring.divideAmong(peers.map(parsePeerName));
     expectEntries(ring, expected, peers.join(' '));
     assert.deepEqual(ring.seeds.map(formatPeerName), expected.seeds);
   }
@@ -91,10 +91,10 @@ test('granting an IP range to a peer updates the IPAM ring the same way as in We
     const range = rangeFromVector([grant.start, grant.end]);
     const to = parsePeerName(grant.to);
     if (after === undefined) {
-      assert.throws(() => ring.grant(range, to), name);
+      assert.throws(() => ring.grantRange(range, to), name);
       continue;
     }
-    ring.grant(range, to);
+    ring.grantRange(range, to);
     expectEntries(ring, after, name);
     assert.deepEqual(
       ring.rangesOf(parsePeerName(before.peer)),
@@ -107,7 +107,7 @@ test('granting an IP range to a peer updates the IPAM ring the same way as in We
 test('transferring the ranges of a peer updates the ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, from, to, new_ranges: expected } of ops.transfers) {
     const ring = load(before);
-    const taken = ring.transfer(
+    const taken = ring.transferAll(
       parsePeerName(from),
       parsePeerName(to),
       PEER_LEAVE_VERSION_INCREMENT,
@@ -123,7 +123,7 @@ test('reporting free address counts updates the ring the same way as in Weave Ne
     // range.
     if (after === undefined) continue;
     const ring = load(before);
-    const changed = ring.reportFree(({ start }) => {
+    const changed = ring.updateFreeCounts(({ start }) => {
       const entry = Object.entries(free).find(([token]) => parseIpv4(token) === start);
       return entry?.[1] ?? 0;
     });

@@ -51,7 +51,7 @@ function merge(localPeer: PeerName, ours: RingState, theirs: RingState): RingSta
 function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
   const rings = PEERS.map((peer) => {
     const ring = new Ring(RANGE, peer);
-    ring.divide(PEERS);
+    ring.divideAmong(PEERS);
     return ring;
   });
   for (const { kind, from, to, at, size } of events) {
@@ -62,13 +62,13 @@ function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
     if (kind === 'grant' && from !== to) {
       const range = giver.rangesOf(own).find(({ start, end }) => at >= start && at < end);
       if (range !== undefined)
-        giver.grant({ start: at, end: Math.min(range.end, at + size) }, other);
-    } else if (kind === 'report') giver.reportFree((range) => (range.end - range.start) >> 1);
+        giver.grantRange({ start: at, end: Math.min(range.end, at + size) }, other);
+    } else if (kind === 'report') giver.updateFreeCounts((range) => (range.end - range.start) >> 1);
     else if (kind === 'tell') {
       const { entries, seeds } = merge(other, taker.state, giver.state);
       taker.install(entries, seeds);
     } else if (kind === 'take' && mayTake && from !== to) {
-      giver.transfer(other, own, TAKEOVER_VERSION_INCREMENT);
+      giver.transferAll(other, own, TAKEOVER_VERSION_INCREMENT);
     }
   }
   return rings;

@@ -28,7 +28,7 @@ class Versions implements GossipChannel {
   readonly known = new Map<number, number>();
   /** Number of entries received. */
   received = 0;
-  readonly parts = {
+  readonly digestSync = {
     digests: () =>
       new Map(
         [...this.known].map(([key, version]) => [key, sha256TruncatedTo64Bits(`${version}`)]),
@@ -109,9 +109,9 @@ test('the initial digests of all gossip channels are sent in one message', () =>
   const a = new Versions();
   const b = new Versions();
   a.known.set(1, 1);
-  const other = { ...b, name: 'other', parts: a.parts };
+  const other = { ...b, name: 'other', digestSync: a.digestSync };
   const first = createDigestSyncRequest(a).merge(
-    createDigestSyncRequest({ name: 'other', parts: a.parts }),
+    createDigestSyncRequest({ name: 'other', digestSync: a.digestSync }),
   );
   const payloads = [...first.encode()];
   assert.equal(payloads.length, 1);

@@ -19,16 +19,20 @@ function startDownload() {
     { localPeer: 1 as PeerName },
     {
       routes: () => routes,
-      fewLinked: () => [],
-      connectionTo: (peer) => peer,
+      poorlyConnectedNeighbours: () => [],
+      connIdOf: (peer) => peer,
       onError: () => assert.fail(),
     },
   );
   let size = 0;
-  const parts = { count: () => size, digests: () => new Map([[1, 1n]]), stateOf: () => update };
+  const digestSync = {
+    partCount: () => size,
+    digests: () => new Map([[1, 1n]]),
+    stateOf: () => update,
+  };
   const sender = gossip.register({
     name: 'state',
-    parts,
+    digestSync,
     onGossip: () => {
       size++;
       return update;
@@ -52,12 +56,12 @@ function startDownload() {
 test('during the initial gossip sync, updates are relayed only to legacy peers and digest exchanges are deferred', () => {
   const { gossip, sender, receive } = startDownload();
   receive(100);
-  sender.compare(null);
-  assert.equal(gossip.next(OTHER), null);
-  assert.equal(gossip.next(LEGACY)?.channel, 'state');
+  sender.compareDigests(null);
+  assert.equal(gossip.takeNextMessage(OTHER), null);
+  assert.equal(gossip.takeNextMessage(LEGACY)?.channel, 'state');
   assert.equal(gossip.nextTimeout(100)?.atMs, 600);
   gossip.handleTimeout(600);
-  assert.equal(gossip.next(OTHER)?.channel, 'digests');
+  assert.equal(gossip.takeNextMessage(OTHER)?.channel, 'digests');
   assert.equal(gossip.nextTimeout(600), null);
 });
 
@@ -65,13 +69,13 @@ test('gossip relaying resumes after 30 seconds even if the initial sync never fi
   const { gossip, receive } = startDownload();
   for (let nowMs = 0; nowMs < 31_000; nowMs += 10) receive(nowMs);
   assert.deepEqual(
-    [gossip.next(OTHER)?.channel, gossip.next(OTHER)?.channel],
+    [gossip.takeNextMessage(OTHER)?.channel, gossip.takeNextMessage(OTHER)?.channel],
     ['digests', 'state'],
   );
 });
 
 test('an urgent gossip update is sent without waiting for the initial sync to finish', () => {
   const { gossip, sender } = startDownload();
-  sender.neighbours({ ...update, isUrgent: true });
-  assert.equal(gossip.next(OTHER)?.channel, 'state');
+  sender.sendToRandomNeighbours({ ...update, isUrgent: true });
+  assert.equal(gossip.takeNextMessage(OTHER)?.channel, 'state');
 });

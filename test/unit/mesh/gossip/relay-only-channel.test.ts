@@ -37,7 +37,7 @@ test('the deduplication cache for an unknown gossip channel holds a bounded numb
   const channel = new RelayOnlyGossipChannel('x');
   for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++)
     channel.onGossip(encodeUtf8(`${i}`), UNKNOWN_PEER, i);
-  assert.equal(channel.rememberedCount, MAX_SEEN_PAYLOAD_HASHES);
+  assert.equal(channel.seenHashCount, MAX_SEEN_PAYLOAD_HASHES);
 });
 
 test('merging gossip for an unknown channel concatenates a limited number of payloads and leaves the inputs unchanged', () => {

@@ -18,7 +18,7 @@ const newSlots = (): GossipSendQueue => new GossipSendQueue({ localPeer: name(1)
 
 function drain(slots: GossipSendQueue): string[] {
   const messages: string[] = [];
-  for (let next = slots.next(); next !== null; next = slots.next()) {
+  for (let next = slots.takeNextMessage(); next !== null; next = slots.takeNextMessage()) {
     messages.push(`${next.kind} ${next.channel} ${next.source}: ${decodeUtf8(next.payload)}`);
   }
   return messages;
@@ -36,7 +36,7 @@ test('queued gossip updates are merged per channel, and queued broadcasts are me
     'broadcast a 5: b1 b2',
     'broadcast a 6: c1',
   ]);
-  assert.equal(slots.next(), null);
+  assert.equal(slots.takeNextMessage(), null);
 });
 
 test('the send queue serves gossip channels round-robin', () => {
@@ -91,25 +91,25 @@ test("the send queue's byte count returns to zero when its messages are sent or 
   slots.offerGossip('a', new OpaqueGossipData(large));
   slots.offerBroadcast('a', name(5), new OpaqueGossipData(large));
   slots.offerUnicast('b', name(2), name(3), large);
-  assert.equal(slots.heldBytes, 4000);
+  assert.equal(slots.bufferedBytes, 4000);
   drain(slots);
-  assert.equal(slots.heldBytes, 0);
+  assert.equal(slots.bufferedBytes, 0);
   slots.offerGossip('a', new OpaqueGossipData(large));
   slots.offerBroadcast('a', name(5), new OpaqueGossipData(large));
   slots.offerUnicast('b', name(2), name(3), large);
-  assert.notEqual(slots.next(), null);
-  for (let left = slots.heldBytes; left > 0; left = slots.heldBytes) {
-    assert.equal(slots.shed(), true);
-    assert.ok(slots.heldBytes < left);
+  assert.notEqual(slots.takeNextMessage(), null);
+  for (let left = slots.bufferedBytes; left > 0; left = slots.bufferedBytes) {
+    assert.equal(slots.dropOldest(), true);
+    assert.ok(slots.bufferedBytes < left);
   }
-  assert.equal(slots.next(), null);
-  assert.equal(slots.shed(), false);
+  assert.equal(slots.takeNextMessage(), null);
+  assert.equal(slots.dropOldest(), false);
 });
 
 test('a small queued message does not keep a large buffer from being garbage collected', () => {
   const slots = newSlots();
   slots.offerUnicast('a', name(2), name(3), new Uint8Array(1024 * 1024).subarray(7, 17));
-  assert.equal(slots.next()?.payload.buffer.byteLength, 10);
+  assert.equal(slots.takeNextMessage()?.payload.buffer.byteLength, 10);
   const surrogate = new RelayOnlyGossipChannel('x');
   const news = surrogate.onGossipBroadcast(new Uint8Array(1024 * 1024).subarray(7, 17));
   assert.equal(news.encode()[0]?.buffer.byteLength, 10);

@@ -21,7 +21,7 @@ const CORRECT_PASSWORD = encodeUtf8('open sesame');
 const OPTIONS: HandshakeProbeOptions = {
   password: networkPassword(CORRECT_PASSWORD),
   ciphers: ['nacl'],
-  addresses: [],
+  sourceAddresses: [],
   minVersion: 2,
   maxVersion: 3,
   extraFeatures: {},

@@ -60,7 +60,7 @@ test('Happy Eyeballs reports the most informative error when all addresses fail'
 
 test('a connection attempt reports a timeout after giveUp(), but reports nothing after cancel()', (t) => {
   const first = dial(t, ['a', 'b']);
-  first.attempt.giveUp();
+  first.attempt.failWithTimeout();
   assert.deepEqual([first.outcomes, first.isOpen('a')], [['timeout a'], false]);
   mock.timers.reset();
   const second = dial(t, ['a']);

@@ -29,7 +29,7 @@ import {
   TcpTransport,
 } from '../../../../mesh/io/tcp-transport.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
-import type { OverlayEvent, OverlayTransport } from '../../../../mesh/overlay-transport.js';
+import type { OverlayTransport, TransportEvent } from '../../../../mesh/overlay-transport.js';
 import type { DialAction } from '../../../../mesh/peer/dialer.js';
 import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket-options.js';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';
@@ -54,7 +54,7 @@ async function until(condition: () => boolean, what: string): Promise<void> {
  */
 class EagerOverlay implements OverlayTransport {
   readonly name = 'sleeve';
-  onEvent: (event: OverlayEvent) => void = () => {};
+  onEvent: (event: TransportEvent) => void = () => {};
   prepare(): void {}
   confirm(connId: number): void {
     this.onEvent({ type: 'control', connId, subTag: 1, data: new Uint8Array(0) });
@@ -83,11 +83,11 @@ async function router(t: TestContext, options: Partial<NewMeshOptions> & { port:
   const words = new SimChannel('words');
   const mesh = newMesh(
     { name: hosts as PeerName, shortId: hosts, ...options },
-    { random: new SeededRandom(hosts), overlays: [new EagerOverlay()] },
+    { random: new SeededRandom(hosts), transports: [new EagerOverlay()] },
   );
   const sender = mesh.registerChannel(words);
   const tcp = new TcpTransport(
-    { addresses: [parseIp(host)], port: options.port },
+    { localAddresses: [parseIp(host)], listenPort: options.port },
     { log: silentLogger },
   );
   const targets: string[][] = [];
@@ -121,7 +121,7 @@ const noopHandlers: TcpHandlers = {
 
 /** Returns a TCP port that was free on 127.0.0.1 a moment ago. */
 async function freePort(): Promise<number> {
-  const tcp = new TcpTransport({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
+  const tcp = new TcpTransport({ localAddresses: [LOCAL], listenPort: 0 }, { log: silentLogger });
   await tcp.listen(noopHandlers);
   const { port } = tcp;
   await tcp.shutDown();
@@ -129,7 +129,7 @@ async function freePort(): Promise<number> {
 }
 
 test('control connections limit their TCP MSS so that they survive PMTU black holes', async (t) => {
-  const tcp = new TcpTransport({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
+  const tcp = new TcpTransport({ localAddresses: [LOCAL], listenPort: 0 }, { log: silentLogger });
   await tcp.listen(noopHandlers);
   t.after(() => tcp.shutDown());
   const socket = connect({ host: '127.0.0.1', port: tcp.port });
@@ -186,7 +186,7 @@ test('after a process stall, pending socket data is read before timeouts fire', 
     onMembersChanged: () => {},
     onTargetsChanged: () => {},
   };
-  const tcp = new TcpTransport({ addresses: [LOCAL], port: 0 }, deps);
+  const tcp = new TcpTransport({ localAddresses: [LOCAL], listenPort: 0 }, deps);
   const runner = new MeshRunner({ mesh, tcp, ...deps });
   await runner.start();
   t.after(() => runner.stop());
@@ -216,7 +216,7 @@ test('an internal error closes only the connection whose message triggered it', 
   first.words.onGossip = () => {
     throw new TypeError('a fault');
   };
-  second.sender.neighbours(new WordSetGossip(['x']));
+  second.sender.sendToRandomNeighbours(new WordSetGossip(['x']));
   const faults = (): number => first.runner.status().counters['internal-errors'] ?? 0;
   await until(() => faults() > 0, 'a fault');
   first.words.onGossip = take;
@@ -226,17 +226,20 @@ test('an internal error closes only the connection whose message triggered it', 
 });
 
 test('a refused connection, a wrong password and a busy port produce the Weave Net 2 error messages', async (t) => {
-  const port = await freePort();
-  const a = await router(t, { port, password: encodeUtf8('one') });
-  const b = await router(t, { port, password: encodeUtf8('two') });
-  b.runner.connect([await resolveTarget(`127.0.0.1:${port}`)], false);
-  const refused = `dial tcp ${b.host}:0->127.0.0.1:${port}: connect: connection refused`;
+  const listenPort = await freePort();
+  const a = await router(t, { port: listenPort, password: encodeUtf8('one') });
+  const b = await router(t, { port: listenPort, password: encodeUtf8('two') });
+  b.runner.connect([await resolveTarget(`127.0.0.1:${listenPort}`)], false);
+  const refused = `dial tcp ${b.host}:0->127.0.0.1:${listenPort}: connect: connection refused`;
   await until(() => b.lastError() === refused, refused);
   b.runner.connect([await resolveTarget(a.host)], true);
   for (const side of [a, b]) {
     await until(() => /Unable to decrypt TCP msg/.test(side.lastError()), 'the decryption error');
   }
-  const second = new TcpTransport({ addresses: [parseIp(a.host)], port }, { log: silentLogger });
+  const second = new TcpTransport(
+    { localAddresses: [parseIp(a.host)], listenPort },
+    { log: silentLogger },
+  );
   await assert.rejects(
     second.listen(noopHandlers),
     /listen tcp .* address already in use \(is another Weave router running/,
@@ -272,7 +275,7 @@ const UNRESPONSIVE_LISTENER = `
 `;
 
 test('dialling an invalid or unresponsive address reports the cause of the failure', async (t) => {
-  const options = { addresses: [LOCAL], port: 0, connectTimeoutMs: 200 };
+  const options = { localAddresses: [LOCAL], listenPort: 0, connectTimeoutMs: 200 };
   const tcp = new TcpTransport(options, { log: silentLogger });
   const failures: string[] = [];
   await tcp.listen({
@@ -303,7 +306,7 @@ test('a peer that stops reading is disconnected after a timeout or when the writ
     [20, 'write-stalled'],
     [60, 'write-queue-full'],
   ] as const) {
-    const options = { addresses: [], port: 0, stallMs: 100 };
+    const options = { localAddresses: [], listenPort: 0, writeStallTimeoutMs: 100 };
     const tcp = new TcpTransport(options, { log: silentLogger });
     const errors: string[] = [];
     let blocked = false;
@@ -342,7 +345,7 @@ test('slow message processing yields to the event loop between chunks', async (t
   const onClosed = (): void => {
     isClosed = true;
   };
-  const options = { socket, remoteAddr: '127.0.0.1:1', stallMs: 60_000 };
+  const options = { socket, remoteAddr: '127.0.0.1:1', writeStallTimeoutMs: 60_000 };
   new TcpSession(options, { onBytes, onWritable: () => {}, onClosed });
   await until(() => ++turns > 0 && isClosed, 'the connection to close');
   assert.equal(bytes, 100_000);
@@ -350,7 +353,7 @@ test('slow message processing yields to the event loop between chunks', async (t
 
 test('the router reports once when the route to a connected peer switches to a different source address', async (t) => {
   const tcp = new TcpTransport(
-    { addresses: [parseIp('127.0.0.9')], port: 0 },
+    { localAddresses: [parseIp('127.0.0.9')], listenPort: 0 },
     { log: silentLogger },
   );
   let accepted = 0;
@@ -359,7 +362,10 @@ test('the router reports once when the route to a connected peer switches to a d
   const socket = connect({ host: '127.0.0.9', port: tcp.port, localAddress: '127.0.0.8' });
   t.after(() => socket.destroy());
   await until(() => accepted === 1, 'connection');
-  assert.deepEqual([tcp.rerouted().length, tcp.rerouted().length], [1, 0]);
+  assert.deepEqual(
+    [tcp.takeReroutedConnections().length, tcp.takeReroutedConnections().length],
+    [1, 0],
+  );
 });
 
 test('a peer with a full receive window is not mistaken for a dead peer', async (t) => {
@@ -369,7 +375,7 @@ test('a peer with a full receive window is not mistaken for a dead peer', async 
   const socket = connect((stalledServer.address() as AddressInfo).port, '127.0.0.1');
   t.after(() => socket.destroy());
   await once(socket, 'connect');
-  const options = { socket, remoteAddr: '', stallMs: DEADLINE_MS };
+  const options = { socket, remoteAddr: '', writeStallTimeoutMs: DEADLINE_MS };
   const events = { onBytes: () => {}, onWritable: () => {}, onClosed: () => {} };
   const session = new TcpSession(options, events);
   session.write(new Uint8Array(20 * 1024 * 1024));

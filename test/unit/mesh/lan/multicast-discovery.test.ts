@@ -28,7 +28,7 @@ class Fixture {
 
   constructor() {
     this.neighbours = new MulticastDiscovery(
-      { name: SELF, port: PORT, key },
+      { name: SELF, port: PORT, hmacKey: key },
       { random: new SeededRandom(1), isKnown: (peer) => this.known.has(peer) },
       0,
     );

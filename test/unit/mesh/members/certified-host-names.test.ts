@@ -23,7 +23,7 @@ const launch = (name: PeerName, nickname: string, wallMs = 1000): NetworkMembers
 
 function admit(admin: NetworkMembership, name: PeerName, nickname: string, keyOwner = name): void {
   const naming = new HostNaming(admin);
-  const label = admin.chooseHostName(name, nickname, (text) => naming.isWithheld(text, name));
+  const label = admin.chooseHostName(name, nickname, (text) => naming.isNameWithheld(text, name));
   const { publicKey } = hostKeyOf(keyOwner);
   admin.admit({ name, publicKey }, { isAdmin: false, tokenId: null, label });
 }

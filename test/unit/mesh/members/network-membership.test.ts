@@ -44,7 +44,7 @@ function createHost(options: Partial<MembershipOptions> = {}): NetworkMembership
     {
       random,
       wallMs: () => 0,
-      isSigned: (...args) => ++signatureChecks > 0 && isSignedBy(...args),
+      verifySignature: (...args) => ++signatureChecks > 0 && isSignedBy(...args),
     },
   );
 }
@@ -78,7 +78,7 @@ function listen(members: NetworkMembership): (message: MembershipMessage, connId
     onDecided: () => {},
   });
   return (message, connId = 1) => {
-    if (!exchange.isPending(connId)) exchange.meet(connId, peer, 0);
+    if (!exchange.isPending(connId)) exchange.startExchange(connId, peer, 0);
     exchange.handleMessage(connId, encodeMembershipMessage(message), 0);
   };
 }
@@ -185,7 +185,7 @@ test('an admin whose key is revoked does not answer a request to take over its n
     isNameFree: () => true,
     onDecided: () => {},
   });
-  exchange.meet(1, peer, 0);
+  exchange.startExchange(1, peer, 0);
   exchange.handleMessage(1, encodeMembershipMessage(hello(members.caKey)), 0);
   sent.length = 0;
   exchange.handleMessage(1, encodeMembershipMessage({ kind: 'name-free' }), 0);
@@ -331,13 +331,13 @@ test('closes the session of a neighbour that announces a new CA key which does n
   });
   const deliver = (message: MembershipMessage): void =>
     exchange.handleMessage(1, encodeMembershipMessage(message), 0);
-  exchange.meet(1, peer, 0);
+  exchange.startExchange(1, peer, 0);
   deliver(hello(members.caKey));
   deliver({ kind: 'accept' });
   // The snapshot and the hello arrive together, so the sessions are not reviewed between them.
   members.receive(rotated.store.rotationRecords, 'gossip');
   deliver(hello(rotated.caKey));
-  exchange.settle(5_000);
+  exchange.processPending(5_000);
   assert.deepEqual(decisions, [null, 'silent']);
 });
 

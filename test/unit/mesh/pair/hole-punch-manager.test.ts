@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseEndpoint, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { OverlayConnectionParams } from '../../../../mesh/overlay-transport.js';
+import type { TransportConnectionParams } from '../../../../mesh/overlay-transport.js';
 import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
 import {
   filterUsableNatCandidates,
@@ -34,14 +34,14 @@ const REMOTE_CANDIDATES = [candidate('203.0.113.9:6783'), candidate('203.0.113.9
 class Host {
   readonly links: HolePunchManager;
   readonly log: string[] = [];
-  peering: OverlayConnectionParams | null = null;
+  peering: TransportConnectionParams | null = null;
   candidates: readonly NatCandidate[] = [];
   changes = 0;
   nowMs = 0;
 
   constructor(name: PeerName, wire: (from: PeerName, payload: Uint8Array) => void) {
     this.links = new HolePunchManager(name, {
-      overlays: {
+      transports: {
         prepare: (peering) => {
           this.peering = { ...peering, sessionKey: peering.sessionKey?.slice() ?? null };
         },
@@ -51,15 +51,15 @@ class Host {
         renewKey: (_, epoch, key) => this.log.push(`key ${epoch} ${key[0]}`),
         useNewKey: () => this.log.push('use'),
       },
-      want: () => this.log.push('want'),
-      candidates: () => this.candidates,
+      requestPairKey: () => this.log.push('want'),
+      localCandidates: () => this.candidates,
       hasSession: () => false,
       isOverlayAddress: (ip) => ip.startsWith('10.32.'),
-      onCost: () => {},
-      onChange: () => {
+      onLinkCostChanged: () => {},
+      onOpenLinksChanged: () => {
         this.changes += 1;
       },
-      count: () => {},
+      countEvent: () => {},
     });
     this.links.sender = {
       unicast: (_, payload) => {
@@ -67,7 +67,7 @@ class Host {
         return true;
       },
       broadcast: () => {},
-      neighbours: () => {},
+      sendToRandomNeighbours: () => {},
     };
   }
 
@@ -82,7 +82,7 @@ class Host {
       event.type === 'held'
         ? { type: 'held' as const, connId, reason: '' }
         : { type: 'established' as const, connId, overlay: 'sleeve' };
-    this.links.handleOverlay(action, this.nowMs);
+    this.links.handleTransportAction(action, this.nowMs);
   }
 
   run(nowMs: number): void {
@@ -104,10 +104,22 @@ class Fixture {
     const linkKey = new Uint8Array(32).fill(epoch);
     [this.a.candidates, this.b.candidates] = [ours, theirs];
     const common = { linkKey, epoch, cipher: 'aes-256-gcm' as const };
-    const ofB = { ...common, peer: A, roundTripMs: null, ours: theirs, theirs: ours };
-    this.b.links.handlePaired(ofB, nowMs);
-    const ofA = { ...common, peer: B, roundTripMs: 100, ours, theirs };
-    this.a.links.handlePaired(ofA, nowMs);
+    const ofB = {
+      ...common,
+      peer: A,
+      roundTripMs: null,
+      localCandidates: theirs,
+      remoteCandidates: ours,
+    };
+    this.b.links.handlePairKey(ofB, nowMs);
+    const ofA = {
+      ...common,
+      peer: B,
+      roundTripMs: 100,
+      localCandidates: ours,
+      remoteCandidates: theirs,
+    };
+    this.a.links.handlePairKey(ofA, nowMs);
   }
 
   deliver(nowMs: number): void {
@@ -140,9 +152,9 @@ test('both hosts start hole punching simultaneously with the same key', () => {
   assert.equal(a.peering?.connectionUid, b.peering?.connectionUid);
   assert.deepEqual([a.peering?.outbound, b.peering?.outbound], [true, false]);
   assert.deepEqual(a.peering?.alternativeEndpoints, [REMOTE_CANDIDATES[1]]);
-  assert.equal(a.links.open.size, 0);
+  assert.equal(a.links.peersWithOpenLink.size, 0);
   a.overlay({ type: 'established' });
-  assert.deepEqual([...a.links.open], [B]);
+  assert.deepEqual([...a.links.peersWithOpenLink], [B]);
 });
 
 test("the responder starts hole punching after 1.5 s if the initiator's start message is lost", () => {
@@ -160,7 +172,7 @@ test('drops replayed, reflected and forged control messages on a direct link', (
   fixture.open();
   const { a, b } = fixture;
   const connId = a.peering?.connId ?? 0;
-  a.links.handleOverlay({ type: 'send', connId, payload: Uint8Array.of(5, 6) }, 60);
+  a.links.handleTransportAction({ type: 'send', connId, payload: Uint8Array.of(5, 6) }, 60);
   const [sent] = fixture.wire.splice(0);
   assert.ok(sent);
   b.links.onGossipUnicast(sent[1], A, 60);
@@ -179,7 +191,7 @@ test('a direct link switches to a new key only after both hosts have installed i
   const fixture = new Fixture();
   fixture.open();
   const { a, b } = fixture;
-  for (const end of [a, b]) end.links.noteActive(end === a ? B : A, 2 * MINUTE);
+  for (const end of [a, b]) end.links.noteTraffic(end === a ? B : A, 2 * MINUTE);
   a.run(3 * MINUTE + 50);
   assert.deepEqual(a.take(), ['want']);
   fixture.pair(2, 3 * MINUTE + 60);
@@ -197,7 +209,7 @@ test('when a direct link goes silent, traffic is relayed and hole punching resta
   const { a } = fixture;
   a.nowMs = MINUTE;
   a.overlay({ type: 'held' });
-  assert.equal(a.links.open.size, 0);
+  assert.equal(a.links.peersWithOpenLink.size, 0);
   a.run(MINUTE);
   assert.deepEqual(a.take(), ['stop', 'want']);
   a.run(MINUTE + SECOND);
@@ -233,7 +245,7 @@ test("failed hole punching attempts are retried with backoff until either host's
     let count = 0;
     for (let ms = a.nowMs; ms < untilMs; ms += 10 * SECOND) {
       // Active traffic triggers a key exchange every three minutes.
-      a.links.noteActive(B, ms);
+      a.links.noteTraffic(B, ms);
       a.run(ms);
       const log = a.take();
       count += log.filter((line) => line === 'confirm').length;
@@ -252,11 +264,11 @@ test('a change in the observed public address triggers an immediate hole punchin
   // The remote host has not yet learnt its public address from its neighbours.
   fixture.pair(1, 0, LOCAL_CANDIDATES, [candidate('192.168.1.2:6783', false)]);
   a.run(10 * SECOND);
-  a.links.handleSeen(10 * SECOND);
+  a.links.handleAddressObserved(10 * SECOND);
   a.run(10 * SECOND);
   assert.deepEqual(a.take(), [], 'nothing has changed');
   a.candidates = [candidate('198.51.100.1:40001')];
-  a.links.handleSeen(11 * SECOND);
+  a.links.handleAddressObserved(11 * SECOND);
   a.run(11 * SECOND);
   assert.deepEqual(a.take(), ['want']);
   // Deliver the reply to a key request that was sent before the address changed.
@@ -265,15 +277,15 @@ test('a change in the observed public address triggers an immediate hole punchin
     ...key,
     peer: B,
     roundTripMs: 100,
-    ours: LOCAL_CANDIDATES,
-    theirs: REMOTE_CANDIDATES,
+    localCandidates: LOCAL_CANDIDATES,
+    remoteCandidates: REMOTE_CANDIDATES,
   };
-  a.links.handlePaired(late, 11.1 * SECOND);
+  a.links.handlePairKey(late, 11.1 * SECOND);
   a.run(11.1 * SECOND);
   assert.deepEqual(a.take(), ['want']);
   for (let port = 1; port <= 100; port++) {
     a.candidates = [candidate(`198.51.100.1:${port}`)];
-    a.links.handleSeen(11.1 * SECOND);
+    a.links.handleAddressObserved(11.1 * SECOND);
     a.run(11.1 * SECOND);
   }
   assert.ok(a.take().length <= 10, 'bounded however often the observed address changes');
@@ -290,7 +302,7 @@ test('a half-open link closes when the peer fails to punch a hole with the next 
   a.run(5 * SECOND);
   const forged = Uint8Array.from(wire[0]?.[1] ?? []).fill(0, -16);
   b.links.onGossipUnicast(forged, A, 5 * SECOND);
-  assert.equal(b.links.open.size, 1, 'a relay cannot close the link');
+  assert.equal(b.links.peersWithOpenLink.size, 1, 'a relay cannot close the link');
   b.take();
   fixture.deliver(5 * SECOND);
   b.run(5 * SECOND);
@@ -315,9 +327,9 @@ test('an idle direct link closes after five minutes and stops its keepalives', (
   fixture.open();
   const { a } = fixture;
   a.run(5 * MINUTE - 1);
-  assert.equal(a.links.open.size, 1);
+  assert.equal(a.links.peersWithOpenLink.size, 1);
   a.run(5 * MINUTE);
-  assert.equal(a.links.open.size, 0);
+  assert.equal(a.links.peersWithOpenLink.size, 0);
   assert.equal(a.links.nextTimeout(), null);
 });
 
@@ -327,7 +339,7 @@ test('when one host closes a direct link, the other host stops sending over that
   const { a, b } = fixture;
   a.links.forget(B);
   fixture.deliver(MINUTE);
-  assert.deepEqual([b.links.open.size, b.changes], [0, 2]);
+  assert.deepEqual([b.links.peersWithOpenLink.size, b.changes], [0, 2]);
   b.run(2 * MINUTE);
   assert.deepEqual(b.take(), ['stop'], 'only the end that closed the link may request a new one');
 });
@@ -351,7 +363,7 @@ test('hole punching skips loopback, multicast, link-local and overlay addresses,
 test("hole punching candidates include both the host's observed public addresses and its interface addresses", () => {
   const port = 6783;
   const local = parseIp('192.168.1.5');
-  const seen = (text: string) => ({ local, seen: parseEndpoint(text) });
+  const seen = (text: string) => ({ localIp: local, observedEndpoint: parseEndpoint(text) });
   const own = listLocalNatCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6783')]);
   assert.deepEqual(own, [candidate('203.0.113.9:6783'), candidate('192.168.1.5:6783', false)]);
   assert.equal(isSymmetricNat(own), false);
@@ -359,7 +371,10 @@ test("hole punching candidates include both the host's observed public addresses
   assert.equal(isSymmetricNat(other), true);
   // The many ports of a symmetric NAT must not crowd out other candidates.
   const many = Array.from({ length: 20 }, (_, i) => seen(`203.0.113.9:${7000 + i}`));
-  const ipv6 = { local: parseIp('2001:db8::5'), seen: parseEndpoint('[2001:db8::5]:6783') };
+  const ipv6 = {
+    localIp: parseIp('2001:db8::5'),
+    observedEndpoint: parseEndpoint('[2001:db8::5]:6783'),
+  };
   assert.deepEqual(listLocalNatCandidates(port, [...many, ipv6]), [
     ...[candidate('203.0.113.9:7000'), candidate('203.0.113.9:7001')],
     ...[candidate('[2001:db8::5]:6783'), candidate('192.168.1.5:6783', false)],

@@ -50,16 +50,16 @@ class Host {
         keys: { hostKey: KEYS.get(name) as HostKey, keyOf: () => this.theirKey?.publicKey ?? null },
         random: new SeededRandom(name % 100),
         onKey: (_, key) => this.keys.push({ ...key, key: key.key.slice() }),
-        onMtu: (_, mtu) => this.mtus.push(mtu),
-        candidates: () => this.candidates,
-        onPaired: (paired) => this.paired.push(paired),
-        count: (event) => this.counts.set(event, (this.counts.get(event) ?? 0) + 1),
+        onPathMtu: (_, mtu) => this.mtus.push(mtu),
+        localCandidates: () => this.candidates,
+        onKeyAgreed: (paired) => this.paired.push(paired),
+        countEvent: (event) => this.counts.set(event, (this.counts.get(event) ?? 0) + 1),
       },
     );
     this.pairing.sender = {
       unicast: (to, payload) => wire.push({ from: name, to, payload }) > 0,
       broadcast: () => {},
-      neighbours: () => {},
+      sendToRandomNeighbours: () => {},
     };
   }
 }

@@ -26,22 +26,22 @@ const request: AdmissionRequest = {
   uid: 20n,
   connectionUid: 500n,
   namePriorityMs: 1000,
-  overlays: ['fastdp', 'sleeve'],
+  transportNames: ['fastdp', 'sleeve'],
   ciphers: ['aes-256-gcm', 'nacl'],
-  inTheClear: false,
+  isDataUnencrypted: false,
   remoteAddr: '10.0.0.2:6783',
   localAddr: '10.0.0.1:40000',
   mayBeUnknown: true,
 };
 const view: AdmissionMeshState = {
-  self: { name: 1 as PeerName, nickname: 'one', uid: 10n },
-  known: false,
-  topologyFull: false,
-  existing: null,
+  localPeer: { name: 1 as PeerName, nickname: 'one', uid: 10n },
+  isPeerKnown: false,
+  isTopologyFull: false,
+  existingConnection: null,
   connectionCount: 0,
   connLimit: 200,
   needsLink: false,
-  overlays: ['sleeve'],
+  transportNames: ['sleeve'],
   ciphers: ['aes-256-gcm', 'nacl'],
 };
 
@@ -54,7 +54,7 @@ function refusal(overrides: Partial<AdmissionRequest>, state: Partial<AdmissionM
 test('a new peer that supports a common transport is admitted', () => {
   assert.deepEqual(decideAdmission(request, view), {
     type: 'admit',
-    replaces: null,
+    replacedConnectionReason: null,
     cipher: 'aes-256-gcm',
   });
 });
@@ -73,8 +73,9 @@ test("a new connection uses the best common cipher, or fails with an error that 
   const ciphers = (
     theirs: readonly string[] | null,
     ours: AdmissionMeshState['ciphers'],
-    inTheClear = false,
-  ) => decideAdmission({ ...request, ciphers: theirs, inTheClear }, { ...view, ciphers: ours });
+    isDataUnencrypted = false,
+  ) =>
+    decideAdmission({ ...request, ciphers: theirs, isDataUnencrypted }, { ...view, ciphers: ours });
   for (const [theirs, ours, expected] of [
     [['nacl', 'aes-256-gcm'], ['aes-256-gcm', 'nacl'], 'aes-256-gcm'],
     [['nacl', 'aes-256-gcm', 'aegis-256'], CIPHERS, 'aegis-256'],
@@ -103,40 +104,49 @@ test("a new connection uses the best common cipher, or fails with an error that 
 test('a connection to a gossiped address is rejected if the peer that answers is not in the topology', () => {
   const found = refusal({ mayBeUnknown: false });
   assert.equal(found?.text, 'Found unknown remote name: 00:00:00:00:00:02 at 10.0.0.2:6783');
-  const known = decideAdmission({ ...request, mayBeUnknown: false }, { ...view, known: true });
+  const known = decideAdmission(
+    { ...request, mayBeUnknown: false },
+    { ...view, isPeerKnown: true },
+  );
   assert.equal(known.type, 'admit');
 });
 
 test('the error for a peer name collision identifies both hosts and suggests --name if one runs Weave Net 2', () => {
-  const found = refusal({ name: 1 as PeerName }, { known: true });
+  const found = refusal({ name: 1 as PeerName }, { isPeerKnown: true });
   assert.equal(found?.code, 'name-taken');
   assert.match(
     found?.text ?? '',
     /two \(10\.0\.0\.2:6783\) .* this host \(one, 10\.0\.0\.1:40000\)/,
   );
-  const original = refusal({ name: 1 as PeerName, namePriorityMs: null }, { known: true });
+  const original = refusal({ name: 1 as PeerName, namePriorityMs: null }, { isPeerKnown: true });
   assert.match(`${original?.code} ${original?.text}`, /^name-collision .*another --name$/);
 });
 
 test('a peer with the same name and UID as the local router is rejected as a connection to itself', () => {
   for (const mayBeUnknown of [true, false]) {
-    const found = refusal({ name: 1 as PeerName, uid: 10n, mayBeUnknown }, { known: true });
+    const found = refusal({ name: 1 as PeerName, uid: 10n, mayBeUnknown }, { isPeerKnown: true });
     assert.equal(found?.text, 'cannot connect to ourself');
   }
 });
 
 test('a peer is rejected if it advertises no transport that the local router supports', () => {
-  assert.match(refusal({ overlays: ['fastdp'] })?.text ?? '', /^no overlays in common with peer/);
-  assert.equal(refusal({ overlays: [] })?.code, 'no-common-overlay');
-  assert.equal(refusal({ overlays: [] })?.code, 'no-common-overlay');
-  const long = refusal({ overlays: ['x'.repeat(100_000)] });
+  assert.match(
+    refusal({ transportNames: ['fastdp'] })?.text ?? '',
+    /^no overlays in common with peer/,
+  );
+  assert.equal(refusal({ transportNames: [] })?.code, 'no-common-overlay');
+  assert.equal(refusal({ transportNames: [] })?.code, 'no-common-overlay');
+  const long = refusal({ transportNames: ['x'.repeat(100_000)] });
   assert.ok((long?.text.length ?? 0) < 300, 'text from the peer is truncated');
 });
 
 test('a new connection always replaces an existing connection that the remote peer has already lost', () => {
-  const existing = { connId: 7, connectionUid: 400n, isLost: true };
-  const decision = decideAdmission(request, { ...view, existing });
-  assert.equal(decision.type === 'admit' && decision.replaces?.code, 'replaced-by-peer');
+  const existingConnection = { connId: 7, connectionUid: 400n, isLost: true };
+  const decision = decideAdmission(request, { ...view, existingConnection });
+  assert.equal(
+    decision.type === 'admit' && decision.replacedConnectionReason?.code,
+    'replaced-by-peer',
+  );
 });
 
 test('an existing connection is treated as stale if the peer reconnects and does not list it among its open connections', () => {
@@ -165,8 +175,8 @@ test('an existing connection is treated as stale if the peer reconnects and does
 test('the connection limit does not apply to a replacement connection or to a peer with no other link', () => {
   const full = { connLimit: 3, connectionCount: 3 };
   assert.equal(refusal({}, full)?.code, 'connection-limit');
-  const existing = { connId: 7, connectionUid: 501n, isLost: false };
-  assert.equal(decideAdmission(request, { ...view, ...full, existing }).type, 'admit');
+  const existingConnection = { connId: 7, connectionUid: 501n, isLost: false };
+  assert.equal(decideAdmission(request, { ...view, ...full, existingConnection }).type, 'admit');
   assert.equal(decideAdmission(request, { ...view, ...full, connLimit: 0 }).type, 'admit');
   // Rejecting this peer would leave it disconnected from the mesh.
   assert.equal(decideAdmission(request, { ...view, ...full, needsLink: true }).type, 'admit');

@@ -20,7 +20,7 @@ import {
   MAX_DISCOVERED_TARGETS,
 } from '../../../../mesh/peer/dialer.js';
 import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.js';
-import type { PeerState } from '../../../../mesh/records/peer-presence-tracker.js';
+import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
 import type { LinkSelection } from '../../../../mesh/topology/link-selector.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
@@ -29,10 +29,10 @@ const REFUSED = { code: 'econnrefused', text: 'connection refused' };
 const OTHER = 2 as PeerName;
 /** A link selection that makes the dialer connect to every peer immediately. */
 const ALL_PEERS: LinkSelection = {
-  ring: new Set(),
-  peers: new Set(),
-  busy: new Set(Array.from({ length: 10_000 }, (_, i) => i as PeerName)),
-  all: true,
+  hashRingNeighbours: new Set(),
+  selectedPeers: new Set(),
+  peersWithTraffic: new Set(Array.from({ length: 10_000 }, (_, i) => i as PeerName)),
+  isFullMesh: true,
 };
 const ENDED = { code: 'closed', text: 'EOF' };
 const OURSELF = { code: CLOSE_CODE_CONNECTED_TO_SELF, text: 'cannot connect to ourself' };
@@ -41,8 +41,8 @@ interface World {
   readonly connections: { remoteAddr: string; outbound: boolean }[];
   peers: readonly PeerEntry[];
   readonly connectedPeers: Set<PeerName>;
-  chosen: LinkSelection;
-  readonly standings: Map<PeerName, PeerState>;
+  linkSelection: LinkSelection;
+  readonly standings: Map<PeerName, PeerPresence>;
 }
 
 function setup(options: Partial<DialerOptions> = {}, seed = 1) {
@@ -50,20 +50,20 @@ function setup(options: Partial<DialerOptions> = {}, seed = 1) {
     connections: [],
     peers: [],
     connectedPeers: new Set(),
-    chosen: ALL_PEERS,
+    linkSelection: ALL_PEERS,
     standings: new Map(),
   };
   const self = 1 as PeerName;
-  const view = () => ({
+  const meshState = () => ({
     ...world,
     peers: new Map(world.peers.map((peer) => [peer.name, peer])),
-    self,
+    localPeer: self,
     connectionCount: world.connections.length,
     peerState: (peer: PeerName) => world.standings.get(peer) ?? 'missing',
   });
   const dialer = new Dialer(
     { ownPort: 6783, discovery: true, connLimit: 0, ...options },
-    { random: seededRandom(seed), view },
+    { random: seededRandom(seed), meshState },
   );
   return { world, dialer };
 }
@@ -151,7 +151,7 @@ test('former neighbours that have left the topology are redialled for one day', 
   world.connections.push({ remoteAddr: '10.0.0.2:40000', outbound: false });
   world.connections.push({ remoteAddr: '10.0.0.3:7000', outbound: true });
   for (const name of [other, third]) world.connectedPeers.add(name);
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   assert.deepEqual(dials(dialer), []);
   const known = dialer.knownPeers();
   assert.deepEqual(known, [
@@ -162,19 +162,22 @@ test('former neighbours that have left the topology are redialled for one day', 
   world.peers = [entry(1)];
   world.connections.length = 0;
   world.connectedPeers.clear();
-  dialer.refresh(1000);
+  dialer.refreshTargets(1000);
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783', '10.0.0.3:7000']);
-  dialer.refresh(10 * ABSENT_NEIGHBOUR_EXPIRY_MS);
-  assert.ok(dialer.knows(other), 'an isolated host forgets no peers');
+  dialer.refreshTargets(10 * ABSENT_NEIGHBOUR_EXPIRY_MS);
+  assert.ok(dialer.isKnownNeighbour(other), 'an isolated host forgets no peers');
 
   world.connections.push({ remoteAddr: '10.0.0.4:6783', outbound: true });
-  dialer.refresh(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
-  dialer.refresh(12 * ABSENT_NEIGHBOUR_EXPIRY_MS + 1);
-  assert.deepEqual([dialer.knows(other), dialer.knows(third)], [false, false]);
+  dialer.refreshTargets(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
+  dialer.refreshTargets(12 * ABSENT_NEIGHBOUR_EXPIRY_MS + 1);
+  assert.deepEqual(
+    [dialer.isKnownNeighbour(other), dialer.isKnownNeighbour(third)],
+    [false, false],
+  );
 
   const next = setup().dialer;
-  next.remember(known);
-  next.refresh(0);
+  next.restoreNeighbours(known);
+  next.refreshTargets(0);
   assert.deepEqual(dials(next), ['10.0.0.2:6783', '10.0.0.3:7000']);
   next.connect([], true, 1);
   assert.deepEqual(next.knownPeers(), [], 'a new peer list replaces the known peers');
@@ -257,7 +260,7 @@ test('all addresses of a hostname are treated as a single peer to dial', () => {
   dialer.handleConnected(key, OTHER, 3);
   const links = [link(OTHER, { remoteTcpAddr: ipv4 })];
   world.peers = [entry(1), entry(OTHER), entry(3, { connections: linkMap(links) })];
-  dialer.refresh(1000);
+  dialer.refreshTargets(1000);
   assert.deepEqual(dials(dialer), []);
   world.connections.pop();
   world.connectedPeers.clear();
@@ -295,7 +298,7 @@ test('a peer discovered with both IPv4 and IPv6 addresses is dialled over IPv6 f
     entry(2, { connections: linkMap(links) }),
     entry(5, { connections: linkMap(others) }),
   ];
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   assert.deepEqual(dials(dialer), ['[2001:db8::4]:7000', '[2001:db8::3]:6783']);
   dialer.handleTimeout(1000);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
@@ -307,7 +310,7 @@ test('the dialer does not dial an address to which it has an open connection', (
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   assert.deepEqual(dials(dialer), []);
   world.connections.pop();
-  dialer.refresh(1);
+  dialer.refreshTargets(1);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
@@ -327,14 +330,14 @@ test('when a connection is not needed, the dialer suspends retries to a configur
   dialer.handleAttemptFailed('10.0.0.3:6783', REFUSED, 0);
   world.connections.push({ remoteAddr: '10.0.0.1:41000', outbound: false });
   world.peers = [];
-  dialer.refresh(1);
+  dialer.refreshTargets(1);
   assert.deepEqual(
     dialer.targets().map(({ address, state }) => [address, state]),
     [['10.0.0.1:6783', 'suspended']],
   );
   assert.equal(dialer.nextTimeout(), null);
   world.connections.pop();
-  dialer.refresh(10_000);
+  dialer.refreshTargets(10_000);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
@@ -371,13 +374,13 @@ test("when gossip reports an inbound connection, discovery dials its source IP a
   ];
   const own = entry(1, { connections: linkMap([link(9)]) });
   world.peers = [own, entry(2, { connections: linkMap(links) })];
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   assert.deepEqual(dials(dialer).sort(), ['10.0.0.3:6999', '10.0.0.4:7000']);
   assert.equal(dialer.counters['dial-addresses-refused'], 1);
 
   const quiet = setup({ discovery: false });
   quiet.world.peers = world.peers;
-  quiet.dialer.refresh(0);
+  quiet.dialer.refreshTargets(0);
   assert.deepEqual(dials(quiet.dialer), []);
 });
 
@@ -387,7 +390,7 @@ test('the number of dial targets learnt from gossip is limited', () => {
     link(10 + i, { remoteTcpAddr: `10.1.${i >> 8}.${i & 255}:6783` }),
   );
   world.peers = [entry(2, { connections: linkMap(links) })];
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   assert.equal(dialer.targets().length, MAX_DISCOVERED_TARGETS);
   assert.equal(dials(dialer).length, MAX_CONCURRENT_DISCOVERY_DIALS);
 });
@@ -400,14 +403,14 @@ test('at the connection limit, a configured peer is dialled only if no other pee
   dialer.connect(direct, false, 0);
   assert.deepEqual(dials(dialer), ['10.0.1.1:6783 direct']);
   world.connections.pop();
-  dialer.refresh(1000);
+  dialer.refreshTargets(1000);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct', '10.0.0.4:6783']);
 });
 
 test('a router that is one connection below its limit still backs off when several peers reject it', () => {
   const { world, dialer } = setup({ connLimit: 1 });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   let calls = 0;
   for (let nowMs = 0; nowMs < 10_000; nowMs += 10) {
     dialer.handleTimeout(nowMs);
@@ -498,7 +501,7 @@ test('concurrent dial attempts are limited for discovered addresses but not for 
     link(i + 10, { remoteTcpAddr: `10.1.${i >> 8}.${i & 255}:6783` }),
   );
   world.peers = [entry(2, { connections: linkMap(links) })];
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   const first = dials(dialer);
   assert.equal(first.length, MAX_CONCURRENT_DISCOVERY_DIALS);
   assert.equal(dialer.nextTimeout(), null, 'no timer for targets waiting for a dial slot');
@@ -522,9 +525,9 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
   );
   const view = () => ({
     ...world,
-    self: 1 as PeerName,
+    localPeer: 1 as PeerName,
     connectionCount: 0,
-    chosen: ALL_PEERS,
+    linkSelection: ALL_PEERS,
     peerState: () => 'missing' as const,
   });
   const countingPeers = new Map(peers.map((peer) => [peer.name, peer]));
@@ -535,9 +538,9 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
   };
   const dialer = new Dialer(
     { ownPort: 6783, discovery: true, connLimit: 0 },
-    { random: seededRandom(1), view: () => ({ ...view(), peers: countingPeers }) },
+    { random: seededRandom(1), meshState: () => ({ ...view(), peers: countingPeers }) },
   );
-  for (let i = 0; i < 1000; i++) dialer.refresh(0);
+  for (let i = 0; i < 1000; i++) dialer.refreshTargets(0);
   assert.ok(scans <= 2, `${scans} scans of all peers`);
   const dueMs = dialer.nextTimeout()?.atMs ?? assert.fail('the last change was lost');
   assert.ok(dueMs > 0 && dueMs < 100, `${dueMs}`);
@@ -555,10 +558,10 @@ test('the peers of a well-connected neighbour are not dialled until their topolo
   };
   const neighbour = { ...entry(2), connections: new Map([[toThird.remotePeer, toThird]]) };
   world.peers = [neighbour, ...[3, 4, 5, 6, 7, 8].map((name) => entry(name, { uid: 0n }))];
-  dialer.refresh(0);
+  dialer.refreshTargets(0);
   assert.deepEqual(dials(dialer), []);
   world.peers = [neighbour, { ...entry(3), uid: 7n }];
-  dialer.refresh(100);
+  dialer.refreshTargets(100);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
 });
 
@@ -591,7 +594,7 @@ test('a hostname can be forgotten by its IP address if the router uses another p
 test('forgetting a peer does not affect a configured peer on another port of the same NAT', () => {
   const { dialer } = setup();
   const staying = { name: 3 as PeerName, address: '192.0.2.1:7002' };
-  dialer.remember([{ name: OTHER, address: '192.0.2.1:7001' }, staying]);
+  dialer.restoreNeighbours([{ name: OTHER, address: '192.0.2.1:7001' }, staying]);
   dialer.connect([item('a:7001', '192.0.2.1', 7001), item('a:7002', '192.0.2.1', 7002)], false, 0);
   assert.deepEqual(dialer.forget(['a:7001'], 1), [OTHER]);
   assert.deepEqual(dialer.knownPeers(), [staying]);
@@ -600,9 +603,9 @@ test('forgetting a peer does not affect a configured peer on another port of the
 test('a former neighbour is not given up when its LAN announcements stop', () => {
   const { dialer } = setup();
   const text = 'lan 10.0.0.2:6783';
-  dialer.remember([{ name: OTHER, address: '10.0.0.2:6783' }]);
+  dialer.restoreNeighbours([{ name: OTHER, address: '10.0.0.2:6783' }]);
   dialer.connect([item(text, '10.0.0.2')], false, 0);
   assert.deepEqual(dialer.forget([text], 1), []);
   assert.deepEqual(dialer.configuredTargets(), []);
-  assert.ok(dialer.knows(OTHER));
+  assert.ok(dialer.isKnownNeighbour(OTHER));
 });

@@ -44,7 +44,7 @@ for (const item of cases) {
     assert.equal(parsed.shortId, result.has_short_id ? result.short_id : null);
     assert.equal(parsed.trustsUs, result.remote_trusts_us);
     assert.equal(String(parsed.connectionId ^ BigInt(item.local_conn_id)), result.connection_uid);
-    assert.deepEqual(parsed.overlays, item.features['Overlays']?.split(' ') ?? []);
+    assert.deepEqual(parsed.transportNames, item.features['Overlays']?.split(' ') ?? []);
   });
 }
 
@@ -67,9 +67,9 @@ test('the handshake feature list contains both the Weave Net 2 keys and the v3 k
     identity,
     connectionId: 81985529216486895n,
     trustsRemote: false,
-    overlays: ['fastdp', 'sleeve'],
+    transportNames: ['fastdp', 'sleeve'],
     ciphers: ['aes-256-gcm', 'nacl'],
-    digests: true,
+    supportsDigestSync: true,
     extraFeatures: { Zebra: '1' },
   });
   assert.deepEqual(
@@ -88,9 +88,9 @@ test('the handshake omits the ShortID and Ciphers fields if there is no short ID
     identity: { ...identity, shortId: null },
     connectionId: 1n,
     trustsRemote: true,
-    overlays: ['sleeve'],
+    transportNames: ['sleeve'],
     ciphers: ['nacl'],
-    digests: false,
+    supportsDigestSync: false,
     extraFeatures: {},
   });
   assert.ok(!features.has('ShortID'));
@@ -102,6 +102,6 @@ test('the handshake omits the ShortID and Ciphers fields if there is no short ID
 test('gossip digests are enabled only if the peer supports the local digest version', () => {
   const required = { PeerNameFlavour: 'mac', Name: '::1', NickName: '', UID: '1', ConnID: '1' };
   const compares = (Digests: string): boolean =>
-    parseFeatures(new Map(Object.entries({ ...required, Digests }))).digests;
+    parseFeatures(new Map(Object.entries({ ...required, Digests }))).supportsDigestSync;
   assert.deepEqual(['4', '5 4', '5', '44'].map(compares), [true, true, false, false]);
 });

@@ -63,7 +63,7 @@ function rigFor(end: End, outbound: boolean): ConnectionRig {
       uid: BigInt(sent['UID']!),
       shortId: Number(sent['ShortID']),
     },
-    overlays: sent['Overlays']!.split(' '),
+    transportNames: sent['Overlays']!.split(' '),
   });
 }
 

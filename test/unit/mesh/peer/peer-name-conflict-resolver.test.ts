@@ -27,11 +27,11 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeigh
     {
       hostKey,
       uid: () => uid,
-      isAlone: () => isAlone,
+      hasNoConnections: () => isAlone,
       isCopied: () => false,
       rivalKeys: () => (hostKey === ownKey ? [] : [ownKey.publicKey]),
       keyOf: (peer) => (peer === name ? ownKey.publicKey : null),
-      onAnswer: (_, kept) => {
+      onOwnerReply: (_, kept) => {
         state.answers.push(kept === null ? 'released' : 'kept');
       },
       hasOnlyLegacyNeighbours: () => hasOnlyLegacyNeighbours,
@@ -43,7 +43,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeigh
   );
   claims.start(0);
   const unicast = (_: PeerName, payload: Uint8Array): boolean => sent.push(payload) > 0;
-  claims.sender = { unicast, broadcast: () => {}, neighbours: () => {} };
+  claims.sender = { unicast, broadcast: () => {}, sendToRandomNeighbours: () => {} };
   return Object.assign(state, { claims });
 }
 
@@ -53,7 +53,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeigh
  */
 function ask(owner: ReturnType<typeof host>, older: ReturnType<typeof host>): Uint8Array {
   const asking = host(9n, hostKeyOf(neighbour));
-  const newcomer = { ...older.claims.own(2 * HOUR), nickname: '', hostKey: null };
+  const newcomer = { ...older.claims.ownClaim(2 * HOUR), nickname: '', hostKey: null };
   assert.ok(asking.claims.queryOwner(newcomer, 0));
   owner.claims.onGossipUnicast(asking.sent[0] as Uint8Array, neighbour, HOUR);
   return owner.sent.at(-1) as Uint8Array;

@@ -64,7 +64,10 @@ for (const [kind, password] of Object.entries(PASSWORDS)) {
     const ends = [end(true, password), end(false, password)] as const;
     connect(ends);
     const [a, b] = ends.map(({ introduction }) => introduction ?? assert.fail('no session'));
-    assert.deepEqual([a?.version, a?.sessionKey, a?.binding], [3, b?.sessionKey, b?.binding]);
+    assert.deepEqual(
+      [a?.version, a?.sessionKey, a?.handshakeHash],
+      [3, b?.sessionKey, b?.handshakeHash],
+    );
     assert.equal(a?.connectionUid, b?.connectionUid);
     assert.equal(a?.hostKey?.length, 64);
     for (const [from, to] of [ends, [ends[1], ends[0]]] as const) {

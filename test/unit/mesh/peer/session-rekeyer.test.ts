@@ -31,7 +31,7 @@ class Endpoint {
   readonly sent: Uint8Array[] = [];
   readonly actions: RekeyAction[] = [];
 
-  constructor(initiator: boolean, binding = new Uint8Array(32)) {
+  constructor(initiator: boolean, handshakeHash = new Uint8Array(32)) {
     this.seals = { sealer: firstCipher(initiator), opener: firstCipher(!initiator) };
     const [own, other] = initiator
       ? [INITIATOR_KEY, RESPONDER_KEY]
@@ -41,8 +41,8 @@ class Endpoint {
         isInitiator: initiator,
         localStatic: own,
         remoteStatic: other.publicKey,
-        binding,
-        seals: this.seals,
+        handshakeHash,
+        ciphers: this.seals,
         random: systemRandom,
       },
       {
@@ -87,9 +87,9 @@ function exchange(
 ): void {
   initiatorSide.machine.handleTimeout(nowMs);
   responderSide.read(initiatorSide, nowMs);
-  responderSide.machine.handleReady(epoch, nowMs);
+  responderSide.machine.handleKeyReady(epoch, nowMs);
   initiatorSide.read(responderSide, nowMs);
-  initiatorSide.machine.handleReady(epoch, nowMs);
+  initiatorSide.machine.handleKeyReady(epoch, nowMs);
   responderSide.read(initiatorSide, nowMs);
 }
 
@@ -135,14 +135,14 @@ test('neither side uses a new key before the other has installed it, regardless 
   initiatorSide.read(responderSide);
   initiatorSide.read(responderSide);
   assert.deepEqual(initiatorSide.actions, []);
-  responderSide.machine.handleReady(2, 0);
+  responderSide.machine.handleKeyReady(2, 0);
   sendTraffic();
   initiatorSide.read(responderSide);
   assert.equal(initiatorSide.read(responderSide)[0], ANSWER);
   initiatorSide.read(responderSide);
   assert.deepEqual([initiatorSide.types, responderSide.types], [['renew-key'], ['renew-key']]);
   sendTraffic();
-  initiatorSide.machine.handleReady(2, 0);
+  initiatorSide.machine.handleKeyReady(2, 0);
   sendTraffic();
   assert.deepEqual(initiatorSide.types, ['renew-key', 'use-new-key']);
   const read = Array.from({ length: 6 }, () => responderSide.read(initiatorSide)[0]);

@@ -9,8 +9,8 @@ import {
 } from '../../../../mesh/peer/session-table.js';
 
 /** Creates a stub session whose connection has only the members that the session table uses. */
-function session(connId: number): Session & { readonly connection: { heldBytes: number } } {
-  const connection = { heldBytes: 0, nextTimeout: () => null };
+function session(connId: number): Session & { readonly connection: { bufferedBytes: number } } {
+  const connection = { bufferedBytes: 0, nextTimeout: () => null };
   return {
     connId,
     outbound: false,
@@ -18,15 +18,15 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
     localAddr: '192.0.2.2:6783',
     mayBeUnknown: true,
     trustsRemote: false,
-    connection: connection as unknown as Connection & { heldBytes: number },
+    connection: connection as unknown as Connection & { bufferedBytes: number },
     introduction: null,
-    openedMs: 0,
+    openedAtMs: 0,
     established: false,
-    establishedMs: null,
+    establishedAtMs: null,
     lastTransportError: null,
     observedEndpoint: null,
-    blocked: false,
-    heldBytes: 0,
+    isWriteBlocked: false,
+    bufferedBytes: 0,
     ownNamePriorityMs: 0,
   };
 }
@@ -37,16 +37,16 @@ test('when all sessions together exceed the memory limit, the session with the m
   const b = session(2);
   const c = session(3);
   for (const added of [a, b, c]) table.add(added);
-  a.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 2;
-  assert.equal(table.noteHeld(a), null);
-  b.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 4;
-  assert.equal(table.noteHeld(b), null);
-  c.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 4 + 1;
-  assert.equal(table.noteHeld(c), a);
+  a.connection.bufferedBytes = MAX_BUFFERED_INPUT_BYTES / 2;
+  assert.equal(table.updateBufferedBytes(a), null);
+  b.connection.bufferedBytes = MAX_BUFFERED_INPUT_BYTES / 4;
+  assert.equal(table.updateBufferedBytes(b), null);
+  c.connection.bufferedBytes = MAX_BUFFERED_INPUT_BYTES / 4 + 1;
+  assert.equal(table.updateBufferedBytes(c), a);
   table.remove(a);
-  assert.equal(table.noteHeld(c), null);
-  c.connection.heldBytes = 0;
-  assert.equal(table.noteHeld(c), null);
-  c.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES;
-  assert.equal(table.noteHeld(c), c);
+  assert.equal(table.updateBufferedBytes(c), null);
+  c.connection.bufferedBytes = 0;
+  assert.equal(table.updateBufferedBytes(c), null);
+  c.connection.bufferedBytes = MAX_BUFFERED_INPUT_BYTES;
+  assert.equal(table.updateBufferedBytes(c), c);
 });

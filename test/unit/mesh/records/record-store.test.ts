@@ -6,7 +6,7 @@ import { HostKey } from '../../../../core/crypto/host-key.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
-import { PeerStateTracker } from '../../../../mesh/records/peer-presence-tracker.js';
+import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.js';
 import { RecordStore } from '../../../../mesh/records/record-store.js';
 import {
   decodeSignedRecords,
@@ -36,16 +36,16 @@ class Host {
   readonly #world: SharedState;
   readonly #words = new Map<PeerName, readonly string[]>();
 
-  constructor(world: SharedState, self: PeerName) {
+  constructor(world: SharedState, localPeer: PeerName) {
     this.#world = world;
     const keyOf = (name: PeerName) => world.keys.get(name)?.publicKey ?? null;
     this.book = new RecordStore({
-      self,
+      localPeer,
       nowMs: () => world.nowMs,
       wallMs: () => world.wallMs,
-      keys: world.hasKeys ? { hostKey: keyFor(self), keyOf } : null,
+      keys: world.hasKeys ? { hostKey: keyFor(localPeer), keyOf } : null,
       isPresent: (name) => world.present.has(name),
-      count: (event) => this.counts.push(event),
+      countEvent: (event) => this.counts.push(event),
     });
     this.book.subscribe(WORDS, {
       decode: (content) => {
@@ -56,7 +56,7 @@ class Host {
       onRecords: (author, words) => void this.#words.set(author, words),
     });
     const send = (data: GossipData): void => void this.sent.push(...data.encode());
-    this.book.sender = { unicast: () => true, broadcast: send, neighbours: send };
+    this.book.sender = { unicast: () => true, broadcast: send, sendToRandomNeighbours: send };
   }
 
   write(text: string, number = 0, subject = WORDS): void {
@@ -81,7 +81,7 @@ class Host {
 
   /** Notifies the store that hosts or keys have changed, then advances the clock by `ms`. */
   pass(ms: number): void {
-    this.book.reviewSoon();
+    this.book.scheduleRecheck();
     const endMs = this.#world.nowMs + ms;
     for (let next = this.book.nextTimeout(); next !== null && next.atMs <= endMs; ) {
       this.#world.nowMs = Math.max(this.#world.nowMs, next.atMs);
@@ -124,7 +124,7 @@ test('the highest version of a record wins regardless of arrival order', () => {
   alice.write('new');
   bob.receive(...[...alice.sent].reverse());
   assert.equal(bob.of(ALICE), 'second new');
-  assert.deepEqual(bob.book.parts.digests(), alice.book.parts.digests());
+  assert.deepEqual(bob.book.digestSync.digests(), alice.book.digestSync.digests());
   // Relaying a stale broadcast forwards the newest version known locally.
   const relayed = bob.book.onGossipBroadcast(alice.sent[0] as Uint8Array, ALICE, 0);
   assert.deepEqual([...(relayed?.encode() ?? [])], [alice.sent[2]]);
@@ -215,7 +215,7 @@ test("a restarted host's new records replace its old ones, even if its clock has
     second.receive(...bob.state());
     bob.receive(...second.state());
     assert.equal(bob.of(ALICE), 'new');
-    assert.deepEqual(bob.book.parts.digests(), second.book.parts.digests());
+    assert.deepEqual(bob.book.digestSync.digests(), second.book.digestSync.digests());
   }
 });
 
@@ -352,7 +352,7 @@ test('the record store adds and expires records in batches, but drops all record
   const countsOver = (...steps: readonly number[]): number[] =>
     steps.map((ms) => {
       bob.pass(ms);
-      return bob.book.parts.digests().size;
+      return bob.book.digestSync.digests().size;
     });
   world.present.clear();
   bob.receive(...encodeSignedRecords(records));
@@ -372,7 +372,10 @@ test('after receiving records in bulk, a host prompts its neighbours to sync ins
   const isRelayed = (payload: Uint8Array) =>
     bob.book.onGossip(payload, ALICE, world.nowMs) !== null;
   const announced: unknown[] = [];
-  bob.book.sender = { ...bob.book.sender, neighbours: ({ isBulk }) => void announced.push(isBulk) };
+  bob.book.sender = {
+    ...bob.book.sender,
+    sendToRandomNeighbours: ({ isBulk }) => void announced.push(isBulk),
+  };
   assert.equal([...encodeSignedRecords(addHosts(world, 160))].filter(isRelayed).length, 16);
   alice.write('single');
   assert.deepEqual(alice.sent.map(isRelayed), [true]);
@@ -408,9 +411,9 @@ test("a forgotten host stays forgotten after that host's own records have expire
   const world = new SharedState();
   world.hasKeys = false;
   const [alice, bob] = hosts(world);
-  const track = (self: PeerName, { book }: Host) =>
-    new PeerStateTracker({
-      self,
+  const track = (localPeer: PeerName, { book }: Host) =>
+    new PeerPresenceTracker({
+      localPeer,
       records: book,
       uidOf: (host) => (world.present.has(host) ? 1n : 0n),
       isRevoked: () => false,
@@ -421,9 +424,9 @@ test("a forgotten host stays forgotten after that host's own records have expire
   track(ALICE, alice).publishState('here');
   bob.receive(...alice.sent);
   world.present.delete(ALICE);
-  tracker.dismiss(ALICE, 'left');
+  tracker.recordDeparture(ALICE, 'left');
   world.wallMs += 8 * 86_400_000;
   bob.pass(60_000);
   assert.deepEqual(bob.book.recordsFrom(ALICE, HOST_RECORD_TYPE.host), []);
-  assert.equal(tracker.stateOf(ALICE), 'left');
+  assert.equal(tracker.presenceOf(ALICE), 'left');
 });

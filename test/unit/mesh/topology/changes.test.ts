@@ -20,7 +20,7 @@ const READER = 900 as PeerName;
 
 const tableOf = (name: PeerName, uid = 5n): PeerTable =>
   new PeerTable(
-    { self: { name, nickname: `n${name}`, uid, shortId: name } },
+    { localPeer: { name, nickname: `n${name}`, uid, shortId: name } },
     { random: seededRandom(1) },
   );
 
@@ -36,7 +36,7 @@ function changeLink(table: PeerTable, random: SeededRandom): void {
 }
 
 test('full topology entries and deltas survive a round trip, while corrupt ones throw only DecodeError', () => {
-  const links = [
+  const changedLinks = [
     link(7, { remoteTcpAddr: '192.0.2.1:6783' }),
     link(8, { remoteTcpAddr: '[fd00::1]:6783', established: false }),
     link(2 ** 47 + 5, { remoteTcpAddr: '', outbound: false }),
@@ -44,7 +44,7 @@ test('full topology entries and deltas survive a round trip, while corrupt ones 
   const complete = entry(3, {
     nickname: 'drei%20%E2%82%AC',
     shortId: null,
-    connections: linkMap(links),
+    connections: linkMap(changedLinks),
   });
   const { name } = complete;
   const updates: TopologyEntryUpdate[] = [
@@ -52,12 +52,12 @@ test('full topology entries and deltas survive a round trip, while corrupt ones 
     {
       kind: 'changes',
       name,
-      uidMark: 65_535,
+      truncatedUid: 65_535,
       version: 2n ** 64n - 1n,
-      since: 7n,
-      links,
-      gone: [9 as PeerName],
-      sum: 2 ** 32 - 1,
+      baseVersion: 7n,
+      changedLinks,
+      removedLinks: [9 as PeerName],
+      checksum: 2 ** 32 - 1,
     },
   ];
   const payload = encodeCompactTopology(updates);
@@ -86,9 +86,15 @@ test('the topology decoder can skip an entry that it already has and still decod
       const connections = linkMap(links);
       const name = (1 + index) as PeerName;
       if (random.chance(0.5)) return { kind: 'complete', entry: entry(name, { connections }) };
-      const gone = [(20 + random.below(9)) as PeerName].filter(() => random.chance(0.5));
-      const change = { uidMark: 1, version: 9n, since: 7n, sum: 5 };
-      return { kind: 'changes', name, ...change, links: [...connections.values()], gone };
+      const removedLinks = [(20 + random.below(9)) as PeerName].filter(() => random.chance(0.5));
+      const change = { truncatedUid: 1, version: 9n, baseVersion: 7n, checksum: 5 };
+      return {
+        kind: 'changes',
+        name,
+        ...change,
+        changedLinks: [...connections.values()],
+        removedLinks,
+      };
     });
     const nameOf = (update: TopologyEntryUpdate) =>
       update.kind === 'complete' ? update.entry.name : update.name;
@@ -118,12 +124,12 @@ test('a peer either applies a topology delta correctly or requests the complete 
       owner.noteAnnounced([OWNER], 0);
       if (random.chance(0.3)) continue;
       const payload = owner.encodeCompact([OWNER], false);
-      const { missing } = reader.applyUpdate(payload);
+      const { peersNeedingFullEntry } = reader.applyUpdate(payload);
       bytes += payload.length;
       whole += owner.encode([OWNER]).length;
-      if (missing.size > 0) {
+      if (peersNeedingFullEntry.size > 0) {
         asked++;
-        assert.deepEqual(missing, new Set([OWNER]));
+        assert.deepEqual(peersNeedingFullEntry, new Set([OWNER]));
         reader.applyUpdate(owner.encodeCompact([OWNER], true));
       } else applied++;
       const there = owner.self;
@@ -149,8 +155,10 @@ test("a topology delta sent before a peer restarted is not applied to the peer's
   reader.applyUpdate(after.encodeCompact([OWNER], true));
   before.removeConnection(5 as PeerName);
   before.noteAnnounced([OWNER], 0);
-  const { missing, improved } = reader.applyUpdate(before.encodeCompact([OWNER], false));
-  assert.deepEqual([missing.size, improved.size], [1, 0]);
+  const { peersNeedingFullEntry, updatedPeers } = reader.applyUpdate(
+    before.encodeCompact([OWNER], false),
+  );
+  assert.deepEqual([peersNeedingFullEntry.size, updatedPeers.size], [1, 0]);
   assert.equal(reader.peers.get(OWNER)?.connections.size, 10);
 });
 

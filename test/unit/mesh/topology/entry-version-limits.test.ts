@@ -16,10 +16,10 @@ function twoHosts() {
   const withKey = new Set([OWNER, READER]);
   const readers: RecordSubscriber<unknown>[] = [];
   const [owner, reader] = [OWNER, READER].map((self) => {
-    const members = new TopologyVersionLimits({
-      self,
+    const versionLimits = new TopologyVersionLimits({
+      localPeer: self,
       hasKey: (host) => withKey.has(host),
-      onRaised: () => {},
+      onLimitChanged: () => {},
       records: {
         subscribe: (_subject, subscriber) =>
           void readers.push(subscriber as RecordSubscriber<unknown>),
@@ -30,7 +30,7 @@ function twoHosts() {
       },
     });
     const identity = { name: self, nickname: '', uid: 5n, shortId: self };
-    return new PeerTable({ self: identity }, { random: seededRandom(self), members });
+    return new PeerTable({ localPeer: identity }, { random: seededRandom(self), versionLimits });
   }) as [PeerTable, PeerTable];
   owner.addConnection(link(READER));
   const sendOwnEntry = (): void => void reader.applyUpdate(owner.encodeCompact([OWNER], true));
@@ -81,8 +81,8 @@ test('the topology table limits the number of unauthenticated peers but not the 
   }
   assert.ok(names.slice(-500).every((name) => reader.peers.has(name)));
 
-  const self = { name: READER, nickname: '', uid: 5n, shortId: 2 };
-  const open = new PeerTable({ self }, { random: seededRandom(1) });
+  const localPeer = { name: READER, nickname: '', uid: 5n, shortId: 2 };
+  const open = new PeerTable({ localPeer }, { random: seededRandom(1) });
   open.applyUpdate(payload);
   assert.equal(open.peers.size, 9_002, 'a network without a password has no members');
 });

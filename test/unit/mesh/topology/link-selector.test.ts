@@ -65,12 +65,12 @@ test('a hub in a 4,000-host mesh quickly finds the connections that it can close
     }),
   );
   const links = new LinkSelector(
-    { self: hub, eager: 50, connLimit: 100 },
+    { localPeer: hub, fullMeshLimit: 50, connLimit: 100 },
     { random: seededRandom(1) },
   );
   const before = process.cpuUsage();
   const ended = [0, UNNEEDED_LINK_GRACE_PERIOD_MS].map((nowMs) =>
-    links.review(peers, () => 50, nowMs),
+    links.findUnneededLinks(peers, () => 50, nowMs),
   );
   // The other hosts depend on their three hub links, so only the links between hubs are closed.
   assert.deepEqual(ended, [[second], [second, third]]);

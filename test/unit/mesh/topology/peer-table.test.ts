@@ -55,7 +55,10 @@ const vectors = loadVectors<ApplyVectors>('topology-apply.json');
 
 function newTopology(self: Partial<PeerEntry> = {}): PeerTable {
   const { name, nickname, uid, shortId } = entry(1, { uid: 100n, ...self });
-  return new PeerTable({ self: { name, nickname, uid, shortId } }, { random: seededRandom(1) });
+  return new PeerTable(
+    { localPeer: { name, nickname, uid, shortId } },
+    { random: seededRandom(1) },
+  );
 }
 
 /** Builds a peer table with the given entries, using only its public methods. */
@@ -94,9 +97,9 @@ for (const item of vectors.cases) {
         continue;
       }
       const result = topology.applyUpdate(payload);
-      assert.deepEqual(texts(result.received), step.received_names);
-      assert.deepEqual(texts(result.improved), step.improved_names);
-      if (result.mappingChanged) invalidations += 1;
+      assert.deepEqual(texts(result.receivedPeers), step.received_names);
+      assert.deepEqual(texts(result.updatedPeers), step.improved_names);
+      if (result.hasShortIdOwnerChanged) invalidations += 1;
       const after = step.peers_after.map(fromVector).map((peer) => {
         // Unlike Weave Net 2, v3 raises its own version to override a forged entry about itself.
         if (item.name === 'own_same_uid_higher_version' && peer.name === self) {
@@ -121,8 +124,8 @@ test('short peer ID collisions are resolved as in the Weave Net 2 test vectors',
   const { self, self_short_id: shortId, steps } = vectors.short_id_ownership;
   const topology = newTopology({ name: parsePeerName(self), shortId });
   for (const step of steps) {
-    const { mappingChanged } = topology.applyUpdate(fromHex(step.update_hex));
-    assert.equal(mappingChanged ? 1 : 0, step.invalidations, step.name);
+    const { hasShortIdOwnerChanged } = topology.applyUpdate(fromHex(step.update_hex));
+    assert.equal(hasShortIdOwnerChanged ? 1 : 0, step.invalidations, step.name);
     for (const [id, owner] of Object.entries(step.owners_after)) {
       const found = topology.shortIds.ownerOf(Number(id));
       assert.equal(found === null ? '' : formatPeerName(found), owner, `${step.name}: ${id}`);
@@ -132,7 +135,7 @@ test('short peer ID collisions are resolved as in the Weave Net 2 test vectors',
 
 test('the version of the local topology entry is incremented when a connection is added, established or removed', () => {
   const topology = newTopology();
-  topology.introduce(2 as PeerName, 'two', 7n, 9);
+  topology.addFromHandshake(2 as PeerName, 'two', 7n, 9);
   topology.addConnection(link(2));
   assert.equal(topology.self.version, 1n);
   assert.equal(topology.self.connections.get(2 as PeerName)?.established, false);
@@ -148,23 +151,23 @@ test('the version of the local topology entry is incremented when a connection i
 
 test('a handshake adds a peer to the topology but does not overwrite an existing complete entry', () => {
   const topology = newTopology();
-  const created = topology.introduce(2 as PeerName, 'two', 7n, 9);
-  assert.deepEqual([created.created, created.restarted], [true, false]);
+  const created = topology.addFromHandshake(2 as PeerName, 'two', 7n, 9);
+  assert.deepEqual([created.isNew, created.hasRestarted], [true, false]);
   assert.equal(created.entry.version, 0n);
-  const again = topology.introduce(2 as PeerName, 'renamed', 8n, 10);
-  assert.deepEqual([again.created, again.restarted], [false, true]);
+  const again = topology.addFromHandshake(2 as PeerName, 'renamed', 8n, 10);
+  assert.deepEqual([again.isNew, again.hasRestarted], [false, true]);
   assert.equal(again.entry.nickname, 'two');
 
   topology.applyUpdate(encodeTopology([entry(2, { connections: linkMap([link(3)]) })]));
   assert.equal(topology.peers.get(3 as PeerName)?.uid, 0n);
-  const filled = topology.introduce(3 as PeerName, 'three', 5n, 11);
-  assert.deepEqual([filled.created, filled.restarted], [false, true]);
+  const filled = topology.addFromHandshake(3 as PeerName, 'three', 5n, 11);
+  assert.deepEqual([filled.isNew, filled.hasRestarted], [false, true]);
   assert.equal(filled.entry.nickname, 'three');
   assert.equal(topology.shortIds.ownerOf(11), 3);
 });
 
 test('a nickname from a handshake is truncated to the maximum length', () => {
-  const { entry: introduced } = newTopology().introduce(
+  const { entry: introduced } = newTopology().addFromHandshake(
     2 as PeerName,
     'n'.repeat(60_000),
     7n,
@@ -175,8 +178,8 @@ test('a nickname from a handshake is truncated to the maximum length', () => {
 
 test('the local peer picks a new short ID when a peer with a lower name uses the same ID', () => {
   const topology = newTopology({ name: 5 as PeerName, shortId: 70 });
-  const result = topology.introduce(2 as PeerName, 'two', 7n, 70);
-  assert.deepEqual([result.selfChanged, result.mappingChanged], [true, true]);
+  const result = topology.addFromHandshake(2 as PeerName, 'two', 7n, 70);
+  assert.deepEqual([result.hasOwnEntryChanged, result.hasShortIdOwnerChanged], [true, true]);
   assert.notEqual(topology.self.shortId, 70);
   assert.equal(topology.self.version, 1n);
   assert.equal(topology.shortIds.ownerOf(topology.self.shortId!), 5);
@@ -186,12 +189,12 @@ test('when no short ID is free, a peer keeps its conflicting short ID until anot
   const topology = newTopology({ name: 9999 as PeerName, shortId: 0 });
   const peers = Array.from({ length: 4096 }, (_, id) => entry(id + 1, { shortId: id }));
   const update = topology.applyUpdate(encodeTopology(peers));
-  assert.equal(update.selfChanged, false);
+  assert.equal(update.hasOwnEntryChanged, false);
   assert.equal(topology.self.shortId, 0);
   topology.addConnection(link(1));
   const collected = topology.collectGarbage();
   assert.equal(collected.removed.length, 4095);
-  assert.equal(collected.selfChanged, true);
+  assert.equal(collected.hasOwnEntryChanged, true);
   assert.ok(topology.shortIds.owns(9999 as PeerName, topology.self.shortId));
 });
 
@@ -251,8 +254,12 @@ for (const [what, made] of [
       const ownEntry = (): unknown => other.peers.get(1 as PeerName);
       other.applyUpdate(encodeTopology([entry(1, made)]));
       const told = isShort ? other.encodeCompact([ownName], true) : other.encode([ownName]);
-      assert.equal(local.applyUpdate(told).selfChanged, true);
-      assert.equal(local.applyUpdate(told).selfChanged, false, 'the entry is overridden only once');
+      assert.equal(local.applyUpdate(told).hasOwnEntryChanged, true);
+      assert.equal(
+        local.applyUpdate(told).hasOwnEntryChanged,
+        false,
+        'the entry is overridden only once',
+      );
       for (const target of [2, 3]) {
         local.addConnection(link(target));
         other.applyUpdate(isShort ? local.encodeCompact([ownName], true) : local.encode([ownName]));
@@ -272,15 +279,18 @@ test('a topology update that exceeds the peer limit is rejected as a whole', () 
   assert.equal(topology.counters['topology-updates-refused'], 1);
   const fitting = encodeTopology([entry(2, { connections: linkMap(targets.slice(1)) })]);
   topology.applyUpdate(fitting);
-  assert.equal(topology.full, true);
-  assert.throws(() => topology.introduce(3 as PeerName, '', 1n, null), ProtocolError);
+  assert.equal(topology.isFull, true);
+  assert.throws(() => topology.addFromHandshake(3 as PeerName, '', 1n, null), ProtocolError);
 });
 
 test("a name conflict is reported if a newer topology entry has this peer's name but a different UID", () => {
   const topology = newTopology();
   const rival = (version: bigint) => encodeTopology([entry(1, { uid: 5n, version })]);
-  assert.equal(topology.applyUpdate(rival(topology.self.version + 1n)).rival?.uid, 5n);
-  assert.equal(topology.applyUpdate(rival(topology.self.version - 1n)).rival, null);
+  assert.equal(
+    topology.applyUpdate(rival(topology.self.version + 1n)).conflictingOwnEntry?.uid,
+    5n,
+  );
+  assert.equal(topology.applyUpdate(rival(topology.self.version - 1n)).conflictingOwnEntry, null);
 });
 
 /** Random sequences of updates for peers 2 to 5. The local peer is 1. */
@@ -322,7 +332,7 @@ test('topology updates are idempotent and independent of order', () => {
       for (const payload of payloads) {
         const before = comparable(forward.peers.values());
         const again = forward.applyUpdate(payload);
-        assert.equal(again.improved.size, 0);
+        assert.equal(again.updatedPeers.size, 0);
         assert.deepEqual(comparable(forward.peers.values()), before);
       }
       const random = seededRandom(seed);
@@ -332,8 +342,8 @@ test('topology updates are idempotent and independent of order', () => {
       // Placeholders created by a superseded version remain until garbage collection.
       forward.addConnection(link(2));
       other.addConnection(link(2));
-      forward.introduce(2 as PeerName, '', 1n, null);
-      other.introduce(2 as PeerName, '', 1n, null);
+      forward.addFromHandshake(2 as PeerName, '', 1n, null);
+      other.addFromHandshake(2 as PeerName, '', 1n, null);
       forward.collectGarbage();
       other.collectGarbage();
       assert.deepEqual(others(forward), others(other));

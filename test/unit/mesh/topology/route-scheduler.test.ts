@@ -35,12 +35,12 @@ function createScheduler(count: number, width: number, clock?: Clock) {
 
 test('routing tables for a small topology are recalculated on demand without delay', () => {
   const { scheduler, tables } = createScheduler(5, 2);
-  scheduler.request(1000);
+  scheduler.requestRecalculation(1000);
   assert.equal(scheduler.nextTimeout()?.atMs, 1000 + ROUTE_RECALCULATION_DELAY_MS);
-  assert.equal(scheduler.current(1000), scheduler.routes);
+  assert.equal(scheduler.upToDateRoutes(1000), scheduler.routes);
   assert.equal(tables(), 1);
-  scheduler.request(1000);
-  assert.notEqual(scheduler.current(1000), null, 'an immediate second request is served');
+  scheduler.requestRecalculation(1000);
+  assert.notEqual(scheduler.upToDateRoutes(1000), null, 'an immediate second request is served');
   assert.equal(scheduler.nextTimeout(), null);
 });
 
@@ -48,9 +48,9 @@ test('route recalculation is throttled in a large topology that keeps changing',
   const { scheduler, tables } = createScheduler(2_000, 100);
   let refused = 0;
   for (let nowMs = 1000; nowMs < 2000; nowMs++) {
-    scheduler.request(nowMs);
-    if (scheduler.current(nowMs) === null) refused++;
-    scheduler.forGossip(nowMs);
+    scheduler.requestRecalculation(nowMs);
+    if (scheduler.upToDateRoutes(nowMs) === null) refused++;
+    scheduler.routesForGossip(nowMs);
     const next = scheduler.nextTimeout();
     if (next !== null && next.atMs <= nowMs) scheduler.handleTimeout(nowMs);
   }
@@ -61,19 +61,22 @@ test('route recalculation is throttled in a large topology that keeps changing',
 test('broadcasts from many new sources do not make route calculation exceed its CPU budget', () => {
   const { scheduler } = createScheduler(2_000, 100);
   const ask = (nowMs: number): number => {
-    const { broadcastHops } = scheduler.forGossip(nowMs);
+    const { broadcastHops } = scheduler.routesForGossip(nowMs);
     let answered = 0;
     for (let source = 2; source <= 2_000; source++) {
       if (broadcastHops(source as PeerName).length > 0) answered++;
     }
     return answered;
   };
-  scheduler.current(0);
+  scheduler.upToDateRoutes(0);
   ask(0);
-  const refused = scheduler.walksRefused;
+  const refused = scheduler.skippedBroadcastCount;
   assert.ok(refused > 1000, `${refused}`);
   ask(1000);
-  assert.ok(scheduler.walksRefused - refused < refused, 'deferred sources are served later');
+  assert.ok(
+    scheduler.skippedBroadcastCount - refused < refused,
+    'deferred sources are served later',
+  );
 });
 
 test('calculating broadcast routes uses at most 10% of a CPU, regardless of CPU speed', () => {
@@ -88,9 +91,9 @@ test('calculating broadcast routes uses at most 10% of a CPU, regardless of CPU 
     let walks = 0;
     let source = 2;
     for (let atMs = 0; atMs <= 60_000; atMs += 20) {
-      const before = scheduler.walksRefused;
-      scheduler.forGossip(atMs).broadcastHops(source as PeerName);
-      if (scheduler.walksRefused === before) {
+      const before = scheduler.skippedBroadcastCount;
+      scheduler.routesForGossip(atMs).broadcastHops(source as PeerName);
+      if (scheduler.skippedBroadcastCount === before) {
         walks++;
         source++;
       }
@@ -102,9 +105,9 @@ test('calculating broadcast routes uses at most 10% of a CPU, regardless of CPU 
       source === 2_990 || spentMs > 5_000,
       `${walks} walks of ${walkMs} ms underuse the CPU budget`,
     );
-    const refused = scheduler.walksRefused;
-    for (let i = 0; i < 1_000; i++) scheduler.forGossip(60_000).broadcastHops(2 as PeerName);
-    assert.equal(scheduler.walksRefused, refused, 'cached routes use no budget');
+    const refused = scheduler.skippedBroadcastCount;
+    for (let i = 0; i < 1_000; i++) scheduler.routesForGossip(60_000).broadcastHops(2 as PeerName);
+    assert.equal(scheduler.skippedBroadcastCount, refused, 'cached routes use no budget');
   }
 });
 
@@ -116,8 +119,8 @@ test('routes are recalculated less often on a slow host', () => {
   };
   const { scheduler, tables } = createScheduler(2_000, 100, { nowMs, wallMs: nowMs });
   for (let atMs = 1_000; atMs < 11_000; atMs += 5) {
-    scheduler.request(atMs);
-    scheduler.current(atMs);
+    scheduler.requestRecalculation(atMs);
+    scheduler.upToDateRoutes(atMs);
   }
   assert.ok(tables() >= 5 && tables() <= 10, `${tables()} tables in ten seconds`);
 });
@@ -130,7 +133,7 @@ test('route recalculation is not throttled in a small topology, even on a slow h
   };
   const { scheduler } = createScheduler(5, 2, { nowMs, wallMs: nowMs });
   for (const atMs of [1000, 1001, 1002]) {
-    scheduler.request(atMs);
-    assert.notEqual(scheduler.current(atMs), null);
+    scheduler.requestRecalculation(atMs);
+    assert.notEqual(scheduler.upToDateRoutes(atMs), null);
   }
 });

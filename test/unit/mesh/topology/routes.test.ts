@@ -80,14 +80,14 @@ for (const item of loadVectors<RouteVectors>('routes.json').cases) {
     for (const [self, expected] of Object.entries(item.routes)) {
       const routes = computeRoutes(view, parsePeerName(self));
       assert.deepEqual(unicastRecord(routes.unicast, self), expected.unicast);
-      assert.deepEqual(unicastRecord(routes.unicastAll, self), expected.unicast_all);
+      assert.deepEqual(unicastRecord(routes.gossipUnicast, self), expected.unicast_all);
       const broadcast = [...routes.broadcast].map(([s, hops]) => [
         formatPeerName(s),
         hopTexts(hops),
       ]);
       assert.deepEqual(Object.fromEntries(broadcast), expected.broadcast);
       for (const [source, hops] of Object.entries(expected.broadcast_all)) {
-        assert.deepEqual(hopTexts(routes.broadcastAll(parsePeerName(source))), hops);
+        assert.deepEqual(hopTexts(routes.gossipBroadcastHops(parsePeerName(source))), hops);
       }
       for (const [except, count] of Object.entries(item.random_neighbour_count[self] ?? {})) {
         const excluded = except === 'none' ? null : parsePeerName(except);
@@ -174,9 +174,9 @@ test('routing tables match a reference implementation for any topology', () => {
         for (const strict of [true, false]) {
           const { table } = referenceWalk(view, self, null, strict);
           table.delete(self);
-          assert.deepEqual(strict ? routes.unicast : routes.unicastAll, sortedMap(table));
+          assert.deepEqual(strict ? routes.unicast : routes.gossipUnicast, sortedMap(table));
           for (const source of view.peers.keys()) {
-            const hops = strict ? routes.broadcast.get(source) : routes.broadcastAll(source);
+            const hops = strict ? routes.broadcast.get(source) : routes.gossipBroadcastHops(source);
             const expected = referenceBroadcast(view, self, source, strict);
             assert.deepEqual(sorted(hops ?? []), sorted(expected));
           }
@@ -215,7 +215,7 @@ test('in a symmetric topology, every reachable peer receives each broadcast exac
           const queue = [source];
           for (const at of queue) {
             const table = routes.get(at)!;
-            const hops = strict ? table.broadcast.get(source)! : table.broadcastAll(source);
+            const hops = strict ? table.broadcast.get(source)! : table.gossipBroadcastHops(source);
             for (const hop of hops) {
               copies.set(hop, (copies.get(hop) ?? 0) + 1);
               assert.ok(queue.length <= list.length, 'a broadcast is looping');
@@ -225,15 +225,15 @@ test('in a symmetric topology, every reachable peer receives each broadcast exac
           const expected = new Map([...own.unicast.keys()].map((peer) => [peer, 1]));
           assert.deepEqual(sortedMap(copies), sortedMap(expected));
         }
-        assert.deepEqual(own.branches(source), own.unicast);
+        assert.deepEqual(own.broadcastBranches(source), own.unicast);
         for (const [relay, table] of routes) {
-          const behind = [...table.branches(source)];
+          const behind = [...table.broadcastBranches(source)];
           const hops = new Set(behind.map(([, hop]) => hop));
           assert.deepEqual(sorted([...hops]), sorted(table.broadcast.get(source)!));
           // A peer reached through a next hop is either that hop or in the hop's own broadcast
           // subtree.
           for (const [peer, hop] of behind) {
-            assert.ok(peer === hop || routes.get(hop)?.branches(source).has(peer));
+            assert.ok(peer === hop || routes.get(hop)?.broadcastBranches(source).has(peer));
             assert.notEqual(peer, relay);
           }
         }
@@ -264,23 +264,23 @@ test('a neighbour is chosen for gossip with a probability proportional to the nu
 test('no routes are calculated for a local peer or broadcast source that is missing from the topology', () => {
   const view = viewOf([1, 2], [{ from: 1, to: 2, established: true }]);
   const unknownPeerRoutes = computeRoutes(view, 9 as PeerName);
-  assert.equal(unknownPeerRoutes.unicast.size + unknownPeerRoutes.unicastAll.size, 0);
-  assert.deepEqual(unknownPeerRoutes.broadcastAll(1 as PeerName), []);
+  assert.equal(unknownPeerRoutes.unicast.size + unknownPeerRoutes.gossipUnicast.size, 0);
+  assert.deepEqual(unknownPeerRoutes.gossipBroadcastHops(1 as PeerName), []);
   assert.deepEqual(unknownPeerRoutes.broadcast.get(1 as PeerName), []);
   assert.deepEqual(unknownPeerRoutes.randomNeighbours(null, seededRandom(1)), []);
-  assert.deepEqual(computeRoutes(view, 1 as PeerName).broadcastAll(9 as PeerName), []);
+  assert.deepEqual(computeRoutes(view, 1 as PeerName).gossipBroadcastHops(9 as PeerName), []);
 });
 
 test('route calculation ignores links to peers that have no topology entry', () => {
   const view = viewOf([1], [{ from: 1, to: 2, established: true }]);
-  assert.equal(computeRoutes(view, 1 as PeerName).unicastAll.size, 0);
+  assert.equal(computeRoutes(view, 1 as PeerName).gossipUnicast.size, 0);
 });
 
 test('incremental route calculation gives the same routes as a full calculation', () => {
   const random = seededRandom(5);
   const below = (limit: number): number => Math.floor(random.float() * limit);
-  const self = { name: 1 as PeerName, nickname: 'host1', uid: 1n, shortId: null };
-  const table = new PeerTable({ self }, { random });
+  const localPeer = { name: 1 as PeerName, nickname: 'host1', uid: 1n, shortId: null };
+  const table = new PeerTable({ localPeer }, { random });
   const reader = new LinkGraphBuilder();
   for (let version = 1n; version <= 300n; version++) {
     if (below(4) === 0) {
@@ -296,10 +296,10 @@ test('incremental route calculation gives the same routes as a full calculation'
     }
     if (below(10) === 0) table.collectGarbage();
     if (below(2) === 0) continue;
-    const routes = computeRoutes(table, self.name, reader);
-    const expected = computeRoutes({ peers: table.peers }, self.name);
+    const routes = computeRoutes(table, localPeer.name, reader);
+    const expected = computeRoutes({ peers: table.peers }, localPeer.name);
     assert.deepEqual(routes.unicast, expected.unicast);
-    assert.deepEqual(routes.unicastAll, expected.unicastAll);
+    assert.deepEqual(routes.gossipUnicast, expected.gossipUnicast);
     assert.deepEqual(routes.broadcast, expected.broadcast);
   }
 });

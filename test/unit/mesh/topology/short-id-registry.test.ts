@@ -35,9 +35,9 @@ test('looking up a short ID returns no peer if the ID is unassigned or wider tha
 test('choose() finds the last free short ID and returns null when all 4,096 are taken', () => {
   const ids = new ShortIdRegistry();
   for (let id = 0; id < SHORT_ID_COUNT; id++) if (id !== 1234) ids.add((100 + id) as PeerName, id);
-  assert.equal(ids.choose(seededRandom(1)), 1234);
+  assert.equal(ids.chooseUnused(seededRandom(1)), 1234);
   ids.add(A, 1234);
-  assert.equal(ids.choose(seededRandom(1)), null);
+  assert.equal(ids.chooseUnused(seededRandom(1)), null);
 });
 
 test('after any sequence of changes, a short ID belongs to the lowest peer name that announces it', () => {

@@ -11,7 +11,7 @@ import { comparable, entry, link, linkMap, seededRandom } from '../../../support
 const self = { name: 1 as PeerName, nickname: 'self', uid: 1n, shortId: null };
 
 function setUp() {
-  const topology = new PeerTable({ self }, { random: seededRandom(1) });
+  const topology = new PeerTable({ localPeer: self }, { random: seededRandom(1) });
   const channel = new TopologyChannel({ topology, onUpdate: () => {} });
   return { topology, channel };
 }
@@ -47,7 +47,7 @@ test('merging topology updates combines their peers without mutating the inputs'
   assert.deepEqual([...a.encode()], before);
   assert.deepEqual([...b.encode()], [topology.encode([3 as PeerName])]);
   assert.deepEqual([...merged.encode()], [topology.encode([2, 3, 4] as PeerName[])]);
-  assert.ok((merged.heldBytes ?? 0) > (a.heldBytes ?? 0));
+  assert.ok((merged.bufferedBytes ?? 0) > (a.bufferedBytes ?? 0));
 });
 
 test('truncated nicknames and addresses do not keep the original long strings in memory', () => {

@@ -11,7 +11,7 @@ const NEIGHBOUR = 2 as PeerName;
 test('a new link is announced immediately to the peer at its other end, and to all other peers after a delay', () => {
   const sent: string[] = [];
   const topology = new Topology(
-    { self: { name: SELF, nickname: 'self', uid: 1n, shortId: 1 } },
+    { localPeer: { name: SELF, nickname: 'self', uid: 1n, shortId: 1 } },
     {
       random: seededRandom(1),
       onEvent: () => {},
@@ -21,18 +21,18 @@ test('a new link is announced immediately to the peer at its other end, and to a
     {
       unicast: () => true,
       broadcast: () => {},
-      neighbours: () => {},
-      neighbour: (peer) => sent.push(`${peer}`),
+      sendToRandomNeighbours: () => {},
+      sendToNeighbour: (peer) => sent.push(`${peer}`),
       spreadLimited: () => sent.push('all'),
-      compare: () => {},
-      fetch: () => {},
+      compareDigests: () => {},
+      requestStateParts: () => {},
     },
     0,
   );
   const link = { nickname: 'n', uid: 2n, shortId: 2, remoteTcpAddr: '', outbound: true };
-  topology.linkAdded({ name: NEIGHBOUR, ipv4: null, comparesDigests: true, ...link }, 0);
+  topology.addLink({ name: NEIGHBOUR, publicIpv4: null, comparesDigests: true, ...link }, 0);
   assert.deepEqual(sent, []);
-  topology.linkEstablished(NEIGHBOUR, true, 10);
+  topology.setLinkEstablished(NEIGHBOUR, true, 10);
   assert.deepEqual(sent, ['2'], 'the peer only uses links that both ends report');
   topology.handleTimeout(TOPOLOGY_ANNOUNCEMENT_DELAY_MS);
   assert.deepEqual(sent, ['2', 'all']);

@@ -17,7 +17,7 @@ import { peerNameFromNumber } from '../../../../core/peer-name.js';
 import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
 import { NodeFileManager } from '../../../../kubernetes/node/node-file-manager.js';
 import { JoinService } from '../../../../membership/join-service.js';
-import { MembersStore } from '../../../../membership/membership-store.js';
+import { MembershipStore } from '../../../../membership/membership-store.js';
 import {
   checkStateFiles,
   findDamagedStateFiles,
@@ -57,13 +57,17 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME, sections: [] }, deps);
   workloads.touch();
   const password = encodeUtf8('sesame');
-  const members = new MembersStore({ dbPrefix, password, passwordFile: null }, testEnv());
+  const members = new MembershipStore({ dbPrefix, password, passwordFile: null }, testEnv());
   members.open(NAME);
-  members.update();
+  members.handleMembershipChanged();
   for (const store of [state, workloads, members]) await store.flush();
   const addresses = new IpamFileStore({ dbPrefix }, deps);
-  const { owned: _, ...head } = ADDRESSES;
-  await addresses.save({ head, holders: new Map(), snapshot: () => ADDRESSES });
+  const { owned: _, ...stateWithoutAllocations } = ADDRESSES;
+  await addresses.save({
+    stateWithoutAllocations,
+    changedAllocations: new Map(),
+    snapshot: () => ADDRESSES,
+  });
   await addresses.close();
   const join = { name: '', isRenamed: false, hostKeySeed: '', grant: null, reusableToken: null };
   savePendingJoin(dbPrefix, join);
@@ -77,7 +81,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
       saveMembers: () => {},
       isReachable: () => false,
     },
-  ).issue({
+  ).issueToken({
     validMs: 60_000,
     uses: 1,
   });

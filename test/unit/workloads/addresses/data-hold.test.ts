@@ -16,7 +16,7 @@ import { waitFor } from '../../../support/wait.js';
 test('workload traffic stays blocked until conflicting addresses have been replaced, even if a later check finds no conflicts', async () => {
   const subnet = parseIpv4Cidr('10.32.0.0/12');
   const mesh = {
-    dataHold: () => null,
+    dataHoldReason: () => null,
     onPending: () => {},
     topology: { peers: new Map() },
     canReach: () => false,
@@ -46,9 +46,9 @@ test('workload traffic stays blocked until conflicting addresses have been repla
   const replace = (): Promise<void> => new Promise((resolve) => (finish = resolve));
   await service.renumberWith({ replace, recent: [] } as unknown as WorkloadRenumberer);
   const stray = { ident: 'blue', cidr: parseIpv4Cidr('10.32.0.5/12'), owner: 2 as PeerName };
-  service.runner.onArrived([stray]);
-  service.runner.onArrived([]);
-  assert.notEqual(mesh.dataHold(), null);
+  service.runner.onConflictCheckDone([stray]);
+  service.runner.onConflictCheckDone([]);
+  assert.notEqual(mesh.dataHoldReason(), null);
   finish();
-  await waitFor('the traffic hold to end', 1000, () => mesh.dataHold() === null, 1);
+  await waitFor('the traffic hold to end', 1000, () => mesh.dataHoldReason() === null, 1);
 });

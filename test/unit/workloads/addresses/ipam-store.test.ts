@@ -82,11 +82,11 @@ class Rig {
 
   /** Builds the change that the allocator would report for the given owners. */
   change(...idents: string[]): IpamStateDelta {
-    const { owned: _, ...head } = this.state();
-    const holders = new Map(
+    const { owned: _, ...stateWithoutAllocations } = this.state();
+    const changedAllocations = new Map(
       idents.map((ident) => [ident, this.allocationState.get(ident) ?? null]),
     );
-    return { head, holders, snapshot: () => this.state() };
+    return { stateWithoutAllocations, changedAllocations, snapshot: () => this.state() };
   }
 }
 

@@ -31,7 +31,7 @@ interface Call {
 function startSinglePeer(): { runner: IpamRunner; client: IpamClient } {
   const self = { name: parsePeerName('82:00:00:00:00:01'), nickname: 'host1' };
   const range = parseIpv4Cidr('10.32.0.0/12');
-  const machine = new Allocator(
+  const allocator = new Allocator(
     {
       localPeer: self.name,
       nickname: self.nickname,
@@ -56,14 +56,18 @@ function startSinglePeer(): { runner: IpamRunner; client: IpamClient } {
   );
   const store = { load: () => null, save: async () => {}, setAside: () => {} };
   const runner = new IpamRunner({
-    machine,
+    allocator,
     store,
     clock: systemClock,
     log: silentLogger,
     readClocks,
   });
-  runner.start(null, [], { unicast: () => false, broadcast: () => {}, neighbours: () => {} });
-  return { runner, client: new IpamClient({ machine, runner, clock: systemClock }) };
+  runner.start(null, [], {
+    unicast: () => false,
+    broadcast: () => {},
+    sendToRandomNeighbours: () => {},
+  });
+  return { runner, client: new IpamClient({ allocator, runner, clock: systemClock }) };
 }
 
 test('IPAM API responses match those recorded from Weave Net 2', async (t) => {

@@ -134,7 +134,7 @@ test("a host's DNS name follows its address changes, and gets a suffix if a work
 test('a dual-stack host gets A and AAAA records under one name', () => {
   const host = new Mesh().host(1, 'p1');
   const records = (): string[] =>
-    host.names.own().map(({ hostname, type, data }) => `${hostname} ${type} ${data}`);
+    host.names.listLocalEntries().map(({ hostname, type, data }) => `${hostname} ${type} ${data}`);
   host.check();
   host.addresses = ['10.32.0.1', 'fd00::a20:1'];
   host.check();

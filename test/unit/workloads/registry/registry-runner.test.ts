@@ -78,7 +78,7 @@ test('a workload whose bridge port disappears loses its DNS names, pending reque
     },
     addresses: {
       cancelRequestsFor: (id) => void calls.push(`requests of ${id}`),
-      workloadGone: (id) => void calls.push(`addresses of ${id}`),
+      handleWorkloadRemoved: (id) => void calls.push(`addresses of ${id}`),
       findOwner: () => null,
     },
   });
