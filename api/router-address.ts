@@ -16,7 +16,7 @@ export type ApiAddress =
        * Whether this is the default address rather than one that the user specified. Clients only
        * use the default address if its listening socket belongs to root or the current user.
        */
-      readonly isGuess?: true;
+      readonly isDefault?: true;
     };
 
 /** Parses `host`, `:port`, `host:port` or the absolute path of a Unix socket. */
@@ -53,7 +53,7 @@ export function listCandidateApiAddresses(
   const guess = parseApiAddress(DEFAULT_HTTP_ADDRESS);
   return [
     parseApiAddress(DEFAULT_SOCKET_PATH),
-    guess.kind === 'tcp' ? { ...guess, isGuess: true } : guess,
+    guess.kind === 'tcp' ? { ...guess, isDefault: true } : guess,
   ];
 }
 

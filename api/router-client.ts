@@ -87,14 +87,16 @@ export class RouterClient {
         ? { query: Object.entries(request as object).filter(([, value]) => value !== undefined) }
         : { json: request, timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS };
     const timeout = wait ?? (timeoutMs === undefined ? {} : { timeoutMs });
-    return parseReply(await this.#call({ method, path, ...payload, ...timeout }, disabledMessage));
+    return parseReply(
+      await this.#sendRequest({ method, path, ...payload, ...timeout }, disabledMessage),
+    );
   }
 
   /** Reports whether a Weave Net router of any version is running on this host. */
   async isRunning(): Promise<boolean> {
     const isStatus = (text: string): boolean => /^ *Service: router$/m.test(text);
     try {
-      return isStatus(await this.statusPage(null));
+      return isStatus(await this.statusView(null));
     } catch (error) {
       // A router that is still starting returns an error whose body is the status text.
       if (error instanceof ApiResponseError) return isStatus(error.message);
@@ -118,7 +120,7 @@ export class RouterClient {
    * Returns the text of `weave status`.
    * @param page A view such as `peers` or `connections`, or null for the main status.
    */
-  async statusPage(page: string | null): Promise<string> {
+  async statusView(page: string | null): Promise<string> {
     return await this.#get(
       page === null ? ApiPath.status : fillPathPlaceholders(ApiPath.statusPage, page),
     );
@@ -133,7 +135,7 @@ export class RouterClient {
   }
 
   async reportText(): Promise<string> {
-    return await this.#call({
+    return await this.#sendRequest({
       method: 'GET',
       path: ApiPath.report,
       accept: 'application/json',
@@ -142,7 +144,11 @@ export class RouterClient {
 
   /** Renders the report with a Go template, such as `{{.Router.Name}}`. */
   async renderReport(template: string): Promise<string> {
-    return await this.#call({ method: 'GET', path: ApiPath.report, query: [['format', template]] });
+    return await this.#sendRequest({
+      method: 'GET',
+      path: ApiPath.report,
+      query: [['format', template]],
+    });
   }
 
   /**
@@ -157,7 +163,7 @@ export class RouterClient {
       ...peerPairs(peers),
       ...(replace ? ([['replace', 'true']] as const) : []),
     ];
-    await this.#callWithWriteTimeout({ method: 'POST', path: ApiPath.connect, form });
+    await this.#sendWithWriteTimeout({ method: 'POST', path: ApiPath.connect, form });
   }
 
   /**
@@ -166,7 +172,7 @@ export class RouterClient {
    * empty string.
    */
   async forget(peers: readonly string[]): Promise<string> {
-    return await this.#callWithWriteTimeout({
+    return await this.#sendWithWriteTimeout({
       method: 'POST',
       path: ApiPath.forget,
       form: peerPairs(peers),
@@ -180,7 +186,10 @@ export class RouterClient {
 
   /** Waits until IPAM is ready to allocate addresses. */
   async waitForAllocator(): Promise<void> {
-    await this.#call({ method: 'GET', path: ApiPath.ring, ...FOREVER }, IPAM_DISABLED_MESSAGE);
+    await this.#sendRequest(
+      { method: 'GET', path: ApiPath.ring, ...FOREVER },
+      IPAM_DISABLED_MESSAGE,
+    );
   }
 
   /**
@@ -192,7 +201,7 @@ export class RouterClient {
       ...(options.force ? [['force', 'true'] as const] : []),
       ...(options.isDeleted === true ? [['deleted', 'true'] as const] : []),
     ];
-    return await this.#callWithWriteTimeout({
+    return await this.#sendWithWriteTimeout({
       method: 'DELETE',
       path: fillPathPlaceholders(ApiPath.peer, name),
       query,
@@ -201,22 +210,22 @@ export class RouterClient {
 
   /** Transfers this router's address ranges to another peer. */
   async leaveRing(): Promise<void> {
-    await this.#callWithWriteTimeout({ method: 'DELETE', path: ApiPath.ownPeer });
+    await this.#sendWithWriteTimeout({ method: 'DELETE', path: ApiPath.ownPeer });
   }
 
   /** Adds a DNS record. With `checkAlive`, the record is only added if its container is running. */
-  async addName(
+  async addDnsRecord(
     record: ContainerDnsRecord,
     { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<void> {
     const request = nameRequest('PUT', record);
     const alive: KeyValuePairs = checkAlive ? [['check-alive', 'true']] : [];
-    await this.#call({ ...request, query: [...request.query, ...alive] }, DNS_DISABLED);
+    await this.#sendRequest({ ...request, query: [...request.query, ...alive] }, DNS_DISABLED);
   }
 
   /** Removes a DNS record if it exists. */
-  async removeName(record: ContainerDnsRecord): Promise<void> {
-    await this.#call(nameRequest('DELETE', record), DNS_DISABLED);
+  async removeDnsRecord(record: ContainerDnsRecord): Promise<void> {
+    await this.#sendRequest(nameRequest('DELETE', record), DNS_DISABLED);
   }
 
   /** Returns the router's DNS domain, with a trailing dot. */
@@ -238,13 +247,13 @@ export class RouterClient {
    * deletes the state files.
    */
   async reset(): Promise<ResetReply> {
-    const text = await this.#callWithWriteTimeout({ method: 'POST', path: ApiPath.reset });
+    const text = await this.#sendWithWriteTimeout({ method: 'POST', path: ApiPath.reset });
     return parseReply(text) as ResetReply;
   }
 
   /** Asks the router to stop, without waiting for it to exit. */
   async stop(): Promise<void> {
-    await this.#call({ method: 'POST', path: ApiPath.stop });
+    await this.#sendRequest({ method: 'POST', path: ApiPath.stop });
   }
 
   /**
@@ -253,22 +262,25 @@ export class RouterClient {
    */
   async handOver({ linger = false } = {}): Promise<void> {
     const query: KeyValuePairs = linger ? [['linger', 'true']] : [];
-    await this.#call({ method: 'POST', path: ApiPath.handOver, query });
+    await this.#sendRequest({ method: 'POST', path: ApiPath.handOver, query });
   }
 
   #get(path: string, unknownRouteMessage?: string): Promise<string> {
-    return this.#call({ method: 'GET', path }, unknownRouteMessage);
+    return this.#sendRequest({ method: 'GET', path }, unknownRouteMessage);
   }
 
-  #callWithWriteTimeout(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
-    return this.#call({ timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request }, unknownRouteMessage);
+  #sendWithWriteTimeout(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
+    return this.#sendRequest(
+      { timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request },
+      unknownRouteMessage,
+    );
   }
 
   /**
    * Sends a request and returns the response body.
    * @param unknownRouteMessage The error message to use if the router does not have this route.
    */
-  async #call(
+  async #sendRequest(
     request: ApiRequest,
     unknownRouteMessage = `the running router does not support ${request.method} ${request.path}`,
   ): Promise<string> {

@@ -40,9 +40,9 @@ export interface ReportSection {
    * The feature's top-level sections of the status report. These sections also exist in Weave Net
    * 2, under the same names.
    */
-  readonly legacy?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
+  readonly legacySections?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
   /** The fields that the feature adds to the `WeaveNet` section of the status report. */
-  readonly extras?: Partial<ExtendedStatusReport>;
+  readonly extendedFields?: Partial<ExtendedStatusReport>;
   /**
    * The problems that follow from the feature's current state. A problem that should also be logged
    * goes to `Env.health` instead.

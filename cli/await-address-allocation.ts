@@ -22,10 +22,10 @@ export async function awaitAddressAllocation<T>(
   const explain = async (): Promise<void> => {
     const { problems } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     if (problems.length === 0) return;
-    context.note("Waiting for an address (run 'weave ipam check' for the current status):");
-    for (const problem of problems) context.note(`  ${formatProblem(problem)}`);
+    context.printNote("Waiting for an address (run 'weave ipam check' for the current status):");
+    for (const problem of problems) context.printNote(`  ${formatProblem(problem)}`);
   };
-  const cancel = context.host.after(EXPLAIN_AFTER_MS, () => {
+  const cancel = context.host.runAfter(EXPLAIN_AFTER_MS, () => {
     explain().catch((error: unknown) => {
       // Ignore API errors here, because the main request will report the same error.
       if (!(error instanceof RouterUnreachableError || error instanceof ApiResponseError))

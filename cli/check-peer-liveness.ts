@@ -9,13 +9,13 @@ const MAX_NAMED_HOSTS = 5;
 /** Asks the router to probe all hosts, and prints a note if the result is inconclusive for some. */
 export async function checkLiveness({
   router,
-  note,
-}: Pick<CommandContext, 'router' | 'note'>): Promise<void> {
+  printNote,
+}: Pick<CommandContext, 'router' | 'printNote'>): Promise<void> {
   try {
     const { silent } = await router.call(LIVENESS_ENDPOINT, {});
     if (silent.length === 0) return;
     const hosts = joinLabels(silent, MAX_NAMED_HOSTS);
-    note(`UNKNOWN: no reply from ${hosts} yet, so what follows may be out of date`);
+    printNote(`UNKNOWN: no reply from ${hosts} yet, so what follows may be out of date`);
   } catch (error) {
     // Weave Net 2 lacks the endpoint. Any other refusal also affects the command's own requests.
     if (!(error instanceof ApiResponseError)) throw error;

@@ -14,9 +14,9 @@ export interface CommandContext {
   /** Clears the terminal, and then writes like `stdout`. */
   readonly redraw: (text: string) => void;
   /** Writes one line of human-readable text to stderr. */
-  readonly note: (text: string) => void;
+  readonly printNote: (text: string) => void;
   /** Whether `--output json` was given. */
-  readonly json: boolean;
+  readonly isJsonOutput: boolean;
   readonly env: Readonly<Record<string, string | undefined>>;
   /**
    * The API endpoint given with `--socket`, or null if the option is absent. `weave launch` passes
@@ -61,5 +61,5 @@ export const commandName = ({ command }: Command): string => command.replace(/ .
 export type CommandGroup = readonly [title: string, commands: readonly Command[]];
 
 export function printResult(context: CommandContext, text: string, value: unknown): void {
-  context.stdout(context.json ? `${JSON.stringify(value)}\n` : text);
+  context.stdout(context.isJsonOutput ? `${JSON.stringify(value)}\n` : text);
 }

@@ -56,7 +56,7 @@ export function createParser(words: readonly string[]): Argv<HandlerArgs> {
 
 export interface GlobalArgs {
   /** The command line without the global options. */
-  readonly words: readonly string[];
+  readonly remainingArgs: readonly string[];
   readonly socket: string | null;
   readonly json: boolean;
   /** Whether `--local` was given. */
@@ -89,7 +89,7 @@ export function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
     );
   }
   return {
-    words: [...words.map((word) => String(word).replace(ESCAPE, '')), ...argv.slice(end)],
+    remainingArgs: [...words.map((word) => String(word).replace(ESCAPE, '')), ...argv.slice(end)],
     socket: socket?.replace(ESCAPE, '') ?? null,
     json: output === 'json',
     isLocal: local,

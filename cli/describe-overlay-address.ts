@@ -40,7 +40,7 @@ export async function waitAndDescribeOverlayAddress({
       if (other === undefined) return text;
       // Suggest pinging the other host by name only if the name resolves on this host. Otherwise
       // fall back to its IP address.
-      if ((await host.resolve(dnsName(other))) === other.Address) {
+      if ((await host.resolveIpv4(dnsName(other))) === other.Address) {
         return `${text} Try: ping ${dnsName(other)}`;
       }
       if (isOver) return `${text} Try: ping ${other.Address}`;

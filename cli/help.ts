@@ -20,16 +20,16 @@ export const help = defineCommand({
 
 /** Prints the help for the command that `words` start with, or else a list of commands. */
 export async function printHelp(words: readonly string[], context: CommandContext): Promise<void> {
-  const { json, stdout, host } = context;
+  const { isJsonOutput, stdout, host } = context;
   const [topic = ''] = words;
   const command = findCommand(topic);
   if (command === undefined) {
-    if (json) stdout(`${JSON.stringify(describeGroups())}\n`);
+    if (isJsonOutput) stdout(`${JSON.stringify(describeGroups())}\n`);
     else stdout(['--all', 'completion'].includes(topic) ? formatFullHelp() : formatShortHelp());
     return;
   }
   const description = describeSelectedCommand(command, words.slice(1));
-  if (json) return stdout(`${JSON.stringify(description)}\n`);
+  if (isJsonOutput) return stdout(`${JSON.stringify(description)}\n`);
   const { name, summary } = description;
   const text = await createParser([...new Set([commandName(command), name])])
     .command(command)
@@ -40,7 +40,7 @@ export async function printHelp(words: readonly string[], context: CommandContex
   const hasSummary = text.replaceAll(/\s+/g, ' ').includes(summary);
   stdout(`Usage: ${hasSummary ? text : text.replace('\n', `\n\n${summary}\n`)}\n`);
   if (command === launch)
-    stdout(`\n${host.checkOptions(parseLaunchRequest(['--help'], context)).stdout}`);
+    stdout(`\n${host.checkLaunchOptions(parseLaunchRequest(['--help'], context)).stdout}`);
 }
 
 const describeGroups = () =>

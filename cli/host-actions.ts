@@ -14,7 +14,7 @@ export interface LaunchRequest {
   readonly password: string | null;
   readonly logFile: string;
   /** Whether to enable the systemd service at boot. */
-  readonly isPermanent: boolean;
+  readonly startsAtBoot: boolean;
 }
 
 export interface LaunchedRouter {
@@ -23,7 +23,7 @@ export interface LaunchedRouter {
   /** Warnings and notices to show to the user. */
   readonly notes?: readonly string[];
   /** Returns the last lines of the log if the router has exited, or null while it is running. */
-  exited(): { readonly log: string } | null;
+  logIfExited(): { readonly log: string } | null;
 }
 
 /** The result of a join that the issuer of the token has accepted. */
@@ -49,7 +49,7 @@ export interface HostActions {
    * Whether the `weave` command is installed on the PATH, as opposed to being run from a source
    * checkout.
    */
-  readonly isInstalled: boolean;
+  readonly isCliOnPath: boolean;
   /** The version of the CLI. */
   readonly version: string;
   /**
@@ -71,7 +71,7 @@ export interface HostActions {
    */
   unmetRequirement(): string | null;
   /** Validates the launch options by running `weaver --check-config`, and returns its output. */
-  checkOptions(request: LaunchRequest): {
+  checkLaunchOptions(request: LaunchRequest): {
     readonly exitCode: number;
     readonly stdout: string;
     readonly stderr: string;
@@ -86,37 +86,37 @@ export interface HostActions {
    * for the next launch. Returns the path of the password file, or null if there is no such file.
    */
   removeLaunchSettings(): string | null;
-  isAlive(pid: number): boolean;
+  isProcessAlive(pid: number): boolean;
   /** Reports whether the process is a router that belongs to the current user. */
-  isRouter(pid: number): boolean;
+  isRouterProcess(pid: number): boolean;
   /** Sends SIGKILL to the process. */
-  kill(pid: number): void;
+  killProcess(pid: number): void;
   /** Removes everything that a router left on this host. Returns a message for each failure. */
-  cleanUp(): readonly string[];
+  removeLeftovers(): readonly string[];
   /** Deletes the state files with this path prefix. Returns a message for each failure. */
-  removeFiles(dbPrefix: string): readonly string[];
+  removeStateFiles(dbPrefix: string): readonly string[];
   /**
    * Queries a DNS server and returns the name's addresses, or an empty list if the name is unknown.
    * @param server The DNS server, as `ADDRESS:PORT`.
    * @throws {CliCommandError} If the server does not respond.
    */
-  lookUp(name: string, server: string): Promise<readonly string[]>;
+  queryDnsServer(name: string, server: string): Promise<readonly string[]>;
   /** Resolves a name to an IPv4 address with the system resolver. Returns null on failure. */
-  resolve(name: string): Promise<string | null>;
-  /** Like `resolve`, but returns the addresses of both families, IPv4 first, and none on failure. */
-  resolveAll(name: string): Promise<readonly string[]>;
+  resolveIpv4(name: string): Promise<string | null>;
+  /** Resolves a name to addresses of both families, IPv4 first. Returns none on failure. */
+  resolveAllAddresses(name: string): Promise<readonly string[]>;
   /** Returns the IPv4 address of a local interface, or null if it has none. */
-  addressOn(interfaceName: string): string | null;
+  interfaceAddress(interfaceName: string): string | null;
   /**
    * Returns the address at which other hosts are most likely to reach this host, or null if
    * unknown.
    */
-  ownAddress(): string | null;
+  underlayAddress(): string | null;
   /**
    * Reads a join token from a file, or from stdin if `file` is null.
    * @throws {CliCommandError} If the file cannot be read.
    */
-  readToken(file: string | null): Promise<string>;
+  readJoinToken(file: string | null): Promise<string>;
   /** Reads a text file, or all of stdin if `file` is null. */
   readText(file: string | null): Promise<string>;
   /**
@@ -140,24 +140,24 @@ export interface HostActions {
    * container engine on this host.
    * @param dockerHost The value of DOCKER_HOST.
    */
-  containerHosts(
+  findContainerHostsFile(
     container: string,
     dockerHost: string | undefined,
   ): Promise<ContainerHostsFile | null>;
   /**
    * Collects redacted diagnostic information for `weave bugreport`, as a list of report sections.
    */
-  collect(): readonly (readonly [title: string, content: string])[];
+  collectDiagnostics(): readonly (readonly [title: string, content: string])[];
   /**
    * Writes a bug report and returns its path. If `file` is null, a name is generated.
    * @throws {CliCommandError} If the file exists or cannot be written.
    */
-  saveReport(text: string, file: string | null): string;
+  saveBugReport(text: string, file: string | null): string;
   /** Returns the terminal's height in rows, or null if stdout is not a terminal. */
   terminalRows(): number | null;
   sleep(ms: number): Promise<void>;
   /** Schedules `work` to run after a delay, and returns a function that cancels it. */
-  after(ms: number, work: () => void): () => void;
+  runAfter(ms: number, work: () => void): () => void;
   nowMs(): number;
 }
 

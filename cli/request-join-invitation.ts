@@ -20,7 +20,7 @@ export async function requestJoinInvitation(
   { router, host }: CommandContext,
 ): Promise<JoinInvitation> {
   const { port, ...issued } = await router.call(JOIN_TOKEN_ENDPOINT, limits);
-  const address = formatTargetHost(host.ownAddress() ?? 'THIS_HOST');
+  const address = formatTargetHost(host.underlayAddress() ?? 'THIS_HOST');
   return {
     peer: port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port),
     ...issued,
@@ -36,4 +36,4 @@ export const formatJoinCommand = (
   { peer, token }: JoinInvitation,
   { host }: CommandContext,
 ): string =>
-  `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;
+  `echo ${token} | ${host.isCliOnPath ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;

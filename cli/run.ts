@@ -45,7 +45,13 @@ export interface CliDeps {
  */
 export async function runCli(argv: readonly string[], given: CliDeps): Promise<number> {
   let deps = given;
-  let globals: GlobalArgs = { words: [], socket: null, json: false, isLocal: false, help: false };
+  let globals: GlobalArgs = {
+    remainingArgs: [],
+    socket: null,
+    json: false,
+    isLocal: false,
+    help: false,
+  };
   try {
     if (argv[0] === COMPLETION_REQUEST) {
       given.stdout(listCompletions(argv, ALL_COMMANDS));
@@ -60,7 +66,9 @@ export async function runCli(argv: readonly string[], given: CliDeps): Promise<n
     const { exitCode } = failure;
     const message = hideSecrets(failure.message, argv);
     const text =
-      failure instanceof CommandUsageError ? usageError(message, globals.words[0]) : message;
+      failure instanceof CommandUsageError
+        ? usageError(message, globals.remainingArgs[0])
+        : message;
     const output = globals.json ? JSON.stringify({ error: text, exitCode }) : text;
     deps.stderr(`${escapeTerminalOutput(output)}\n`);
     return exitCode;
@@ -68,10 +76,10 @@ export async function runCli(argv: readonly string[], given: CliDeps): Promise<n
 }
 
 /** Makes suggested commands use the path by which the user ran a clone's `weave` script. */
-function adaptAdviceToClone({ words, json }: GlobalArgs, deps: CliDeps): CliDeps {
+function adaptAdviceToClone({ remainingArgs, json }: GlobalArgs, deps: CliDeps): CliDeps {
   const path = deps.env['WEAVE_INVOKED_AS'];
   if (path === undefined || json) return deps;
-  const isForPrograms = ['report', 'completion'].includes(words[0] ?? '');
+  const isForPrograms = ['report', 'completion'].includes(remainingArgs[0] ?? '');
   return {
     ...deps,
     stdout: (text) => deps.stdout(isForPrograms ? text : withProgramPath(text, path)),
@@ -91,7 +99,7 @@ function hideSecrets(message: string, argv: readonly string[]): string {
 }
 
 async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
-  const [first = 'help', ...rest] = globals.words;
+  const [first = 'help', ...rest] = globals.remainingArgs;
   const name = first === '--version' ? 'version' : first;
   const context = createContext(globals, deps);
   if (globals.help || asksForHelp(name, rest)) {
@@ -134,16 +142,19 @@ function asksForHelp(name: string, words: readonly string[]): boolean {
   return !takesName || words.length === 1;
 }
 
-function createContext({ words, socket, json }: GlobalArgs, deps: CliDeps): CommandContext {
+function createContext(
+  { remainingArgs, socket, json: isJsonOutput }: GlobalArgs,
+  deps: CliDeps,
+): CommandContext {
   const { connect, env, host, stdout, stderr } = deps;
   return {
-    router: new RouterClient(connect(socket ?? launchedEndpoint(words))),
+    router: new RouterClient(connect(socket ?? launchedEndpoint(remainingArgs))),
     host,
     // Escape all output, because a Weave Net 2 router does not validate the strings of its peers.
     stdout: (text) => stdout(escapeTerminalOutput(text)),
     redraw: (text) => stdout(CLEAR_SCREEN + escapeTerminalOutput(text)),
-    note: (text) => stderr(`${escapeTerminalOutput(text)}\n`),
-    json,
+    printNote: (text) => stderr(`${escapeTerminalOutput(text)}\n`),
+    isJsonOutput,
     env,
     socketOption: socket,
   };

@@ -14,7 +14,7 @@ const POLL_MS = 200;
  * timeout expires first, returns a message that lists the connection problems and suggested fixes.
  */
 export async function waitForFirstPeerConnection(
-  { router, host, note }: CommandContext,
+  { router, host, printNote }: CommandContext,
   timeoutMs: number,
 ): Promise<string | null> {
   const deadlineMs = host.nowMs() + timeoutMs;
@@ -33,13 +33,13 @@ export async function waitForFirstPeerConnection(
       const name = extra?.NickName || established.Address;
       const how = isConnectionOverTcp(extra) ? ', over TCP because UDP is blocked' : '';
       const plain = isUnencryptedConnection(established.Attrs, report.Router.Encryption);
-      note(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}${how}.`);
+      printNote(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}${how}.`);
       const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];
       if (renumbered.length > 0) {
-        note(
+        printNote(
           'These workloads were given new addresses, because their old addresses were in use on other hosts:',
         );
-        for (const line of renumbered) note(`  ${line}`);
+        for (const line of renumbered) printNote(`  ${line}`);
       }
       return null;
     }

@@ -8,7 +8,7 @@ import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks
 /** @param port The port on which the router accepts other hosts. */
 export async function warnIfUnjoinable(
   port: number,
-  { router, host, note }: CommandContext,
+  { router, host, printNote }: CommandContext,
 ): Promise<void> {
   const probes = buildJoinProbes(port, host.inspector.underlayCidr());
   if (probes.length === 0) return;
@@ -16,7 +16,7 @@ export async function warnIfUnjoinable(
     const packets = probes.map(({ packet }) => packet);
     const { verdicts } = await router.call(PacketFilterEndpoints.probe, { packets });
     for (const problem of diagnoseFirewallDrops(probes, verdicts, host.inspector)) {
-      note(formatProblemLines(problem, 'Warning').join('\n'));
+      printNote(formatProblemLines(problem, 'Warning').join('\n'));
     }
   } catch (error) {
     // The kernel cannot trace packets, which `weave doctor` reports.

@@ -31,7 +31,7 @@ export interface HistoryRecorderDeps {
   readonly store: StoredState<DashboardState>;
   readonly env: Env;
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
-  readonly roundTrips: RttExchange;
+  readonly rttExchange: RttExchange;
   readonly report: () => Promise<RouterStatusReport>;
   /** Returns the changes of members, rules and routes since the last call, oldest first. */
   readonly takeEvents: () => readonly NetworkEvent[];
@@ -56,11 +56,11 @@ export class HistoryRecorder {
   }
 
   get history(): NetworkHistory {
-    return { hosts: this.#history.hosts, roundTrips: this.#deps.roundTrips.report() };
+    return { hosts: this.#history.hosts, roundTrips: this.#deps.rttExchange.report() };
   }
 
   start(): void {
-    const { roundTrips, report, takeEvents } = this.#deps;
+    const { rttExchange, report, takeEvents } = this.#deps;
     const { scheduler, clock } = this.#deps.env;
     scheduler.every(EVENT_INTERVAL_MS, 'feature events', () => {
       const events = takeEvents();
@@ -80,7 +80,7 @@ export class HistoryRecorder {
       const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.milliseconds]],
       );
-      roundTrips.publish(new Map(measured), clock.nowMs());
+      rttExchange.publish(new Map(measured), clock.nowMs());
       this.#logAndSave(this.#events.update(snapshot, clock.nowMs(), clock.wallMs()));
     });
   }

@@ -35,18 +35,18 @@ export class RttExchange {
    * The latest RTT measurements that each remote host has published, still in encoded form. The map
    * has at most one entry per host.
    */
-  readonly #others = new Map<PeerName, Uint8Array>();
-  #published: Steps = new Map();
-  #nextMs: number;
+  readonly #encodedRttsByPeer = new Map<PeerName, Uint8Array>();
+  #publishedRtts: Steps = new Map();
+  #nextPublishAtMs: number;
 
   constructor(records: RecordPubSub, nowMs: number) {
     this.#records = records;
-    this.#nextMs = nowMs + FIRST_MS;
+    this.#nextPublishAtMs = nowMs + FIRST_MS;
     records.subscribe(HOST_RECORD_TYPE.roundTrips, {
       decode: (content) => content,
       onRecords: (host, [record]) => {
-        if (record === undefined) this.#others.delete(host);
-        else this.#others.set(host, record);
+        if (record === undefined) this.#encodedRttsByPeer.delete(host);
+        else this.#encodedRttsByPeer.set(host, record);
       },
     });
   }
@@ -56,25 +56,25 @@ export class RttExchange {
    * @param measured The RTT in milliseconds by peer name, or null where it is unknown.
    */
   publish(measured: ReadonlyMap<string, number | null>, nowMs: number): void {
-    if (nowMs < this.#nextMs) return;
-    const steps = new Map(this.#published);
+    if (nowMs < this.#nextPublishAtMs) return;
+    const steps = new Map(this.#publishedRtts);
     for (const [name, milliseconds] of measured) {
       if (milliseconds !== null) steps.set(parsePeerName(name), stepOf(milliseconds));
     }
     for (const peer of steps.keys()) if (!measured.has(formatPeerName(peer))) steps.delete(peer);
     const isSame = ([peer, step]: [PeerName, number]): boolean =>
-      Math.abs(step - (this.#published.get(peer) ?? Infinity)) < MIN_CHANGE_STEPS;
-    if (steps.size === this.#published.size && [...steps].every(isSame)) return;
+      Math.abs(step - (this.#publishedRtts.get(peer) ?? Infinity)) < MIN_CHANGE_STEPS;
+    if (steps.size === this.#publishedRtts.size && [...steps].every(isSame)) return;
     const writer = new ByteWriter();
     for (const [peer, step] of steps) writer.u48be(peer).u8(step);
     this.#records.publish(HOST_RECORD_TYPE.roundTrips, 0, writer.finish());
-    this.#published = steps;
-    this.#nextMs = nowMs + INTERVAL_MS;
+    this.#publishedRtts = steps;
+    this.#nextPublishAtMs = nowMs + INTERVAL_MS;
   }
 
   report(): NetworkHistory['roundTrips'] {
     return Object.fromEntries(
-      [...this.#others].map(([from, record]) => [
+      [...this.#encodedRttsByPeer].map(([from, record]) => [
         formatPeerName(from),
         Buffer.from(record).toString('base64'),
       ]),

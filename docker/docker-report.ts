@@ -18,11 +18,11 @@ export interface DockerStatus {
 export function buildDockerReport(status: DockerStatus): ReportSection {
   const { plugin, proxy, containers, reservedAddresses } = status;
   return {
-    legacy: {
+    legacySections: {
       Proxy: proxy === null ? undefined : { Addresses: proxy },
       Plugin: plugin === null ? undefined : pluginReport(plugin),
     },
-    extras: { Docker: { Containers: containers, Reserved: reservedAddresses } },
+    extendedFields: { Docker: { Containers: containers, Reserved: reservedAddresses } },
   };
 }
 

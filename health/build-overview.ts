@@ -117,7 +117,7 @@ export interface HostRun {
 export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapshot {
   const classified = assessHostHealth(report);
   const failed = classified.filter(
-    ({ state, connection }) => state === 'relayed' && connection !== null,
+    ({ state, connectionIndex }) => state === 'relayed' && connectionIndex !== null,
   );
   const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
   const bootIds = new Map(report.WeaveNet?.Routers?.map(({ Peer, BootId }) => [Peer, BootId]));
@@ -153,7 +153,7 @@ function hostsOf(
   const traffic = new Map(
     (extras?.DataPlane?.Traffic ?? []).map((totals) => [totals.Peer, totals]),
   );
-  return classified.map(({ name, nickname, state, problem, connection }, index) => {
+  return classified.map(({ name, nickname, state, problem, connectionIndex }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
@@ -171,7 +171,8 @@ function hostsOf(
       uptimeSeconds: router?.UptimeSeconds ?? null,
       addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
       linkCount: linkCounts[index] ?? 0,
-      path: connection === null ? null : pathOf(report, connection, traffic.get(name ?? '')),
+      path:
+        connectionIndex === null ? null : pathOf(report, connectionIndex, traffic.get(name ?? '')),
     };
   });
 }

@@ -25,7 +25,7 @@ interface FixParameters {
   readonly membership: MembershipState;
 }
 
-interface Explanation {
+interface ConnectionErrorExplanation {
   /** The code of the problem, if it is not the key in the table. */
   readonly code?: string;
   readonly message: string;
@@ -210,7 +210,7 @@ export const CONNECTION_ERRORS = {
     message: 'the peer address is a local address of this host',
     fix: checkRoute,
   },
-} as const satisfies Readonly<Record<string, Explanation>>;
+} as const satisfies Readonly<Record<string, ConnectionErrorExplanation>>;
 
 export type ConnectionError = keyof typeof CONNECTION_ERRORS;
 
@@ -233,7 +233,7 @@ export function explainConnectionError(
   subject: string,
   parameters: FixParameters,
 ): Problem {
-  const { code = error, message, fix }: Explanation = CONNECTION_ERRORS[error];
+  const { code = error, message, fix }: ConnectionErrorExplanation = CONNECTION_ERRORS[error];
   return createFault(code, subject, message, fix(parameters));
 }
 

@@ -20,18 +20,18 @@ import {
   type MembershipState,
 } from './connection-problems.js';
 
-interface Assessment {
+interface HostAssessment {
   readonly state: HostState;
   readonly problem: Problem | null;
 }
 
-export const levelOf = ({ problem }: Pick<Assessment, 'problem'>): HealthLevel =>
+export const levelOf = ({ problem }: Pick<HostAssessment, 'problem'>): HealthLevel =>
   problem === null ? 'ok' : problem.severity === 'fault' ? 'fault' : 'warning';
 
 /** The area of the problems that concern another host. Their object is the host's nickname. */
 export const HOST_AREA = 'host';
 
-export interface HostHealth extends Assessment {
+export interface HostHealth extends HostAssessment {
   /** The peer name, or null if no router has responded at the connection's address yet. */
   readonly name: string | null;
   /** The host's nickname, or its address if the nickname is unknown. */
@@ -40,7 +40,7 @@ export interface HostHealth extends Assessment {
    * The index of this host's connection in the report's `Router.Connections` and
    * `WeaveNet.Connections` arrays. Null if there is no connection to the host.
    */
-  readonly connection: number | null;
+  readonly connectionIndex: number | null;
 }
 
 type Extra = ExtendedStatusReport['Connections'][number];
@@ -62,7 +62,7 @@ const SLOW_MS = 300;
 /** Compares names in natural order, so that `node-9` sorts before `node-10`. */
 export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
 
-const ok = (state: HostState): Assessment => ({ state, problem: null });
+const ok = (state: HostState): HostAssessment => ({ state, problem: null });
 
 const adviseMeasuringLoss = (host: string): string =>
   `run 'weave ping ${host} --sweep' to see whether loss depends on packet size, and 'ip -s link' to check for NIC errors`;
@@ -73,7 +73,7 @@ const adviseMeasuringLoss = (host: string): string =>
  */
 export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const { Router: router, WeaveNet: weaveNet } = report;
-  const connections = new Connections(report);
+  const connections = new ConnectionAssessor(report);
   // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
   // their nicknames from the saved members.
   const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
@@ -82,7 +82,11 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
     const connection = connections.findIndexByPeer(name);
     const address = () => (connection === null ? '' : connections.addressOf(connection));
-    const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
+    const host = {
+      name,
+      nickname: nickname || known.get(name) || address() || name,
+      connectionIndex: connection,
+    };
     if (name === router.Name) return { ...host, ...ok('self') };
     const subject = `${HOST_AREA}/${host.nickname}`;
     // A connection over TCP has its own diagnosis, which names the port to open.
@@ -118,12 +122,12 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
         // If the host announced a clean shutdown, report it as stopped. If it has responded to a
         // connection attempt since then, its router must be running again, so keep the state that
         // was determined above. A rejected connection also counts as a response.
-        const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
+        const isStopped = Stopped && (host.connectionIndex === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
   ]
     // Skip hosts that were removed on purpose. They may still be trying to connect.
-    .filter(({ connection }) => !connections.isRemoved(connection))
+    .filter(({ connectionIndex }) => !connections.isRemoved(connectionIndex))
     .sort(
       (a, b) =>
         Number(b.state === 'self') - Number(a.state === 'self') ||
@@ -156,9 +160,9 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
  */
 function assessUnreachable(
   subject: string,
-  direct: Assessment | null,
+  direct: HostAssessment | null,
   seconds: number | null,
-): Assessment {
+): HostAssessment {
   if (direct !== null && seconds === null) return direct;
   if (direct?.state === 'stopped' && direct.problem === null) return direct;
   const text = `unreachable${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
@@ -180,14 +184,14 @@ export function getMembershipState({
 }
 
 /** Indexes and classifies the connections in a report. */
-class Connections {
+class ConnectionAssessor {
   readonly #connections: readonly ConnectionStatusReport[];
-  readonly #extras: readonly Extra[];
+  readonly #extendedReports: readonly Extra[];
   readonly #hasPassword: boolean;
   readonly #port: number;
   readonly #membership: MembershipState;
   readonly #reachesLegacyPeer: boolean;
-  readonly #byPeer = new Map<string, number>();
+  readonly #indexByPeer = new Map<string, number>();
 
   constructor(report: RouterStatusReport) {
     const { Router: router, WeaveNet: weaveNet } = report;
@@ -195,19 +199,20 @@ class Connections {
     this.#hasPassword = router.Encryption;
     this.#port = router.Port;
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
-    this.#extras = weaveNet?.Connections ?? [];
+    this.#extendedReports = weaveNet?.Connections ?? [];
     this.#membership = getMembershipState(report);
     this.#reachesLegacyPeer =
       weaveNet?.Members?.LegacyPeers?.some((peer) => peer.Reachable) ?? false;
-    for (const [index, { Peer }] of this.#extras.entries()) {
+    for (const [index, { Peer }] of this.#extendedReports.entries()) {
       if (Peer === null || Peer === undefined) continue;
       // Prefer the established connection. A peer may also have failed attempts at other addresses.
-      if (!this.#byPeer.has(Peer) || this.isEstablished(index)) this.#byPeer.set(Peer, index);
+      if (!this.#indexByPeer.has(Peer) || this.isEstablished(index))
+        this.#indexByPeer.set(Peer, index);
     }
   }
 
   findIndexByPeer(peer: string): number | null {
-    return this.#byPeer.get(peer) ?? null;
+    return this.#indexByPeer.get(peer) ?? null;
   }
 
   addressOf(index: number): string {
@@ -220,12 +225,12 @@ class Connections {
 
   /** Reports whether the remote host was removed with `weave remove`. */
   isRemoved(index: number | null): boolean {
-    return index !== null && this.#extras[index]?.ErrorCode === 'peer-removed';
+    return index !== null && this.#extendedReports[index]?.ErrorCode === 'peer-removed';
   }
 
-  assess(index: number, subject: string): Assessment {
+  assess(index: number, subject: string): HostAssessment {
     const connection = this.#connections[index] as ConnectionStatusReport;
-    const extra = this.#extras[index];
+    const extra = this.#extendedReports[index];
     if (isConnectionOverTcp(extra)) {
       const port = getPeerUdpPort(connection, this.#port);
       const text = 'connected over TCP, because UDP is blocked';
@@ -244,7 +249,7 @@ class Connections {
       const inboundIndex = this.#connections.findIndex(
         ({ Outbound, Address }, other) =>
           !Outbound &&
-          [null, extra?.Peer].includes(this.#extras[other]?.Peer ?? null) &&
+          [null, extra?.Peer].includes(this.#extendedReports[other]?.Peer ?? null) &&
           parseTargetHost(Address) === parseTargetHost(connection.Address),
       );
       return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex, subject);
@@ -273,7 +278,11 @@ class Connections {
    */
   assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {
-      const { Peer: name = null, NickName = '', ErrorCode } = this.#extras[connection] ?? {};
+      const {
+        Peer: name = null,
+        NickName = '',
+        ErrorCode,
+      } = this.#extendedReports[connection] ?? {};
       // Ignore a target that is this host itself. Administrators often give all hosts the same peer
       // list.
       if (name === null && ErrorCode === 'connected-to-self') return [];
@@ -283,7 +292,12 @@ class Connections {
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
       const nickname = NickName || Address;
       return [
-        { name, nickname, connection, ...this.assess(connection, `${HOST_AREA}/${nickname}`) },
+        {
+          name,
+          nickname,
+          connectionIndex: connection,
+          ...this.assess(connection, `${HOST_AREA}/${nickname}`),
+        },
       ];
     });
   }
@@ -295,14 +309,14 @@ function assessEstablished(
   { Address, Attrs }: ConnectionStatusReport,
   extra: Extra | undefined,
   hasPassword: boolean,
-): Assessment {
+): HostAssessment {
   const {
     Milliseconds: ms = null,
     LossPercent: loss = 0,
     Probes: probes = 0,
   } = extra?.RoundTrip ?? {};
   const host = parseTargetHost(Address);
-  const degraded = (state: 'lossy' | 'slow', text: string, fix: string): Assessment => ({
+  const degraded = (state: 'lossy' | 'slow', text: string, fix: string): HostAssessment => ({
     state,
     problem: createWarning(state, subject, text, fix),
   });

@@ -10,7 +10,7 @@ const MAX_HOSTS_WITH_FULL_HISTORY = 250;
 const STATISTICS = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;
 type Statistic = (typeof STATISTICS)[number];
 
-interface Hour {
+interface HourOfSamples {
   /**
    * The samples of the last hour. The array is divided into one circular buffer per entry in
    * `STATISTICS`, and each buffer has one slot per minute.
@@ -22,8 +22,8 @@ interface Hour {
 
 export class LinkHistory {
   /** The history of each host in the network, by peer name. Each entry takes about 1 kB. */
-  readonly #hosts = new Map<string, Hour>();
-  #minute = 0;
+  readonly #hosts = new Map<string, HourOfSamples>();
+  #currentMinute = 0;
 
   /** Adds a sample for each host. Call it several times a minute. */
   addSample({ hosts }: NetworkSnapshot, nowMs: number): void {
@@ -44,7 +44,9 @@ export class LinkHistory {
       [...this.#hosts].map(([name, { buffer }]) => {
         const read = (statistic: Statistic): (number | null)[] =>
           Array.from({ length: MINUTES }, (_, age) => {
-            const value = buffer[this.#slot(statistic, this.#minute + 1 + age)] as number;
+            const value = buffer[
+              this.#bufferIndex(statistic, this.#currentMinute + 1 + age)
+            ] as number;
             return Number.isNaN(value) ? null : Math.round(100 * value) / 100;
           });
         const levels = read('level').map((at) =>
@@ -57,7 +59,7 @@ export class LinkHistory {
     );
   }
 
-  #hourOf(name: string, path: PeerConnectionSummary | null): Hour {
+  #hourOf(name: string, path: PeerConnectionSummary | null): HourOfSamples {
     const known = this.#hosts.get(name);
     if (known !== undefined) return known;
     const buffer = new Float32Array(STATISTICS.length * MINUTES).fill(Number.NaN);
@@ -70,9 +72,9 @@ export class LinkHistory {
    * Merges a sample into the statistics of the current minute. For health, RTT and loss, the worst
    * value of the minute is kept, because an average would hide short outages. Bytes are summed.
    */
-  #addSample(hour: Hour, level: HealthLevel, path: PeerConnectionSummary | null): void {
+  #addSample(hour: HourOfSamples, level: HealthLevel, path: PeerConnectionSummary | null): void {
     const change = (statistic: Statistic, toNext: (before: number) => number): void => {
-      const place = this.#slot(statistic, this.#minute);
+      const place = this.#bufferIndex(statistic, this.#currentMinute);
       const before = hour.buffer[place] as number;
       hour.buffer[place] = toNext(Number.isNaN(before) ? 0 : before);
     };
@@ -87,15 +89,19 @@ export class LinkHistory {
   }
 
   #advanceTo(minute: number): void {
-    for (let next = Math.max(this.#minute + 1, minute - MINUTES + 1); next <= minute; next++) {
+    for (
+      let next = Math.max(this.#currentMinute + 1, minute - MINUTES + 1);
+      next <= minute;
+      next++
+    ) {
       for (const { buffer } of this.#hosts.values()) {
-        for (const statistic of STATISTICS) buffer[this.#slot(statistic, next)] = Number.NaN;
+        for (const statistic of STATISTICS) buffer[this.#bufferIndex(statistic, next)] = Number.NaN;
       }
     }
-    this.#minute = minute;
+    this.#currentMinute = minute;
   }
 
-  #slot = (statistic: Statistic, minute: number): number =>
+  #bufferIndex = (statistic: Statistic, minute: number): number =>
     STATISTICS.indexOf(statistic) * MINUTES + (minute % MINUTES);
 }
 

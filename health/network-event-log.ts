@@ -56,9 +56,9 @@ interface HostIdentity {
 interface KnownHost extends HostIdentity {
   /** The router's last known UID, or null if it is unknown. */
   readonly uid: string | null;
-  readonly seenMs: number;
+  readonly lastSeenMs: number;
   /** The host's last known underlay `ip:port`. */
-  readonly underlay: string | null;
+  readonly underlayAddress: string | null;
   /** The host's state at the last poll, or empty if it was healthy. */
   readonly state: string;
   /**
@@ -85,7 +85,7 @@ export class NetworkEventLog {
    * The peers that have left the mesh topology since the last poll. The set is limited to MAX_PEERS
    * entries, because a malicious host could announce any number of short-lived peers.
    */
-  readonly #departed = new Set<string>();
+  readonly #departedPeers = new Set<string>();
   #previousVersion: string;
   #localHost: HostIdentity | undefined;
   /** The time at which each problem was last seen. Entries expire after PROBLEM_DEDUP_MS. */
@@ -95,7 +95,13 @@ export class NetworkEventLog {
     this.#localHost = localHost;
     this.#events = events;
     this.#previousVersion = routerVersion;
-    const fresh = { seenMs: nowMs, underlay: null, state: '', loggedState: null, version: null };
+    const fresh = {
+      lastSeenMs: nowMs,
+      underlayAddress: null,
+      state: '',
+      loggedState: null,
+      version: null,
+    };
     for (const [name, nickname] of Object.entries(hostNicknames)) {
       this.#hosts.set(name, { ...fresh, nickname, uid: null, bootId: null });
     }
@@ -121,7 +127,7 @@ export class NetworkEventLog {
    * leaves between two polls would never appear in the event log.
    */
   noteDeparture(name: string): void {
-    if (this.#departed.size < MAX_PEERS) this.#departed.add(name);
+    if (this.#departedPeers.size < MAX_PEERS) this.#departedPeers.add(name);
   }
 
   /**
@@ -153,7 +159,7 @@ export class NetworkEventLog {
     for (const host of others) {
       const { name, state } = host;
       if (name === null) continue;
-      const hasJoined = !ABSENT.includes(state) || this.#departed.has(name);
+      const hasJoined = !ABSENT.includes(state) || this.#departedPeers.has(name);
       if (!hasJoined && !this.#hosts.has(name)) continue;
       if (!this.#hosts.has(name)) newcomers.push(host.nickname);
       const nickname = (!hasNickname(host) && this.#hosts.get(name)?.nickname) || host.nickname;
@@ -162,9 +168,9 @@ export class NetworkEventLog {
     if (newcomers.length > MAX_JOIN_EVENTS) {
       add('ok', localNickname, `discovered ${newcomers.length} hosts`);
     } else for (const nickname of newcomers) add('ok', nickname, 'has joined');
-    this.#departed.clear();
-    for (const [name, { seenMs, nickname }] of this.#hosts) {
-      if (nowMs - seenMs < GONE_AFTER_MS) continue;
+    this.#departedPeers.clear();
+    for (const [name, { lastSeenMs, nickname }] of this.#hosts) {
+      if (nowMs - lastSeenMs < GONE_AFTER_MS) continue;
       this.#hosts.delete(name);
       if (!now.removedPeers.has(name)) add('ok', nickname, 'has left');
     }
@@ -172,18 +178,18 @@ export class NetworkEventLog {
       add(levelOf({ problem }), localNickname, formatProblem(problem));
     this.append(found);
     // A change can arrive before its author's nickname does.
-    this.#useNicknames(new Map(now.hosts.filter(hasNickname).map((host) => [host.name, host])));
+    this.#fillInNicknames(new Map(now.hosts.filter(hasNickname).map((host) => [host.name, host])));
     return found;
   }
 
   /** Adds events, which must be ordered oldest first. */
   append(events: readonly NetworkEvent[]): void {
     this.#events = [...events.toReversed(), ...this.#events].slice(0, MAX_EVENTS);
-    this.#useNicknames(this.#hosts);
+    this.#fillInNicknames(this.#hosts);
   }
 
   /** Gives a nickname to the events that identify their host only by its peer name. */
-  #useNicknames(hosts: ReadonlyMap<string | null, { readonly nickname: string }>): void {
+  #fillInNicknames(hosts: ReadonlyMap<string | null, { readonly nickname: string }>): void {
     this.#events = this.#events.map((event) => {
       const nickname = hosts.get(event.host)?.nickname;
       return nickname === undefined ? event : { ...event, host: nickname };
@@ -191,7 +197,7 @@ export class NetworkEventLog {
   }
 
   /** Logs a rename, a reboot or a restart of a remote host's router. */
-  #logRunChanges(known: KnownHost, host: HostStatusSummary, run: HostRun, add: Add): void {
+  #logRenameOrRestart(known: KnownHost, host: HostStatusSummary, run: HostRun, add: Add): void {
     const hasRebooted = compareIdentity(known, host, run.bootId, add);
     const hasRestarted = known.uid !== null && run.uid !== known.uid;
     // An upgrade and an outage have their own events, and a crash loop is logged once.
@@ -211,10 +217,10 @@ export class NetworkEventLog {
     const known = this.#hosts.get(host.name ?? '');
     const hasDirectFailed = snapshot.relayedPeers.has(host.name);
     const run = snapshot.runs.get(host.name);
-    if (known !== undefined && run !== undefined) this.#logRunChanges(known, host, run, add);
-    const { nickname, level, problem: fault, path } = host;
+    if (known !== undefined && run !== undefined) this.#logRenameOrRestart(known, host, run, add);
+    const { nickname, level, problem, path } = host;
     const underlay = path?.underlay ?? null;
-    const before = known?.underlay ?? null;
+    const before = known?.underlayAddress ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
       const [now, then] = [underlay, before].map(parseTargetHost);
       if (now !== then) add('ok', nickname, `changed its address from ${then} to ${now}`);
@@ -235,9 +241,9 @@ export class NetworkEventLog {
     // it is not a failure and every host is in that state after the router restarts.
     if (state !== loggedState && state === known?.state && state !== 'connecting') {
       const recovery = loggedState === 'relayed' ? 'is connected directly' : 'has recovered';
-      const kind = isHealthy || fault ? undefined : isRelayed ? 'relayed' : 'stopped';
+      const kind = isHealthy || problem ? undefined : isRelayed ? 'relayed' : 'stopped';
       const outage = isRelayed ? 'is relayed through other hosts' : 'was stopped';
-      const text = isHealthy ? recovery : fault || outage;
+      const text = isHealthy ? recovery : problem || outage;
       if (loggedState !== null || !this.#isAlreadyLogged({ level, host: nickname, kind })) {
         add(level, nickname, text, kind);
       }
@@ -245,8 +251,8 @@ export class NetworkEventLog {
     }
     return {
       nickname,
-      seenMs: nowMs,
-      underlay: underlay ?? before,
+      lastSeenMs: nowMs,
+      underlayAddress: underlay ?? before,
       state,
       loggedState,
       version,

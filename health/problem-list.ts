@@ -118,8 +118,8 @@ function findPathMtuProblems(
 ): Problem[] {
   const bridgeMtu = extras?.BridgeMtu ?? 0;
   const lowestMtu = suggestWorkloadMtu(0, bridgeMtu);
-  const narrow = hosts.flatMap(({ nickname, connection }) => {
-    const { State, Attrs } = router.Connections?.[connection ?? -1] ?? {};
+  const narrow = hosts.flatMap(({ nickname, connectionIndex }) => {
+    const { State, Attrs } = router.Connections?.[connectionIndex ?? -1] ?? {};
     const mtu = State === 'established' ? Number(Attrs?.['mtu'] ?? 0) : 0;
     return mtu > 0 && Math.max(mtu, lowestMtu) < bridgeMtu ? { nickname, mtu } : [];
   });

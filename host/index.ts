@@ -89,7 +89,7 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     hostDeps,
     routes: createFirewallProbeRoutes(host),
     report: () => ({
-      extras: { Ports: host.portSecurity.report(), BridgeMtu: host.bridgeMtu },
+      extendedFields: { Ports: host.portSecurity.report(), BridgeMtu: host.bridgeMtu },
       diagnostics: { Host: host.counters() },
     }),
     registerMetrics: registerHostMetrics,

@@ -266,11 +266,11 @@ export class JoinService {
     const { identity } = this.#options;
     const issuer: JoinTokenIssuer = {
       identity,
-      find: (id) => {
+      findTokenSecret: (id) => {
         const token = this.#findToken(id);
         return typeof token === 'number' ? token : fromHex(token.secret);
       },
-      admit: (id, host) => this.#admitHost(id, host, remoteAddr),
+      admitHost: (id, host) => this.#admitHost(id, host, remoteAddr),
     };
     const exchange = new JoinExchange(runJoinResponder(issuer, random));
     return (chunk) => {
@@ -313,7 +313,7 @@ export class JoinService {
     id: Uint8Array,
     host: JoiningHost,
     remoteAddr: string,
-  ): ReturnType<JoinTokenIssuer['admit']> {
+  ): ReturnType<JoinTokenIssuer['admitHost']> {
     // Check the token again. Since the client's first message, the token may have expired or been
     // used up by another host.
     const token = this.#findToken(id);

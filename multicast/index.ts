@@ -62,7 +62,7 @@ export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps)
       const workloads = hasSenders || hasListeners ? await workloadNames() : [];
       const ports = hasSenders ? deps.portSecurityReport() : null;
       const section = buildMulticastReport({ status, workloads }, streams, ports, nicknameOf);
-      return { extras: { Multicast: section } };
+      return { extendedFields: { Multicast: section } };
     },
     registerMetrics: registerMulticastMetrics,
     setReceiveAllGroups: (component, reason) => service.setReceiveAllGroups(component, reason),

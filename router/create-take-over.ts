@@ -18,18 +18,18 @@ import { RouterTakeOver } from './upgrade/take-over.js';
  * The router instance that is starting up. Both fields are reassigned during startup, so read them
  * when needed instead of keeping a copy.
  */
-interface StartingRun {
+interface StartingInstance {
   readonly context: RouterInstanceContext;
   readonly host: Pick<HostFeature, 'hasBridge'> | null;
 }
 
 export function createRouterTakeOver(
-  run: StartingRun,
+  run: StartingInstance,
   processEnv: RouterDeps['processEnv'],
 ): RouterTakeOver {
   const { config, env } = run.context;
   let probeOptions: HandshakeProbeOptions | null = null;
-  const endTrial = (hasPassed: boolean): never => {
+  const exitAfterCheck = (hasPassed: boolean): never => {
     if (hasPassed) env.log.info('the trial passed; this router could take over');
     else env.log.error('the trial failed, because no other router is running on this host');
     return process.exit(hasPassed ? TRIAL_PASSED_EXIT_CODE : 1);
@@ -38,7 +38,7 @@ export function createRouterTakeOver(
   const isTrial = config.takeOver && processEnv[TRIAL_VARIABLE] === '1';
   return new RouterTakeOver(config, {
     env,
-    ...(isTrial ? { endTrial } : {}),
+    ...(isTrial ? { exitAfterCheck } : {}),
     dryRun: async () => {
       const failure = await tryDryRun(run, processEnv);
       // Warm up after the dry run, because V8 discards compiled code that stays unused for long.
@@ -46,7 +46,7 @@ export function createRouterTakeOver(
       return failure;
     },
     newPeers: () => newPeers(run.context),
-    probe: (address) => {
+    probePeer: (address) => {
       probeOptions ??= buildProbeOptions(run.context);
       return probeHandshake(address, probeOptions, { random: env.random });
     },
@@ -58,7 +58,7 @@ export function createRouterTakeOver(
  * becomes ready. Otherwise returns a message that explains the failure.
  */
 async function tryDryRun(
-  { context, host }: StartingRun,
+  { context, host }: StartingInstance,
   processEnv: RouterDeps['processEnv'],
 ): Promise<string | null> {
   const { bridge, dbPrefix, socketPath } = context.config;
@@ -84,9 +84,9 @@ async function tryDryRun(
  * with. Returns an empty list if this process will reuse the running router's peers.
  */
 function newPeers({ config, store }: RouterInstanceContext): readonly string[] {
-  const { peers: given, resume } = config;
+  const { peers: given, resume: shouldResume } = config;
   const stored = { given: store.state.configuredTargets, targets: store.state.targets };
-  return shouldReuseStoredPeers({ given, resume, stored }) ? [] : given;
+  return shouldReuseStoredPeers({ given, shouldResume, stored }) ? [] : given;
 }
 
 function buildProbeOptions({ config, members }: RouterInstanceContext): HandshakeProbeOptions {

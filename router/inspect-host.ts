@@ -33,12 +33,12 @@ function chooseName(
   { config, store, env }: RouterInstanceContext,
   bridgeMac: Mac | null,
 ): PeerName {
-  const { name: option, hostRoot, nickname } = config;
+  const { name: configuredName, hostRoot, nickname } = config;
   const { name, source } = choosePeerName(
     {
-      option,
+      configuredName,
       bridgeMac: bridgeMac === null ? null : formatMac(bridgeMac),
-      stored: store.state.peerName,
+      storedName: store.state.peerName,
       systemIds: readSystemIds(hostRoot),
     },
     env.random,

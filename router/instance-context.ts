@@ -26,7 +26,7 @@ export interface RouterDeps {
    * Called when the router process should exit. `fault` is null if the user requested the stop, and
    * is an error message if an essential component has failed.
    */
-  readonly onEnd: (fault: string | null) => void;
+  readonly onExit: (fault: string | null) => void;
   /** Called when a new router process asks this one to exit so that it can take over. */
   readonly onHandOver: () => void;
   readonly health: HealthTracker;

@@ -31,7 +31,7 @@ export async function lockAndLoadState(
   shutdown.add('state lock', async () => {
     // A lingering process outlives its lock, so make sure that no late callback writes the state.
     if (linger.isEnabled) await Promise.all([store.close(), members.close()]);
-    await linger.run(() => takeOver.release());
+    await linger.run(() => takeOver.releaseLock());
   });
   shutdown.add('state removal after reset', () => {
     // Failures are ignored here, because the `weave reset` command checks for remaining files after

@@ -66,7 +66,7 @@ async function run(first: LoadedConfig): Promise<void> {
     hasHungUp = true;
   };
   process.on('SIGHUP', () => hangUp());
-  log.info('starting', { version, options: first.given });
+  log.info('starting', { version, options: first.optionsForLog });
   // Check that this host can run a router before writing any files, so that a failed start leaves
   // nothing behind.
   const unmet = findUnmetRouterRequirement();
@@ -81,7 +81,7 @@ async function run(first: LoadedConfig): Promise<void> {
   let router: Router | null = null;
   const end = (code: number, why: string | null = null): void => {
     const exit = (): void => {
-      exitReason.ended(why);
+      exitReason.recordExit(why);
       process.exit(code);
     };
     setTimeout(exit, STOP_TIMEOUT_MS).unref();
@@ -90,26 +90,26 @@ async function run(first: LoadedConfig): Promise<void> {
   const failToStart = (error: unknown): void => {
     const text = describeStartFailure(error, first.config);
     log.error('failed to start the router', { code: errorCode(error), error: text });
-    exitReason.ended(text);
+    exitReason.recordExit(text);
     process.exit(1);
   };
   handleSignals(log, end, async () => await node?.waitForReplacement());
   try {
     checkStateFiles(first.config.dbPrefix, log);
-    exitReason.starting();
+    exitReason.recordStarting();
     const env = { clock: systemClock, random: systemRandom, log, health };
-    node = await prepareKubernetes(first.config, { env, processEnv: given.env });
+    node = await prepareKubernetes(first.config, { env, processEnv: originalArgsAndEnv.env });
     const read = node === null ? first : readWith(node.variables);
     const loaded = ensureNetworkPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);
     // Import the router lazily, so that --help and --check-config stay fast.
     const { Router } = await import('./router.js');
     const successor = new SuccessorProcess({
-      program: process.argv[1] ?? '',
-      given,
-      running: version,
+      programPath: process.argv[1] ?? '',
+      originalArgsAndEnv,
+      runningVersion: version,
       log,
-      installed: () => readPackageVersion(import.meta.url),
+      readInstalledVersion: () => readPackageVersion(import.meta.url),
     });
     let isHandingOver = false;
     const handOver = async (): Promise<void> => {
@@ -117,12 +117,12 @@ async function run(first: LoadedConfig): Promise<void> {
       log.info('stopping the router so that a new router process can take over');
       node?.handOver();
       // Clear the exit reason now, because the file belongs to the successor from here on.
-      exitReason.ended(null);
+      exitReason.recordExit(null);
       const exit = (): void => {
         // Report the new PID as late as possible. systemd cannot see the successor exit while it is
         // a child of this process, and would not restart the service.
-        const pid = successor.takesOver();
-        if (pid !== null) started.replacedBy(pid);
+        const pid = successor.handleTakeOver();
+        if (pid !== null) started.notifyReplacedBy(pid);
         process.exit(HANDED_OVER_EXIT_CODE);
       };
       const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
@@ -135,15 +135,15 @@ async function run(first: LoadedConfig): Promise<void> {
       await started.resume();
       isHandingOver = false;
       log.info('ready');
-      exitReason.running();
+      exitReason.recordRunning();
     };
     const started = new Router(loaded, {
       log,
       random: systemRandom,
       version,
-      processEnv: given.env,
+      processEnv: originalArgsAndEnv.env,
       kubernetes: node,
-      onEnd: (failure) => {
+      onExit: (failure) => {
         if (failure === null) log.info('stopping the router as requested through the control API');
         else
           log.error('stopping the router because an essential component has failed', {
@@ -159,11 +159,11 @@ async function run(first: LoadedConfig): Promise<void> {
     });
     router = started;
     const reload = new ConfigReloader(loaded, {
-      read: readConfig,
+      readConfig,
       log,
       health,
-      replace: () => successor.start(),
-      setLog: (changed) => {
+      startSuccessor: () => successor.start(),
+      applyLogOptions: (changed) => {
         log.target = createLog(changed);
       },
       router: started,
@@ -171,13 +171,13 @@ async function run(first: LoadedConfig): Promise<void> {
     hangUp = () => {
       logFile.reopen(log);
       if (isHandingOver) successor.requestReload();
-      else if (!successor.upgrade()) void reload.run();
+      else if (!successor.startIfUpgraded()) void reload.reload();
     };
     if (hasHungUp) hangUp();
     await started.start();
     log.info('ready');
-    exitReason.running();
-    reload.allow();
+    exitReason.recordRunning();
+    reload.enableReloads();
   } catch (error) {
     failToStart(error);
   }
@@ -209,12 +209,12 @@ async function findIdentity({ config }: LoadedConfig): Promise<RouterIdentityOut
   const { dbPrefix } = config;
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');
-  const { peerName } = new StateStore(config, { log: silentLogger, health }).peek();
+  const { peerName } = new StateStore(config, { log: silentLogger, health }).readFromDisk();
   const { name } = choosePeerName(
     {
-      option: config.name,
+      configuredName: config.name,
       bridgeMac: bridgeMac(config.bridge),
-      stored: readPendingJoin(dbPrefix)?.name ?? peerName,
+      storedName: readPendingJoin(dbPrefix)?.name ?? peerName,
       systemIds: readSystemIds(config.hostRoot),
     },
     systemRandom,
@@ -247,13 +247,13 @@ function bridgeMac(bridge: string): string | null {
 }
 
 const version = readPackageVersion(import.meta.url);
-const given = concealSecrets('weaver');
+const originalArgsAndEnv = concealSecrets('weaver');
 /** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
 let clusterVariables: UnredactedArgsAndEnv['env'] = {};
 const readConfig = (): StartupAction =>
   parseStartupAction({
-    ...given,
-    env: { ...given.env, ...clusterVariables },
+    ...originalArgsAndEnv,
+    env: { ...originalArgsAndEnv.env, ...clusterVariables },
     readFile: readLocalFile,
     hasMembership: hasStoredMembership,
     hostName: hostname(),
@@ -271,8 +271,8 @@ async function main(): Promise<void> {
       process.exitCode = request.code;
       // Save the configuration error on disk, so that `weave doctor` can explain why the router is
       // not running. `--check-config` is only a dry run, so its errors are not saved.
-      if (request.code !== 0 && !given.argv.includes('--check-config')) {
-        new ExitReasonRecorder(DEFAULT_DB_PREFIX).ended(request.stderr.trim());
+      if (request.code !== 0 && !originalArgsAndEnv.argv.includes('--check-config')) {
+        new ExitReasonRecorder(DEFAULT_DB_PREFIX).recordExit(request.stderr.trim());
       }
       return;
     case 'print-peer-name':

@@ -86,7 +86,7 @@ export class RouterInstance {
   /** The features created so far, in start order. */
   readonly #features: RouterFeature[] = [];
   #isReady = false;
-  #isReset = false;
+  #wasReset = false;
 
   constructor(context: RouterInstanceContext, deps: RouterInstanceDeps) {
     this.context = context;
@@ -99,28 +99,28 @@ export class RouterInstance {
    */
   async start(): Promise<RunningComponents> {
     const pluginSocket = await openManagedPluginSocket(this.context.config);
-    this.#use('Docker plugin socket', pluginSocket);
+    this.#addFeature('Docker plugin socket', pluginSocket);
     const takeOver = createRouterTakeOver(this, this.#deps.processEnv);
-    await lockAndLoadState(this.context, takeOver, () => this.#isReset);
+    await lockAndLoadState(this.context, takeOver, () => this.#wasReset);
     const { config, members, store } = this.context;
     if (!members.isEncrypted) assertNoSavedRules(store.state, formatResetCommand(config.dbPrefix));
     const { ipam, previousRange } = resolveAllocationRange(this.context.config, this.context);
     this.context = { ...this.context, config: { ...this.context.config, ipam } };
-    this.host = this.#use('firewall', await inspectHost(this.context));
+    this.host = this.#addFeature('firewall', await inspectHost(this.context));
 
     const forwarding = await this.#startForwarding(this.host, takeOver);
     const mesh = await this.#createMesh(forwarding);
-    await this.#connect(mesh);
+    await this.#connectToPeers(mesh);
     const parts = await this.#startServices(mesh, pluginSocket);
     await this.#startApi(parts);
     await this.#startBackgroundWork(parts, previousRange);
 
-    const service = this.#notifyServiceManager(parts);
-    const { peering } = parts.peers;
-    await peering.connected;
+    const systemdNotifier = this.#notifyServiceManager(parts);
+    const { connectionService } = parts.peers;
+    await connectionService.initialDialsStarted;
     this.#deps.checkIdentity();
     this.#startKubernetesNode(parts);
-    return { service, peering, flows: parts.dataPlane.flows };
+    return { systemdNotifier, connectionService, flowSampler: parts.dataPlane.flowSampler };
   }
 
   /** Stops all features. The bridge, the workloads and their addresses are left in place. */
@@ -133,7 +133,7 @@ export class RouterInstance {
    * Registers a feature as running, so that it is stopped on shutdown, and returns it. If `feature`
    * is null, which means that it is disabled, nothing is registered.
    */
-  #use<F extends RouterFeature | null>(name: string, feature: F): F {
+  #addFeature<F extends RouterFeature | null>(name: string, feature: F): F {
     if (feature === null) return feature;
     this.#features.push(feature);
     this.context.shutdown.add(name, () => feature.stop?.());
@@ -141,30 +141,34 @@ export class RouterInstance {
   }
 
   async #startForwarding(
-    found: HostFeature,
+    hostFeature: HostFeature,
     takeOver: RouterTakeOver,
   ): Promise<HostNetworkingComponents> {
     const { config, env, store } = this.context;
-    const { name, host, hostDeps } = found;
+    const { name: localPeer, host, hostDeps } = hostFeature;
     const rules = createRuleEnforcement(config, { env, store, host, hostDeps });
-    this.#use('rule enforcement', rules);
+    this.#addFeature('rule enforcement', rules);
     const preload = async (): Promise<void> => {
       await preloadWorkloadModules(config);
       await preloadDockerModules(config);
     };
-    const dataPlane = await loadDataPlane(this.context, { name, host, onEnd: this.#deps.onEnd });
-    this.#use('forwarding', dataPlane);
+    const dataPlane = await loadDataPlane(this.context, {
+      localPeer,
+      host,
+      onFatalError: this.#deps.onExit,
+    });
+    this.#addFeature('forwarding', dataPlane);
     if (takeOver.isPending) await preload();
     // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
     // router cannot linger. The kernel keeps forwarding without a router.
-    const oldRouter = await takeOver.finish({ linger: !dataPlane.mayUseKernel });
+    const oldRouter = await takeOver.finish({ linger: !dataPlane.mayUseKernelForwarding });
     store.load();
     const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
     await rules.start();
     // If no previous router has set up this host, a slow startup does not interrupt any traffic.
     if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
     if (oldRouter === null) await dataPlane.open();
-    return { found, rules, dataPlane, hasOldRules, oldRouter };
+    return { hostFeature, rules, dataPlane, hasOldRules, oldRouter };
   }
 
   /**
@@ -174,20 +178,21 @@ export class RouterInstance {
   async #createMesh(parts: HostNetworkingComponents): Promise<HostAndMeshComponents> {
     const { config, env, store, shutdown } = this.context;
     const { onIdentityChange, kubernetes } = this.#deps;
-    const { found, rules, dataPlane } = parts;
-    const { name, host, hostDeps } = found;
+    const { hostFeature, rules, dataPlane } = parts;
+    const { name, host, hostDeps } = hostFeature;
     const shared = { env, store, shutdown, name, host, hostDeps };
 
     setEd25519Backend(await loadEd25519Backend());
     const peers = createPeerManagementFeature(this.context, {
       ...shared,
+      localPeer: name,
       dataPlane,
       onIdentityChange,
     });
-    this.#use('peers', peers);
-    const { peering, members } = peers;
-    const { mesh } = peering;
-    const isSynced = (): boolean => peering.isInitialSyncDone();
+    this.#addFeature('peers', peers);
+    const { connectionService, members } = peers;
+    const { mesh } = connectionService;
+    const isSynced = (): boolean => connectionService.isInitialSyncDone();
 
     const multicast = createMulticastFeature(name, {
       env,
@@ -197,8 +202,8 @@ export class RouterInstance {
       listWorkloads: () => workloads.attachments.listWorkloads(),
       portSecurityReport: () => host.portSecurity.report(),
     });
-    this.#use('multicast groups', multicast);
-    const roundTrips = subscribeToPeerRtts(mesh, env);
+    this.#addFeature('multicast groups', multicast);
+    const rttExchange = subscribeToPeerRtts(mesh, env);
     const authority: PolicyAuthority | null = members && {
       members,
       assertAdmin: () => membership?.service.assertAdmin(),
@@ -210,22 +215,28 @@ export class RouterInstance {
         store.state.memberNicknames[formatPeerName(peer)] ||
         formatPeerName(peer),
     };
-    const lans = startLanGateway(config, { ...shared, mesh, authority, isSynced });
-    this.#use('LAN gateway', lans);
+    const lanGateway = startLanGateway(config, { ...shared, mesh, authority, isSynced });
+    this.#addFeature('LAN gateway', lanGateway);
     const exitNode = await startExitNodeFeature(config, {
       ...shared,
       mesh,
       authority,
-      enableForwarding: () => lans.check(),
-      setPeerLookup: (lookUp) => peering.unresolved.setPreferredLookup(lookUp),
+      enableForwarding: () => lanGateway.check(),
+      setPeerLookup: (lookUp) => connectionService.hostnameResolver.setPreferredLookup(lookUp),
     });
-    this.#use('exit node', exitNode);
+    this.#addFeature('exit node', exitNode);
 
     const sections = [cniStoreSection, dockerStateSection];
-    const workloads = await startWorkloads(config, { ...shared, peering, members, sections, lans });
-    this.#use('workloads', workloads);
+    const workloads = await startWorkloads(config, {
+      ...shared,
+      peering: connectionService,
+      members,
+      sections,
+      lans: lanGateway,
+    });
+    this.#addFeature('workloads', workloads);
     const { ipam, names, vms } = workloads;
-    if (peers.naming !== null) peers.naming.dns = names;
+    if (peers.hostNaming !== null) peers.hostNaming.dns = names;
 
     const kubernetesNodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
     const membership = startMembership(this.context, peers, {
@@ -234,11 +245,11 @@ export class RouterInstance {
       describeEndingNames: (hosts) => allow.describeRemoval(hosts),
       ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
     });
-    this.#use('membership', membership);
+    this.#addFeature('membership', membership);
 
     const nickname = (): string => mesh.topology.self.nickname;
     const identities = names && { names, workloads: workloads.workloads.registry, vms, nickname };
-    const { isGatewayFor, listOffers, listRouted } = lans;
+    const { isGatewayFor, listOffers, listRouted } = lanGateway;
     const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
     const allow = startAllowRulesFeature({
       ...shared,
@@ -249,23 +260,23 @@ export class RouterInstance {
       enforcement: rules,
       hasRemoteNames: isSynced,
     });
-    this.#use('allow rules', allow);
-    return { ...parts, peers, multicast, roundTrips, lans, exitNode, workloads, membership };
+    this.#addFeature('allow rules', allow);
+    return { ...parts, peers, multicast, rttExchange, lanGateway, exitNode, workloads, membership };
   }
 
-  async #connect(parts: HostAndMeshComponents): Promise<void> {
-    const { found, hasOldRules, oldRouter, dataPlane, workloads } = parts;
-    const { peering } = parts.peers;
+  async #connectToPeers(parts: HostAndMeshComponents): Promise<void> {
+    const { hostFeature, hasOldRules, oldRouter, dataPlane, workloads } = parts;
+    const { connectionService } = parts.peers;
     if (oldRouter !== null) {
       await oldRouter.stop();
       await dataPlane.open();
     }
-    await peering.start();
-    await peering.connect();
+    await connectionService.start();
+    await connectionService.connect();
     this.#deps.checkIdentity();
     await workloads.serving;
-    if (hasOldRules) await found.host.setUpRules();
-    peering.watchNetwork();
+    if (hasOldRules) await hostFeature.host.setUpRules();
+    connectionService.watchNetworkChanges();
   }
 
   async #startServices(
@@ -274,26 +285,26 @@ export class RouterInstance {
   ): Promise<AllRouterComponents> {
     const { config, env, store, version } = this.context;
     const { processEnv, kubernetes } = this.#deps;
-    const { found, dataPlane, peers, roundTrips, workloads } = parts;
+    const { hostFeature, dataPlane, peers, rttExchange, workloads } = parts;
     const { attachments, ipam, probes } = workloads;
-    const { host, hostDeps } = found;
+    const { host, hostDeps } = hostFeature;
     const shared = { env, store, version, processEnv, host, hostDeps };
 
     const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
       reporting.findEndpoint(name);
     const policies = await createNetworkPolicyFeature(config, { ...shared, findEndpoint });
     const cluster = await watchCluster(policies?.kinds ?? [], { ...shared, kubernetes });
-    this.#use('cluster watch', cluster);
-    if (cluster !== null) await this.#use('network policies', policies)?.start(cluster);
+    this.#addFeature('cluster watch', cluster);
+    if (cluster !== null) await this.#addFeature('network policies', policies)?.start(cluster);
 
     const families = () => kubernetes?.podFamilies ?? FAMILIES;
     const cni = createCniFeature(config, { ...shared, ...workloads, families, kubernetes });
-    this.#use('CNI service', cni);
+    this.#addFeature('CNI service', cni);
     const opened = pluginSocket?.socket ?? null;
     const docker = await createDockerFeature(config, { ...shared, ...workloads, opened });
-    this.#use('Docker', docker);
-    this.#use('pod network report', kubernetes?.podNetwork(cni) ?? null);
-    dataPlane.startSampling();
+    this.#addFeature('Docker', docker);
+    this.#addFeature('pod network report', kubernetes?.podNetwork(cni) ?? null);
+    dataPlane.startFlowSampling();
     workloads.watch(peers.routerInfo);
 
     const api = createRouterHttpApi(this.context);
@@ -301,35 +312,35 @@ export class RouterInstance {
     const isReady = (): boolean => this.#isReady;
     const sources = { features, dataPlane, peers, workloads, policies, api, isReady };
     const reporting = await startReporting(this.context, sources);
-    this.#use('reporting', reporting);
+    this.#addFeature('reporting', reporting);
 
     const { reporter } = reporting;
     const dashboard = createDashboard({
       ...shared,
-      mesh: peers.peering.mesh,
-      roundTrips,
+      mesh: peers.connectionService.mesh,
+      rttExchange,
       report: reporter.report,
-      probeReadiness: () => reporter.health.ready(),
+      probeReadiness: () => reporter.health.checkReadiness(),
       attachments: () => attachments.list(),
       takeEvents: () => [
         ...(parts.membership?.monitor.takeEvents() ?? []),
         ...features.flatMap((feature) => feature.takeEvents?.() ?? []),
       ],
     });
-    this.#use('dashboard', dashboard);
+    this.#addFeature('dashboard', dashboard);
 
     const { sleeve } = dataPlane;
     const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
     const assertAdmin = (): void => parts.membership?.service.assertAdmin();
-    const peerDeps = { sleeve, probes, ipam, localMacs, assertAdmin };
+    const peerDeps = { sleeve, arpProber: probes, ipam, localMacs, assertAdmin };
     const peerApi = createPeerApi(this.context, peers, peerDeps);
-    this.#use('peer commands', peerApi);
-    this.#use('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
+    this.#addFeature('peer commands', peerApi);
+    this.#addFeature('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
     return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
   }
 
   async #startApi(parts: AllRouterComponents): Promise<void> {
-    const { found, dataPlane, peers, multicast, workloads, cni, api } = parts;
+    const { hostFeature, dataPlane, peers, multicast, workloads, cni, api } = parts;
     await cni.start({
       expose: (addresses, options) => workloads.attachments.expose(addresses, options),
       ready: () => this.#isReady,
@@ -339,18 +350,19 @@ export class RouterInstance {
       stop: () => this.#requestStop(parts),
       handOver: (mayLinger) => {
         const { linger, config } = this.context;
-        if (mayLinger && dataPlane.kernel.transport === null) linger.enable(config.socketPath);
+        if (mayLinger && dataPlane.kernelForwarding.transport === null)
+          linger.enable(config.socketPath);
         this.#deps.onHandOver();
       },
     });
     await api.start([...lifecycle, ...this.#features.flatMap(({ routes = [] }) => routes)]);
 
-    peers.peering.storeRun();
-    dataPlane.storePassedTests();
-    found.watch((floodMulticastReason) =>
+    peers.connectionService.saveNameAndTargets();
+    dataPlane.savePassedSelfTests();
+    hostFeature.watch((floodMulticastReason) =>
       multicast.setReceiveAllGroups('workloads', floodMulticastReason),
     );
-    peers.peering.watchHost();
+    peers.connectionService.startHostChecks();
     this.#isReady = true;
   }
 
@@ -365,38 +377,38 @@ export class RouterInstance {
     workloads.finishStart({ docker, cni, rules });
   }
 
-  #notifyServiceManager({ found, dataPlane }: AllRouterComponents): SystemdNotifier {
+  #notifyServiceManager({ hostFeature, dataPlane }: AllRouterComponents): SystemdNotifier {
     const { env, shutdown } = this.context;
     const { processEnv } = this.#deps;
     const service = new SystemdNotifier(
       { socketPath: processEnv['NOTIFY_SOCKET'], watchdogMicros: processEnv['WATCHDOG_USEC'] },
-      { log: env.log, loopAgeMs: () => dataPlane.sleeve.loopAgeMs() },
+      { log: env.log, dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs() },
     );
-    service.ready(`peer ${formatPeerName(found.name)}`);
-    shutdown.add('service manager', () => service.stopping());
+    service.notifyReady(`peer ${formatPeerName(hostFeature.name)}`);
+    shutdown.add('service manager', () => service.notifyStopping());
     return service;
   }
 
   #startKubernetesNode(parts: AllRouterComponents): void {
     const { kubernetes } = this.#deps;
     if (kubernetes === null) return;
-    const { found, peers, workloads, membership, cni, reporting, peerApi } = parts;
+    const { hostFeature, peers, workloads, membership, cni, reporting, peerApi } = parts;
     const router = {
-      mesh: peers.peering.mesh,
+      mesh: peers.connectionService.mesh,
       peers: peerApi.commands,
-      members: membership?.forNode ?? null,
+      members: membership?.kubernetesOperations ?? null,
       attachments: workloads.attachments,
       names: workloads.names,
       reporter: reporting.reporter,
     };
     const { env } = this.context;
-    this.#use('node setup', kubernetes.start(router, { env, cni, name: found.name }));
+    this.#addFeature('node setup', kubernetes.start(router, { env, cni, name: hostFeature.name }));
   }
 
   /** Implements `weave stop`: asks the process to shut down. */
   #requestStop({ workloads }: AllRouterComponents): void {
     workloads.names?.hostResolver.withdraw();
-    this.#deps.onEnd(null);
+    this.#deps.onExit(null);
   }
 
   /**
@@ -404,10 +416,10 @@ export class RouterInstance {
    * workloads' interfaces. The state files are deleted later, when the router stops.
    */
   async #reset(parts: AllRouterComponents): Promise<ResetReply> {
-    const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
+    const { hostFeature, rules, dataPlane, peers, lanGateway, workloads, policies, docker } = parts;
     workloads.stopExposing();
     this.#isReady = false;
-    peers.peering.runner.leave();
+    peers.connectionService.runner.leave();
     // Remove the Docker integration first, while its containers can still be disconnected
     // cleanly.
     const problems = (await docker?.discard()) ?? [];
@@ -417,11 +429,11 @@ export class RouterInstance {
     await dataPlane.sleeve.close();
     await policies?.stop();
     await rules.stop();
-    await lans.stopChecks();
+    await lanGateway.stopChecks();
     await parts.exitNode.stop();
-    await found.host.tearDown();
+    await hostFeature.host.tearDown();
     await workloads.ipam?.stop();
-    this.#isReset = true;
+    this.#wasReset = true;
     return { dbPrefix: resolve(this.context.config.dbPrefix), problems };
   }
 }

@@ -29,14 +29,14 @@ export class Router {
    * which it does to change its identity or after a failed take-over.
    */
   #context: Omit<RouterInstanceContext, 'shutdown' | 'linger'>;
-  #run: RouterInstance;
+  #instance: RouterInstance;
   #isStopping = false;
   /** The reason why this router must restart with another identity, or null if there is none. */
   #identityChange: IdentityChange | null = null;
   /** The components that were running when the take-over began, or null if none has begun. */
-  #handedOver: RunningComponents | null = null;
+  #handedOverComponents: RunningComponents | null = null;
   /** The started components, or null until the router is ready. */
-  #running: RunningComponents | null = null;
+  #runningComponents: RunningComponents | null = null;
 
   constructor(loaded: LoadedConfig, deps: RouterDeps) {
     const { config, args, password, passwordFile, isMember } = loaded;
@@ -68,7 +68,7 @@ export class Router {
       store,
       members,
     };
-    this.#run = this.#makeRun();
+    this.#instance = this.#createInstance();
   }
 
   /**
@@ -78,13 +78,13 @@ export class Router {
    */
   async start(): Promise<void> {
     try {
-      const running = await this.#run.start();
+      const running = await this.#instance.start();
       this.#checkIdentity();
-      this.#running = running;
+      this.#runningComponents = running;
     } catch (error) {
       const change = this.#identityChange;
       if (change === null || this.#isStopping) {
-        await this.#run.stop();
+        await this.#instance.stop();
         throw error;
       }
       await this.#changeIdentity(change);
@@ -95,7 +95,7 @@ export class Router {
   /** Shuts down cleanly. The bridge, the workloads and their addresses are left in place. */
   stop(): Promise<void> {
     this.#isStopping = true;
-    return this.#run.stop();
+    return this.#instance.stop();
   }
 
   /**
@@ -103,11 +103,11 @@ export class Router {
    * died in the meantime, in which case the caller may call `resume`.
    */
   async handOver(): Promise<boolean> {
-    this.#handedOver = this.#running;
-    this.#running = null;
-    this.#handedOver?.service.restarting();
-    await this.#run.stop();
-    return this.#run.context.linger.isAbandoned && !this.#isStopping;
+    this.#handedOverComponents = this.#runningComponents;
+    this.#runningComponents = null;
+    this.#handedOverComponents?.systemdNotifier.notifyRestarting();
+    await this.#instance.stop();
+    return this.#instance.context.linger.isAbandoned && !this.#isStopping;
   }
 
   /**
@@ -119,7 +119,7 @@ export class Router {
     store.reopen();
     members.reopen();
     this.#updateConfig({ takeOver: false });
-    this.#run = this.#makeRun();
+    this.#instance = this.#createInstance();
     await this.start();
   }
 
@@ -129,7 +129,7 @@ export class Router {
    */
   async setPeers(peers: readonly string[]): Promise<void> {
     this.#updateConfig({ peers });
-    await this.#running?.peering.setPeers(peers);
+    await this.#runningComponents?.connectionService.setPeers(peers);
   }
 
   /** Applies the password of a reloaded configuration. Returns false if that needs a restart. */
@@ -140,23 +140,23 @@ export class Router {
   /** Enables or disables flow sampling. */
   sampleFlows(enabled: boolean): void {
     this.#updateConfig({ sampleFlows: enabled });
-    if (enabled) this.#running?.flows.start();
-    else this.#running?.flows.stop();
+    if (enabled) this.#runningComponents?.flowSampler.start();
+    else this.#runningComponents?.flowSampler.stop();
   }
 
   /**
    * Tells systemd that the process with this PID has replaced this one as the service's main
    * process.
    */
-  replacedBy(pid: number): void {
-    this.#handedOver?.service.replacedBy(pid);
+  notifyReplacedBy(pid: number): void {
+    this.#handedOverComponents?.systemdNotifier.notifyReplacedBy(pid);
   }
 
   /**
    * Tells systemd that a configuration reload has started (`isFinished` is false) or has finished.
    */
-  reloading(isFinished: boolean): void {
-    this.#running?.service.reloading(isFinished);
+  notifyReloading(isFinished: boolean): void {
+    this.#runningComponents?.systemdNotifier.notifyReloading(isFinished);
   }
 
   /** Changes the configuration of the instances that are created from now on. */
@@ -164,7 +164,7 @@ export class Router {
     this.#context = { ...this.#context, config: { ...this.#context.config, ...changes } };
   }
 
-  #makeRun(): RouterInstance {
+  #createInstance(): RouterInstance {
     const { log } = this.#deps;
     return new RouterInstance(
       { ...this.#context, shutdown: new ShutdownCoordinator(log), linger: new Linger(log) },
@@ -183,7 +183,7 @@ export class Router {
   #checkIdentity(): void {
     const change = this.#identityChange;
     if (change === null) return;
-    if (change.type === 'name-lost') throw createPeerNameConflictError(change.holder);
+    if (change.type === 'name-lost') throw createPeerNameConflictError(change.nameOwner);
     throw new WeaveError('key-replaced', 'this host must restart with a new host key');
   }
 
@@ -193,15 +193,15 @@ export class Router {
    */
   #handleIdentityChange(change: IdentityChange): void {
     this.#identityChange ??= change;
-    if (this.#running === null) return;
-    this.#running.service.restarting();
-    this.#running = null;
+    if (this.#runningComponents === null) return;
+    this.#runningComponents.systemdNotifier.notifyRestarting();
+    this.#runningComponents = null;
     const restart = async (): Promise<void> => {
       await this.#changeIdentity(change);
       await this.start();
     };
     restart().catch((error: unknown) => {
-      if (!this.#isStopping) this.#deps.onEnd(errorText(error));
+      if (!this.#isStopping) this.#deps.onExit(errorText(error));
     });
   }
 
@@ -210,21 +210,26 @@ export class Router {
    * `RouterInstance` that is ready to be started. Addresses are discarded only with the peer name.
    */
   async #changeIdentity(change: IdentityChange): Promise<void> {
-    await this.#run.stop();
+    await this.#instance.stop();
     const { config, store, env } = this.#context;
     const { dbPrefix } = config;
-    const { name: former = null, host = null } = this.#run.host ?? {};
+    const { name: previousName = null, host = null } = this.#instance.host ?? {};
     if (change.type === 'name-lost' || (change.type === 'joined' && change.isRenamed)) {
       for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
     }
     this.#identityChange = null;
     if (change.type === 'name-lost') {
-      const options = { dbPrefix, isOption: config.name !== null, former, holder: change.holder };
+      const options = {
+        dbPrefix,
+        isNameConfigured: config.name !== null,
+        previousName,
+        nameOwner: change.nameOwner,
+      };
       await replacePeerIdentity(options, { store, env });
     } else if (change.type === 'key-revoked') {
       env.log.warn('the host key has been revoked; restarting with a new key');
       discardHostKey(dbPrefix);
     }
-    this.#run = this.#makeRun();
+    this.#instance = this.#createInstance();
   }
 }

@@ -22,9 +22,9 @@ import type { LingeringRouter } from './upgrade/lingering-router.js';
  * configuration reloads.
  */
 export interface RunningComponents {
-  readonly service: SystemdNotifier;
-  readonly peering: PeerManagementFeature['peering'];
-  readonly flows: DataPlaneFeature['flows'];
+  readonly systemdNotifier: SystemdNotifier;
+  readonly connectionService: PeerManagementFeature['connectionService'];
+  readonly flowSampler: DataPlaneFeature['flowSampler'];
 }
 
 /**
@@ -33,7 +33,7 @@ export interface RunningComponents {
  * creates.
  */
 export interface HostNetworkingComponents {
-  readonly found: HostFeature;
+  readonly hostFeature: HostFeature;
   readonly rules: RuleEnforcement;
   readonly dataPlane: DataPlaneFeature;
   /**
@@ -52,8 +52,8 @@ export interface HostNetworkingComponents {
 export interface HostAndMeshComponents extends HostNetworkingComponents {
   readonly peers: PeerManagementFeature;
   readonly multicast: MulticastFeature;
-  readonly roundTrips: RttExchange;
-  readonly lans: LanGateway;
+  readonly rttExchange: RttExchange;
+  readonly lanGateway: LanGateway;
   readonly exitNode: ExitNodeFeature;
   readonly workloads: WorkloadsFeature;
   readonly membership: MembershipFeature | null;

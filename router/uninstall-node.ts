@@ -13,7 +13,7 @@ const log = createLogger(
   { level: 'info', format: 'text' },
   { clock: systemClock, write: writeToStandardError },
 );
-const readFile = () => ({ ok: false, missing: true, text: '' }) as const;
+const readFile = () => ({ ok: false, isMissing: true, text: '' }) as const;
 const { env } = process;
 const request = parseStartupAction({
   argv: ['--kubernetes'],

@@ -19,8 +19,8 @@ export function createSourceCheckoutContext(socket: string | null): CommandConte
     host: { ...createHostActions(), isTerminal: false },
     stdout: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
     redraw: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
-    note: (text) => console.error(withProgramPath(text, CLONE_PROGRAM_PATH)),
-    json: false,
+    printNote: (text) => console.error(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    isJsonOutput: false,
     env: process.env,
     socketOption: socket,
   };

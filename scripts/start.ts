@@ -28,11 +28,11 @@ const given = process.argv.slice(2);
 const args = removeOptionFromArgs('socket', given);
 const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
 /**
- * The CLI context for `npm start`. Setting `isInstalled` to false makes the printed join command
+ * The CLI context for `npm start`. Setting `isCliOnPath` to false makes the printed join command
  * use `npm start` rather than `weave`, even if the Weave Net package is also installed on this
  * host.
  */
-const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
+const context = { ...checkout, host: { ...checkout.host, isCliOnPath: false } };
 /**
  * A context that discards stdout. This hides the peer name and PID that `weave launch` prints,
  * because `npm start` prints a summary instead.
@@ -122,7 +122,8 @@ async function reportConnection(): Promise<void> {
   const { Targets: targets } = (await context.router.report()).Router;
   if (targets === null || targets.length === 0) return;
   const problem = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
-  if (problem !== null) context.note(`The router has not connected to any peer yet.\n${problem}`);
+  if (problem !== null)
+    context.printNote(`The router has not connected to any peer yet.\n${problem}`);
 }
 
 /**

@@ -39,7 +39,7 @@ function removeRemainingFiles(): void {
 async function purge(): Promise<number> {
   // An installed Weave Net package uses the same password file as this checkout. Keep the file in
   // that case, because the package's router would start unencrypted without it.
-  if (context.host.isInstalled) {
+  if (context.host.isCliOnPath) {
     console.log(
       'The password file and log file were kept, because another copy of Weave Net is installed on this host.',
     );

@@ -86,7 +86,7 @@ export interface WorkloadsDeps {
     readonly mesh: Mesh;
     readonly runner: Pick<MeshRunner, 'status'>;
     /** The configured peers whose host names have not been resolved yet. */
-    readonly unresolved: { readonly texts: readonly string[] };
+    readonly hostnameResolver: { readonly texts: readonly string[] };
     targetCount(): number;
   };
   readonly lans: NameServiceDeps['lans'];
@@ -351,7 +351,7 @@ function createHostAddress(
     mesh: () => {
       const { targets, peers, connections } = peering.runner.status();
       return {
-        targets: targets.length + peering.unresolved.texts.length,
+        targets: targets.length + peering.hostnameResolver.texts.length,
         hosts: peers.length,
         hasLegacyPeers: connections.some(({ isLegacy }) => isLegacy),
       };

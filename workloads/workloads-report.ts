@@ -40,11 +40,11 @@ export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
   const { ipam, dns, hosts, externalPorts = [] } = status;
   return {
     problems: [...(ipam?.problems ?? []), ...(status.vmProblems ?? [])],
-    legacy: {
+    legacySections: {
       IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
       DNS: dns === null ? undefined : buildDnsReport(dns),
     },
-    extras: {
+    extendedFields: {
       Dhcp: status.dhcp,
       ...(externalPorts.length > 0 && { ExternalPorts: externalPorts }),
       Dns: dns && buildExtendedDnsReport(dns),

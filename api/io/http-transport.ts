@@ -27,7 +27,7 @@ export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApi
     send: async (request) => {
       let worst: RequestFailureReason = 'refused';
       for (const endpoint of endpoints) {
-        if (endpoint.kind === 'tcp' && endpoint.isGuess && !isTcpListenerTrusted(endpoint.port))
+        if (endpoint.kind === 'tcp' && endpoint.isDefault && !isTcpListenerTrusted(endpoint.port))
           continue;
         let isConnected = false;
         const onConnect = (): void => {

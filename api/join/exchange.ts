@@ -156,9 +156,9 @@ export interface NetworkSecrets {
 export interface JoinTokenIssuer {
   readonly identity: JoinIdentity;
   /** Looks up a token by ID. Returns its secret, or the reason for rejecting it. */
-  readonly find: (id: Uint8Array) => Uint8Array | JoinRejectionCode;
+  readonly findTokenSecret: (id: Uint8Array) => Uint8Array | JoinRejectionCode;
   /** Admits or rejects a host. Each admission consumes one use of the token. */
-  readonly admit: (id: Uint8Array, host: JoiningHost) => NetworkSecrets | JoinRejectionCode;
+  readonly admitHost: (id: Uint8Array, host: JoiningHost) => NetworkSecrets | JoinRejectionCode;
 }
 
 /**
@@ -172,7 +172,7 @@ export class JoinExchange<T> {
   /** The outcome, or null while the exchange is in progress. */
   result: T | null = null;
   readonly #steps: Steps<T>;
-  #needed = 0;
+  #neededBytes = 0;
   /**
    * The received bytes that have not been processed yet. The buffer only grows until the next
    * message is complete, and a message is at most 64 KiB.
@@ -194,12 +194,12 @@ export class JoinExchange<T> {
   handleBytes(chunk: Uint8Array = new Uint8Array(0)): Uint8Array {
     this.#input = concatBytes(this.#input, chunk);
     const output: Uint8Array[] = [];
-    while (this.result === null && this.#input.length >= this.#needed) {
-      const { done, value } = this.#steps.next(this.#input.slice(0, this.#needed));
-      this.#input = this.#input.slice(this.#needed);
-      this.#needed = 0;
+    while (this.result === null && this.#input.length >= this.#neededBytes) {
+      const { done, value } = this.#steps.next(this.#input.slice(0, this.#neededBytes));
+      this.#input = this.#input.slice(this.#neededBytes);
+      this.#neededBytes = 0;
       if (done === true) this.result = value;
-      else if (typeof value === 'number') this.#needed = value;
+      else if (typeof value === 'number') this.#neededBytes = value;
       else output.push(value);
     }
     return concatBytes(...output);
@@ -216,13 +216,13 @@ export function* runJoinResponder(issuer: JoinTokenIssuer, random: Random): Step
     // A DecodeError means that the joining host knows the token's secret but sent an invalid public
     // key.
     const isInvalid = error instanceof DecodeError;
-    if (!isInvalid && !(error instanceof Refused)) throw error;
+    if (!isInvalid && !(error instanceof JoinRejectedError)) throw error;
     yield Uint8Array.of(isInvalid ? JoinRejectionCode.unknownToken : error.reason);
     return 'refused';
   }
 }
 
-class Refused extends Error {
+class JoinRejectedError extends Error {
   readonly reason: JoinRejectionCode;
 
   constructor(reason: JoinRejectionCode) {
@@ -236,22 +236,28 @@ class Refused extends Error {
  * it is null, which means that authentication failed.
  */
 function unlessRefused<T>(value: T | JoinRejectionCode | null): T {
-  if (value === null) throw new Refused(JoinRejectionCode.unknownToken);
-  if (typeof value === 'number') throw new Refused(value as JoinRejectionCode);
+  if (value === null) throw new JoinRejectedError(JoinRejectionCode.unknownToken);
+  if (typeof value === 'number') throw new JoinRejectedError(value as JoinRejectionCode);
   return value as T;
 }
 
 function* admitHost(issuer: JoinTokenIssuer, random: Random): Steps<JoinOutcome> {
   const [version] = (yield JOIN_GREETING.length + 1).subarray(JOIN_GREETING.length);
   yield JOIN_GREETING;
-  if (version !== VERSION) throw new Refused(JoinRejectionCode.version);
+  if (version !== VERSION) throw new JoinRejectedError(JoinRejectionCode.version);
   const id = yield TOKEN_ID_BYTES;
-  const noise = startNoise(issuer.identity, id, unlessRefused(issuer.find(id)), false, random);
+  const noise = startNoise(
+    issuer.identity,
+    id,
+    unlessRefused(issuer.findTokenSecret(id)),
+    false,
+    random,
+  );
   const hello = unlessRefused(readMessage(noise, yield* takeMessage()));
   const nickname = toDnsLabel(decodeUtf8(hello.subarray(0, MAX_NICKNAME_BYTES))) ?? '';
   yield concatBytes(STATUS_OK, frame(noise.write(encodeIdentity(issuer.identity))));
   const host = unlessRefused(readIdentity(noise, yield* takeMessage()));
-  const result = issuer.admit(id, { ...host, nickname });
+  const result = issuer.admitHost(id, { ...host, nickname });
   if (typeof result === 'number' && result in RETRYABLE_ERROR_CODES) {
     const status = Uint8Array.of(result);
     yield concatBytes(status, frame(noise.split().sealer.seal(status)));

@@ -183,7 +183,7 @@ async function checkRuleFile(text: string, context: CommandContext): Promise<num
   printResult(context, joinLines(lines), reply);
   const report = await context.router.report();
   const unmatched = formatUnmatched(explainUnmatchedRules(reply.unmatched, report));
-  for (const line of [...unmatched, ...enforcementGaps(report)]) context.note(line);
+  for (const line of [...unmatched, ...enforcementGaps(report)]) context.printNote(line);
   return isEqual ? EXIT_CODES.ok : EXIT_CODES.failed;
 }
 
@@ -196,7 +196,7 @@ async function applyRuleFile(
   if (!isConfirmed) {
     const preview = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'preview' });
     if (preview.count === 0 && preview.removed.length > 0) {
-      context.note('The file contains no rules, so all traffic will be allowed.');
+      context.printNote('The file contains no rules, so all traffic will be allowed.');
       await requireConsent(`Remove ${countRules(preview.removed.length)}?`, context);
     }
     await confirmRestriction(preview, context);
@@ -235,7 +235,7 @@ export async function warnIfUnconfirmed(
   if (assessHostHealth(report).length < 2) return;
   const { count } = await context.router.call(AllowRuleEndpoints.confirmations, {});
   if (count > 0) return;
-  context.note(
+  context.printNote(
     "Warning: no other host has confirmed this change. It will spread when one connects, but is lost if this host's disk fails or the password is rotated elsewhere first.",
   );
 }
@@ -266,10 +266,10 @@ async function confirmRestriction(
   );
   if (risky.length === 0) return;
   const names = risky.map(({ name }) => name).join(', ');
-  context.note(
+  context.printNote(
     `This will block all overlay traffic to ${names} that is not allowed by a rule, including existing connections.`,
   );
-  for (const line of listed('Currently connected', deniedConnections)) context.note(line);
+  for (const line of listed('Currently connected', deniedConnections)) context.printNote(line);
   await requireConsent(`Restrict access to ${names}?`, context);
 }
 
@@ -301,6 +301,6 @@ async function listRules(context: CommandContext): Promise<void> {
     ...indented(refused.map(formatDeniedTraffic)),
   ];
   if (!report.Router.Encryption)
-    context.note('Access rules need a network password, and this network has none.');
+    context.printNote('Access rules need a network password, and this network has none.');
   printResult(context, joinLines(lines), { rules, origins, unmatched, unenforced, refused });
 }

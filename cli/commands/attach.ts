@@ -94,7 +94,7 @@ export const attach = defineCommand({
     });
     const { addresses, error } = await awaitAddressAllocation(context, request);
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    if (error !== undefined) context.note(`Note: ${error}`);
+    if (error !== undefined) context.printNote(`Note: ${error}`);
     const own = rewrites ? addresses.map(addressFromCidr) : [];
     hosts?.editContent((text) =>
       addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses: own, extraLines: others }),
@@ -121,7 +121,7 @@ async function findHosts(
   target: string,
   { host, env }: CommandContext,
 ): Promise<ContainerHostsFile> {
-  const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
+  const hosts = await host.findContainerHostsFile(target, env['DOCKER_HOST']);
   if (hosts !== null) return hosts;
   throw new CliCommandError(
     EXIT_CODES.badInput,
@@ -134,16 +134,16 @@ async function findHosts(
 async function cleanHosts(
   target: string,
   cidrs: readonly string[],
-  { host, env, note }: CommandContext,
+  { host, env, printNote }: CommandContext,
 ): Promise<void> {
   try {
-    const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
+    const hosts = await host.findContainerHostsFile(target, env['DOCKER_HOST']);
     const addresses = cidrs.map(addressFromCidr);
     hosts?.editContent((text) =>
       removeHostsFileEntries(text, { hostnames: hosts.hostnames, addresses }),
     );
   } catch (error) {
-    note(
+    printNote(
       `Warning: failed to remove the addresses from /etc/hosts in ${target}: ${errorText(error)}`,
     );
   }

@@ -22,14 +22,14 @@ export const bugreport = defineCommand({
   async handler({ context, file = null }) {
     const { host } = context;
     if (!host.isRoot)
-      context.note(
+      context.printNote(
         'Some information is only available to root. Run this command as root for a complete report.',
       );
-    const all = [...(await collectRouterSections(context)), ...host.collect()];
+    const all = [...(await collectRouterSections(context)), ...host.collectDiagnostics()];
     const text = all.map(([title, content]) => `===== ${title}\n${content.trimEnd()}\n\n`).join('');
     if (file === '-') context.stdout(text);
     else {
-      const path = host.saveReport(text, file);
+      const path = host.saveBugReport(text, file);
       const note =
         `Written to ${path}. ` +
         'It contains no passwords, tokens or keys, but it does include host and workload names and addresses. ' +
@@ -72,13 +72,13 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
       const stdout = (more: string): void => {
         text += more;
       };
-      await runDoctor(null, { ...context, host, json: false, stdout });
+      await runDoctor(null, { ...context, host, isJsonOutput: false, stdout });
       return text;
     }),
-    await part('weave status', () => router.statusPage(null)),
+    await part('weave status', () => router.statusView(null)),
   ];
   for (const view of REPORT_FIELD_BY_STATUS_VIEW.keys()) {
-    sections.push(await part(`weave status ${view}`, () => router.statusPage(view)));
+    sections.push(await part(`weave status ${view}`, () => router.statusView(view)));
   }
   return [
     ...sections,

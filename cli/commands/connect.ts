@@ -33,7 +33,9 @@ export const forget = defineCommand({
   async handler({ context, PEER: peers }) {
     const unknown = await context.router.forget(peers);
     if (unknown !== '') {
-      context.note(`Note: ${unknown.trimEnd()}; 'weave status targets' lists the names to use`);
+      context.printNote(
+        `Note: ${unknown.trimEnd()}; 'weave status targets' lists the names to use`,
+      );
     }
     printResult(context, '', { forget: peers });
   },

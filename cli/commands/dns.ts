@@ -150,7 +150,7 @@ export const dnsAdd = defineCommand({
     const recordArgs = readRecordArgs(args);
     const records = await buildRecords(recordArgs, context);
     const checkAlive = recordArgs.container !== null && recordArgs.record === null;
-    for (const record of records) await context.router.addName(record, { checkAlive });
+    for (const record of records) await context.router.addDnsRecord(record, { checkAlive });
     printResult(context, '', { ...recordArgs, changed: records.length });
   },
 });
@@ -163,7 +163,7 @@ export const dnsRemove = defineCommand({
     const { context } = args;
     const recordArgs = readRecordArgs(args);
     const records = await buildRecords(recordArgs, context);
-    for (const record of records) await context.router.removeName(record);
+    for (const record of records) await context.router.removeDnsRecord(record);
     printResult(context, '', { ...recordArgs, changed: records.length });
   },
 });
@@ -175,7 +175,7 @@ export const dnsLookup = defineCommand({
   async handler({ context, NAME: name }) {
     parseHostName(name);
     const server = await context.router.dnsAddressAndPort();
-    const addresses = await context.host.lookUp(name, server);
+    const addresses = await context.host.queryDnsServer(name, server);
     printResult(context, addresses.map((address) => `${address}\n`).join(''), { name, addresses });
   },
 });

@@ -39,7 +39,7 @@ export const env = defineCommand({
     }
     const address = await proxyAddress(context);
     if (address === null) {
-      context.note(NO_PROXY);
+      context.printNote(NO_PROXY);
       return;
     }
     const previousDockerHost = now === address && before !== undefined ? before : now;
@@ -64,7 +64,7 @@ export const dockerBridgeIp = defineCommand({
   describe: "print this host's address on the Docker bridge",
   async handler({ context }) {
     const name = context.env['DOCKER_BRIDGE']?.split(',', 1)[0] || 'docker0';
-    const address = context.host.addressOn(name);
+    const address = context.host.interfaceAddress(name);
     if (address === null) {
       throw new CliCommandError(
         EXIT_CODES.failed,

@@ -62,7 +62,7 @@ export const expose = defineCommand({
 async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
   const address = cidr.split('/')[0] as string;
   const record = { container: 'weave:expose', name, data: { address } };
-  await context.router.addName(record, { checkAlive: false });
+  await context.router.addDnsRecord(record, { checkAlive: false });
 }
 
 export const hide = defineCommand({
@@ -74,6 +74,6 @@ export const hide = defineCommand({
       addresses: requested,
     });
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    if (error !== undefined) context.note(`Note: ${error}`);
+    if (error !== undefined) context.printNote(`Note: ${error}`);
   },
 });

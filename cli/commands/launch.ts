@@ -112,14 +112,15 @@ export const launch = defineCommand({
     });
     if (report === null) return;
     if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(report.Router.Port, context);
-    if (!context.host.isTerminal || context.json) return;
+    if (!context.host.isTerminal || context.isJsonOutput) return;
     const { Targets: targets } = report.Router;
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) await showJoinLine(context);
-    else context.note(`The router is running, but has not connected to any peer yet.\n${fault}`);
+    else
+      context.printNote(`The router is running, but has not connected to any peer yet.\n${fault}`);
     const thisHost = await waitAndDescribeOverlayAddress(context);
-    if (thisHost !== null) context.note(thisHost);
+    if (thisHost !== null) context.printNote(thisHost);
   },
 });
 
@@ -127,7 +128,7 @@ async function showJoinLine(context: CommandContext): Promise<void> {
   try {
     const issued = await requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: true }, context);
     const command = `    ${formatJoinCommand(issued, context)}\n`;
-    context.note(
+    context.printNote(
       issued.role === null
         ? `To add another host to this network, run this command on it as root within an hour:\n\n${command}`
         : `To add a second admin, which can control the network like this host, run this command on it as root within an hour:\n\n${command}\nFor hosts that you trust less, run 'weave join-token'.`,
@@ -137,7 +138,7 @@ async function showJoinLine(context: CommandContext): Promise<void> {
     if (!(error instanceof ApiResponseError)) throw error;
     // Only admins issue tokens, so there is nothing to show on a worker.
     if (error.status === NOT_ADMIN_STATUS) return;
-    context.note(`Failed to create a join token: ${error.message}`);
+    context.printNote(`Failed to create a join token: ${error.message}`);
   }
 }
 
@@ -158,8 +159,8 @@ export async function launchRouter(
     await assertRouterNotRunning(context, 'Weave Net is already running');
   }
   if (!isCheckOnly) checkHostRequirements(context);
-  const check = host.checkOptions(request);
-  if (check.stderr !== '') context.note(check.stderr.trimEnd());
+  const check = host.checkLaunchOptions(request);
+  if (check.stderr !== '') context.printNote(check.stderr.trimEnd());
   if (check.exitCode !== 0 || isCheckOnly) return check.exitCode;
   const router = await launchAndWait(request, context);
   await connectGivenPeers(check.stdout.match(/(?<=^peer: ).+/gm) ?? [], context);
@@ -185,17 +186,17 @@ async function connectGivenPeers(peers: readonly string[], context: CommandConte
   } catch (error) {
     // The router is running, so a hostname that does not resolve is not fatal.
     if (!(error instanceof ApiResponseError)) throw error;
-    context.note(`Warning: the previous list of peers was not replaced: ${error.message}`);
+    context.printNote(`Warning: the previous list of peers was not replaced: ${error.message}`);
   }
 }
 
 async function launchAndWait(request: LaunchRequest, context: CommandContext) {
   const { host } = context;
   const launched = host.launch(request);
-  for (const text of launched.notes ?? []) context.note(text);
+  for (const text of launched.notes ?? []) context.printNote(text);
   const deadlineMs = host.nowMs() + START_TIMEOUT_MS;
   for (;;) {
-    const exited = launched.exited();
+    const exited = launched.logIfExited();
     if (exited !== null) {
       const log = exited.log === '' ? '' : `\n${exited.log.trimEnd()}`;
       throw new CliCommandError(
@@ -232,12 +233,12 @@ export function parseLaunchRequest(
   const hasFile = args.some((arg) => /^--?password-file(=|$)/.test(arg));
   let password = given === '' || hasFile ? null : given;
   let logFile = DEFAULT_LOG_PATH;
-  let isPermanent = true;
+  let startsAtBoot = true;
   for (let i = 0; i < args.length; i++) {
     const arg = args[i] as string;
     const match = /^--?(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
     if (arg === '--no-restart') {
-      isPermanent = false;
+      startsAtBoot = false;
     } else if (match === null) {
       // Convert `-port`, `-tls` and similar to the two-dash form. Weave Net 2 accepted both forms.
       options.push(arg.replace(/^-(?=(port|tls|tlsverify|no-detect-tls)(=|$))/, '--'));
@@ -253,8 +254,8 @@ export function parseLaunchRequest(
     }
   }
   if (context.socketOption !== null) options.unshift(`--socket=${context.socketOption}`);
-  if (password !== '') return { options, password, logFile, isPermanent };
+  if (password !== '') return { options, password, logFile, startsAtBoot };
   // The user asked for an empty password. Pass it as `--password=`, because an empty WEAVE_PASSWORD
   // variable would not override a password in the config file.
-  return { options: ['--password=', ...options], password: null, logFile, isPermanent };
+  return { options: ['--password=', ...options], password: null, logFile, startsAtBoot };
 }

@@ -87,7 +87,7 @@ export const rename = defineCommand({
     const reply = await context.router.call(RENAME_HOST_ENDPOINT, { peer, name, force });
     printResult(context, `${peer} is now named ${name}.\n`, reply);
     if (reply.formerNameInRules !== null) {
-      context.note(
+      context.printNote(
         `The rules for ${reply.formerNameInRules} still protect this host, but no longer let it reach others. Add rules for ${name} with 'weave allow', then remove the old ones.`,
       );
     }
@@ -203,11 +203,11 @@ async function changeMembers(
   isConfirmed: boolean,
   context: CommandContext,
 ): Promise<void> {
-  const { router, note } = context;
+  const { router, printNote } = context;
   let reply = await router.call(CHANGE_MEMBERS_ENDPOINT, { ...request, dryRun: true });
   // The router returns a second preview if a worker has become an admin since the first one.
   while (!reply.isApplied) {
-    for (const line of formatChangePreview(reply)) note(line);
+    for (const line of formatChangePreview(reply)) printNote(line);
     if (!isConfirmed) await confirm(reply, context);
     reply = await router.call(CHANGE_MEMBERS_ENDPOINT, { ...request, previewId: reply.previewId });
   }

@@ -26,7 +26,11 @@ export const npc = defineCommand({
 });
 
 /** Prints the network policy status, as text or as JSON. */
-export async function printPolicyStatus({ router, json, stdout }: CommandContext): Promise<void> {
-  if (json) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
+export async function printPolicyStatus({
+  router,
+  isJsonOutput,
+  stdout,
+}: CommandContext): Promise<void> {
+  if (isJsonOutput) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
   else stdout(await router.policyStatus());
 }

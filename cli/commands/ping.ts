@@ -87,13 +87,13 @@ export const ping = defineCommand({
     const run = new PingSession(context, report, target);
     setExitCode(
       await (sweep
-        ? run.sweep()
-        : run.series(Math.round(count), 1000 * interval, Math.round(size))),
+        ? run.sweepPacketSizes()
+        : run.pingRepeatedly(Math.round(count), 1000 * interval, Math.round(size))),
     );
   },
 });
 
-interface SweepResult {
+interface SizeProbeResult {
   readonly bytes: number;
   readonly answers: number;
 }
@@ -109,22 +109,22 @@ class PingSession {
     this.#target = target;
   }
 
-  async series(count: number, intervalMs: number, bytes: number): Promise<number> {
-    const { host, router, json, stdout } = this.#context;
+  async pingRepeatedly(count: number, intervalMs: number, bytes: number): Promise<number> {
+    const { host, router, isJsonOutput, stdout } = this.#context;
     const { address, label } = this.#target;
     let { peer } = this.#target;
     const probe: PingTarget =
       address === null ? { peer: this.#nextHop(peer), packetBytes: bytes } : { address };
     const times: (number | null)[] = [];
-    if (!json && peer !== null) stdout(`${this.#describeLocation(peer)}\n`);
+    if (!isJsonOutput && peer !== null) stdout(`${this.#describeLocation(peer)}\n`);
     for (let index = 0; index < count; index++) {
       if (index > 0) await host.sleep(intervalMs);
       const reply = await router.call(PING_ENDPOINT, buildPingQuery(probe));
       times.push(reply.milliseconds);
-      if (!json && peer === null && reply.peer !== null)
+      if (!isJsonOutput && peer === null && reply.peer !== null)
         stdout(`${this.#describeLocation(reply.peer)}\n`);
       peer ??= reply.peer;
-      if (!json) stdout(`${formatReply(reply.milliseconds)}\n`);
+      if (!isJsonOutput) stdout(`${formatReply(reply.milliseconds)}\n`);
     }
     const answered = times.filter((ms) => ms !== null).sort((a, b) => a - b);
     const lossPercent = Math.round((1000 * (count - answered.length)) / count) / 10;
@@ -141,7 +141,8 @@ class PingSession {
       most: answered.at(-1) ?? null,
     };
     const way = peer === null ? null : getLinkDetails(peer, this.#report);
-    if (json) stdout(`${JSON.stringify({ ...summary, way, milliseconds: times, advice })}\n`);
+    if (isJsonOutput)
+      stdout(`${JSON.stringify({ ...summary, way, milliseconds: times, advice })}\n`);
     else {
       const { least, median, most } = summary;
       const statistics = least === null ? '' : `; min ${least}, median ${median}, max ${most} ms`;
@@ -152,8 +153,8 @@ class PingSession {
   }
 
   /** Sends probes of several sizes to the next hop, to detect path MTU problems. */
-  async sweep(): Promise<number> {
-    const { host, router, json, stdout } = this.#context;
+  async sweepPacketSizes(): Promise<number> {
+    const { host, router, isJsonOutput, stdout } = this.#context;
     const { address } = this.#target;
     let { peer } = this.#target;
     if (peer === null && address !== null)
@@ -169,23 +170,24 @@ class PingSession {
       ...SWEEP_BYTES,
       ...[mtu, workloadMtu].filter((bytes) => bytes > 0 && bytes < MAX_PING_BYTES),
     ]);
-    if (!json) stdout(`${this.#describeLocation(peer)}\n`);
+    if (!isJsonOutput) stdout(`${this.#describeLocation(peer)}\n`);
     const results = await Promise.all([...sizes].map((bytes) => this.#probeSize(neighbour, bytes)));
-    const largest = await this.#findLargest(neighbour, results, mtu);
+    const largest = await this.#findLargestWorkingSize(neighbour, results, mtu);
     if (largest !== null) results.push(largest);
     results.sort((a, b) => a.bytes - b.bytes);
     for (const { bytes, answers } of results) {
-      if (!json) stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
+      if (!isJsonOutput)
+        stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
     }
     const isPodNetwork = this.#report.WeaveNet?.PodNetwork != null;
     const verdict = summariseSweep(results, mtu, workloadMtu, isPodNetwork);
-    if (json) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
+    if (isJsonOutput) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
     else stdout(`${verdict}\n`);
     return results.some(({ answers }) => answers > 0) ? EXIT_CODES.ok : EXIT_CODES.failed;
   }
 
   /** Sends a series of probes of one size. Gives up if the first two are both lost. */
-  async #probeSize(peer: string, bytes: number): Promise<SweepResult> {
+  async #probeSize(peer: string, bytes: number): Promise<SizeProbeResult> {
     const { host, router } = this.#context;
     let answers = 0;
     for (let index = 0; index < SWEEP_COUNT && (index < 2 || answers > 0); index++) {
@@ -200,11 +202,11 @@ class PingSession {
    * Searches between the largest size that got through and the next size that was lost. Returns
    * null if nothing in between gets through, or if the router already knows the limit.
    */
-  async #findLargest(
+  async #findLargestWorkingSize(
     peer: string,
-    known: readonly SweepResult[],
+    known: readonly SizeProbeResult[],
     mtu: number,
-  ): Promise<SweepResult | null> {
+  ): Promise<SizeProbeResult | null> {
     const results = [...known];
     for (;;) {
       const low = largestPassed(results);
@@ -213,7 +215,7 @@ class PingSession {
         return results.slice(known.length).find(({ bytes }) => bytes === low) ?? null;
       }
       const step = Math.ceil((high - low) / SEARCH_WIDTH);
-      const probes: Promise<SweepResult>[] = [];
+      const probes: Promise<SizeProbeResult>[] = [];
       for (let bytes = low + step; bytes < high; bytes += step) {
         probes.push(this.#probeSize(peer, bytes));
       }
@@ -319,12 +321,12 @@ const formatSweepResult = (answers: number): string =>
       ? 'lost'
       : `${SWEEP_COUNT - answers} of ${SWEEP_COUNT} lost`;
 
-const largestPassed = (results: readonly SweepResult[]): number =>
+const largestPassed = (results: readonly SizeProbeResult[]): number =>
   Math.max(0, ...results.filter(({ answers }) => answers > 0).map(({ bytes }) => bytes));
 
 /** @param mtu The path MTU that the router has measured, or 0 if it is unknown. */
 function summariseSweep(
-  results: readonly SweepResult[],
+  results: readonly SizeProbeResult[],
   mtu: number,
   workloadMtu: number,
   isPodNetwork: boolean,

@@ -7,7 +7,7 @@ export const setup = defineCommand({
   aliases: ['setup-cni'],
   describe: "install the CNI plugin for this host's container runtimes",
   async handler({ context }) {
-    const { host, env, note } = context;
+    const { host, env, printNote } = context;
     if (!host.isRoot) {
       throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
@@ -21,7 +21,7 @@ export const setup = defineCommand({
     }
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;
     const notes = host.installCniPlugin(pluginDir, { hairpin });
-    for (const text of notes) note(text);
+    for (const text of notes) printNote(text);
     printResult(context, '', { notes });
   },
 });

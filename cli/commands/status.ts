@@ -86,15 +86,15 @@ async function printStatus(
   isFull: boolean,
   context: CommandContext,
 ): Promise<void> {
-  const { router, host, json, stdout } = context;
+  const { router, host, isJsonOutput, stdout } = context;
   await failIfRouterUnreachable(checkLiveness(context));
-  if (json) {
+  if (isJsonOutput) {
     stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
     return;
   }
   // Always fetch the plain-text status, even when the health summary will be printed instead.
   // This request determines the exit code, which must not depend on whether stdout is a terminal.
-  const body = await failIfRouterUnreachable(router.statusPage(view));
+  const body = await failIfRouterUnreachable(router.statusView(view));
   const text = view === null ? `\n${body}\n` : body;
   if (host.terminalRows() === null) {
     stdout(text);
@@ -109,7 +109,7 @@ async function printStatus(
  * null.
  */
 async function fetchSummary(context: CommandContext): Promise<string | null> {
-  const { router, note } = context;
+  const { router, printNote } = context;
   try {
     const [overview, report] = await Promise.all([
       router.call(OverviewEndpoints.overview, {}),
@@ -119,7 +119,7 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
   } catch (error) {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;
-    note(`UNKNOWN: No health summary (${escapeUnprintable(failure.message)})`);
+    printNote(`UNKNOWN: No health summary (${escapeUnprintable(failure.message)})`);
     return null;
   }
 }
@@ -134,7 +134,7 @@ async function fetchViewAsJson(view: string | null, router: RouterClient): Promi
   // Request the plain-text status first, because that request throws if the feature is disabled.
   // The JSON response alone is ambiguous: it is `null` both for a disabled feature and for an empty
   // list.
-  await router.statusPage(view);
+  await router.statusView(view);
   const text = await part(REPORT_FIELD_BY_STATUS_VIEW.get(view) as string);
   if (text === 'null') return '[]';
   if (view !== 'connections') return text;

@@ -21,7 +21,7 @@ export const stop = defineCommand({
   async handler({ context }) {
     const router = await findRunningRouter(context);
     if (router === null) {
-      context.note('Weave is not running (ignore on Kubernetes).');
+      context.printNote('Weave is not running (ignore on Kubernetes).');
     } else {
       await warnAboutContainers(context);
       await stopRouter(router, context);
@@ -48,9 +48,9 @@ export const reset = defineCommand({
       await stopRouter(router, context);
       // The router deletes its state files just before it exits, and at that point it cannot report
       // errors. Repeat the deletion here, so that the user sees any failure.
-      problems.push(...context.host.removeFiles(dbPrefix));
+      problems.push(...context.host.removeStateFiles(dbPrefix));
       if (isCutOff) {
-        context.note(
+        context.printNote(
           'Warning: no other host could be notified that this host has left. ' +
             `To free its addresses, run 'weave rmpeer ${router.name}' on an admin, five minutes after this host was last seen.`,
         );
@@ -71,7 +71,7 @@ export const reset = defineCommand({
             "Use 'weave reset --force' to clean up this host anyway.",
         );
       }
-      problems.push(...context.host.cleanUp());
+      problems.push(...context.host.removeLeftovers());
     }
     let password: string | null = null;
     try {
@@ -79,9 +79,11 @@ export const reset = defineCommand({
     } catch (error) {
       problems.push(errorText(error));
     }
-    for (const problem of problems) context.note(`Warning: ${problem}`);
+    for (const problem of problems) context.printNote(`Warning: ${problem}`);
     if (password !== null) {
-      context.note(`The network password file ${password} was kept for the next 'weave launch'.`);
+      context.printNote(
+        `The network password file ${password} was kept for the next 'weave launch'.`,
+      );
     }
     if (problems.length > 0) {
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
@@ -99,7 +101,7 @@ async function warnAboutContainers(context: CommandContext): Promise<void> {
   const containers = (await context.router.report()).WeaveNet?.Docker?.Containers ?? [];
   if (containers.length === 0) return;
   const are = containers.length === 1 ? 'is' : 'are';
-  context.note(
+  context.printNote(
     `Warning: ${containers.join(', ')} ${are} attached to a Weave Net Docker network. ` +
       'Until the router is running again, containers on Weave Net networks cannot start and will be slow to stop.',
   );
@@ -113,19 +115,21 @@ async function warnAboutContainers(context: CommandContext): Promise<void> {
 async function stopRouter(router: RunningRouter, context: CommandContext): Promise<void> {
   const { router: client, host } = context;
   await client.stop();
-  if (!host.isRouter(router.pid)) {
-    if (host.isAlive(router.pid)) {
-      context.note(`Warning: process ${router.pid} is not a Weave router, so it was not stopped`);
+  if (!host.isRouterProcess(router.pid)) {
+    if (host.isProcessAlive(router.pid)) {
+      context.printNote(
+        `Warning: process ${router.pid} is not a Weave router, so it was not stopped`,
+      );
     }
     return;
   }
   const deadlineMs = host.nowMs() + STOP_TIMEOUT_MS;
-  while (host.isAlive(router.pid)) {
+  while (host.isProcessAlive(router.pid)) {
     if (host.nowMs() > deadlineMs) {
-      context.note(
+      context.printNote(
         `Warning: the router (process ${router.pid}) did not stop in time and was killed`,
       );
-      host.kill(router.pid);
+      host.killProcess(router.pid);
       return;
     }
     await host.sleep(POLL_MS);

@@ -53,9 +53,9 @@ export const top = defineCommand({
         ),
       ),
   async handler({ context, interval: seconds = DEFAULT_SECONDS, count: limit }) {
-    const { router, host, json, stdout, redraw } = context;
+    const { router, host, isJsonOutput, stdout, redraw } = context;
     const rows = host.terminalRows();
-    const isLive = rows !== null && !json;
+    const isLive = rows !== null && !isJsonOutput;
     const count = limit ?? (isLive ? Number.POSITIVE_INFINITY : 1);
     let before = await router.call(OverviewEndpoints.overview, {});
     let beforeMs = host.nowMs();
@@ -66,7 +66,7 @@ export const top = defineCommand({
       const now = await router.call(OverviewEndpoints.overview, {});
       const nowMs = host.nowMs();
       const view = compare(before, now, (nowMs - beforeMs) / 1000);
-      if (json) stdout(`${JSON.stringify(view)}\n`);
+      if (isJsonOutput) stdout(`${JSON.stringify(view)}\n`);
       else if (isLive) redraw(render(now, view, rows));
       else stdout(render(now, view, Number.POSITIVE_INFINITY));
       before = now;
@@ -131,9 +131,9 @@ function render({ hosts: [self], problems }: NetworkOverview, view: TopView, row
   ].join('');
 }
 
-function hostCells({ nickname, address, state, problem: fault, path, rates }: TopHost): string[] {
+function hostCells({ nickname, address, state, problem, path, rates }: TopHost): string[] {
   const first = [nickname, address ?? '-'];
-  if (path === null) return [...first, fault || HOST_STATE_LABELS[state]];
+  if (path === null) return [...first, problem || HOST_STATE_LABELS[state]];
   const { milliseconds: ms, lossPercent: loss } = path;
   return [
     ...[...first, HOST_STATE_LABELS[state]],

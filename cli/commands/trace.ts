@@ -182,13 +182,13 @@ async function probeFirewall(
   }
 }
 
-interface Policies {
+interface PolicyVerdict {
   /** Whether the connection is allowed, or null if this host cannot determine that. */
   readonly allowed: boolean | null;
   readonly lines: readonly string[];
 }
 
-const notChecked = (reason: string): Policies => ({
+const notChecked = (reason: string): PolicyVerdict => ({
   allowed: null,
   lines: [`not checked, because ${reason}`],
 });
@@ -203,7 +203,7 @@ async function explainPolicies(
   port: string,
   report: RouterStatusReport,
   { router }: CommandContext,
-): Promise<Policies> {
+): Promise<PolicyVerdict> {
   const from = source.address ?? source.peer ?? '';
   const to = destination.address ?? destination.peer ?? '';
   const hasRules = report.WeaveNet?.Rules !== undefined;

@@ -214,8 +214,8 @@ async function probeFirewall(
   });
   const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
   // A blocked connection is no problem if other hosts relay the traffic.
-  const affected = assessHostHealth(report).flatMap(({ problem, connection }) => {
-    const address = report.Router.Connections?.[connection ?? -1]?.Address;
+  const affected = assessHostHealth(report).flatMap(({ problem, connectionIndex }) => {
+    const address = report.Router.Connections?.[connectionIndex ?? -1]?.Address;
     return problem === null || address === undefined ? [] : `to ${parseTargetHost(address)}`;
   });
   return diagnoseFirewallDrops(probes, verdicts, sources).filter(

@@ -20,13 +20,13 @@ function once<T>(load: () => Promise<T>): () => Promise<T> {
   };
 }
 
-export function createDoctorDataSources({ host, router, note }: CommandContext) {
+export function createDoctorDataSources({ host, router, printNote }: CommandContext) {
   return {
     ...host.inspector,
     /** Returns the router's report, or null if no router is running. */
     report: once(async () => {
       if (!(await router.isRunning())) return null;
-      await checkLiveness({ router, note });
+      await checkLiveness({ router, printNote });
       return await router.report();
     }),
     /** Returns the reason why the router is not ready, or null if it is ready. */
@@ -39,9 +39,9 @@ export function createDoctorDataSources({ host, router, note }: CommandContext) 
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
     probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,
     /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
-    queryDns: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
+    queryDns: async (name: string) => host.queryDnsServer(name, await router.dnsAddressAndPort()),
     /** Resolves a hostname to all its addresses, IPv4 first, or to none if that fails. */
-    resolve: (name: string) => host.resolveAll(name),
+    resolve: (name: string) => host.resolveAllAddresses(name),
     probePeer: (peer: string) => host.probePeer(peer),
     /**
      * Lists the resources, such as interfaces, that a stopped router left on this host. Each entry

@@ -42,19 +42,19 @@ import { assessHostHealth } from '../../health/host-health.js';
 import type { HostInspector } from '../host-actions.js';
 
 /**
- * A kind of traffic that the host's firewall should allow. The fields `ufw`, `firewalld`,
- * `iptables` and `nft` give the rule that allows the traffic, in the syntax of each tool.
+ * A kind of traffic that the host's firewall should allow, and the rule that allows it in the
+ * syntax of each tool.
  */
 interface TrafficClass {
-  readonly subject: string;
+  readonly problemSubject: string;
   /** A description of the traffic for error messages, such as "packets between workloads". */
-  readonly what: string;
-  readonly ufw: string;
-  readonly firewalld: string;
-  readonly iptables: string;
-  readonly nft: string;
+  readonly description: string;
+  readonly ufwRule: string;
+  readonly firewalldRule: string;
+  readonly iptablesRule: string;
+  readonly nftRule: string;
   /** Whether the administrator may be blocking this traffic on purpose. */
-  readonly mayBeIntended: boolean;
+  readonly mayBeBlockedOnPurpose: boolean;
 }
 
 export interface FirewallProbe {
@@ -120,9 +120,12 @@ export function buildJoinProbes(toPort: number, underlayCidr: string | null): Fi
   return (['tcp', 'udp'] as const).map((protocol) => {
     const probe = inboundProbe({ protocol, from, fromPort: CLIENT_PORT, to, toPort });
     const purpose = protocol === 'tcp' ? 'need to join' : 'need for full speed';
-    const what = `incoming ${protocol.toUpperCase()} to port ${toPort}, which other hosts ${purpose}`;
-    const mayBeIntended = protocol === 'udp';
-    return { ...probe, traffic: { ...probe.traffic, subject: 'firewall', what, mayBeIntended } };
+    const description = `incoming ${protocol.toUpperCase()} to port ${toPort}, which other hosts ${purpose}`;
+    const mayBeBlockedOnPurpose = protocol === 'udp';
+    return {
+      ...probe,
+      traffic: { ...probe.traffic, problemSubject: 'firewall', description, mayBeBlockedOnPurpose },
+    };
   });
 }
 
@@ -212,14 +215,19 @@ function underlayProbes({
       // Traffic still flows over TCP, so a rule that blocks UDP is only a warning.
       .map(({ packet, traffic, replyTraffic }) => ({
         packet,
-        traffic: { ...traffic, mayBeIntended: true },
-        replyTraffic: replyTraffic && { ...replyTraffic, mayBeIntended: true },
+        traffic: { ...traffic, mayBeBlockedOnPurpose: true },
+        replyTraffic: replyTraffic && { ...replyTraffic, mayBeBlockedOnPurpose: true },
       })),
     ...hostsWhere(isFastdpHeartbeatMissing).map(({ ip: host }) => {
       const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
       const probe = inboundProbe({ protocol: 'udp', ...ends });
-      const what = `${probe.traffic.what}, which disables the kernel fast path`;
-      const traffic = { ...probe.traffic, subject: 'fastdp', what, mayBeIntended: true };
+      const description = `${probe.traffic.description}, which disables the kernel fast path`;
+      const traffic = {
+        ...probe.traffic,
+        problemSubject: 'fastdp',
+        description,
+        mayBeBlockedOnPurpose: true,
+      };
       return { ...probe, traffic };
     }),
     ...(Connections ?? [])
@@ -246,8 +254,18 @@ function blockedLanes(
     getLaneUdpPort(meshPort, 1),
     getLaneUdpPort(meshPort, MAX_LANES),
   ]);
-  const what = `${probe.traffic.what}, which limits encrypted throughput`;
-  return [{ ...probe, traffic: { ...probe.traffic, subject: 'lanes', what, mayBeIntended: true } }];
+  const description = `${probe.traffic.description}, which limits encrypted throughput`;
+  return [
+    {
+      ...probe,
+      traffic: {
+        ...probe.traffic,
+        problemSubject: 'lanes',
+        description,
+        mayBeBlockedOnPurpose: true,
+      },
+    },
+  ];
 }
 
 /**
@@ -257,13 +275,13 @@ function blockedLanes(
 const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallProbe => {
   const { protocol, from, toPort } = packet;
   const trafficClass = {
-    subject: `to ${from}`,
-    what: `incoming ${protocol.toUpperCase()} from ${from} to port ${toPort}`,
-    ufw: `allow ${ports.join(':')}/${protocol}`,
-    firewalld: `--add-port=${ports.join('-')}/${protocol}`,
-    iptables: `-p ${protocol} --dport ${ports.join(':')}`,
-    nft: `${protocol} dport ${ports.join('-')}`,
-    mayBeIntended: false,
+    problemSubject: `to ${from}`,
+    description: `incoming ${protocol.toUpperCase()} from ${from} to port ${toPort}`,
+    ufwRule: `allow ${ports.join(':')}/${protocol}`,
+    firewalldRule: `--add-port=${ports.join('-')}/${protocol}`,
+    iptablesRule: `-p ${protocol} --dport ${ports.join(':')}`,
+    nftRule: `${protocol} dport ${ports.join('-')}`,
+    mayBeBlockedOnPurpose: false,
   };
   return { packet, traffic: trafficClass, replyTraffic: null };
 };
@@ -272,20 +290,20 @@ const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallPro
 const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, to, toPort } = packet;
   const trafficClass = {
-    subject: `to ${to}`,
-    what: `outgoing ${protocol.toUpperCase()} to port ${toPort} of ${to}`,
-    ufw: `allow out ${toPort}/${protocol}`,
-    firewalld: `--add-port=${toPort}/${protocol}`,
-    iptables: `-p ${protocol} --dport ${toPort}`,
-    nft: `${protocol} dport ${toPort}`,
-    mayBeIntended: false,
+    problemSubject: `to ${to}`,
+    description: `outgoing ${protocol.toUpperCase()} to port ${toPort} of ${to}`,
+    ufwRule: `allow out ${toPort}/${protocol}`,
+    firewalldRule: `--add-port=${toPort}/${protocol}`,
+    iptablesRule: `-p ${protocol} --dport ${toPort}`,
+    nftRule: `${protocol} dport ${toPort}`,
+    mayBeBlockedOnPurpose: false,
   };
   const replyClass = {
     ...trafficClass,
-    what: `replies from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
-    ufw: `allow proto ${protocol} from ${to} port ${toPort}`,
-    iptables: `-p ${protocol} --sport ${toPort} -m conntrack --ctstate ESTABLISHED`,
-    nft: `${protocol} sport ${toPort} ct state established`,
+    description: `replies from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
+    ufwRule: `allow proto ${protocol} from ${to} port ${toPort}`,
+    iptablesRule: `-p ${protocol} --sport ${toPort} -m conntrack --ctstate ESTABLISHED`,
+    nftRule: `${protocol} sport ${toPort} ct state established`,
   };
   return { packet, traffic: trafficClass, replyTraffic: replyClass };
 };
@@ -293,14 +311,15 @@ const outboundProbe = (packet: ProbePacket): FirewallProbe => {
 /** Builds a firewall probe for connections from the overlay network to a service on this host. */
 const serviceProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, toPort } = packet;
+  const service = `${protocol.toUpperCase()} port ${toPort}`;
   const trafficClass = {
-    subject: 'services',
-    what: `connections from the overlay to ${protocol.toUpperCase()} port ${toPort} of this host`,
-    ufw: `allow in on weave to any port ${toPort} proto ${protocol}`,
-    firewalld: TRUST_OVERLAY,
-    iptables: `-i weave -p ${protocol} --dport ${toPort}`,
-    nft: `iifname "weave" ${protocol} dport ${toPort}`,
-    mayBeIntended: true,
+    problemSubject: 'services',
+    description: `connections from the overlay to ${service} of this host`,
+    ufwRule: `allow in on weave to any port ${toPort} proto ${protocol}`,
+    firewalldRule: TRUST_OVERLAY,
+    iptablesRule: `-i weave -p ${protocol} --dport ${toPort}`,
+    nftRule: `iifname "weave" ${protocol} dport ${toPort}`,
+    mayBeBlockedOnPurpose: true,
   };
   return { packet, traffic: trafficClass, replyTraffic: null };
 };
@@ -314,13 +333,13 @@ const bridgedProbe = (
     .flatMap(({ cidrs }) => cidrs.map((cidr) => networkOf(parseCidr(cidr))))
     .some((subnet) => ends.every((address) => cidrContains(subnet, address)));
   const trafficClass = {
-    subject: 'workloads',
-    what: 'packets between workloads',
-    ufw: 'route allow in on weave out on weave',
-    firewalld: TRUST_OVERLAY,
-    iptables: '-i weave -o weave',
-    nft: 'iifname "weave" oifname "weave"',
-    mayBeIntended: false,
+    problemSubject: 'workloads',
+    description: 'packets between workloads',
+    ufwRule: 'route allow in on weave out on weave',
+    firewalldRule: TRUST_OVERLAY,
+    iptablesRule: '-i weave -o weave',
+    nftRule: 'iifname "weave" oifname "weave"',
+    mayBeBlockedOnPurpose: false,
   };
   return { packet: { ...packet, isWithinSubnet }, traffic: trafficClass, replyTraffic: null };
 };
@@ -357,29 +376,33 @@ export function buildTraceProbe(
   const isInOverlay = subnets.some((subnet) => cidrContains(networkOf(subnet), parseIp(to)));
   if (isInOverlay || detectFamily(to) === 6) return bridgedProbe(packet, attachments);
   const { traffic, replyTraffic } = forwardingProbe(from);
-  const required = { ...traffic, mayBeIntended: false };
+  const required = { ...traffic, mayBeBlockedOnPurpose: false };
   return { packet, traffic: required, replyTraffic, needsForwarding: true };
 }
 
 const forwardingProbe = (workload: string): FirewallProbe => {
-  const common = { subject: 'forwarding', firewalld: TRUST_OVERLAY, mayBeIntended: true };
+  const common = {
+    problemSubject: 'forwarding',
+    firewalldRule: TRUST_OVERLAY,
+    mayBeBlockedOnPurpose: true,
+  };
   return {
     packet: { ...client(workload), to: EXTERNAL_ADDRESS[4], toPort: HTTPS },
     traffic: {
       ...common,
-      what: 'packets from workloads to other networks',
-      ufw: 'route allow in on weave',
-      iptables: '-i weave',
-      nft: 'iifname "weave"',
+      description: 'packets from workloads to other networks',
+      ufwRule: 'route allow in on weave',
+      iptablesRule: '-i weave',
+      nftRule: 'iifname "weave"',
     },
     replyTraffic: {
       ...common,
-      what: 'replies from other networks to workloads',
-      ufw: 'route allow out on weave',
+      description: 'replies from other networks to workloads',
+      ufwRule: 'route allow out on weave',
       // Provide the rule in iptables syntax too, because `iptables` cannot list conntrack matches
       // that were created with `nft`.
-      iptables: '-o weave -m conntrack --ctstate ESTABLISHED,RELATED',
-      nft: 'oifname "weave" ct state established,related',
+      iptablesRule: '-o weave -m conntrack --ctstate ESTABLISHED,RELATED',
+      nftRule: 'oifname "weave" ct state established,related',
     },
   };
 };
@@ -405,7 +428,7 @@ export function diagnoseFirewallDrops(
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
     // A missing route is not the firewall's doing. Doctor's route checks report it.
-    if (refusal.hasNoRoute === true && trafficClass.mayBeIntended) return [];
+    if (refusal.hasNoRoute === true && trafficClass.mayBeBlockedOnPurpose) return [];
     const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
     const isUnforwarded = refusal.chain === null && probe.needsForwarding === true;
     const sysctl = isUnforwarded ? host.disabledForwardingSysctl() : null;
@@ -415,15 +438,15 @@ export function diagnoseFirewallDrops(
         : ['IP forwarding is disabled', formatForwardingCommand(sysctl)];
     // Report each combination of traffic and fix only once. The IPv4 and IPv6 probes often lead to
     // the same fix.
-    const key = `${refused.what} ${fix}`;
+    const key = `${refused.description} ${fix}`;
     if (reported.has(key)) return [];
     reported.add(key);
     const over = detectFamily(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
-    const intended = refused.mayBeIntended ? ', possibly on purpose' : '';
-    return (refused.mayBeIntended ? createWarning : createFault)(
+    const intended = refused.mayBeBlockedOnPurpose ? ', possibly on purpose' : '';
+    return (refused.mayBeBlockedOnPurpose ? createWarning : createFault)(
       'firewall-blocks',
-      `${refused.subject}/${refused.what}${over}`,
-      `this host blocks ${refused.what}${over}${intended}: ${by}`,
+      `${refused.problemSubject}/${refused.description}${over}`,
+      `this host blocks ${refused.description}${over}${intended}: ${by}`,
       fix === null ? null : fixByCommand(fix),
     );
   });
@@ -441,16 +464,17 @@ const ALLOW_COMMANDS = {
   // `sysctl -w` prints the setting in the syntax of sysctl.d(5), which keeps it across reboots.
   'strict-routes': () =>
     'sysctl -w net.ipv4.conf.all.rp_filter=2 | tee /etc/sysctl.d/99-rp-filter.conf',
-  firewalld: ({ firewalld }) => `firewall-cmd --permanent ${firewalld} && firewall-cmd --reload`,
+  firewalld: ({ firewalldRule }) =>
+    `firewall-cmd --permanent ${firewalldRule} && firewall-cmd --reload`,
   // Prepend the rule, because an earlier deny rule would otherwise match first.
-  ufw: ({ ufw }, { rule }) =>
-    `ufw ${rule === null || ufw.startsWith('route') ? '' : 'prepend '}${ufw}`,
-  iptables({ iptables }, { chain }) {
+  ufw: ({ ufwRule }, { rule }) =>
+    `ufw ${rule === null || ufwRule.startsWith('route') ? '' : 'prepend '}${ufwRule}`,
+  iptables({ iptablesRule }, { chain }) {
     const [family, table, name] = splitChainName(chain);
     const place = table === 'filter' ? name : `${name} -t ${table}`;
-    return `${family}tables -I ${place} ${iptables} -j ACCEPT`;
+    return `${family}tables -I ${place} ${iptablesRule} -j ACCEPT`;
   },
-  nft: ({ nft }, { chain }) => `nft 'insert rule ${chain} ${nft} accept'`,
+  nft: ({ nftRule }, { chain }) => `nft 'insert rule ${chain} ${nftRule} accept'`,
 } as const satisfies Readonly<Record<string, (to: TrafficClass, refusal: FirewallDrop) => string>>;
 
 export type FirewallKind = keyof typeof ALLOW_COMMANDS;
@@ -481,8 +505,12 @@ function explainDrop(
   // output interface from the suggested rule in that case, or the rule would never match.
   const reachable = (match: string): string =>
     isRouted ? match : match.replace(/ ?(-o weave|oifname "weave") ?/, ' ').trim();
-  const { iptables, nft } = trafficClass;
-  const to = { ...trafficClass, iptables: reachable(iptables), nft: reachable(nft) };
+  const { iptablesRule, nftRule } = trafficClass;
+  const to = {
+    ...trafficClass,
+    iptablesRule: reachable(iptablesRule),
+    nftRule: reachable(nftRule),
+  };
   const by =
     chain !== null
       ? `${rule ?? 'the chain policy'} (${chain})`

@@ -29,7 +29,7 @@ import {
   saveSettingsAndStartRouter,
   usesHostConfigFile,
 } from './launch-daemon.js';
-import { askToJoin, readToken } from './request-join.js';
+import { askToJoin, readToken as readJoinToken } from './request-join.js';
 import { detectUnderlayAddress } from './underlay-address.js';
 
 const DNS_TIMEOUT_MS = 2000;
@@ -44,45 +44,45 @@ export function createHostActions(): HostActions {
   return {
     isRoot: process.getuid?.() === 0,
     isTerminal: process.stderr.isTTY === true,
-    isInstalled: (process.env['PATH'] ?? '')
+    isCliOnPath: (process.env['PATH'] ?? '')
       .split(':')
       .some((dir) => !dir.includes('node_modules') && existsSync(join(dir, 'weave'))),
     version: readPackageVersion(import.meta.url),
     installCniPlugin: (dir, options) =>
       installCniPlugin(
-        { ...CNI_INSTALL_DIRECTORIES, ...(dir === null ? {} : { plugins: dir }) },
+        { ...CNI_INSTALL_DIRECTORIES, ...(dir === null ? {} : { binDir: dir }) },
         options,
       ),
     findLeftovers: findLeftoverResources,
     unmetRequirement: findUnmetRouterRequirement,
-    checkOptions,
+    checkLaunchOptions,
     launch: (given) =>
       saveSettingsAndStartRouter(
         { ...given, options: makePathOptionsAbsolute(given.options, process.cwd()) },
         WEAVER,
       ),
     removeLaunchSettings,
-    isAlive,
-    isRouter,
-    kill: (pid) => {
+    isProcessAlive,
+    isRouterProcess,
+    killProcess: (pid) => {
       process.kill(pid, 'SIGKILL');
     },
-    cleanUp: cleanUpHost,
-    removeFiles: removeStateFiles,
-    lookUp,
-    resolve: (name) =>
+    removeLeftovers: cleanUpHost,
+    removeStateFiles,
+    queryDnsServer,
+    resolveIpv4: (name) =>
       lookup(name, { family: 4 }).then(
         ({ address }) => address,
         () => null,
       ),
-    resolveAll: (name) =>
+    resolveAllAddresses: (name) =>
       lookup(name, { all: true }).then(
         (all) => all.sort((a, b) => a.family - b.family).map(({ address }) => address),
         () => [],
       ),
-    addressOn,
-    ownAddress: detectUnderlayAddress,
-    readToken,
+    interfaceAddress,
+    underlayAddress: detectUnderlayAddress,
+    readJoinToken,
     readText: (file) => readStream(file === null ? process.stdin : createReadStream(file)),
     askToJoin: (peer, token, given) => {
       const options = makePathOptionsAbsolute(given.options, process.cwd());
@@ -91,7 +91,7 @@ export function createHostActions(): HostActions {
     confirm,
     inspector: { ...hostInspector, configErrors },
     probePeer,
-    containerHosts: (container, dockerHost = '') => {
+    findContainerHostsFile: (container, dockerHost = '') => {
       // Use DOCKER_HOST only if it names a Unix socket. A TCP address may belong to a remote Docker
       // engine, whose containers are not on this host.
       const [, given] = /^unix:\/\/(.+)$/.exec(dockerHost) ?? [];
@@ -107,11 +107,11 @@ export function createHostActions(): HostActions {
           .catch(() => ({ status: ApiErrorStatus.absent, body: '' })),
       );
     },
-    collect: collectHostDiagnostics,
-    saveReport: saveBugReportFile,
+    collectDiagnostics: collectHostDiagnostics,
+    saveBugReport: saveBugReportFile,
     terminalRows: () => (process.stdout.isTTY ? process.stdout.rows : null),
     sleep: (ms) => sleep(ms),
-    after: (ms, work) => {
+    runAfter: (ms, work) => {
       const timer = setTimeout(work, ms);
       return () => clearTimeout(timer);
     },
@@ -119,7 +119,7 @@ export function createHostActions(): HostActions {
   };
 }
 
-function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
+function checkLaunchOptions(request: LaunchRequest): ReturnType<HostActions['checkLaunchOptions']> {
   // Pass --save-config if the options will be saved to the config file. Otherwise the check would
   // wrongly warn that the options override the config file.
   return runWeaver(
@@ -162,7 +162,7 @@ function findLocalIdentity(request: LaunchRequest): RouterIdentityOutput {
 function runWeaver(
   modeOptions: readonly string[],
   request: LaunchRequest,
-): ReturnType<HostActions['checkOptions']> {
+): ReturnType<HostActions['checkLaunchOptions']> {
   const result = spawnSync(process.execPath, [WEAVER, ...modeOptions, ...request.options], {
     encoding: 'utf8',
     env: buildDaemonEnvironment(request),
@@ -175,14 +175,14 @@ function runWeaver(
  * Returns an interface's IPv4 address, or null if it has none. This runs `ip`, because Node.js does
  * not list interfaces without carrier, such as an idle `docker0`.
  */
-function addressOn(name: string): string | null {
+function interfaceAddress(name: string): string | null {
   const args = ['-4', '-o', 'address', 'show', 'dev', name];
   const { stdout } = spawnSync('ip', args, { encoding: 'utf8' });
   return / inet ([\d.]+)\//.exec(stdout ?? '')?.[1] ?? null;
 }
 
 /** Reports whether a process is running. Zombies count as exited. */
-function isAlive(pid: number): boolean {
+function isProcessAlive(pid: number): boolean {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
     return !/^\d+ \(.*\) [ZX]/s.test(stat);
@@ -196,7 +196,7 @@ function isAlive(pid: number): boolean {
  * directory, as an unprivileged relay is. Routers are recognised by the process title that
  * router/options/conceal-secrets.ts sets.
  */
-function isRouter(pid: number): boolean {
+function isRouterProcess(pid: number): boolean {
   try {
     const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];
     const serviceUid = statSync(dirname(DEFAULT_DB_PREFIX), { throwIfNoEntry: false })?.uid;
@@ -219,7 +219,7 @@ async function confirm(question: string): Promise<boolean | null> {
 }
 
 /** Resolves a name at the given DNS server, for `weave dns-lookup`. */
-async function lookUp(name: string, server: string): Promise<readonly string[]> {
+async function queryDnsServer(name: string, server: string): Promise<readonly string[]> {
   const resolver = new Resolver({ timeout: DNS_TIMEOUT_MS, tries: DNS_TRIES });
   resolver.setServers([server]);
   const ask = async (kind: 'resolve4' | 'resolve6'): Promise<readonly string[]> => {

@@ -37,13 +37,13 @@ exec '${process.execPath}' '${PLUGIN}' "\${0##*/}"
 const DISTRO_PLUGIN_DIRS = ['/usr/lib/cni', '/usr/libexec/cni'];
 
 export interface CniInstallDirectories {
-  readonly plugins: string;
-  readonly configurations: string;
+  readonly binDir: string;
+  readonly confDir: string;
 }
 
 export const CNI_INSTALL_DIRECTORIES: CniInstallDirectories = {
-  plugins: '/opt/cni/bin',
-  configurations: '/etc/cni/net.d',
+  binDir: '/opt/cni/bin',
+  confDir: '/etc/cni/net.d',
 };
 
 /**
@@ -51,17 +51,17 @@ export const CNI_INSTALL_DIRECTORIES: CniInstallDirectories = {
  * been edited. Returns messages for the user.
  */
 export function installCniPlugin(
-  { plugins, configurations }: CniInstallDirectories,
+  { binDir, confDir }: CniInstallDirectories,
   settings: ConflistSettings,
 ): readonly string[] {
-  mkdirSync(plugins, { recursive: true });
-  for (const name of CNI_PLUGIN_NAMES) replace(join(plugins, name), SCRIPT, 0o755);
-  const installed = `Installed the weave-net CNI plugin in ${plugins}`;
-  if (!existsSync(configurations)) {
-    return [`${installed}. ${configurations} does not exist, so no configuration was written.`];
+  mkdirSync(binDir, { recursive: true });
+  for (const name of CNI_PLUGIN_NAMES) replace(join(binDir, name), SCRIPT, 0o755);
+  const installed = `Installed the weave-net CNI plugin in ${binDir}`;
+  if (!existsSync(confDir)) {
+    return [`${installed}. ${confDir} does not exist, so no configuration was written.`];
   }
-  rmSync(join(configurations, LEGACY_CNI_CONFIG_FILE), { force: true });
-  const path = join(configurations, CONFLIST_FILE);
+  rmSync(join(confDir, LEGACY_CNI_CONFIG_FILE), { force: true });
+  const path = join(confDir, CONFLIST_FILE);
   const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
   const text = updateConflist(existing, settings);
   if (text !== existing) replace(path, text, 0o644);
@@ -70,9 +70,9 @@ export function installCniPlugin(
   if (problems !== null) {
     notes.push(`Warning: ${problems}. Correct the file, or delete it and run "weave setup" again.`);
   }
-  if (![plugins, ...DISTRO_PLUGIN_DIRS].some((dir) => existsSync(join(dir, 'portmap')))) {
+  if (![binDir, ...DISTRO_PLUGIN_DIRS].some((dir) => existsSync(join(dir, 'portmap')))) {
     notes.push(
-      `Warning: the configuration also requires the portmap plugin, which is missing from ${plugins}.`,
+      `Warning: the configuration also requires the portmap plugin, which is missing from ${binDir}.`,
     );
   }
   return notes;

@@ -110,7 +110,7 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
   child.unref();
   return {
     pid: child.pid ?? -1,
-    exited: () => {
+    logIfExited: () => {
       if (!ended) return null;
       const text = readLogTail(log, logStart);
       closeSync(log);
@@ -184,8 +184,8 @@ export function saveSettingsAndStartRouter(
   return {
     pid: launched.pid,
     notes,
-    exited: () => {
-      const end = launched.exited();
+    logIfExited: () => {
+      const end = launched.logIfExited();
       if (end !== null) restore();
       return end;
     },
@@ -244,13 +244,13 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
     throw new CliCommandError(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
   }
   const notes: string[] = [];
-  const verb = request.isPermanent ? 'enable' : 'disable';
+  const verb = request.startsAtBoot ? 'enable' : 'disable';
   const enabled = spawnSync('systemctl', [verb, UNIT], { encoding: 'utf8' });
-  if (enabled.status !== 0 && request.isPermanent) {
+  if (enabled.status !== 0 && request.startsAtBoot) {
     notes.push(`Warning: the router will not start at boot: ${enabled.stderr.trim()}`);
   }
   // The unit has Type=notify, so `systemctl start` has waited until the router was ready.
-  return { pid: null, exited: () => null, notes };
+  return { pid: null, logIfExited: () => null, notes };
 }
 
 /**

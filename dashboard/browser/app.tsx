@@ -23,7 +23,7 @@ import {
   RuleTable,
   WorkloadTable,
 } from './tables.js';
-import { hostId, type Network, useNetwork } from './use-network-status.js';
+import { hostId, type NetworkStatus, useNetwork } from './use-network-status.js';
 
 function App() {
   const { network, isStale } = useNetwork();
@@ -91,7 +91,7 @@ function SearchBox({ onSearch }: { onSearch: (query: string) => void }) {
   );
 }
 
-function Columns(props: { network: Network; search: Search; selectedId: string | null }) {
+function Columns(props: { network: NetworkStatus; search: Search; selectedId: string | null }) {
   const { network, search, selectedId } = props;
   const { hosts, rules, routes, flows, groups } = network;
   const isAlone = hosts.length === 1;
@@ -103,7 +103,11 @@ function Columns(props: { network: Network; search: Search; selectedId: string |
     <div class={`columns${isAlone ? ' alone' : ''}${isLarge ? ' large' : ''}`}>
       <div class="side">
         <Card title={isLarge ? 'Round-trip times' : 'Map'}>
-          <Diagram network={network} found={search.hosts} selected={selectedIndex} />
+          <Diagram
+            network={network}
+            matchingHosts={search.matchingHosts}
+            selectedHost={selectedIndex}
+          />
         </Card>
         {selected && <HostDetails network={network} host={selected} />}
         <EventTable network={network} search={search} />

@@ -12,7 +12,7 @@ import { type Palette, usePalette, useWidth } from './hooks.js';
 type Values = readonly (number | null)[];
 
 /** One series of a chart, with its own y scale. */
-interface Layer {
+interface ChartSeries {
   readonly values: Values;
   readonly scale: uPlot.Scale;
   readonly style: (palette: Palette) => uPlot.Series;
@@ -30,11 +30,11 @@ const most = (values: Values): number => Math.max(0, ...values.map((value) => va
 
 /** A sparkline that shows problems as bars, traffic as an area and RTT as a line. */
 export function Sparkline({ hour }: { hour: HostConnectionHistory }) {
-  const layers = useMemo((): Layer[] => {
+  const layers = useMemo((): ChartSeries[] => {
     const { levels, milliseconds, bytes } = hour;
     const highest = Math.max(1, 1.2 * most(milliseconds));
     const traffic = bytes.map((count) => Math.log10((count ?? 0) + 1));
-    const rtt: Layer = {
+    const rtt: ChartSeries = {
       values: milliseconds,
       // Start slightly below zero, so that the line is not cut off at the bottom edge.
       scale: { range: [-highest / SPARK_PX, highest] },
@@ -87,14 +87,14 @@ export function HistoryCharts({ hour }: { hour: HostConnectionHistory }) {
   );
 }
 
-const area = (values: Values, range: uPlot.Range.MinMax): Layer => ({
+const area = (values: Values, range: uPlot.Range.MinMax): ChartSeries => ({
   values: values.map((value) => value ?? 0),
   scale: { range },
   style: ({ ok }) => ({ fill: ok, alpha: 0.3, width: 0 }),
 });
 
 /** Returns bars that mark the unhealthy minutes. They cover this fraction of the chart's top. */
-const problemBars = (levels: HostConnectionHistory['levels'], fraction: number): Layer[] =>
+const problemBars = (levels: HostConnectionHistory['levels'], fraction: number): ChartSeries[] =>
   (['warning', 'fault'] as const).map((wanted) => ({
     values: levels.map((level) => (level === wanted ? fraction : 0)),
     scale: { range: [0, 1], dir: -1 },
@@ -102,7 +102,12 @@ const problemBars = (levels: HostConnectionHistory['levels'], fraction: number):
   }));
 
 /** A chart without axes or a cursor, as wide as its container. Each minute is drawn as a step. */
-function Plot(props: { class: string; label: string; height: number; layers: readonly Layer[] }) {
+function Plot(props: {
+  class: string;
+  label: string;
+  height: number;
+  layers: readonly ChartSeries[];
+}) {
   const { label, height, layers } = props;
   const container = useRef<HTMLDivElement>(null);
   const width = useWidth(container);

@@ -5,11 +5,17 @@ import { formatBitRate } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
 import { CopyButton } from './controls.js';
 import { HistoryCharts } from './history-charts.js';
-import { formatHostCount, type Network } from './use-network-status.js';
+import { formatHostCount, type NetworkStatus } from './use-network-status.js';
 
 const MAX_WORKLOADS = 25;
 
-export function HostDetails({ network, host }: { network: Network; host: HostStatusSummary }) {
+export function HostDetails({
+  network,
+  host,
+}: {
+  network: NetworkStatus;
+  host: HostStatusSummary;
+}) {
   const { name, address, dnsName, path, uptimeSeconds } = host;
   const hour = network.history.hosts[name ?? ''];
   const rate = network.rates.get(name);

@@ -6,12 +6,12 @@ import { formatDuration } from '../../core/duration.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
 import { Sparkline } from './history-charts.js';
 import { Table, type TableCardProps } from './tables.js';
-import { countVersions, hasRecovered, hostId, type Network } from './use-network-status.js';
+import { countVersions, hasRecovered, hostId, type NetworkStatus } from './use-network-status.js';
 
 export function HostTable({ network, search }: TableCardProps) {
   const hosts = network.hosts
     .map((host, index) => ({ host, rank: rankOf(network, host, index) }))
-    .filter((_, index) => search.hosts.has(index))
+    .filter((_, index) => search.matchingHosts.has(index))
     .sort((a, b) => b.rank - a.rank);
   const usualVersion = countVersions(network)[0]?.[0];
   const headings = (
@@ -52,13 +52,13 @@ export function HostTable({ network, search }: TableCardProps) {
  * Returns a host's sort priority; higher values are listed first. Unhealthy hosts get the highest
  * values, so that they stay visible when the table is truncated.
  */
-const rankOf = (network: Network, host: HostStatusSummary, index: number): number =>
+const rankOf = (network: NetworkStatus, host: HostStatusSummary, index: number): number =>
   4 * HEALTH_LEVELS.indexOf(host.level) +
-  2 * Number(network.rtts.slow.has(index)) +
+  2 * Number(network.rtts.medianRttMsBySlowHost.has(index)) +
   Number(hasRecovered(network, host));
 
 interface HostRowProps {
-  readonly network: Network;
+  readonly network: NetworkStatus;
   readonly host: HostStatusSummary;
   /** The most common router version. The row shows the host's version only if it differs. */
   readonly usualVersion: string | undefined;

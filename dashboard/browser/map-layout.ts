@@ -18,7 +18,7 @@ export interface MapLayout {
   /** The y coordinate of the map's top edge. */
   readonly top: number;
   readonly height: number;
-  readonly places: readonly MapHostPosition[];
+  readonly hostPositions: readonly MapHostPosition[];
 }
 
 /**
@@ -38,7 +38,7 @@ export function computeMapLayout(count: number, widthPx: number, labelWidthPx: n
   const radius = Math.min(Math.max(widthPx / 2 - labelWidthPx, 40), 190);
   // If there are exactly two hosts, place them side by side.
   const start = count === 2 ? -Math.PI : -Math.PI / 2;
-  const places = Array.from({ length: count }, (_, index): MapHostPosition => {
+  const hostPositions = Array.from({ length: count }, (_, index): MapHostPosition => {
     const angle = start + (2 * Math.PI * index) / count;
     const x = round(radius * Math.cos(angle));
     const y = round(radius * Math.sin(angle));
@@ -46,9 +46,9 @@ export function computeMapLayout(count: number, widthPx: number, labelWidthPx: n
     const side = x < 0 ? -1 : 1;
     return { x, y, label: { x: side * LABEL_GAP_PX, y: -2, anchor: side < 0 ? 'end' : 'start' } };
   });
-  const heights = places.map(({ y }) => y);
+  const heights = hostPositions.map(({ y }) => y);
   const top = Math.min(...heights) - MARGIN_PX;
-  return { top, height: Math.max(...heights) + MARGIN_PX - top, places };
+  return { top, height: Math.max(...heights) + MARGIN_PX - top, hostPositions };
 }
 
 const round = (value: number): number => Math.round(10 * value) / 10;

@@ -8,7 +8,7 @@ import { StatusMarker, ToggleHost } from './controls.js';
 import { useWidth } from './hooks.js';
 import { computeMapLayout, LABEL_GAP_PX, type MapHostPosition } from './map-layout.js';
 import { measureText, truncateToWidth } from './text-width.js';
-import { hostId, type Network } from './use-network-status.js';
+import { hostId, type NetworkStatus } from './use-network-status.js';
 
 /**
  * Controls the curvature of connection lines. Smaller values bend the lines further towards the
@@ -28,13 +28,13 @@ const ARROW_STEPS: Readonly<Record<string, number>> = {
 
 /** The properties of the map and of the matrix. Hosts are identified by their index. */
 export interface DiagramProps {
-  readonly network: Network;
-  readonly selected: number | null;
+  readonly network: NetworkStatus;
+  readonly selectedHost: number | null;
   /** The hosts that match the search. */
-  readonly found: ReadonlySet<number>;
+  readonly matchingHosts: ReadonlySet<number>;
 }
 
-export function NetworkMap({ network, selected, found }: DiagramProps) {
+export function NetworkMap({ network, selectedHost, matchingHosts }: DiagramProps) {
   const { hosts } = network;
   const toggleHost = useContext(ToggleHost);
   const container = useRef<HTMLDivElement>(null);
@@ -45,7 +45,11 @@ export function NetworkMap({ network, selected, found }: DiagramProps) {
   const labelPx = Math.min(wanted, 0.3 * width);
   // Reserve space for at least two hosts on the map. If the network has only one host, the second
   // space shows a placeholder labelled "next host".
-  const { top, height, places } = computeMapLayout(Math.max(2, hosts.length), width, labelPx);
+  const { top, height, hostPositions } = computeMapLayout(
+    Math.max(2, hosts.length),
+    width,
+    labelPx,
+  );
   const onKeyDown = (event: KeyboardEvent, host: HostStatusSummary, index: number): void => {
     const step = ARROW_STEPS[event.key];
     if (event.key === 'Enter' || event.key === ' ') toggleHost(host);
@@ -60,28 +64,28 @@ export function NetworkMap({ network, selected, found }: DiagramProps) {
     <div ref={container} id="map-place">
       <svg
         id="map"
-        class={selected === null ? undefined : 'choosing'}
+        class={selectedHost === null ? undefined : 'choosing'}
         // biome-ignore lint/a11y/noNoninteractiveElementToInteractiveRole: SVG has no lists.
         role="listbox"
         aria-label="Hosts; use the arrow keys to navigate"
         viewBox={`${-width / 2} ${top} ${width} ${height}`}
         height={Math.ceil(height)}
       >
-        <Links network={network} places={places} selected={selected} />
-        {hosts.length === 1 && <NextHost places={places} />}
+        <Links network={network} places={hostPositions} selected={selectedHost} />
+        {hosts.length === 1 && <NextHost places={hostPositions} />}
         {hosts.map((host, index) => {
-          const { x, y, label } = places[index] as MapHostPosition;
+          const { x, y, label } = hostPositions[index] as MapHostPosition;
           const fit = (text: string): string => truncateToWidth(text, labelPx - LABEL_GAP_PX, FONT);
           return (
             <g
               key={hostId(host)}
-              class={`${host.level} ${host.state}${found.has(index) ? '' : ' faded'}`}
+              class={`${host.level} ${host.state}${matchingHosts.has(index) ? '' : ' faded'}`}
               transform={`translate(${x} ${y})`}
               role="option"
               // Only one host on the map can be reached with the Tab key. The arrow keys then move
               // the focus between hosts.
-              tabindex={index === (selected ?? 0) ? 0 : -1}
-              aria-selected={index === selected}
+              tabindex={index === (selectedHost ?? 0) ? 0 : -1}
+              aria-selected={index === selectedHost}
               onClick={() => toggleHost(host)}
               onKeyDown={(event) => onKeyDown(event, host, index)}
             >
@@ -130,7 +134,7 @@ function NextHost({ places: [from, to] }: { places: readonly MapHostPosition[] }
 }
 
 function Links(props: {
-  network: Network;
+  network: NetworkStatus;
   places: readonly MapHostPosition[];
   selected: number | null;
 }) {
@@ -155,15 +159,15 @@ function Links(props: {
   });
 }
 
-interface Link {
+interface MapLink {
   readonly from: number;
   readonly to: number;
   readonly kind: 'works' | 'warning' | 'fault';
 }
 
 /** Returns the lines of the map. Failing connections come last, so that they are drawn on top. */
-function listLinks({ hosts, links }: Network): Link[] {
-  const lines: Link[] = [];
+function listLinks({ hosts, links }: NetworkStatus): MapLink[] {
+  const lines: MapLink[] = [];
   const direct = new Set<number>();
   for (let at = 0; at < links.length; at += 3) {
     const [from, to, state] = links.slice(at, at + 3) as [number, number, number];

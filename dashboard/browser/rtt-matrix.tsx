@@ -10,7 +10,7 @@ import { Command } from './controls.js';
 import { type Palette, usePalette, useWidth } from './hooks.js';
 import type { DiagramProps } from './network-map.js';
 import { truncateToWidth } from './text-width.js';
-import { hostId, type Network } from './use-network-status.js';
+import { hostId, type NetworkStatus } from './use-network-status.js';
 
 /**
  * The largest network in which the matrix labels every host. In larger networks, it labels only the
@@ -42,18 +42,18 @@ type Cell = readonly [row: number, column: number];
 type Pair = readonly [from: number, to: number];
 
 /** The geometry of the matrix, in pixels. */
-interface Grid {
+interface MatrixLayout {
   /** The order of the rows and columns. Each element is an index into the host list. */
-  readonly order: readonly number[];
+  readonly hostOrder: readonly number[];
   /** The hosts whose rows have a label. */
-  readonly named: ReadonlySet<number>;
+  readonly labelledHosts: ReadonlySet<number>;
   readonly width: number;
   /** The x coordinate of the first column. */
-  readonly left: number;
+  readonly firstColumnX: number;
   /** The width of a column. */
-  readonly cell: number;
+  readonly columnWidthPx: number;
   /** The y coordinate of the top of each row, followed by the bottom of the last row. */
-  readonly tops: readonly number[];
+  readonly rowTopsPx: readonly number[];
 }
 
 export function RttMatrix(props: DiagramProps) {
@@ -64,7 +64,7 @@ export function RttMatrix(props: DiagramProps) {
   const palette = usePalette();
   // Reorder the rows only when the host count or the RTT history changes, so that they don't move
   // on every poll.
-  const order = useMemo(() => orderBySite(network), [hosts.length, rtts.published]);
+  const order = useMemo(() => orderBySite(network), [hosts.length, rtts.publishedRttsMs]);
   const grid = computeGrid(network, order, useWidth(container));
   // The cursor is stored as two host IDs, so that it follows its hosts when the rows move.
   const [cursorIds, setCursorIds] = useState<readonly (string | undefined)[]>([]);
@@ -120,7 +120,7 @@ export function RttMatrix(props: DiagramProps) {
   );
 }
 
-function PairDetails({ network, pair }: { network: Network; pair: Pair }) {
+function PairDetails({ network, pair }: { network: NetworkStatus; pair: Pair }) {
   const names = pair.map((at) => network.hosts[at]?.nickname ?? '');
   // Offer the `weave trace` command only if both nicknames are free of shell metacharacters.
   // Nicknames come from other hosts, and the user will paste the command into a shell.
@@ -138,7 +138,7 @@ function PairDetails({ network, pair }: { network: Network; pair: Pair }) {
 }
 
 /** Returns a one-line description of the path between two hosts. */
-function describe(network: Network, [from, to]: Pair): string {
+function describe(network: NetworkStatus, [from, to]: Pair): string {
   const { hosts, rtts } = network;
   const a = hosts[from];
   const b = hosts[to];
@@ -146,7 +146,7 @@ function describe(network: Network, [from, to]: Pair): string {
   const title = `${a?.nickname} – ${b?.nickname}`;
   const gone = [a, b].find((host) => host?.level === 'fault');
   if (gone) return `${title}: ${gone.nickname} is ${HOST_STATE_LABELS[gone.state]}`;
-  const milliseconds = rtts.between(from, to);
+  const milliseconds = rtts.rttMsBetween(from, to);
   const remoteHost = from === 0 ? b : to === 0 ? a : undefined;
   const { lossPercent = null, overlay = null } = remoteHost?.path ?? {};
   const isDegraded = degradedLinks(network).has(keyOf(from, to, hosts.length));
@@ -159,69 +159,82 @@ function describe(network: Network, [from, to]: Pair): string {
   return `${title}: ${parts.filter((part) => part !== null).join(', ')}`;
 }
 
-function computeGrid({ hosts, rtts }: Network, order: readonly number[], width: number): Grid {
-  const left = Math.min(NAME_PX, width / 3);
-  const cell = (width - left - EDGE_PX) / order.length;
+function computeGrid(
+  { hosts, rtts }: NetworkStatus,
+  hostOrder: readonly number[],
+  width: number,
+): MatrixLayout {
+  const firstColumnX = Math.min(NAME_PX, width / 3);
+  const columnWidthPx = (width - firstColumnX - EDGE_PX) / hostOrder.length;
   const standsOut = (at: number): boolean =>
-    at === 0 || hosts[at]?.level !== 'ok' || rtts.slow.has(at);
-  const named = new Set(
-    order.length > MAX_NAMED ? order.filter(standsOut).slice(0, MAX_HIGHLIGHTED) : order,
+    at === 0 || hosts[at]?.level !== 'ok' || rtts.medianRttMsBySlowHost.has(at);
+  const labelledHosts = new Set(
+    hostOrder.length > MAX_NAMED
+      ? hostOrder.filter(standsOut).slice(0, MAX_HIGHLIGHTED)
+      : hostOrder,
   );
-  const tops = [0];
-  for (const at of order) {
-    tops.push((tops.at(-1) ?? 0) + (named.has(at) ? Math.max(cell, LINE_PX) : cell));
+  const rowTopsPx = [0];
+  for (const at of hostOrder) {
+    rowTopsPx.push(
+      (rowTopsPx.at(-1) ?? 0) +
+        (labelledHosts.has(at) ? Math.max(columnWidthPx, LINE_PX) : columnWidthPx),
+    );
   }
-  return { order, named, width, left, cell, tops };
+  return { hostOrder, labelledHosts, width, firstColumnX, columnWidthPx, rowTopsPx };
 }
 
 /** Returns the cell under the mouse pointer. A row's label counts as its first cell. */
-function cellAt({ order, left, cell, tops }: Grid, { offsetX, offsetY }: MouseEvent): Cell | null {
-  const row = tops.findLastIndex((top) => top <= offsetY);
-  const column = Math.max(0, Math.floor((offsetX - left) / cell));
-  return row >= 0 && row < order.length && column < order.length ? [row, column] : null;
+function cellAt(
+  { hostOrder, firstColumnX, columnWidthPx, rowTopsPx }: MatrixLayout,
+  { offsetX, offsetY }: MouseEvent,
+): Cell | null {
+  const row = rowTopsPx.findLastIndex((top) => top <= offsetY);
+  const column = Math.max(0, Math.floor((offsetX - firstColumnX) / columnWidthPx));
+  return row >= 0 && row < hostOrder.length && column < hostOrder.length ? [row, column] : null;
 }
 
 function paint(
   canvas: HTMLCanvasElement,
-  { network, selected, found }: DiagramProps,
-  { order, named, width, left, cell, tops }: Grid,
+  { network, selectedHost, matchingHosts }: DiagramProps,
+  { hostOrder, labelledHosts, width, firstColumnX, columnWidthPx, rowTopsPx }: MatrixLayout,
   cursor: Cell | null,
   palette: Palette,
 ): void {
   const context = canvas.getContext('2d');
   if (context === null) return;
-  const topOf = (row: number): number => tops[row] ?? 0;
-  const { length: count } = order;
+  const topOf = (row: number): number => rowTopsPx[row] ?? 0;
+  const { length: count } = hostOrder;
   const scale = window.devicePixelRatio;
   const height = Math.ceil(topOf(count));
   canvas.width = width * scale;
   canvas.height = height * scale;
   canvas.style.height = `${height}px`;
   context.scale(scale, scale);
-  const gap = cell < GAP_FROM_PX ? 0 : 1;
+  const gap = columnWidthPx < GAP_FROM_PX ? 0 : 1;
   // Snap to device pixels, because fractional edges would cause a moiré pattern.
   const snap = (pixels: number): number => Math.round(pixels * scale) / scale;
   const fill = (row: number, column: number, columns = 1, least = 0): void => {
-    const x = snap(left + column * cell);
+    const x = snap(firstColumnX + column * columnWidthPx);
     const y = snap(topOf(row));
-    const wide = snap(left + (column + columns) * cell) - x - gap;
+    const wide = snap(firstColumnX + (column + columns) * columnWidthPx) - x - gap;
     const tall = snap(topOf(row + 1)) - y - gap;
     const moreX = Math.max(0, least - wide);
     const moreY = Math.max(0, least - tall);
     context.fillRect(snap(x - moreX / 2), snap(y - moreY / 2), wide + moreX, tall + moreY);
   };
   context.fillStyle = palette.ok;
-  for (const [row, from] of order.entries()) {
-    for (const [column, to] of order.entries()) {
-      const milliseconds = network.rtts.between(from, to);
+  for (const [row, from] of hostOrder.entries()) {
+    for (const [column, to] of hostOrder.entries()) {
+      const milliseconds = network.rtts.rttMsBetween(from, to);
       if (milliseconds === null) continue;
-      const isSelected = from === selected || to === selected || selected === null;
-      context.globalAlpha = shadeOf(milliseconds) * (found.has(from) && isSelected ? 1 : 0.4);
+      const isSelected = from === selectedHost || to === selectedHost || selectedHost === null;
+      context.globalAlpha =
+        shadeOf(milliseconds) * (matchingHosts.has(from) && isSelected ? 1 : 0.4);
       fill(row, column);
     }
   }
   context.globalAlpha = 1;
-  const places = new Map(order.map((host, place) => [host, place]));
+  const places = new Map(hostOrder.map((host, place) => [host, place]));
   context.fillStyle = palette.warning;
   for (const key of degradedLinks(network)) {
     const [a = 0, b = 0] = [Math.floor(key / count), key % count].map((at) => places.get(at));
@@ -230,13 +243,14 @@ function paint(
   }
   context.font = FONT;
   context.textBaseline = 'middle';
-  for (const [row, at] of order.entries()) {
+  for (const [row, at] of hostOrder.entries()) {
     const { level = 'ok', nickname = '' } = network.hosts[at] ?? {};
-    context.globalAlpha = found.has(at) ? 1 : 0.3;
+    context.globalAlpha = matchingHosts.has(at) ? 1 : 0.3;
     context.fillStyle = palette[level === 'ok' ? 'front' : level];
     if (level === 'fault') fill(row, 0, count);
     const y = (topOf(row) + topOf(row + 1)) / 2;
-    if (named.has(at)) context.fillText(truncateToWidth(nickname, left - 6, FONT), 0, y);
+    if (labelledHosts.has(at))
+      context.fillText(truncateToWidth(nickname, firstColumnX - 6, FONT), 0, y);
   }
   context.globalAlpha = 1;
   if (cursor === null) return;
@@ -244,7 +258,12 @@ function paint(
   context.strokeStyle = palette.front;
   context.lineWidth = 2;
   const tall = topOf(row + 1) - topOf(row);
-  context.strokeRect(left + column * cell - 1, topOf(row) - 1, Math.max(cell, 4) + 1, tall + 1);
+  context.strokeRect(
+    firstColumnX + column * columnWidthPx - 1,
+    topOf(row) - 1,
+    Math.max(columnWidthPx, 4) + 1,
+    tall + 1,
+  );
 }
 
 /**
@@ -261,7 +280,7 @@ const keyOf = (from: number, to: number, count: number): number =>
  * Returns the pairs of hosts whose connection is degraded. Each pair is encoded as one number by
  * `keyOf`.
  */
-function degradedLinks({ hosts, links }: Network): ReadonlySet<number> {
+function degradedLinks({ hosts, links }: NetworkStatus): ReadonlySet<number> {
   const states = new Set<number>();
   for (let at = 0; at < links.length; at += 3) {
     const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
@@ -278,7 +297,7 @@ function degradedLinks({ hosts, links }: Network): ReadonlySet<number> {
  * local host, it repeatedly appends the remaining host with the lowest RTT to the previous one.
  * @returns Host indexes, starting with the local host.
  */
-function orderBySite({ hosts, rtts }: Network): readonly number[] {
+function orderBySite({ hosts, rtts }: NetworkStatus): readonly number[] {
   const left = new Set(hosts.keys());
   const order: number[] = [];
   for (let at = 0; left.size > 0; ) {
@@ -287,7 +306,7 @@ function orderBySite({ hosts, rtts }: Network): readonly number[] {
     let next = [...left][0] ?? 0;
     let nearest = Infinity;
     for (const other of left) {
-      const far = rtts.between(at, other) ?? Infinity;
+      const far = rtts.rttMsBetween(at, other) ?? Infinity;
       if (far < nearest) [next, nearest] = [other, far];
     }
     at = next;

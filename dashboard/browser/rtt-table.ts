@@ -15,22 +15,22 @@ const SLOW_FROM_MS = 10;
 
 export class RttTable {
   /** The RTTs in milliseconds that the other hosts have published, keyed by both peer names. */
-  readonly published: ReadonlyMap<string, ReadonlyMap<string, number>>;
+  readonly publishedRttsMs: ReadonlyMap<string, ReadonlyMap<string, number>>;
   /**
    * Maps the index of each slow host to its median RTT in milliseconds. The slowest host is first.
    */
-  readonly slow: ReadonlyMap<number, number>;
+  readonly medianRttMsBySlowHost: ReadonlyMap<number, number>;
   readonly #hosts: readonly HostStatusSummary[];
 
-  constructor(hosts: readonly HostStatusSummary[], published: RttTable['published']) {
-    this.published = published;
+  constructor(hosts: readonly HostStatusSummary[], published: RttTable['publishedRttsMs']) {
+    this.publishedRttsMs = published;
     this.#hosts = hosts;
     // Compute each host's median RTT to all other hosts. The local router's own measurements are
     // not enough, because in a large network it is directly connected to only a few hosts.
     const medians = hosts.flatMap((_, host): [number, number][] => {
       const median = quantile(
         0.5,
-        hosts.flatMap((__, other) => this.between(host, other) ?? []),
+        hosts.flatMap((__, other) => this.rttMsBetween(host, other) ?? []),
       );
       return median === undefined ? [] : [[host, median]];
     });
@@ -42,19 +42,24 @@ export class RttTable {
     const slow = medians.filter(
       ([, ms]) => ms > Math.max(SLOW_FACTOR * percentile90, SLOW_FROM_MS),
     );
-    this.slow = new Map(slow.sort((a, b) => b[1] - a[1]));
+    this.medianRttMsBySlowHost = new Map(slow.sort((a, b) => b[1] - a[1]));
   }
 
   /**
    * Returns the RTT between two hosts in milliseconds, or null if it was not measured. Local
    * measurements take precedence because they are more recent.
    */
-  between(from: number, to: number): number | null {
+  rttMsBetween(from: number, to: number): number | null {
     if (from === to) return null;
     const localRttMs = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
     const a = this.#hosts[from]?.name ?? '';
     const b = this.#hosts[to]?.name ?? '';
-    return localRttMs ?? this.published.get(a)?.get(b) ?? this.published.get(b)?.get(a) ?? null;
+    return (
+      localRttMs ??
+      this.publishedRttsMs.get(a)?.get(b) ??
+      this.publishedRttsMs.get(b)?.get(a) ??
+      null
+    );
   }
 }
 

@@ -8,7 +8,7 @@ export interface Search {
    * The indexes of the hosts that match or have a matching workload. If the search box is empty, it
    * contains every host.
    */
-  readonly hosts: ReadonlySet<number>;
+  readonly matchingHosts: ReadonlySet<number>;
   readonly isEmpty: boolean;
 }
 
@@ -16,12 +16,12 @@ export function createSearch({ hosts, workloads }: NetworkOverview, query: strin
   const wanted = query.trim().toLowerCase();
   const matches: Search['matches'] = (...texts) =>
     texts.some((text) => text?.toLowerCase().includes(wanted));
-  const found = new Set<number>();
+  const matchingHosts = new Set<number>();
   for (const { host, name, address } of workloads) {
-    if (host !== null && matches(name, address)) found.add(host);
+    if (host !== null && matches(name, address)) matchingHosts.add(host);
   }
   for (const [index, { nickname, name, address, dnsName, path }] of hosts.entries()) {
-    if (matches(nickname, name, address, dnsName, path?.underlay)) found.add(index);
+    if (matches(nickname, name, address, dnsName, path?.underlay)) matchingHosts.add(index);
   }
-  return { matches, hosts: found, isEmpty: wanted === '' };
+  return { matches, matchingHosts, isEmpty: wanted === '' };
 }

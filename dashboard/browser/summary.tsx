@@ -9,19 +9,25 @@ import {
   formatHostCount,
   hasRecovered,
   hostId,
-  type Network,
+  type NetworkStatus,
 } from './use-network-status.js';
 
 /** Maximum number of entries in the problem list. */
 const MAX_PROBLEMS = 6;
 const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
-const NOT_RESPONDING: Network['summary'] = {
+const NOT_RESPONDING: NetworkStatus['summary'] = {
   level: 'fault',
   text: 'The router is not responding; the data below is out of date',
 };
 
 /** Shows the network's health in the heading, and in the title and icon of the browser tab. */
-export function Headline({ network, isStale }: { network: Network | null; isStale: boolean }) {
+export function Headline({
+  network,
+  isStale,
+}: {
+  network: NetworkStatus | null;
+  isStale: boolean;
+}) {
   const { level, text } = (isStale ? NOT_RESPONDING : network?.summary) ?? {};
   useLayoutEffect(() => {
     if (level === undefined) return;
@@ -37,7 +43,7 @@ export function Headline({ network, isStale }: { network: Network | null; isStal
   );
 }
 
-export function Facts({ network }: { network: Network }) {
+export function Facts({ network }: { network: NetworkStatus }) {
   const lines = [listStatistics(network), listNotes(network)].filter((line) => line.length > 0);
   return (
     <div id="facts">
@@ -52,7 +58,7 @@ export function Facts({ network }: { network: Network }) {
   );
 }
 
-function listStatistics({ hosts }: Network): string[] {
+function listStatistics({ hosts }: NetworkStatus): string[] {
   const paths = hosts.flatMap(({ path }) => path ?? []);
   const plain = paths.filter(({ encrypted }) => !encrypted).length;
   const unencrypted = plain === paths.length ? 'Not encrypted' : `${plain} unencrypted connections`;
@@ -70,9 +76,9 @@ function listStatistics({ hosts }: Network): string[] {
  * Returns informational notes that need no action: slow hosts, recent recoveries and mixed
  * versions.
  */
-function listNotes(network: Network): string[] {
-  const slow = [...network.rtts.slow.keys()];
-  const [slowestMs = 0] = network.rtts.slow.values();
+function listNotes(network: NetworkStatus): string[] {
+  const slow = [...network.rtts.medianRttMsBySlowHost.keys()];
+  const [slowestMs = 0] = network.rtts.medianRttMsBySlowHost.values();
   const slowest = `${slow.length > 1 ? 'up to ' : ''}${formatLatency(slowestMs)}`;
   const recovered = network.hosts.flatMap((host, at) => (hasRecovered(network, host) ? at : []));
   const versions = countVersions(network).map(
@@ -85,7 +91,7 @@ function listNotes(network: Network): string[] {
   ].filter((note) => note !== false);
 }
 
-export const ProblemList = ({ network: { problems, hosts } }: { network: Network }) => (
+export const ProblemList = ({ network: { problems, hosts } }: { network: NetworkStatus }) => (
   <ul id="problems" aria-label="Problems">
     {problems.slice(0, MAX_PROBLEMS).map((problem) => {
       const host = hosts[problem.host];

@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks';
 import { formatBitRate, formatEventSuffix } from '../../api/overview-format.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
 import type { Search } from './search.js';
-import type { Network } from './use-network-status.js';
+import type { NetworkStatus } from './use-network-status.js';
 
 /** Tables with more rows than this are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;
@@ -57,7 +57,7 @@ const headingRow = (texts: readonly string[], number?: string) => (
 );
 
 export interface TableCardProps {
-  readonly network: Network;
+  readonly network: NetworkStatus;
   readonly search: Search;
 }
 
@@ -177,7 +177,7 @@ export const MulticastTable = ({ network, search }: TableCardProps) => (
   </Card>
 );
 
-export const DropTable = ({ network }: { network: Network }) => (
+export const DropTable = ({ network }: { network: NetworkStatus }) => (
   <details>
     <summary>
       <h2>Dropped frames</h2>

@@ -17,7 +17,7 @@ const HISTORY_INTERVAL_MS = 60_000;
 const TIMEOUT_MS = 10_000;
 
 /** The result of one successful poll. */
-export interface Network extends NetworkOverview {
+export interface NetworkStatus extends NetworkOverview {
   readonly history: NetworkHistory;
   /** The throughput since the previous poll, keyed by peer name. */
   readonly rates: ReadonlyMap<string | null, ThroughputRates>;
@@ -30,11 +30,11 @@ export interface Network extends NetworkOverview {
  * Returns the latest status, which is null until the router has responded, and whether the latest
  * poll failed.
  */
-export function useNetwork(): { network: Network | null; isStale: boolean } {
-  const [network, setNetwork] = useState<Network | null>(null);
+export function useNetwork(): { network: NetworkStatus | null; isStale: boolean } {
+  const [network, setNetwork] = useState<NetworkStatus | null>(null);
   const [isStale, setStale] = useState(false);
   useEffect(() => {
-    let latest: Network | null = null;
+    let latest: NetworkStatus | null = null;
     let timer: number;
     const poll = async (): Promise<void> => {
       // A background tab polls less often to reduce load. It still polls so that the tab title
@@ -57,7 +57,7 @@ export function useNetwork(): { network: Network | null; isStale: boolean } {
   return { network, isStale };
 }
 
-async function fetchNetwork(previous: Network | null): Promise<Network> {
+async function fetchNetwork(previous: NetworkStatus | null): Promise<NetworkStatus> {
   const overview = await fetchJson(OverviewEndpoints.overview);
   const { hosts } = overview;
   const nowMs = performance.now();
@@ -66,7 +66,7 @@ async function fetchNetwork(previous: Network | null): Promise<Network> {
     : new Map();
   const current = { ...overview, rates, fetchedAtMs: nowMs };
   if (previous !== null && !isHistoryDue(previous, hosts, nowMs)) {
-    return { ...previous, ...current, rtts: new RttTable(hosts, previous.rtts.published) };
+    return { ...previous, ...current, rtts: new RttTable(hosts, previous.rtts.publishedRttsMs) };
   }
   const history = await fetchJson(OverviewEndpoints.history);
   const published = new Map(
@@ -82,7 +82,11 @@ async function fetchNetwork(previous: Network | null): Promise<Network> {
  * Returns whether to fetch the history again. It can be large, so it is normally fetched only once
  * a minute. If any host is missing from the history, it is fetched every ten seconds instead.
  */
-function isHistoryDue(previous: Network, hosts: Network['hosts'], nowMs: number): boolean {
+function isHistoryDue(
+  previous: NetworkStatus,
+  hosts: NetworkStatus['hosts'],
+  nowMs: number,
+): boolean {
   // In a large network, hosts without a direct link may have no history.
   const isMissing = hosts
     .slice(1)
@@ -100,11 +104,14 @@ async function fetchJson<Reply>({ path }: GetEndpoint<object, Reply>): Promise<R
 export const hostId = ({ name, nickname }: HostStatusSummary): string => name ?? nickname;
 
 /** Returns whether a host is healthy now but had a problem in the last hour. */
-export const hasRecovered = ({ history }: Network, { name, level }: HostStatusSummary): boolean =>
+export const hasRecovered = (
+  { history }: NetworkStatus,
+  { name, level }: HostStatusSummary,
+): boolean =>
   level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((past) => past && past !== 'ok');
 
 /** Returns each router version with the number of hosts that run it, most common first. */
-export function countVersions({ hosts }: Network): (readonly [string, number])[] {
+export function countVersions({ hosts }: NetworkStatus): (readonly [string, number])[] {
   const counts = new Map<string, number>();
   for (const { version } of hosts) {
     if (version !== null) counts.set(version, (counts.get(version) ?? 0) + 1);

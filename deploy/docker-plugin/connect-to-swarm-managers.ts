@@ -15,17 +15,17 @@ const TIMEOUT_MS = 5000;
 const PAUSE_MS = 2000;
 const ATTEMPTS = 60;
 
-interface Info {
+interface DockerInfo {
   readonly Swarm?: {
     readonly NodeAddr?: string;
     readonly RemoteManagers?: readonly { readonly Addr: string }[] | null;
   };
 }
 
-function fetchEngineInfo(socketPath: string): Promise<Info> {
+function fetchEngineInfo(socketPath: string): Promise<DockerInfo> {
   return new Promise((resolve, reject) => {
     const call = request({ socketPath, path: '/info' }, (response) => {
-      (json(response) as Promise<Info>).then(resolve, reject);
+      (json(response) as Promise<DockerInfo>).then(resolve, reject);
     });
     call.setTimeout(TIMEOUT_MS, () => call.destroy(new Error('the Docker engine did not respond')));
     call.on('error', reject);

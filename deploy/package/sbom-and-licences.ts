@@ -16,7 +16,7 @@ const CIPHER = 'pyaegis';
 /** esbuild is needed only when running from a source checkout, and is not packaged. */
 const BUILD_TOOL = /^@?esbuild\b/;
 
-interface Component {
+interface SbomComponent {
   'bom-ref': string;
   name: string;
   version: string;
@@ -24,12 +24,12 @@ interface Component {
 }
 
 interface Sbom {
-  metadata: { component: Component };
-  components: Component[];
+  metadata: { component: SbomComponent };
+  components: SbomComponent[];
   dependencies: { ref: string; dependsOn: string[] }[];
 }
 
-interface Part {
+interface BundledSoftware {
   readonly name: string;
   readonly version: string;
   readonly license: string | undefined;
@@ -68,7 +68,7 @@ export function writeSbomAndLicences(
 }
 
 /** Returns the npm packages needed at runtime, excluding optional packages for other platforms. */
-function runtimePackages(root: string): Part[] {
+function runtimePackages(root: string): BundledSoftware[] {
   const { packages } = JSON.parse(readFileSync(join(root, 'package-lock.json'), 'utf8')) as {
     packages: Record<string, { version: string; license?: string; dev?: boolean }>;
   };
@@ -81,7 +81,7 @@ function runtimePackages(root: string): Part[] {
 }
 
 /** Returns the libaegis component, or an empty list if libaegis.sh did not build it. */
-function aegisComponent(root: string, architecture: Architecture): Part[] {
+function aegisComponent(root: string, architecture: Architecture): BundledSoftware[] {
   const directory = join(root, 'dist/aegis');
   if (!existsSync(join(directory, `${architecture}.so`))) return [];
   const about = readFileSync(join(directory, 'PKG-INFO'), 'utf8');
@@ -94,7 +94,7 @@ function aegisComponent(root: string, architecture: Architecture): Part[] {
  * @param isCrossBuild Whether the package is for a different architecture than this machine's. If
  *   so, the hashes of the locally installed koffi binary are omitted.
  */
-function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean): Sbom {
+function buildSbom(root: string, parts: readonly BundledSoftware[], isCrossBuild: boolean): Sbom {
   const args = ['sbom', '--sbom-format', 'cyclonedx', '--sbom-type', 'application'];
   const text = execFileSync('npm', [...args, '--omit', 'dev', '--package-lock-only'], {
     cwd: root,
@@ -106,7 +106,7 @@ function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean):
   const own = metadata.component['bom-ref'];
   const isKept = (ref: string): boolean => ref === own || inside.has(ref);
   const version = NODE_VERSION;
-  const node: Component = {
+  const node: SbomComponent = {
     'bom-ref': `node@${version}`,
     type: 'platform',
     name: 'node',
@@ -149,7 +149,7 @@ function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean):
  * Returns a package's licence text. Throws if the package declares no licence, because such a
  * package must not be shipped.
  */
-function readLicence({ name, license, directory }: Part): string {
+function readLicence({ name, license, directory }: BundledSoftware): string {
   const file = readdirSync(directory).find((entry) => LICENCE_FILE.test(entry));
   if (file !== undefined) return readFileSync(join(directory, file), 'utf8').trim();
   if (license === undefined) throw new Error(`${name} does not declare a licence`);

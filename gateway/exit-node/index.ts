@@ -37,7 +37,7 @@ export async function startExitNodeFeature(
     ],
     report: () => {
       const section = service.report();
-      return section === null ? {} : { extras: { ExitNodes: section } };
+      return section === null ? {} : { extendedFields: { ExitNodes: section } };
     },
     stop: () => service.stop(),
   };

@@ -85,7 +85,7 @@ export function startLanGateway(
       const uses = service.summarise();
       return {
         problems: service.problems(),
-        extras: {
+        extendedFields: {
           ...(routes.length > 0 && { Routes: routes }),
           ...(uses.length > 0 && { LanRoutes: uses }),
         },

@@ -99,7 +99,7 @@ export class KubernetesNode {
    * may be called before `start`.
    */
   podNetwork(pods: PodCniOperations): RouterFeature {
-    return { report: () => ({ extras: { PodNetwork: this.#reportPods(pods) } }) };
+    return { report: () => ({ extendedFields: { PodNetwork: this.#reportPods(pods) } }) };
   }
 
   #reportPods(pods: PodCniOperations): PodNetworkReport {

@@ -33,11 +33,11 @@ export interface NodeRouterServices {
   readonly reporter: {
     report(): Promise<RouterStatusReport>;
     /**
-     * The router's health checks. `ready` returns the same result as the `/readyz` endpoint.
-     * `checkLocal` reports only problems on this host, and ignores any that other hosts could
+     * The router's health checks. `checkReadiness` returns the same result as `/readyz`.
+     * `checkLocalReadiness` reports only problems on this host, not those that other hosts could
      * cause.
      */
-    readonly health: { ready(): Promise<ProbeResult>; checkLocal(): ProbeResult };
+    readonly health: { checkReadiness(): Promise<ProbeResult>; checkLocalReadiness(): ProbeResult };
   };
 }
 

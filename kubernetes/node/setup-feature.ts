@@ -50,7 +50,7 @@ export class SetupFeature {
 
   /** Returns why the router is not ready, or null if it is. */
   async notReadyReason(): Promise<string | null> {
-    const { ok, text } = await this.#router.reporter.health.ready();
+    const { ok, text } = await this.#router.reporter.health.checkReadiness();
     return ok ? null : text;
   }
 
@@ -60,7 +60,9 @@ export class SetupFeature {
     // Once setup is complete, ignore problems on other nodes when reporting readiness. Otherwise
     // one broken node could make every Weave Net pod unready, and the DaemonSet controller would
     // replace them all at the same time.
-    const { ok, text } = this.#isSetUp ? health.checkLocal() : await health.ready();
+    const { ok, text } = this.#isSetUp
+      ? health.checkLocalReadiness()
+      : await health.checkReadiness();
     if (readyFile.isStandby || this.#abort.signal.aborted) return;
     if (ok) readyFile.write(this.#isSetUp ? null : 'the node is being set up');
     else readyFile.write(text);

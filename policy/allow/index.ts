@@ -117,7 +117,7 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
     }),
     report: () => {
       const rules = diagnostics.report();
-      return rules === null ? {} : { extras: { Rules: rules } };
+      return rules === null ? {} : { extendedFields: { Rules: rules } };
     },
     describeRemoval: (hosts) => diagnostics.describeRemoval(hosts),
   };

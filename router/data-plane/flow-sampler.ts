@@ -26,25 +26,25 @@ const SHOWN_FLOWS = 20;
  */
 const REOPEN_AFTER = 20;
 
-interface Source {
+interface SampledDevice {
   readonly options: FrameSamplingSocketOptions;
   /** The sampling socket, or null while the device is unavailable. */
-  samples: FrameSamplingSocket | null;
+  socket: FrameSamplingSocket | null;
   framesPerSample: number;
   /**
    * How long the sampling socket has been closed, as a multiple of READ_INTERVAL_MS. When this
    * count reaches REOPEN_AFTER, the sampler tries to reopen the socket.
    */
-  closedIntervals: number;
+  intervalsSinceClose: number;
   /** The reason why the device cannot be sampled, or null if sampling works. */
-  fault: Problem | null;
+  problem: Problem | null;
 }
 
 export class FlowSampler {
   readonly #env: Env;
-  readonly #sources: readonly Source[];
+  readonly #devices: readonly SampledDevice[];
   /** The flow table and the timer that fills it, or null while sampling is disabled. */
-  #running: { readonly table: FlowTable; readonly timer: NodeJS.Timeout } | null = null;
+  #activeSampling: { readonly table: FlowTable; readonly timer: NodeJS.Timeout } | null = null;
 
   /**
    * Creates a sampler. Each frame must pass through exactly one of the given devices, or it is
@@ -52,68 +52,68 @@ export class FlowSampler {
    */
   constructor(devices: readonly FrameSamplingSocketOptions[], env: Env) {
     this.#env = env;
-    this.#sources = devices.map((options) => ({
+    this.#devices = devices.map((options) => ({
       options,
-      samples: null,
+      socket: null,
       framesPerSample: 1,
-      closedIntervals: 0,
-      fault: null,
+      intervalsSinceClose: 0,
+      problem: null,
     }));
   }
 
   /** The busiest flows of the last few seconds, or null while sampling is disabled. */
   get flows(): readonly Flow[] | null {
-    return this.#running?.table.largest(SHOWN_FLOWS) ?? null;
+    return this.#activeSampling?.table.busiestFlows(SHOWN_FLOWS) ?? null;
   }
 
   /** Starts sampling. Both `start` and `stop` are idempotent. */
   start(): void {
-    if (this.#running !== null) return;
+    if (this.#activeSampling !== null) return;
     const table = new FlowTable(this.#env.clock.nowMs());
-    for (const source of this.#sources) this.#open(source);
-    const timer = setInterval(() => this.#read(table), READ_INTERVAL_MS).unref();
-    this.#running = { table, timer };
+    for (const source of this.#devices) this.#openSocket(source);
+    const timer = setInterval(() => this.#readSamples(table), READ_INTERVAL_MS).unref();
+    this.#activeSampling = { table, timer };
   }
 
   stop(): void {
-    clearInterval(this.#running?.timer);
-    this.#running = null;
-    for (const source of this.#sources) this.#close(source);
+    clearInterval(this.#activeSampling?.timer);
+    this.#activeSampling = null;
+    for (const source of this.#devices) this.#closeSocket(source);
     this.#env.health.set('flows', null);
   }
 
-  #read(table: FlowTable): void {
-    for (const source of this.#sources) {
-      if (source.samples === null) {
-        if (++source.closedIntervals >= REOPEN_AFTER) this.#open(source);
+  #readSamples(table: FlowTable): void {
+    for (const source of this.#devices) {
+      if (source.socket === null) {
+        if (++source.intervalsSinceClose >= REOPEN_AFTER) this.#openSocket(source);
         continue;
       }
       try {
         const { framesPerSample } = source;
-        const count = source.samples.receive((head) => table.addSample(head, framesPerSample));
+        const count = source.socket.receive((head) => table.addSample(head, framesPerSample));
         if (count > TARGET_SAMPLES)
           source.framesPerSample *= 2 ** Math.ceil(Math.log2(count / TARGET_SAMPLES));
         else if (count < TARGET_SAMPLES / 4 && framesPerSample > 1) source.framesPerSample /= 2;
         if (source.framesPerSample !== framesPerSample)
-          source.samples.setSamplingRate(source.framesPerSample);
+          source.socket.setSamplingRate(source.framesPerSample);
       } catch {
         // The interface is down or was deleted, which is logged elsewhere. Close the socket now,
         // and try to reopen it later.
-        this.#close(source);
+        this.#closeSocket(source);
       }
     }
     table.handleTimeout(this.#env.clock.nowMs());
   }
 
-  #open(source: Source): void {
-    source.closedIntervals = 0;
+  #openSocket(source: SampledDevice): void {
+    source.intervalsSinceClose = 0;
     source.framesPerSample = 1;
     try {
-      source.samples = new FrameSamplingSocket(source.options);
-      source.fault = null;
+      source.socket = new FrameSamplingSocket(source.options);
+      source.problem = null;
     } catch (error) {
       const { interfaceName } = source.options;
-      source.fault = createWarning(
+      source.problem = createWarning(
         'flow-sampling-failed',
         `flows/${interfaceName}`,
         `cannot sample flows on ${interfaceName}: ${errorText(error)}`,
@@ -121,12 +121,12 @@ export class FlowSampler {
     }
     this.#env.health.set(
       'flows',
-      this.#sources.flatMap(({ fault }) => fault ?? []),
+      this.#devices.flatMap(({ problem }) => problem ?? []),
     );
   }
 
-  #close(source: Source): void {
-    source.samples?.close();
-    source.samples = null;
+  #closeSocket(source: SampledDevice): void {
+    source.socket?.close();
+    source.socket = null;
   }
 }

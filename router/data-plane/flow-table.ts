@@ -34,7 +34,7 @@ export interface Flow {
   readonly bytesPerSecond: number;
 }
 
-interface Counted {
+interface FlowByteCount {
   readonly source: string;
   readonly destination: string;
   readonly service: string;
@@ -43,9 +43,9 @@ interface Counted {
 
 export class FlowTable {
   /** The flows seen in the current measurement period. The map holds at most MAX_FLOWS entries. */
-  #counted = new Map<string, Counted>();
+  #byteCounts = new Map<string, FlowByteCount>();
   #startedMs: number;
-  #complete: readonly Flow[] = [];
+  #lastPeriodFlows: readonly Flow[] = [];
 
   constructor(nowMs: number) {
     this.#startedMs = nowMs;
@@ -60,10 +60,10 @@ export class FlowTable {
     const flow = parseHead(head);
     if (flow === null) return;
     const key = `${flow.source} ${flow.destination} ${flow.service}`;
-    const known = this.#counted.get(key);
+    const known = this.#byteCounts.get(key);
     if (known !== undefined) known.bytes += weight * flow.bytes;
-    else if (this.#counted.size < MAX_FLOWS) {
-      this.#counted.set(key, { ...flow, bytes: weight * flow.bytes });
+    else if (this.#byteCounts.size < MAX_FLOWS) {
+      this.#byteCounts.set(key, { ...flow, bytes: weight * flow.bytes });
     }
   }
 
@@ -71,23 +71,23 @@ export class FlowTable {
   handleTimeout(nowMs: number): void {
     const elapsedMs = nowMs - this.#startedMs;
     if (elapsedMs < FLOW_MEASUREMENT_PERIOD_MS) return;
-    this.#complete = [...this.#counted.values()]
+    this.#lastPeriodFlows = [...this.#byteCounts.values()]
       .sort((a, b) => b.bytes - a.bytes)
       .map(({ bytes, ...flow }) => ({
         ...flow,
         bytesPerSecond: Math.round((1000 * bytes) / elapsedMs),
       }));
-    this.#counted = new Map();
+    this.#byteCounts = new Map();
     this.#startedMs = nowMs;
   }
 
   /** Returns the busiest flows of the last complete period, in descending order. */
-  largest(count: number): readonly Flow[] {
-    return this.#complete.slice(0, count);
+  busiestFlows(count: number): readonly Flow[] {
+    return this.#lastPeriodFlows.slice(0, count);
   }
 }
 
-function parseHead(head: Uint8Array): Counted | null {
+function parseHead(head: Uint8Array): FlowByteCount | null {
   const view = new DataView(head.buffer, head.byteOffset, head.length);
   const isIpv4 = head.length >= ETHERNET_BYTES + 20 && view.getUint16(12) === IPV4;
   if (!isIpv4 && head.length < ETHERNET_BYTES + 40) return null;

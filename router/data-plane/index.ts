@@ -55,20 +55,20 @@ export interface DataPlaneContext {
 }
 
 export interface DataPlaneFeatureDeps {
-  readonly name: PeerName;
+  readonly localPeer: PeerName;
   readonly host: HostNetwork;
   /** Called if the data plane fails permanently. The router must then exit. */
-  readonly onEnd: (fault: string) => void;
+  readonly onFatalError: (fault: string) => void;
 }
 
 export interface DataPlaneFeature extends RouterFeature {
   readonly sleeve: SleeveTransport;
   readonly lanes: readonly LaneTransport[];
   /** The state of kernel forwarding, which is disabled until `open` has been called. */
-  readonly kernel: KernelForwarding;
-  readonly flows: FlowSampler;
+  readonly kernelForwarding: KernelForwarding;
+  readonly flowSampler: FlowSampler;
   /** Whether the configuration allows `open` to enable kernel forwarding. */
-  readonly mayUseKernel: boolean;
+  readonly mayUseKernelForwarding: boolean;
   /** Opens the TAP device and the UDP sockets, and attaches to the bridge, which must exist. */
   open(): Promise<void>;
   /**
@@ -90,14 +90,14 @@ export interface DataPlaneFeature extends RouterFeature {
    * Tests the TAP device by sending a frame through it. Returns true if the data plane received a
    * frame.
    */
-  probeDevice(): Promise<boolean>;
+  probeTapDevice(): Promise<boolean>;
   /**
    * Starts flow sampling if `--sample-flows` is set. Call this late in startup, so that it does not
    * delay the forwarding of traffic.
    */
-  startSampling(): void;
+  startFlowSampling(): void;
   /** Stores which kernel self-tests have passed, so that the next start can skip them. */
-  storePassedTests(): void;
+  savePassedSelfTests(): void;
 }
 
 /**
@@ -119,13 +119,13 @@ export async function loadDataPlane(
   return {
     sleeve,
     lanes: lanes?.transports ?? [],
-    get kernel() {
+    get kernelForwarding() {
       return kernel;
     },
-    get flows() {
+    get flowSampler() {
       return sampler;
     },
-    mayUseKernel: config.fastdp && (!hasPassword || config.trustedSubnets.length > 0),
+    mayUseKernelForwarding: config.fastdp && (!hasPassword || config.trustedSubnets.length > 0),
     open: async () => {
       await sleeve.open();
       await lanes?.open();
@@ -137,26 +137,26 @@ export async function loadDataPlane(
     registerMetrics: registerDataPlaneMetrics,
     report: () => {
       const { flows } = sampler;
-      return { extras: { Flows: flows && buildFlowReport(flows) } };
+      return { extendedFields: { Flows: flows && buildFlowReport(flows) } };
     },
     status: singleFlight(() => sleeve.status().catch(() => null)),
     updateWarnings: (status, mesh) => updateDataPlaneWarnings(env.health, status, mesh),
     reportInput: (status) => collectDataPlaneReportInput(status, sleeve, kernel),
-    probeDevice: () => probeTapDevice(sleeve),
-    startSampling: () => {
+    probeTapDevice: () => probeTapDevice(sleeve),
+    startFlowSampling: () => {
       if (config.sampleFlows) sampler.start();
       shutdown.add('flow sampler', () => sampler.stop());
     },
-    storePassedTests: () => {
+    savePassedSelfTests: () => {
       const passed = { offloads: sleeve.hasPassedSelfTest, forwarding: kernel.transport !== null };
-      store.update({ passedSelfTests: kernelTests.records(passed) });
+      store.update({ passedSelfTests: kernelTests.cacheKeysOfPassedTests(passed) });
     },
   };
 }
 
 function startThreads(
   context: DataPlaneContext,
-  { name }: DataPlaneFeatureDeps,
+  { localPeer }: DataPlaneFeatureDeps,
   kernelTests: KernelSelfTestCache,
 ): { readonly sleeve: SleeveTransport; readonly lanes: Lanes | null } {
   const { config, hasPassword, shutdown, linger, env } = context;
@@ -166,14 +166,14 @@ function startThreads(
   const count = Math.min(wanted, config.maxLanes);
   const steering = count === 0 ? null : openSteering(context);
   const options = {
-    localPeer: name,
+    localPeer,
     udpPort: port,
     ...(host.length === 0 ? {} : { bindAddresses: host }),
     tapName: DEFAULT_TAP_NAME,
     // A persistent TAP device stays attached to the bridge while the router is stopped.
     persistTap: true,
     disabledFeatures: disabled,
-    offloadsTested: kernelTests.isPassed('offloads'),
+    offloadsTested: kernelTests.hasPassed('offloads'),
     ...(steering && { steering: steering.handles }),
   };
   const sleeve = new SleeveTransport(options, log);
@@ -212,14 +212,14 @@ function openSteering({ env }: DataPlaneContext): TapQueueSteering | null {
  */
 async function startKernelForwarding(
   { config, hasPassword, shutdown, env }: DataPlaneContext,
-  { name, host: network, onEnd }: DataPlaneFeatureDeps,
+  { localPeer, host: network, onFatalError }: DataPlaneFeatureDeps,
   dataPlane: SleeveTransport,
   kernelTests: KernelSelfTestCache,
 ): Promise<KernelForwarding> {
   const { log } = env;
   const kernel = openKernelForwarding(
     {
-      localPeer: name,
+      localPeer,
       port: config.port,
       deviceName: VXLAN_DEVICE_NAME,
       tapName: DEFAULT_TAP_NAME,
@@ -227,7 +227,7 @@ async function startKernelForwarding(
       enabled: config.fastdp,
       hasPassword,
       hasTrustedSubnets: config.trustedSubnets.length > 0,
-      isTested: kernelTests.isPassed('forwarding'),
+      hasPassedSelfTest: kernelTests.hasPassed('forwarding'),
     },
     log,
   );
@@ -236,7 +236,8 @@ async function startKernelForwarding(
     transport?.bindTap();
     await network.attachTap();
   };
-  dataPlane.onDeviceEvent = (event) => handleDeviceEvent(event, { attachTap, onEnd, log });
+  dataPlane.onDeviceEvent = (event) =>
+    handleDeviceEvent(event, { attachTap, onEnd: onFatalError, log });
   if (transport === null) return kernel;
   shutdown.add('kernel forwarding', () => transport.close());
   dataPlane.mirrorMacsToKernel(transport.macMapFd);

@@ -29,7 +29,7 @@ export interface KernelForwardingOptions {
    * Whether the kernel forwarding self-test has already passed since the host booted. If so, the
    * test is skipped.
    */
-  readonly isTested: boolean;
+  readonly hasPassedSelfTest: boolean;
 }
 
 export interface KernelForwarding {
@@ -61,7 +61,7 @@ export function openKernelForwarding(
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
       return {
         transport,
-        reason: options.isTested
+        reason: options.hasPassedSelfTest
           ? 'the kernel self-test passed when the router last started'
           : 'the kernel self-test passed at startup',
       };
@@ -84,5 +84,5 @@ function disabledReason(options: KernelForwardingOptions): string | null {
   if (!options.enabled) return 'disabled by --no-fastdp';
   if (options.hasPassword && !options.hasTrustedSubnets) return 'all connections are encrypted';
   if (options.workloadMtu > VXLAN_MTU) return `the bridge MTU exceeds ${VXLAN_MTU}`;
-  return options.isTested ? null : testKernelForwarding();
+  return options.hasPassedSelfTest ? null : testKernelForwarding();
 }

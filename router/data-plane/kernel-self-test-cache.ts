@@ -21,19 +21,19 @@ export class KernelSelfTestCache {
     this.#version = version;
   }
 
-  isPassed(test: KernelSelfTestName): boolean {
-    return this.#store.state.passedSelfTests.includes(this.#record(test));
+  hasPassed(test: KernelSelfTestName): boolean {
+    return this.#store.state.passedSelfTests.includes(this.#cacheKey(test));
   }
 
   /**
    * Returns one string for each kernel self-test that has passed, for saving in `state.json`. The
    * string includes the router version, kernel release and boot ID.
    */
-  records(isPassed: Readonly<Record<KernelSelfTestName, boolean>>): string[] {
-    return KERNEL_TESTS.filter((test) => isPassed[test]).map((test) => this.#record(test));
+  cacheKeysOfPassedTests(isPassed: Readonly<Record<KernelSelfTestName, boolean>>): string[] {
+    return KERNEL_TESTS.filter((test) => isPassed[test]).map((test) => this.#cacheKey(test));
   }
 
-  #record(test: KernelSelfTestName): string {
+  #cacheKey(test: KernelSelfTestName): string {
     return [test, this.#version, release(), readKernelBootId()].join(' ');
   }
 }

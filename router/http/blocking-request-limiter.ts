@@ -7,7 +7,7 @@ import { MAX_WAITING_API_REQUESTS } from '../../api/limits.js';
 import { RequestError } from '../../core/errors.js';
 
 export class BlockingRequestLimiter {
-  #count = 0;
+  #blockedCount = 0;
 
   /**
    * Runs the handler of a request that may block, provided that the limit has not been reached.
@@ -15,18 +15,18 @@ export class BlockingRequestLimiter {
    *   `work` is not called in that case.
    */
   async run<T>(work: () => Promise<T>): Promise<T> {
-    if (this.#count >= MAX_WAITING_API_REQUESTS) {
+    if (this.#blockedCount >= MAX_WAITING_API_REQUESTS) {
       throw new RequestError(
         'too-many-waiting',
         `${MAX_WAITING_API_REQUESTS} requests are already waiting for IP addresses; run "weave ipam check" to find out why`,
         503,
       );
     }
-    this.#count += 1;
+    this.#blockedCount += 1;
     try {
       return await work();
     } finally {
-      this.#count -= 1;
+      this.#blockedCount -= 1;
     }
   }
 }

@@ -18,12 +18,12 @@ export interface RouterHttpApiContext {
 }
 
 export interface RouterHttpApi {
-  readonly counters: ApiRejectionCounters;
+  readonly rejectionCounters: ApiRejectionCounters;
   /**
    * Checks that the API is still reachable. Returns null if it is, or an error message if, for
    * example, its Unix socket was deleted.
    */
-  fault(): string | null;
+  socketError(): string | null;
   /** Opens the API listeners and arranges for them to be closed on shutdown. */
   start(routes: readonly Route[]): Promise<void>;
 }
@@ -34,15 +34,20 @@ export function createRouterHttpApi({
   shutdown,
 }: RouterHttpApiContext): RouterHttpApi {
   const { log } = env;
-  const counters = new ApiRejectionCounters();
+  const rejectionCounters = new ApiRejectionCounters();
   let server: ApiServer | null = null;
   return {
-    counters,
-    fault: () => server?.fault ?? null,
+    rejectionCounters,
+    socketError: () => server?.socketError ?? null,
     start: async (routes) => {
       const { ApiServer } = await import('./server.js');
       const clientUidLookup = config.httpChanges === 'root' ? lookUpClientUid : null;
-      server = new ApiServer(config, { routes, counters, lookUpClientUid: clientUidLookup, log });
+      server = new ApiServer(config, {
+        routes,
+        counters: rejectionCounters,
+        lookUpClientUid: clientUidLookup,
+        log,
+      });
       await server.start((option, open) => openOptionalListener(option, open, env));
       shutdown.add('control API', () => server?.close());
       log.info('control API is listening', { addresses: server.addresses.join(' ') });

@@ -21,7 +21,7 @@ export type RejectionReason =
 export class ApiRejectionCounters {
   readonly #rejections = new Map<RejectionReason, number>();
 
-  reject(reason: RejectionReason): void {
+  countRejection(reason: RejectionReason): void {
     this.#rejections.set(reason, (this.#rejections.get(reason) ?? 0) + 1);
   }
 

@@ -51,7 +51,7 @@ export const selectRoutesForListener = (kind: ListenerKind, routes: readonly Rou
 
 export interface RequestAccessChecks {
   /** Whether the Host header must be `localhost` or an IP address. */
-  readonly host?: boolean;
+  readonly requiresLocalHostHeader?: boolean;
   /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
   readonly lookUpClientUid?: ApiServerDeps['lookUpClientUid'];
   /**
@@ -79,10 +79,10 @@ export function createApiHandler(
     admit: createRequestFilter(checks, counters),
     onNoRoute: (path, isKnown, reply) => {
       if (isKnown) {
-        counters.reject('method-not-allowed');
+        counters.countRejection('method-not-allowed');
         return sendText(reply, 405, '');
       }
-      counters.reject('not-found');
+      counters.countRejection('not-found');
       if (DOCKER_PATH.test(path)) return sendJson(reply, { message: NOT_DOCKER }, 404);
       return sendText(reply, 404, '404 page not found\n');
     },
@@ -122,7 +122,11 @@ function parseBody(text: string, type: string): unknown {
 }
 
 function createRequestFilter(
-  { host: checkHost = false, lookUpClientUid = null, socketPath = null }: RequestAccessChecks,
+  {
+    requiresLocalHostHeader: checkHost = false,
+    lookUpClientUid = null,
+    socketPath = null,
+  }: RequestAccessChecks,
   counters: ApiRejectionCounters,
 ): (message: IncomingHttpMessage, reply: HttpResponse) => boolean {
   // Node encodes header values as Latin-1, so convert the path to one character per UTF-8 byte.
@@ -138,13 +142,13 @@ function createRequestFilter(
     const isNavigation = method === 'GET' && mode === 'navigate' && destination === 'document';
     const refusal = checkCrossSiteRequest({ host, origin, fetchSite, isNavigation }, checkHost);
     if (refusal !== null) {
-      counters.reject(refusal.reason);
+      counters.countRejection(refusal.reason);
       sendText(reply, 403, `${refusal.text}\n`);
       return false;
     }
     if (lookUpClientUid === null) return true;
     if (isRequestAllowed(method, () => lookUpClientUid(message.socket), ROUTER_UID)) return true;
-    counters.reject('not-root');
+    counters.countRejection('not-root');
     sendText(reply, 403, `${ROOT_REQUIRED_MESSAGE}\n`);
     return false;
   };
@@ -167,11 +171,11 @@ function sendError(
   { counters, log }: Pick<ApiServerDeps, 'counters' | 'log'>,
 ): void {
   const status = error instanceof RequestError ? statusOf(error) : 500;
-  if (status < 500) counters.reject(status === 413 ? 'too-large' : 'bad-request');
+  if (status < 500) counters.countRejection(status === 413 ? 'too-large' : 'bad-request');
   // Don't log requests rejected due to overload, because a client could use them to flood the log.
-  else if (error instanceof RequestError && status === 503) counters.reject('busy');
+  else if (error instanceof RequestError && status === 503) counters.countRejection('busy');
   else {
-    counters.reject('failed');
+    counters.countRejection('failed');
     log.error('API request failed', { path, code: errorCode(error), error: errorText(error) });
   }
   // Send the client only the message of a `WeaveError`, which is written for users. The messages of

@@ -34,7 +34,7 @@ type ListenerOpener = (option: OptionalListenerName, open: () => Promise<void>) 
 export class ApiServer {
   readonly #options: ApiServerOptions;
   readonly #deps: ApiServerDeps;
-  #listening: HttpListener[] = [];
+  #listeners: HttpListener[] = [];
 
   constructor(options: ApiServerOptions, deps: ApiServerDeps) {
     this.#options = options;
@@ -43,12 +43,12 @@ export class ApiServer {
 
   /** The addresses of the listeners, in the order in which they were opened. */
   get addresses(): readonly string[] {
-    return this.#listening.map((listening) => listening.address);
+    return this.#listeners.map((listening) => listening.address);
   }
 
   /** An error message if a listener's socket file was deleted, otherwise null. */
-  get fault(): string | null {
-    const missing = this.#listening.find((listening) => !listening.isOpen());
+  get socketError(): string | null {
+    const missing = this.#listeners.find((listening) => !listening.isOpen());
     return missing === undefined ? null : `the socket ${missing.address} was deleted`;
   }
 
@@ -65,9 +65,14 @@ export class ApiServer {
     // Unix sockets are protected by their file mode, so only TCP clients need a UID check.
     const lookUpClientUid = http?.kind === 'tcp' ? this.#deps.lookUpClientUid : null;
     const listeners = [
-      ['http-addr', http, 'control', { host: true, lookUpClientUid, socketPath }],
+      [
+        'http-addr',
+        http,
+        'control',
+        { requiresLocalHostHeader: true, lookUpClientUid, socketPath },
+      ],
       ['socket', socket, 'control', {}],
-      ['status-addr', status, 'status', { host: isLoopback(status) }],
+      ['status-addr', status, 'status', { requiresLocalHostHeader: isLoopback(status) }],
       ['metrics-addr', metrics, 'metrics', {}],
       ['npc-metrics-addr', policyMetrics, 'policy-metrics', {}],
     ] as const;
@@ -83,8 +88,8 @@ export class ApiServer {
 
   /** Closes all listeners and aborts active requests. It is safe to call at any time. */
   async close(): Promise<void> {
-    const listening = this.#listening;
-    this.#listening = [];
+    const listening = this.#listeners;
+    this.#listeners = [];
     await Promise.all(listening.map((listener) => listener.close()));
   }
 
@@ -93,16 +98,17 @@ export class ApiServer {
     kind: ListenerKind,
     checks: RequestAccessChecks,
   ): Promise<void> {
-    const host = checks.host === true && address.kind === 'tcp';
+    const requiresLocalHostHeader =
+      checks.requiresLocalHostHeader === true && address.kind === 'tcp';
     const handler = createApiHandler(
       selectRoutesForListener(kind, this.#deps.routes),
-      { ...checks, host },
+      { ...checks, requiresLocalHostHeader },
       this.#deps,
     );
     const onMalformed = (code: string): void => {
       const slow = code === 'ERR_HTTP_REQUEST_TIMEOUT';
-      this.#deps.counters.reject(slow ? 'timeout' : 'malformed');
+      this.#deps.counters.countRejection(slow ? 'timeout' : 'malformed');
     };
-    this.#listening.push(await listen(address, handler, onMalformed));
+    this.#listeners.push(await listen(address, handler, onMalformed));
   }
 }

@@ -26,7 +26,7 @@ const MAX_PASSWORD_BYTES = 10 * 1024;
 /** The contents and permission bits of a file, or the reason why it cannot be read. */
 export type FileReadResult =
   | { readonly ok: true; readonly text: string; readonly mode: number }
-  | { readonly ok: false; readonly missing: boolean; readonly text: string };
+  | { readonly ok: false; readonly isMissing: boolean; readonly text: string };
 export type FileReader = (path: string) => FileReadResult;
 
 /**
@@ -34,7 +34,7 @@ export type FileReader = (path: string) => FileReadResult;
  * itself. Otherwise `value` is the path of the file that contains the password.
  */
 export interface PasswordSource {
-  readonly field: string;
+  readonly settingName: string;
   /**
    * The kind of source. `credential` means a systemd credential, which is a copy of the password
    * file made when the service starts.
@@ -75,15 +75,15 @@ export function readPassword(
     const password = source.value === '' ? null : encodeUtf8(source.value);
     if (password !== null && password.length > MAX_PASSWORD_BYTES) {
       throw new ConfigError(
-        source.field,
+        source.settingName,
         `the password must not be longer than ${MAX_PASSWORD_BYTES} bytes`,
       );
     }
-    const warnings = password !== null && source.field === '--password' ? [VISIBLE] : [];
+    const warnings = password !== null && source.settingName === '--password' ? [VISIBLE] : [];
     return { password, file: null, warnings };
   }
   const reading = readFile(source.value);
-  if (!reading.ok) throw new ConfigError(source.field, reading.text);
+  if (!reading.ok) throw new ConfigError(source.settingName, reading.text);
   checkEncoding(reading.text, source);
   const file = source.kind === 'file' ? source.value : null;
   if (
@@ -94,21 +94,21 @@ export function readPassword(
   const line = reading.text.replace(/(\r?\n)+$/, '');
   if (/[\r\n]/.test(line)) {
     throw new ConfigError(
-      source.field,
+      source.settingName,
       `expected ${source.value} to contain only the password, on a single line`,
     );
   }
   const password = encodeUtf8(line);
   if (password.length === 0 || password.length > MAX_PASSWORD_BYTES) {
     throw new ConfigError(
-      source.field,
+      source.settingName,
       `expected a password of 1 to ${MAX_PASSWORD_BYTES} bytes in ${source.value}, ` +
         `got ${password.length} bytes`,
     );
   }
   if (line.trim() === '') {
     throw new ConfigError(
-      source.field,
+      source.settingName,
       `expected a password in ${source.value}, got only whitespace`,
     );
   }
@@ -128,9 +128,9 @@ export function readPassword(
  * Throws if the password is not valid UTF-8. Decoding replaces every invalid byte with U+FFFD, so
  * different passwords could otherwise compare equal.
  */
-function checkEncoding(text: string, { field }: PasswordSource): void {
+function checkEncoding(text: string, { settingName }: PasswordSource): void {
   if (!text.includes('\ufffd')) return;
-  throw new ConfigError(field, 'the password is not valid UTF-8');
+  throw new ConfigError(settingName, 'the password is not valid UTF-8');
 }
 
 /**

@@ -314,14 +314,14 @@ export interface UnsupportedOption {
    * Whether the router refuses to start if the option is given. This may only be false if the
    * option asks for what the router always does.
    */
-  readonly refuse: boolean;
+  readonly preventsStart: boolean;
   readonly message: string;
 }
 
 const refuse = (message: string, names: readonly string[], isSwitch = false) =>
   names.map((name): [string, UnsupportedOption] => [
     name,
-    { switch: isSwitch, refuse: true, message },
+    { switch: isSwitch, preventsStart: true, message },
   ]);
 
 const DISCOVERY = 'the peer discovery service no longer exists; list the peers on the command line';
@@ -336,7 +336,7 @@ export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Ma
     'no-detect-tls',
     {
       switch: true,
-      refuse: false,
+      preventsStart: false,
       message: "the option is not needed; the API proxy never copies Docker's TLS settings",
     },
   ],

@@ -28,10 +28,14 @@ export function readLocalFile(path: string): FileReadResult {
     fd = openSync(path, 'r');
     const stat = fstatSync(fd);
     if (!stat.isFile() && !stat.isFIFO()) {
-      return { ok: false, missing: false, text: `${path} is not a regular file` };
+      return { ok: false, isMissing: false, text: `${path} is not a regular file` };
     }
     if (stat.size > MAX_FILE_BYTES) {
-      return { ok: false, missing: false, text: `${path} is larger than ${MAX_FILE_BYTES} bytes` };
+      return {
+        ok: false,
+        isMissing: false,
+        text: `${path} is larger than ${MAX_FILE_BYTES} bytes`,
+      };
     }
     return { ok: true, text: readFileSync(fd, 'utf8'), mode: stat.mode & 0o777 };
   } catch (error) {
@@ -43,13 +47,13 @@ export function readLocalFile(path: string): FileReadResult {
     if (code === 'ENOENT' && lstatSync(path, { throwIfNoEntry: false }) !== undefined) {
       return {
         ok: false,
-        missing: false,
+        isMissing: false,
         text: `${path} is a symlink to a file that does not exist`,
       };
     }
-    const missing = code === 'ENOENT' || code === 'ENOTDIR';
-    const text = missing ? `${path} does not exist` : `cannot read ${path} (${code})`;
-    return { ok: false, missing, text };
+    const isMissing = code === 'ENOENT' || code === 'ENOTDIR';
+    const text = isMissing ? `${path} does not exist` : `cannot read ${path} (${code})`;
+    return { ok: false, isMissing, text };
   } finally {
     if (fd !== null) closeSync(fd);
   }

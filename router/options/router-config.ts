@@ -175,7 +175,7 @@ export interface LoadedConfig {
   /** Warnings about settings in the configuration file that another source overrides. */
   readonly overrideWarnings: readonly string[];
   /** The user's options formatted as `name=value` pairs for logging, with secrets redacted. */
-  readonly given: string;
+  readonly optionsForLog: string;
   /**
    * The user's options as command-line arguments for starting another router process. The password
    * and the peers are omitted.
@@ -347,7 +347,7 @@ function loadConfig(
   if (isUnencrypted && config.trustedSubnets.length > 0) {
     warnings.push('--trusted-subnets has no effect without a password');
   }
-  const given = describeGiven(settings, peers);
+  const optionsForLog = describeGiven(settings, peers);
   const args = toArguments(settings);
   const options = Object.freeze({ ...values, password: '' });
   const loaded = Object.freeze({
@@ -357,7 +357,7 @@ function loadConfig(
     isMember,
     warnings,
     overrideWarnings,
-    given,
+    optionsForLog,
     args,
     options,
   });
@@ -387,7 +387,7 @@ function readConfigFile(
   const none = { settings: [], peers: [], errors: [], unknownFlag: null };
   const { asked, path, reading } = findConfigFile(input, settings);
   if (reading.ok) return parseConfigFileSettings(reading.text, path);
-  if (reading.missing && asked === undefined) return none;
+  if (reading.isMissing && asked === undefined) return none;
   return { ...none, errors: [new ConfigFault(asked?.field ?? '--config', reading.text)] };
 }
 
@@ -448,7 +448,7 @@ function checkUnsupportedOptions(
     // An unsupported option that is empty or set to false has no effect, so it needs no warning.
     if (unsupported === undefined || value === '' || (unsupported.switch && value === 'false'))
       continue;
-    if (unsupported.refuse) errors.push(new ConfigFault(field, unsupported.message));
+    if (unsupported.preventsStart) errors.push(new ConfigFault(field, unsupported.message));
     else warnings.set(option, `${field}: ${unsupported.message}`);
   }
   return [...warnings.values()];
@@ -512,27 +512,31 @@ function passwordSource(
 ): PasswordSource | null {
   for (const sourceSettings of [argv, env, file]) {
     const text = sourceSettings.findLast((setting) => setting.option === 'password');
-    if (text !== undefined) return { field: text.field, kind: 'text', value: text.value };
+    if (text !== undefined) return { settingName: text.field, kind: 'text', value: text.value };
     const path = sourceSettings.findLast((setting) => setting.option === 'password-file');
     if (path === undefined) continue;
     // An empty `password-file` value is treated as an empty password, which disables encryption.
-    return { field: path.field, kind: path.value === '' ? 'text' : 'file', value: path.value };
+    return {
+      settingName: path.field,
+      kind: path.value === '' ? 'text' : 'file',
+      value: path.value,
+    };
   }
   const isPresent = (file: string): boolean => {
     const reading = input.readFile(file);
-    return reading.ok || !reading.missing;
+    return reading.ok || !reading.isMissing;
   };
   const { CREDENTIALS_DIRECTORY: directory = '' } = input.env;
   const credential = `${directory}/${SYSTEMD_CREDENTIAL_NAME}`;
   if (directory !== '' && isPresent(credential)) {
     return {
-      field: `credential ${SYSTEMD_CREDENTIAL_NAME}`,
+      settingName: `credential ${SYSTEMD_CREDENTIAL_NAME}`,
       kind: 'credential',
       value: credential,
     };
   }
   if (!isPresent(DEFAULT_PASSWORD_PATH)) return null;
-  return { field: '--password-file', kind: 'file', value: DEFAULT_PASSWORD_PATH };
+  return { settingName: '--password-file', kind: 'file', value: DEFAULT_PASSWORD_PATH };
 }
 
 const NO_PASSWORD = `no password is set, so traffic is not encrypted and any host that can reach this router can join the mesh; write a password to ${DEFAULT_PASSWORD_PATH}, or pass --password= to confirm that this is intended`;

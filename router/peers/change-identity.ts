@@ -22,20 +22,20 @@ import type { PeersState } from './state.js';
  * - `joined`: `weave join` has admitted this host with a new key, and possibly with a new name.
  */
 export type IdentityChange =
-  | { readonly type: 'name-lost'; readonly holder: PeerNameOwner }
+  | { readonly type: 'name-lost'; readonly nameOwner: PeerNameOwner }
   | { readonly type: 'key-revoked' }
   | { readonly type: 'joined'; readonly isRenamed: boolean };
 
 export interface ReplaceIdentityOptions {
   readonly dbPrefix: string;
   /** The peer name that this host must stop using, or null if it had not chosen a name yet. */
-  readonly former: PeerName | null;
+  readonly previousName: PeerName | null;
   /**
    * Whether the duplicate peer name was set explicitly with `--name`. In that case the router
    * refuses to start with the same name again, and tells the user how to fix the conflict.
    */
-  readonly isOption: boolean;
-  readonly holder: PeerNameOwner;
+  readonly isNameConfigured: boolean;
+  readonly nameOwner: PeerNameOwner;
 }
 
 export interface ReplaceIdentityDeps {
@@ -48,12 +48,12 @@ export interface ReplaceIdentityDeps {
  * must be stopped.
  */
 export async function replacePeerIdentity(
-  { dbPrefix, former: name, isOption, holder }: ReplaceIdentityOptions,
+  { dbPrefix, previousName: name, isNameConfigured, nameOwner }: ReplaceIdentityOptions,
   { store, env: { clock, random, log } }: ReplaceIdentityDeps,
 ): Promise<void> {
   const former = name === null ? '' : formatPeerName(name);
   const peerName = formatPeerName(toLocallyAdministeredPeerName(random.bytes(6)));
-  const described = describePeerNameOwner(holder);
+  const described = describePeerNameOwner(nameOwner);
   // Delete the old state before storing the new name. If the process dies in between, the next
   // start still has the old name, detects the conflict again and repeats these steps.
   discardAddresses(dbPrefix);
@@ -64,7 +64,7 @@ export async function replacePeerIdentity(
     nameConflict: { name: former, ownerDescription: described, atMs: clock.wallMs() },
   });
   await store.flush();
-  if (isOption) return;
+  if (isNameConfigured) return;
   log.warn(
     'duplicate peer name, probably from a cloned disk; switching to a new peer name and new addresses',
     {

@@ -8,7 +8,7 @@ export interface InitialPeerSelectionInput {
   /** The peers from the command line or the configuration file. */
   readonly given: readonly string[];
   /** Whether `--resume` is set. */
-  readonly resume: boolean;
+  readonly shouldResume: boolean;
   /**
    * The peer lists saved by the previous router process. `given` is the list that it was configured
    * with. `targets` is the same list after any `weave connect` and `weave forget` commands.
@@ -36,10 +36,10 @@ export function chooseInitialPeers(input: InitialPeerSelectionInput): readonly s
  */
 export function shouldReuseStoredPeers({
   given,
-  resume,
+  shouldResume,
   stored,
 }: InitialPeerSelectionInput): boolean {
   const same =
     given.length === stored.given.length && given.every((text, i) => text === stored.given[i]);
-  return resume || same;
+  return shouldResume || same;
 }

@@ -23,11 +23,11 @@ import {
 export type PeerNameSource = 'option' | 'last run' | 'bridge' | 'machine' | 'random';
 
 export interface PeerNameInput {
-  readonly option: PeerName | null;
+  readonly configuredName: PeerName | null;
   /** The bridge's MAC address, or null if the bridge does not exist yet. */
   readonly bridgeMac: string | null;
   /** The peer name that the router stored when it last ran, or null on first start. */
-  readonly stored: string | null;
+  readonly storedName: string | null;
   readonly systemIds: SystemIds;
 }
 
@@ -35,8 +35,9 @@ export function choosePeerName(
   input: PeerNameInput,
   random: Random,
 ): { readonly name: PeerName; readonly source: PeerNameSource } {
-  if (input.option !== null) return { name: input.option, source: 'option' };
-  if (input.stored !== null) return { name: parsePeerName(input.stored), source: 'last run' };
+  if (input.configuredName !== null) return { name: input.configuredName, source: 'option' };
+  if (input.storedName !== null)
+    return { name: parsePeerName(input.storedName), source: 'last run' };
   const bridge = input.bridgeMac === null ? UNKNOWN_PEER : parsePeerName(input.bridgeMac);
   if (bridge !== UNKNOWN_PEER) return { name: bridge, source: 'bridge' };
   try {

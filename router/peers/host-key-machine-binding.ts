@@ -21,7 +21,7 @@ export type MachineFingerprint = StoredBinding['machine'];
 
 export interface MachineBindingDeps {
   readonly store: Pick<StoredState<Pick<PeersState, 'machineBinding'>>, 'state' | 'update'>;
-  readonly readMachine: () => MachineFingerprint;
+  readonly readFingerprint: () => MachineFingerprint;
 }
 
 export class MachineBinding implements LocalIdentityEvidence {
@@ -34,7 +34,7 @@ export class MachineBinding implements LocalIdentityEvidence {
     this.#binding =
       stored?.keyId === keyId
         ? stored
-        : { keyId, machine: deps.readMachine(), newForMs: NEW_KEY_MS, copiedForMs: 0 };
+        : { keyId, machine: deps.readFingerprint(), newForMs: NEW_KEY_MS, copiedForMs: 0 };
     this.poll(false);
   }
 
@@ -52,7 +52,7 @@ export class MachineBinding implements LocalIdentityEvidence {
    */
   poll(isConnected: boolean): void {
     const { machine: before, newForMs, copiedForMs } = this.#binding;
-    const now = this.#deps.readMachine();
+    const now = this.#deps.readFingerprint();
     const elapsedMs = isConnected ? MACHINE_POLL_INTERVAL_MS : 0;
     this.#update({
       // Keep a value that is missing now, for example because a NIC's driver is not loaded yet.

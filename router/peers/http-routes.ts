@@ -105,7 +105,7 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
       },
     },
     createPostRoute(JOIN_TOKEN_ENDPOINT, joinTokenRequest, (request) =>
-      commands.joinToken(request),
+      commands.issueJoinToken(request),
     ),
     createGetRoute(PING_ENDPOINT, (query) => commands.ping(pingTarget(query)), { mayBlock: true }),
     ...peerRemovalRoutes(commands),

@@ -38,7 +38,7 @@ import {
   type PeerConnectionServiceDeps,
   type PeerManagementContext,
 } from './peer-connection-service.js';
-import { LivenessChecker } from './peer-liveness-checker.js';
+import { PeerLivenessChecker } from './peer-liveness-checker.js';
 import { findPeerNameChangeWarning } from './peer-name-conflict.js';
 import { RouterInfoExchange } from './router-info-exchange.js';
 
@@ -49,13 +49,13 @@ const NAME_SYNC_POLLS = 2;
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
 export interface PeerManagementFeature extends RouterFeature {
-  readonly peering: PeerConnectionService;
+  readonly connectionService: PeerConnectionService;
   /** The list of hosts that are members of the network, or null if the network has no password. */
   readonly members: NetworkMembership | null;
   readonly routerInfo: RouterInfoExchange;
-  readonly join: JoinService;
+  readonly joinService: JoinService;
   /** Null if the network has no password, and therefore no certified host names. */
-  readonly naming: HostNaming | null;
+  readonly hostNaming: HostNaming | null;
   /**
    * Updates the health warnings about peer connections, and returns the status of the mesh. The
    * returned status also lists configured peers whose hostnames have not been resolved yet.
@@ -72,46 +72,53 @@ export function createPeerManagementFeature(
   deps: PeerConnectionServiceDeps,
 ): PeerManagementFeature {
   const { config, env, store, version } = context;
-  const { name, host, hostDeps } = deps;
-  const members = context.members.open(name);
-  const peering = new PeerConnectionService(context, deps);
-  const { mesh, runner, unresolved } = peering;
+  const { localPeer, host, hostDeps } = deps;
+  const members = context.members.open(localPeer);
+  const connectionService = new PeerConnectionService(context, deps);
+  const { mesh, runner, hostnameResolver } = connectionService;
   const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
-  const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock, bootId);
-  const liveness = new LivenessChecker({ mesh, sleeve: deps.dataPlane.sleeve, clock: env.clock });
+  const routerInfo = new RouterInfoExchange(localPeer, version, mesh.records, env.clock, bootId);
+  const liveness = new PeerLivenessChecker({
+    mesh,
+    sleeve: deps.dataPlane.sleeve,
+    clock: env.clock,
+  });
 
   const { dbPrefix } = config;
   const networkOptions = collectNetworkOptions(config, members?.psk ?? null);
-  const identity = { name, hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env) };
-  const certified = members?.hostNames.nameOf(name) ?? null;
+  const identity = {
+    name: localPeer,
+    hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env),
+  };
+  const certified = members?.hostNames.nameOf(localPeer) ?? null;
   if (certified !== null && certified !== toDnsLabel(config.nickname)) {
     const text =
       "using the certified host name instead of the nickname; change it with 'weave rename'";
     env.log.info(text, { certified, nickname: config.nickname });
   }
-  const naming = members && new HostNaming(members);
-  const join = new JoinService(
+  const hostNaming = members && new HostNaming(members);
+  const joinService = new JoinService(
     { dbPrefix, identity, networkOptions },
     {
       env,
       members,
-      isNameWithheld: (label, peer) => naming?.isNameWithheld(label, peer) ?? false,
+      isNameWithheld: (label, peer) => hostNaming?.isNameWithheld(label, peer) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
     },
   );
-  runner.acceptJoinClients(join.protocol);
-  runner.addCounters(() => join.counters);
+  runner.acceptJoinClients(joinService.protocol);
+  runner.addCounters(() => joinService.counters);
 
   return {
-    peering,
+    connectionService,
     members,
     routerInfo,
-    join,
-    naming,
+    joinService,
+    hostNaming,
     routes: [createGetRoute(LIVENESS_ENDPOINT, () => liveness.check(), { mayBlock: true })],
     registerMetrics: registerPeerMetrics,
-    report: () => ({ extras: { Routers: routerInfo.report() } }),
+    report: () => ({ extendedFields: { Routers: routerInfo.report() } }),
     checkMesh: () => {
       const { clock, health } = env;
       const status = runner.status();
@@ -123,8 +130,8 @@ export function createPeerManagementFeature(
       updateForwardingLoopWarning(health, routerInfo.all, status);
       return {
         ...status,
-        targets: [...status.targets, ...unresolved.texts],
-        connections: [...status.connections, ...unresolved.connections()],
+        targets: [...status.targets, ...hostnameResolver.texts],
+        connections: [...status.connections, ...hostnameResolver.unresolvedConnections()],
       };
     },
   };
@@ -134,13 +141,13 @@ export interface MembershipFeature extends RouterFeature {
   readonly service: RemovalAndRotationService;
   readonly monitor: MembershipMonitor;
   /** The operations that a Kubernetes node uses to follow its password Secret. */
-  readonly forNode: RouterMembershipOperations;
+  readonly kubernetesOperations: RouterMembershipOperations;
 }
 
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
   { env, store, members: membersStore }: PeerManagementContext,
-  { members, naming, peering, join }: PeerManagementFeature,
+  { members, hostNaming, connectionService, joinService }: PeerManagementFeature,
   {
     ipam,
     ...cluster
@@ -149,14 +156,14 @@ export function startMembership(
     'ipam' | 'kubernetesNodeOf' | 'storeInSecret' | 'describeEndingNames'
   >,
 ): MembershipFeature | null {
-  if (members === null || naming === null) return null;
-  const deps = { env, store, members, mesh: peering.runner, ipam };
-  join.isLegacyPeer = (name) => readMemberDirectory(deps).legacyPeers.includes(name);
-  naming.legacyPeersNamed = (label) => {
+  if (members === null || hostNaming === null) return null;
+  const deps = { env, store, members, mesh: connectionService.runner, ipam };
+  joinService.isLegacyPeer = (name) => readMemberDirectory(deps).legacyPeers.includes(name);
+  hostNaming.legacyPeersNamed = (label) => {
     const { legacyPeers, nicknameOf } = readMemberDirectory(deps);
     return legacyPeers.filter((name) => toDnsLabel(nicknameOf(name)) === label);
   };
-  const confirmations = () => peering.mesh.membershipConfirmations();
+  const confirmations = () => connectionService.mesh.membershipConfirmations();
   const service = new RemovalAndRotationService({
     ...deps,
     ...cluster,
@@ -167,11 +174,12 @@ export function startMembership(
   let pollsWithPeers = 0;
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'name of this host', () => {
     // A host that has peers waits for them, so that it cannot take a name that it has not seen.
-    const hasPeers = peering.mesh.topology.peers.size > 1;
-    const isFounder = !hasPeers && peering.targetCount() + store.state.neighbours.length === 0;
+    const hasPeers = connectionService.mesh.topology.peers.size > 1;
+    const isFounder =
+      !hasPeers && connectionService.targetCount() + store.state.neighbours.length === 0;
     pollsWithPeers = hasPeers ? pollsWithPeers + 1 : 0;
-    if (peering.isInitialSyncDone() && (isFounder || pollsWithPeers > NAME_SYNC_POLLS))
-      naming.confirmOwnName();
+    if (connectionService.isInitialSyncDone() && (isFounder || pollsWithPeers > NAME_SYNC_POLLS))
+      hostNaming.confirmOwnName();
   });
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
@@ -181,18 +189,20 @@ export function startMembership(
   return {
     service,
     monitor,
-    forNode: createNodeMembership({
+    kubernetesOperations: createNodeMembership({
       members,
-      connections: () => peering.runner.status().connections,
+      connections: () => connectionService.runner.status().connections,
       rotateTo: (password, removedPeers) => service.rotateTo(password, removedPeers),
     }),
     routes: createMemberApiRoutes(service, (request) => {
       service.assertAdmin();
-      const reply = naming.rename(request);
+      const reply = hostNaming.rename(request);
       membersStore.saveSync();
       return reply;
     }),
-    report: () => ({ extras: { Members: buildMembersReport(deps, membersStore.passwordFile) } }),
+    report: () => ({
+      extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) },
+    }),
   };
 }
 
@@ -203,9 +213,15 @@ export interface PeerApi extends RouterFeature {
 /** Creates the HTTP API routes for `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. */
 export function createPeerApi(
   { config, store }: PeerManagementContext,
-  { peering: { runner: mesh, unresolved }, join }: PeerManagementFeature,
-  deps: Pick<PeerCommandsDeps, 'sleeve' | 'probes' | 'ipam' | 'localMacs' | 'assertAdmin'>,
+  { connectionService: { runner: mesh, hostnameResolver }, joinService }: PeerManagementFeature,
+  deps: Pick<PeerCommandsDeps, 'sleeve' | 'arpProber' | 'ipam' | 'localMacs' | 'assertAdmin'>,
 ): PeerApi {
-  const commands = new PeerCommands(config.port, { ...deps, store, mesh, unresolved, join });
+  const commands = new PeerCommands(config.port, {
+    ...deps,
+    store,
+    mesh,
+    hostnameResolver,
+    joinService,
+  });
   return { commands, routes: createPeerApiRoutes(commands) };
 }

@@ -13,14 +13,14 @@ import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 
 export interface LanDiscoveryOptions {
-  readonly name: PeerName;
+  readonly localPeer: PeerName;
   readonly port: number;
   /**
    * The pre-shared key with which discovery announcements are authenticated, or null if the network
    * has no password. It must be kept secret.
    */
   readonly psk: Uint8Array | null;
-  readonly bridge: string;
+  readonly bridgeName: string;
   /** The names of additional Docker bridges (`--docker-bridge`). Discovery does not run on them. */
   readonly dockerBridges: readonly string[];
 }
@@ -36,32 +36,32 @@ export interface LanDiscoveryDeps {
 
 export class LanDiscovery {
   readonly #deps: LanDiscoveryDeps;
-  readonly #neighbours: MulticastDiscovery;
+  readonly #discovery: MulticastDiscovery;
   readonly #sockets: LanDiscoverySockets;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(options: LanDiscoveryOptions, deps: LanDiscoveryDeps) {
-    const { name, port, psk, bridge, dockerBridges } = options;
+    const { localPeer, port, psk, bridgeName, dockerBridges } = options;
     this.#deps = deps;
     const { mesh } = deps;
     const { clock, random, log } = deps.env;
-    this.#neighbours = new MulticastDiscovery(
-      { name, port, hmacKey: deriveLanAnnouncementKey(psk) },
+    this.#discovery = new MulticastDiscovery(
+      { name: localPeer, port, hmacKey: deriveLanAnnouncementKey(psk) },
       { random, isKnown: (peer) => mesh.canReach(peer) },
       clock.nowMs(),
     );
     this.#sockets = new LanDiscoverySockets({
       onDatagram: (bytes, source) => {
-        this.#neighbours.handleDatagram(bytes, source, clock.nowMs());
-        this.#drain();
+        this.#discovery.handleDatagram(bytes, source, clock.nowMs());
+        this.#drainActions();
       },
-      isExcluded: (name) => isWorkloadInterface(name, bridge, dockerBridges),
+      isExcluded: (name) => isWorkloadInterface(name, bridgeName, dockerBridges),
       log,
     });
   }
 
   get counters(): Readonly<Record<string, number>> {
-    return this.#neighbours.counters;
+    return this.#discovery.counters;
   }
 
   /**
@@ -80,17 +80,17 @@ export class LanDiscovery {
 
   #tick(): void {
     const { clock } = this.#deps.env;
-    this.#neighbours.handleTimeout(clock.nowMs(), clock.wallMs());
-    this.#drain();
-    const waitMs = Math.max(0, this.#neighbours.nextTimeout().atMs - clock.nowMs());
+    this.#discovery.handleTimeout(clock.nowMs(), clock.wallMs());
+    this.#drainActions();
+    const waitMs = Math.max(0, this.#discovery.nextTimeout().atMs - clock.nowMs());
     this.#timer = setTimeout(() => this.#tick(), waitMs);
   }
 
-  #drain(): void {
+  #drainActions(): void {
     const { mesh } = this.#deps;
     const { log } = this.#deps.env;
     for (;;) {
-      const action = this.#neighbours.pollAction();
+      const action = this.#discovery.pollAction();
       if (action === null) return;
       if (action.type === 'announce') this.#sockets.send(action.bytes);
       else if (action.type === 'forget') mesh.forget([action.text]);

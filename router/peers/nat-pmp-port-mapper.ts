@@ -46,7 +46,7 @@ export interface NatPmpPortMapperDeps {
    */
   readonly isBehindNat: () => boolean;
   /** Overrides the default gateway lookup in tests. */
-  readonly gateway?: () => Ip | null;
+  readonly defaultGateway?: () => Ip | null;
 }
 
 export class NatPmpPortMapper {
@@ -65,7 +65,7 @@ export class NatPmpPortMapper {
    * don't support NAT-PMP, so a missing response is not an error.
    */
   async refresh(): Promise<void> {
-    const { isBehindNat, gateway = defaultGateway } = this.#deps;
+    const { isBehindNat, defaultGateway: gateway = defaultGateway } = this.#deps;
     const { clock, log } = this.#deps.env;
     const router = clock.nowMs() >= this.#renewAtMs && isBehindNat() ? gateway() : null;
     if (router === null) return;

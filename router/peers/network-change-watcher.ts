@@ -35,7 +35,7 @@ export class HostNetworkChangeWatcher {
   /** The host's addresses at the last check, or null before the first check. */
   #addresses: ReadonlySet<string> | null = null;
   #hasChanged = false;
-  #pause = 0;
+  #pollsToSkip = 0;
 
   constructor(deps: HostNetworkChangeWatcherDeps, source = kernel) {
     this.#deps = deps;
@@ -60,27 +60,27 @@ export class HostNetworkChangeWatcher {
    */
   #lostAddresses(): ReadonlySet<string> | null {
     try {
-      return this.#read();
+      return this.#readAddresses();
     } catch (error) {
       this.close();
       throw error;
     }
   }
 
-  #read(): ReadonlySet<string> | null {
-    if (this.#events === null) this.#open();
+  #readAddresses(): ReadonlySet<string> | null {
+    if (this.#events === null) this.#openEvents();
     if (this.#events?.pollHasChanged() === true) this.#hasChanged = true;
-    this.#pause = Math.max(0, this.#pause - 1);
-    if (!this.#hasChanged || this.#pause > 0) return null;
+    this.#pollsToSkip = Math.max(0, this.#pollsToSkip - 1);
+    if (!this.#hasChanged || this.#pollsToSkip > 0) return null;
     const before = this.#addresses ?? new Set();
     const now = this.#source.localAddresses();
     this.#addresses = now;
     this.#hasChanged = false;
-    this.#pause = PAUSE_ROUNDS;
+    this.#pollsToSkip = PAUSE_ROUNDS;
     return new Set([...before].filter((ip) => !now.has(ip)));
   }
 
-  #open(): void {
+  #openEvents(): void {
     this.#events = this.#source.openEvents();
     // Events may have been missed while the socket was closed, so assume that something changed.
     if (this.#addresses !== null) this.#hasChanged = true;

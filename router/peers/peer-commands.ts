@@ -21,11 +21,11 @@ import type { PeersState } from './state.js';
 
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;
-  readonly unresolved: PeerHostnameResolver;
+  readonly hostnameResolver: PeerHostnameResolver;
   readonly store: StoredState<PeersState>;
-  readonly join: JoinService;
+  readonly joinService: JoinService;
   readonly sleeve: SleeveTransport;
-  readonly probes: ArpAddressProber;
+  readonly arpProber: ArpAddressProber;
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: AddressService | null;
   /** Throws a `RequestError` if this host is a worker. */
@@ -52,18 +52,18 @@ export class PeerCommands {
    *   are still added.
    */
   async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
-    const { mesh, unresolved } = this.#deps;
+    const { mesh, hostnameResolver } = this.#deps;
     const items: ResolvedTarget[] = [];
     const errors: string[] = [];
-    const results = await Promise.allSettled(peers.map((text) => unresolved.resolve(text)));
+    const results = await Promise.allSettled(peers.map((text) => hostnameResolver.resolve(text)));
     for (const result of results) {
       if (result.status === 'fulfilled') items.push(result.value);
       else errors.push(errorText(result.reason));
     }
     // If every entry in the new list is invalid, keep the existing targets.
     const replaces = replace && (items.length > 0 || peers.length === 0);
-    if (replaces) unresolved.forget(null);
-    unresolved.track(items);
+    if (replaces) hostnameResolver.forget(null);
+    hostnameResolver.track(items);
     if (items.length > 0 || replaces) mesh.connect(items, replaces);
     await this.#deps.store.flush();
     return errors;
@@ -75,17 +75,17 @@ export class PeerCommands {
    * @returns The entries of `peers` that were not on the list.
    */
   async forget(peers: readonly string[]): Promise<readonly string[]> {
-    const { unresolved, mesh, store } = this.#deps;
+    const { hostnameResolver, mesh, store } = this.#deps;
     const { targets: named, connections } = mesh.status();
     const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
-    const targets = new Set([...named, ...unresolved.texts, ...dialled]);
+    const targets = new Set([...named, ...hostnameResolver.texts, ...dialled]);
     // The mesh saves the list, including the unresolved hostnames, so remove those first.
-    unresolved.forget(peers);
+    hostnameResolver.forget(peers);
     mesh.forgetMutually(peers);
     // A peer that was added by hostname can be forgotten by its IP address. Find the hostnames that
     // were removed in this way, and stop their periodic DNS lookups too.
     const left = new Set(mesh.status().targets);
-    unresolved.forget(named.filter((text) => !left.has(text)));
+    hostnameResolver.forget(named.filter((text) => !left.has(text)));
     await store.flush();
     return peers.filter((peer) => !targets.has(normalizeTargetAddress(peer)));
   }
@@ -102,17 +102,22 @@ export class PeerCommands {
     await ipam?.client.leave();
   }
 
-  joinToken({ seconds, uses, isAdmin, replaces: peer }: JoinTokenRequest): JoinTokenReply {
+  issueJoinToken({ seconds, uses, isAdmin, replaces: peer }: JoinTokenRequest): JoinTokenReply {
     this.#deps.assertAdmin();
     const replaces = peer === undefined ? undefined : parsePeerName(peer);
     const limits = { validMs: seconds * 1000, uses, isAdmin, replaces };
-    const { expiresAtMs, ...issued } = this.#deps.join.issueToken(limits);
+    const { expiresAtMs, ...issued } = this.#deps.joinService.issueToken(limits);
     return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {
     const { pingTarget } = await import('./ping.js');
-    const { sleeve, probes, mesh, localMacs } = this.#deps;
-    return await pingTarget(target, { sleeve, probes, localPeer: mesh.status().name, localMacs });
+    const { sleeve, arpProber, mesh, localMacs } = this.#deps;
+    return await pingTarget(target, {
+      sleeve,
+      arpProber,
+      localPeer: mesh.status().name,
+      localMacs,
+    });
   }
 }

@@ -77,10 +77,10 @@ export interface PeerManagementContext {
 }
 
 export interface PeerConnectionServiceDeps {
-  readonly name: PeerName;
+  readonly localPeer: PeerName;
   readonly host: HostNetwork;
   readonly hostDeps: Pick<HostFeature['hostDeps'], 'ipv6Mapping'>;
-  readonly dataPlane: Pick<DataPlaneFeature, 'sleeve' | 'lanes' | 'kernel'>;
+  readonly dataPlane: Pick<DataPlaneFeature, 'sleeve' | 'lanes' | 'kernelForwarding'>;
   /** Called when the router must restart with another peer name or host key. */
   readonly onIdentityChange: (change: IdentityChange) => void;
 }
@@ -88,18 +88,18 @@ export interface PeerConnectionServiceDeps {
 export class PeerConnectionService {
   readonly mesh: Mesh;
   readonly runner: MeshRunner;
-  readonly unresolved: PeerHostnameResolver;
+  readonly hostnameResolver: PeerHostnameResolver;
   /** The peers to dial at startup, each as `host[:port]`. */
-  readonly targets: readonly string[];
+  readonly initialTargets: readonly string[];
   /**
    * A promise that resolves once the hostnames of the initial peers have been looked up and the
    * connection attempts have started.
    */
-  connected: Promise<void> = Promise.resolve();
+  initialDialsStarted: Promise<void> = Promise.resolve();
   readonly #context: PeerManagementContext;
   readonly #deps: PeerConnectionServiceDeps;
   /** The evidence that this host is a clone. A network without a password needs none. */
-  readonly #machine: MachineBinding | undefined;
+  readonly #machineBinding: MachineBinding | undefined;
   #isConnecting = false;
   #syncDoneAtMs = Infinity;
 
@@ -107,16 +107,16 @@ export class PeerConnectionService {
     this.#context = context;
     this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
-    this.targets = targets;
-    this.#machine = this.#bindToMachine();
+    this.initialTargets = targets;
+    this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
     this.runner = this.#makeRunner();
-    this.unresolved = new PeerHostnameResolver({
+    this.hostnameResolver = new PeerHostnameResolver({
       log: context.env.log,
       onResolved: (item) => this.runner.connect([item], false),
     });
-    context.shutdown.add('target resolver', () => this.unresolved.stop());
+    context.shutdown.add('target resolver', () => this.hostnameResolver.stop());
   }
 
   /**
@@ -124,8 +124,8 @@ export class PeerConnectionService {
    * out to be this host itself are not counted.
    */
   targetCount(): number {
-    if (!this.#isConnecting) return this.targets.length;
-    return this.mesh.targetCount() + this.unresolved.texts.length;
+    if (!this.#isConnecting) return this.initialTargets.length;
+    return this.mesh.targetCount() + this.hostnameResolver.texts.length;
   }
 
   /**
@@ -145,15 +145,15 @@ export class PeerConnectionService {
 
   async start(): Promise<void> {
     const { config, members, shutdown, env } = this.#context;
-    const { port, bridge, dockerBridges, lanDiscovery } = config;
+    const { port, bridge: bridgeName, dockerBridges, lanDiscovery } = config;
     const { runner } = this;
     await runner.start();
     shutdown.add('mesh', () => this.#stop());
     if (!lanDiscovery) return;
     const { LanDiscovery } = await import('./lan-discovery.js');
-    const { name } = this.#deps;
+    const { localPeer } = this.#deps;
     const discovery = new LanDiscovery(
-      { name, port, bridge, dockerBridges, psk: members.members?.psk ?? null },
+      { localPeer, port, bridgeName, dockerBridges, psk: members.members?.psk ?? null },
       { mesh: runner, env },
     );
     runner.addCounters(() => discovery.counters);
@@ -176,25 +176,25 @@ export class PeerConnectionService {
    * are connected, or after a short timeout.
    */
   async connect(): Promise<void> {
-    this.connected = this.#dialInitialTargets();
-    await waitForInitialConnections(this.connected, this.runner);
+    this.initialDialsStarted = this.#dialInitialTargets();
+    await waitForInitialConnections(this.initialDialsStarted, this.runner);
   }
 
   /**
    * Saves the peer name and the list of peers to connect to, for use at the next start. Call this
    * once the router has started successfully.
    */
-  storeRun(): void {
+  saveNameAndTargets(): void {
     const { config, store } = this.#context;
     store.update({
-      peerName: formatPeerName(this.#deps.name),
+      peerName: formatPeerName(this.#deps.localPeer),
       configuredTargets: [...config.peers],
-      targets: [...this.targets],
+      targets: [...this.initialTargets],
     });
   }
 
   async #dialInitialTargets(): Promise<void> {
-    const resolved = await this.unresolved.add(this.targets);
+    const resolved = await this.hostnameResolver.add(this.initialTargets);
     this.runner.connect(resolved, false);
     this.#isConnecting = true;
   }
@@ -209,15 +209,15 @@ export class PeerConnectionService {
     const removed = before.filter((peer) => !peers.includes(peer));
     const added = peers.filter((peer) => !before.includes(peer));
     if (removed.length > 0) {
-      this.unresolved.forget(removed);
+      this.hostnameResolver.forget(removed);
       this.runner.forget(removed);
     }
-    if (added.length > 0) this.runner.connect(await this.unresolved.add(added), false);
+    if (added.length > 0) this.runner.connect(await this.hostnameResolver.add(added), false);
     store.update({ configuredTargets: [...peers] });
   }
 
   /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
-  watchNetwork(): void {
+  watchNetworkChanges(): void {
     const { shutdown, env } = this.#context;
     const watch = new HostNetworkChangeWatcher({
       onChange: (lost) => {
@@ -225,7 +225,7 @@ export class PeerConnectionService {
         // the correct path.
         this.#deps.host.routes.check();
         this.runner.handleNetworkChange(lost);
-        this.unresolved.retryNow();
+        this.hostnameResolver.retryNow();
       },
     });
     // Record the host's current routes. If the user later replaces a route, for example with a
@@ -239,16 +239,16 @@ export class PeerConnectionService {
    * Starts the background checks that are not needed during startup: VM clone detection, hostname
    * tracking and NAT-PMP.
    */
-  watchHost(): void {
+  startHostChecks(): void {
     // VM clone detection reads the hardware clock, which takes a few milliseconds. It is started
     // only now so that it does not delay the first traffic.
     this.#watchForCloning();
-    this.#watchName();
-    this.#mapPorts();
+    this.#watchHostname();
+    this.#startNatPmp();
   }
 
   /** Updates the nickname whenever the hostname changes, unless a nickname is configured. */
-  #watchName(): void {
+  #watchHostname(): void {
     const { config, env } = this.#context;
     if (!config.followsHostName) return;
     let last = config.nickname;
@@ -267,13 +267,13 @@ export class PeerConnectionService {
   #watchForCloning(): void {
     const { shutdown, env } = this.#context;
     const onCloned = (isFork: boolean): void => {
-      if (isFork) this.#machine?.handleVmFork();
+      if (isFork) this.#machineBinding?.handleVmFork();
       this.runner.handleCloned();
-      this.#machine?.poll(false);
+      this.#machineBinding?.poll(false);
     };
     env.scheduler.every(MACHINE_POLL_INTERVAL_MS, 'the machine identifiers', () => {
       const links = [...this.mesh.topology.self.connections.values()];
-      this.#machine?.poll(links.some(({ established }) => established));
+      this.#machineBinding?.poll(links.some(({ established }) => established));
     });
     const watch = new VmCloneDetector({ env, onCloned });
     watch.start();
@@ -285,7 +285,7 @@ export class PeerConnectionService {
    * Starts asking the NAT gateway to forward the router's port (NAT-PMP). This is skipped if the
    * network has no password, because any host on the internet could then join through that port.
    */
-  #mapPorts(): void {
+  #startNatPmp(): void {
     const { config, env } = this.#context;
     if (this.#context.members.members === null || !config.mapsPorts) return;
     const mapping = new NatPmpPortMapper(config.port, {
@@ -303,7 +303,7 @@ export class PeerConnectionService {
     const { configuredTargets, targets, neighbours } = store.state;
     const input = {
       given: config.peers,
-      resume: config.resume,
+      shouldResume: config.resume,
       stored: { given: configuredTargets, targets },
     };
     return {
@@ -318,22 +318,25 @@ export class PeerConnectionService {
     const { config, store } = this.#context;
     const { members } = this.#context.members;
     if (members === null) return undefined;
-    const readMachine = () => readMachineFingerprint(config.hostRoot);
-    return new MachineBinding(computeHostKeyId(members.hostKey.publicKey), { store, readMachine });
+    const readFingerprint = () => readMachineFingerprint(config.hostRoot);
+    return new MachineBinding(computeHostKeyId(members.hostKey.publicKey), {
+      store,
+      readFingerprint,
+    });
   }
 
   #makeMesh(): Mesh {
     const { config, env } = this.#context;
     const { random } = env;
     const { members } = this.#context.members;
-    const { name, hostDeps, dataPlane } = this.#deps;
+    const { localPeer, hostDeps, dataPlane } = this.#deps;
     const { sleeve, lanes } = dataPlane;
-    const fastdp = dataPlane.kernel.transport;
+    const fastdp = dataPlane.kernelForwarding.transport;
     const ipv6Range = hostDeps.ipv6Mapping.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((range) => range !== null);
     return new Mesh(
       {
-        name,
+        name: localPeer,
         nickname: config.nickname,
         uid: random.uint64() || 1n,
         // Keep the 12-bit short peer ID of the previous router process, if there was one. The
@@ -353,7 +356,7 @@ export class PeerConnectionService {
       },
       {
         ...env,
-        identityEvidence: this.#machine,
+        identityEvidence: this.#machineBinding,
         transports: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes],
       },
     );
@@ -383,7 +386,7 @@ export class PeerConnectionService {
       ),
       ...env,
       onMembersChanged: () => members.handleMembershipChanged(),
-      onNameLost: (holder) => onIdentityChange({ type: 'name-lost', holder }),
+      onNameLost: (nameOwner) => onIdentityChange({ type: 'name-lost', nameOwner }),
       onKeyRevoked: () => onIdentityChange({ type: 'key-revoked' }),
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours
@@ -393,7 +396,7 @@ export class PeerConnectionService {
         const dialled = [...texts, ...neighbours.map(({ address }) => address)];
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
         // The mesh does not know the peers whose hostnames have not been resolved yet.
-        const targets = new Set([...texts, ...this.unresolved.texts]);
+        const targets = new Set([...texts, ...this.hostnameResolver.texts]);
         store.update({
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours

@@ -29,7 +29,7 @@ export interface PeerHostnameResolverDeps {
   readonly resolve?: (text: string) => Promise<ResolvedTarget>;
 }
 
-interface Failure {
+interface LookupFailure {
   readonly code: string;
   readonly text: string;
 }
@@ -41,17 +41,17 @@ export class PeerHostnameResolver {
    * The configured peers whose hostnames have not been resolved yet. Each value is the last lookup
    * error, or null before the first attempt.
    */
-  readonly #waiting = new Map<string, Failure | null>();
+  readonly #unresolved = new Map<string, LookupFailure | null>();
   /**
    * Maps each configured peer whose hostname has been resolved to its current IP addresses,
    * separated by spaces.
    */
-  readonly #resolved = new Map<string, string>();
+  readonly #resolvedAddresses = new Map<string, string>();
   /** The configured peers for which a DNS lookup is in progress. */
-  readonly #inProgress = new Set<string>();
+  readonly #lookupsInProgress = new Set<string>();
   #timer: NodeJS.Timeout | null = null;
   #retryAtMs = 0;
-  #retryMs = RETRY_BACKOFF.firstMs;
+  #retryDelayMs = RETRY_BACKOFF.firstMs;
 
   constructor(deps: PeerHostnameResolverDeps) {
     this.#deps = deps;
@@ -73,15 +73,15 @@ export class PeerHostnameResolver {
   }
 
   get texts(): readonly string[] {
-    return [...this.#waiting.keys()];
+    return [...this.#unresolved.keys()];
   }
 
   /**
    * Returns an entry for `weave status connections` for each peer whose hostname has not been
    * resolved yet.
    */
-  connections(): readonly ConnectionStatus[] {
-    return [...this.#waiting].map(([text, lastError]) => ({
+  unresolvedConnections(): readonly ConnectionStatus[] {
+    return [...this.#unresolved].map(([text, lastError]) => ({
       state: lastError === null ? 'waiting' : 'failed',
       address: text,
       outbound: true,
@@ -104,9 +104,9 @@ export class PeerHostnameResolver {
    * LOOKUP_WAIT_MS. The others are reported later through the `onResolved` callback.
    */
   async add(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
-    for (const text of texts) this.#waiting.set(text, null);
-    const items = await this.#attempt(texts);
-    this.#schedule(this.#retryMs);
+    for (const text of texts) this.#unresolved.set(text, null);
+    const items = await this.#lookUpAll(texts);
+    this.#scheduleLookup(this.#retryDelayMs);
     return items;
   }
 
@@ -116,15 +116,15 @@ export class PeerHostnameResolver {
    */
   track(items: readonly ResolvedTarget[]): void {
     for (const item of items) {
-      this.#waiting.delete(item.text);
+      this.#unresolved.delete(item.text);
       this.#recordAddresses(item);
     }
-    if (this.#timer === null) this.#schedule(this.#retryMs);
+    if (this.#timer === null) this.#scheduleLookup(this.#retryDelayMs);
   }
 
   /** Stops resolving the given targets, or all targets if `texts` is null. */
   forget(texts: readonly string[] | null): void {
-    for (const list of [this.#waiting, this.#resolved]) {
+    for (const list of [this.#unresolved, this.#resolvedAddresses]) {
       if (texts === null) list.clear();
       else for (const text of texts) list.delete(text);
     }
@@ -132,8 +132,8 @@ export class PeerHostnameResolver {
 
   /** Resets the backoff and retries immediately. Call it when the host's network changes. */
   retryNow(): void {
-    this.#retryMs = RETRY_BACKOFF.firstMs;
-    this.#schedule(0);
+    this.#retryDelayMs = RETRY_BACKOFF.firstMs;
+    this.#scheduleLookup(0);
   }
 
   stop(): void {
@@ -145,7 +145,7 @@ export class PeerHostnameResolver {
    * Looks up the given peers and returns those that resolve quickly. The lookups run concurrently,
    * because each one can take 30 s if the DNS server is down.
    */
-  async #attempt(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
+  async #lookUpAll(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
     const items: ResolvedTarget[] = [];
     let isLate = false;
     const lookups = texts.map(async (text) => {
@@ -164,13 +164,13 @@ export class PeerHostnameResolver {
    * lookup or a change of address. Returns null in all other cases, including failure.
    */
   async #lookUp(text: string): Promise<ResolvedTarget | null> {
-    if (this.#inProgress.has(text)) return null;
-    this.#inProgress.add(text);
+    if (this.#lookupsInProgress.has(text)) return null;
+    this.#lookupsInProgress.add(text);
     try {
       const item = await this.resolve(text);
       // Discard the result unless this is the peer's first successful lookup or its IP addresses
       // have changed. This also discards the result for a peer that was removed during the lookup.
-      const isNew = this.#waiting.delete(text) || this.#hasMoved(item);
+      const isNew = this.#unresolved.delete(text) || this.#hasAddressChanged(item);
       if (!isNew) return null;
       this.#recordAddresses(item);
       return item;
@@ -178,12 +178,12 @@ export class PeerHostnameResolver {
       this.#recordFailure(text, { code: errorCode(error), text: errorText(error) });
       return null;
     } finally {
-      this.#inProgress.delete(text);
+      this.#lookupsInProgress.delete(text);
     }
   }
 
-  #hasMoved({ text, ips }: ResolvedTarget): boolean {
-    const before = this.#resolved.get(text);
+  #hasAddressChanged({ text, ips }: ResolvedTarget): boolean {
+    const before = this.#resolvedAddresses.get(text);
     const now = ips.join(' ');
     if (before === undefined || before === now) return false;
     const fields = { target: text, before, now };
@@ -192,31 +192,31 @@ export class PeerHostnameResolver {
   }
 
   #recordAddresses({ text, ips }: ResolvedTarget): void {
-    if (parseTargetAddress(text).ip === null) this.#resolved.set(text, ips.join(' '));
+    if (parseTargetAddress(text).ip === null) this.#resolvedAddresses.set(text, ips.join(' '));
   }
 
-  #recordFailure(text: string, failure: Failure): void {
-    const before = this.#waiting.get(text);
+  #recordFailure(text: string, failure: LookupFailure): void {
+    const before = this.#unresolved.get(text);
     // If the hostname was resolved successfully before, ignore this failure and keep using the last
     // known IP addresses.
     if (before === undefined) return;
-    this.#waiting.set(text, failure);
+    this.#unresolved.set(text, failure);
     if (before?.text === failure.text) return;
     const fields = { target: text, error: failure.text };
     this.#deps.log.warn('failed to resolve a connection target; retrying', fields);
   }
 
-  #schedule(delayMs: number): void {
+  #scheduleLookup(delayMs: number): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
-    if (this.#waiting.size + this.#resolved.size === 0) return;
+    if (this.#unresolved.size + this.#resolvedAddresses.size === 0) return;
     this.#retryAtMs = systemClock.wallMs() + delayMs;
     this.#timer = setTimeout(async () => {
-      this.#retryMs = nextBackoffMs(RETRY_BACKOFF, this.#retryMs);
-      const texts = [...this.#waiting.keys(), ...this.#resolved.keys()];
-      for (const item of await this.#attempt(texts)) this.#deps.onResolved(item);
-      const isUrgent = this.#waiting.size > 0 || this.#preferredLookup !== null;
-      this.#schedule(isUrgent ? this.#retryMs : RETRY_BACKOFF.maxMs);
+      this.#retryDelayMs = nextBackoffMs(RETRY_BACKOFF, this.#retryDelayMs);
+      const texts = [...this.#unresolved.keys(), ...this.#resolvedAddresses.keys()];
+      for (const item of await this.#lookUpAll(texts)) this.#deps.onResolved(item);
+      const isUrgent = this.#unresolved.size > 0 || this.#preferredLookup !== null;
+      this.#scheduleLookup(isUrgent ? this.#retryDelayMs : RETRY_BACKOFF.maxMs);
     }, delayMs);
     this.#timer.unref();
   }

@@ -32,37 +32,37 @@ const MAX_SUSPECTS = 64;
 /** Limits the echo replies and link tests that other hosts can cause. */
 const REQUEST_RATE = { capacity: 256, refillMs: 10 } as const;
 
-export interface LivenessCheckerDeps {
+export interface PeerLivenessCheckerDeps {
   readonly mesh: Pick<Mesh, 'registerChannel' | 'routes' | 'topology' | 'records' | 'probeLink'>;
   readonly sleeve: Pick<SleeveTransport, 'ping'>;
   readonly clock: Clock;
 }
 
-export class LivenessChecker {
-  readonly #deps: LivenessCheckerDeps;
+export class PeerLivenessChecker {
+  readonly #deps: PeerLivenessCheckerDeps;
   readonly #sender: GossipSender;
-  readonly #requests: TokenBucket;
+  readonly #requestRateLimit: TokenBucket;
   /** The hosts that have not replied during the current check. */
-  #silent = new Set<PeerName>();
+  #silentPeers = new Set<PeerName>();
   #onAllReplied = (): void => {};
   /** Resolves once every host has replied or lost its route, or after a few seconds. */
   readonly check = singleFlight(() => this.#check());
 
   /** Registers the gossip channel, so the mesh must not have started yet. */
-  constructor(deps: LivenessCheckerDeps) {
+  constructor(deps: PeerLivenessCheckerDeps) {
     this.#deps = deps;
-    this.#requests = new TokenBucket(REQUEST_RATE, deps.clock.nowMs());
+    this.#requestRateLimit = new TokenBucket(REQUEST_RATE, deps.clock.nowMs());
     this.#sender = deps.mesh.registerChannel({
       name: 'liveness',
       onGossipUnicast: ([kind], source, nowMs) => {
         if (kind === ECHO_REPLY) this.#handleReply(source);
-        else if (kind === ECHO_REQUEST && this.#requests.tryTake(nowMs))
+        else if (kind === ECHO_REQUEST && this.#requestRateLimit.tryTake(nowMs))
           this.#sender.unicast(source, Uint8Array.of(ECHO_REPLY));
       },
       onGossipBroadcast: (payload, _source, nowMs) => {
         const suspects = decodeSuspects(payload);
         for (const peer of suspects) {
-          if (this.#requests.tryTake(nowMs)) deps.mesh.probeLink(peer, nowMs);
+          if (this.#requestRateLimit.tryTake(nowMs)) deps.mesh.probeLink(peer, nowMs);
         }
         return toGossip(suspects);
       },
@@ -75,12 +75,12 @@ export class LivenessChecker {
     const canProbe = (peer: PeerName): boolean =>
       peer !== mesh.topology.self.name &&
       (mesh.routes.unicast.get(peer) === peer || mesh.records.publishesRecords(peer));
-    this.#silent = new Set([...mesh.routes.unicast.keys()].filter(canProbe));
+    this.#silentPeers = new Set([...mesh.routes.unicast.keys()].filter(canProbe));
     const allReplied = new Promise<void>((resolve) => {
       this.#onAllReplied = resolve;
     });
     const listPending = (): PeerName[] =>
-      [...this.#silent].filter((peer) => mesh.routes.unicast.has(peer));
+      [...this.#silentPeers].filter((peer) => mesh.routes.unicast.has(peer));
     for (let round = 0; round < MAX_ROUNDS && listPending().length > 0; round++) {
       const pending = listPending();
       for (const peer of pending) this.#probe(peer);
@@ -94,7 +94,7 @@ export class LivenessChecker {
     const silent = listPending()
       .filter(canProbe)
       .map((peer) => mesh.topology.peers.get(peer)?.nickname || formatPeerName(peer));
-    if (this.#silent.size > 0) await delay(FALLBACK_MS);
+    if (this.#silentPeers.size > 0) await delay(FALLBACK_MS);
     return { silent };
   }
 
@@ -104,10 +104,10 @@ export class LivenessChecker {
       this.#sender.unicast(peer, Uint8Array.of(ECHO_REQUEST));
       return;
     }
-    const silent = this.#silent;
+    const silent = this.#silentPeers;
     sleeve.ping(peer, 0).then(
       (result) => {
-        if (typeof result === 'number' && silent === this.#silent) this.#handleReply(peer);
+        if (typeof result === 'number' && silent === this.#silentPeers) this.#handleReply(peer);
       },
       // The readiness probe reports a data plane that has stopped.
       () => {},
@@ -115,7 +115,7 @@ export class LivenessChecker {
   }
 
   #handleReply(peer: PeerName): void {
-    if (this.#silent.delete(peer) && this.#silent.size === 0) this.#onAllReplied();
+    if (this.#silentPeers.delete(peer) && this.#silentPeers.size === 0) this.#onAllReplied();
   }
 }
 

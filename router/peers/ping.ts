@@ -10,7 +10,7 @@ import type { ArpAddressProber } from '../../workloads/index.js';
 
 export interface PingDeps {
   readonly sleeve: Pick<SleeveTransport, 'ping' | 'status'>;
-  readonly probes: Pick<ArpAddressProber, 'ping'>;
+  readonly arpProber: Pick<ArpAddressProber, 'ping'>;
   readonly localPeer: PeerName;
   /** Returns the MAC addresses of this host and its workloads. */
   readonly localMacs: () => Promise<readonly string[]>;
@@ -48,7 +48,7 @@ async function pingAddress(text: string, deps: PingDeps): Promise<PingReply> {
     const reason = `cannot probe ${address}: the router probes only IPv4 addresses; test it with 'ping' instead`;
     throw new RequestError('ping-invalid', reason);
   }
-  const answer = await deps.probes.ping(address);
+  const answer = await deps.arpProber.ping(address);
   if (answer === null) return { milliseconds: null, mac: null, peer: null };
   const mac = formatMac(answer.mac);
   const peer = await peerOf(answer.mac, deps);

@@ -32,7 +32,7 @@ export interface RouterInfo {
 }
 
 export class RouterInfoExchange {
-  readonly #self: PeerName;
+  readonly #localPeer: PeerName;
   readonly #records: RecordPubSub;
   readonly #clock: Clock;
   readonly #startedMs: number;
@@ -41,7 +41,7 @@ export class RouterInfoExchange {
    * The information received from other routers, by peer name. The map has at most one entry per
    * host in the mesh.
    */
-  readonly #others = new Map<PeerName, RouterInfo>();
+  readonly #infoByPeer = new Map<PeerName, RouterInfo>();
 
   constructor(
     self: PeerName,
@@ -50,7 +50,7 @@ export class RouterInfoExchange {
     clock: Clock,
     bootId: string | null = null,
   ) {
-    this.#self = self;
+    this.#localPeer = self;
     this.#records = records;
     this.#clock = clock;
     this.#startedMs = clock.nowMs();
@@ -63,8 +63,8 @@ export class RouterInfoExchange {
     records.subscribe(HOST_RECORD_TYPE.facts, {
       decode: decodeRouterInfo,
       onRecords: (host, [record]) => {
-        if (record === undefined) this.#others.delete(host);
-        else this.#others.set(host, record);
+        if (record === undefined) this.#infoByPeer.delete(host);
+        else this.#infoByPeer.set(host, record);
       },
     });
     this.publish([]);
@@ -72,7 +72,7 @@ export class RouterInfoExchange {
 
   /** The information about every router, including the local one. */
   get all(): ReadonlyMap<PeerName, RouterInfo> {
-    return new Map([...this.#others, [this.#self, this.#localInfo]]);
+    return new Map([...this.#infoByPeer, [this.#localPeer, this.#localInfo]]);
   }
 
   /** Returns the version and uptime of each router, for the status report. */

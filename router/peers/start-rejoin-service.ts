@@ -22,7 +22,7 @@ const joinRequestSchema = z.strictObject({
 
 export function startRejoining(
   { config, env, members: store }: PeerManagementContext,
-  { peering }: PeerManagementFeature,
+  { connectionService }: PeerManagementFeature,
   { commands }: PeerApi,
   { onIdentityChange }: Pick<PeerConnectionServiceDeps, 'onIdentityChange'>,
 ): RouterFeature {
@@ -34,7 +34,7 @@ export function startRejoining(
       store,
       connect: async (peer) => {
         await commands.connect([peer], false);
-        peering.runner.handleNetworkChange(new Set());
+        connectionService.runner.handleNetworkChange(new Set());
       },
       restart: ({ isRenamed }) => onIdentityChange({ type: 'joined', isRenamed }),
     },

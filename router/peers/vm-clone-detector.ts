@@ -44,40 +44,40 @@ export interface VmCloneDetectorDeps {
 
 export interface CloneDetectionSources {
   /** Opens the kernel log. Throws if the process lacks permission. */
-  readonly openLog: () => Pick<KernelLog, 'readNextMessage' | 'close'>;
+  readonly openKernelLog: () => Pick<KernelLog, 'readNextMessage' | 'close'>;
   /**
    * Returns the hardware clock in Unix milliseconds, with one-second resolution. Throws if there is
    * no RTC.
    */
-  readonly hardwareMs: () => number;
+  readonly readHardwareClockMs: () => number;
 }
 
 const machine: CloneDetectionSources = {
-  openLog: () => new KernelLog(),
-  hardwareMs: () => Number(readFileSync(HARDWARE_CLOCK, 'utf8')) * 1_000,
+  openKernelLog: () => new KernelLog(),
+  readHardwareClockMs: () => Number(readFileSync(HARDWARE_CLOCK, 'utf8')) * 1_000,
 };
 
-interface Detector {
-  readonly text: string;
+interface VmPauseDetector {
+  readonly description: string;
   /**
    * Returns for how long the VM appears to have been paused since the previous call. The result is
    * 0 if there was no pause, and `Infinity` if the VM was paused for an unknown time. Throws if the
    * detector has failed permanently.
    */
-  readonly pauseMs: () => number;
+  readonly readPauseMs: () => number;
   /**
    * The length of a VM pause that another detector has already reported, or 0 if there is none. If
    * this detector later sees a pause of the same length, it ignores that pause to avoid a duplicate
    * report.
    */
-  awaitedMs: number;
+  alreadyReportedPauseMs: number;
 }
 
 export class VmCloneDetector {
   readonly #deps: VmCloneDetectorDeps;
   readonly #source: CloneDetectionSources;
-  #detectors: Detector[] = [];
-  #closeLog: () => void = () => {};
+  #detectors: VmPauseDetector[] = [];
+  #closeKernelLog: () => void = () => {};
 
   constructor(deps: VmCloneDetectorDeps, source = machine) {
     this.#deps = deps;
@@ -86,56 +86,58 @@ export class VmCloneDetector {
 
   start(): void {
     const { clock } = this.#deps.env;
-    const { hardwareMs } = this.#source;
+    const { readHardwareClockMs } = this.#source;
     let round = 0;
-    this.#add('VM generation ID changed', () => this.#watchLog());
-    this.#add('hardware clock jumped forward', () => {
+    this.#addDetector('VM generation ID changed', () => this.#watchKernelLog());
+    this.#addDetector('hardware clock jumped forward', () => {
       // If the hardware clock jumps but then matches the system clock, ignore the jump. The kernel
       // or hwclock(8) has set the hardware clock, and the VM was not paused.
       const isSet = (ms: number): boolean => Math.abs(ms - clock.wallMs()) < JUMP_MS;
-      const pauseMs = this.#watchClock(hardwareMs, isSet);
+      const pauseMs = this.#watchHardwareClock(readHardwareClockMs, isSet);
       return () => (++round % ROUNDS_PER_READING === 0 ? pauseMs() : 0);
     });
-    this.#add('system clock jumped forward', () => this.#watchClock(() => clock.wallMs()));
+    this.#addDetector('system clock jumped forward', () =>
+      this.#watchHardwareClock(() => clock.wallMs()),
+    );
   }
 
   stop(): void {
-    this.#closeLog();
+    this.#closeKernelLog();
   }
 
   /** Polls all detectors. Call it twice a second. */
   poll(): void {
-    const pauses = this.#detectors.map((sign) => ({ sign, pauseMs: this.#pauseMs(sign) }));
+    const pauses = this.#detectors.map((sign) => ({ sign, pauseMs: this.#readPauseMs(sign) }));
     const first = pauses.find(
       ({ sign, pauseMs }) => pauseMs > 0 && !isAlreadyReported(sign, pauseMs),
     );
     for (const { sign, pauseMs } of pauses) {
-      if (pauseMs > 0) sign.awaitedMs = 0;
-      else if (first !== undefined) sign.awaitedMs = first.pauseMs;
+      if (pauseMs > 0) sign.alreadyReportedPauseMs = 0;
+      else if (first !== undefined) sign.alreadyReportedPauseMs = first.pauseMs;
     }
     if (first === undefined) return;
     const { onCloned } = this.#deps;
     const { log } = this.#deps.env;
     const text =
       'this machine was cloned or suspended; restarting encrypted connections with new keys';
-    log.warn(text, { sign: first.sign.text });
+    log.warn(text, { sign: first.sign.description });
     onCloned(first.pauseMs === Number.POSITIVE_INFINITY);
   }
 
-  #add(text: string, watch: () => () => number): void {
+  #addDetector(description: string, watch: () => () => number): void {
     try {
-      this.#detectors.push({ text, pauseMs: watch(), awaitedMs: 0 });
+      this.#detectors.push({ description, readPauseMs: watch(), alreadyReportedPauseMs: 0 });
     } catch (error) {
-      this.#logUnavailable(text, error);
+      this.#logUnavailable(description, error);
     }
   }
 
-  #pauseMs(sign: Detector): number {
+  #readPauseMs(sign: VmPauseDetector): number {
     try {
-      return sign.pauseMs();
+      return sign.readPauseMs();
     } catch (error) {
       this.#detectors = this.#detectors.filter((other) => other !== sign);
-      this.#logUnavailable(sign.text, error);
+      this.#logUnavailable(sign.description, error);
       return 0;
     }
   }
@@ -145,9 +147,9 @@ export class VmCloneDetector {
     this.#deps.env.log.debug('a VM clone detection method is unavailable', fields);
   }
 
-  #watchLog(): () => number {
-    const log = this.#source.openLog();
-    this.#closeLog = () => log.close();
+  #watchKernelLog(): () => number {
+    const log = this.#source.openKernelLog();
+    this.#closeKernelLog = () => log.close();
     return () => {
       let sawFork = false;
       for (let count = 0; count < MAX_LOG_MESSAGES; count++) {
@@ -166,7 +168,7 @@ export class VmCloneDetector {
    * @param isSet Given a clock reading, returns true if the clock was merely set from another
    *   clock. Such a jump is ignored.
    */
-  #watchClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
+  #watchHardwareClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
     const { clock } = this.#deps.env;
     let beforeMs = readMs() - clock.nowMs();
     let furthestMs = beforeMs;
@@ -190,6 +192,7 @@ export class VmCloneDetector {
  * the kernel noticed the change may be identical in both copies of the VM, because the kernel had
  * not yet reseeded its random number generator.
  */
-const isAlreadyReported = ({ awaitedMs }: Detector, pauseMs: number): boolean =>
+const isAlreadyReported = ({ alreadyReportedPauseMs }: VmPauseDetector, pauseMs: number): boolean =>
   pauseMs < Number.POSITIVE_INFINITY &&
-  (awaitedMs === Number.POSITIVE_INFINITY || Math.abs(pauseMs - awaitedMs) < JUMP_MS);
+  (alreadyReportedPauseMs === Number.POSITIVE_INFINITY ||
+    Math.abs(pauseMs - alreadyReportedPauseMs) < JUMP_MS);

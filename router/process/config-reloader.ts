@@ -24,15 +24,15 @@ const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
 export interface ConfigReloaderDeps {
   /** Reads all configuration sources again. */
-  readonly read: () => StartupAction;
+  readonly readConfig: () => StartupAction;
   readonly log: Logger;
   readonly health: HealthTracker;
   /**
    * Starts a new router process to replace this one. Returns false, without starting anything, if
    * the router is not running under systemd.
    */
-  readonly replace: () => boolean;
-  readonly setLog: (config: LoadedConfig['config']) => void;
+  readonly startSuccessor: () => boolean;
+  readonly applyLogOptions: (config: LoadedConfig['config']) => void;
   readonly router: {
     /**
      * Updates the list of peers that the router connects to, after the configured peers have
@@ -47,23 +47,23 @@ export interface ConfigReloaderDeps {
      * Tells systemd that a configuration reload has started (`isFinished` is false) or has
      * finished.
      */
-    reloading(isFinished: boolean): void;
+    notifyReloading(isFinished: boolean): void;
   };
 }
 
 export class ConfigReloader {
-  readonly #started: LoadedConfig;
+  readonly #startupConfig: LoadedConfig;
   readonly #deps: ConfigReloaderDeps;
-  #last: Promise<void>;
-  #allow: () => void = () => {};
+  #lastReload: Promise<void>;
+  #unblockReloads: () => void = () => {};
 
   /** Creates the reloader. `started` is the configuration with which the router was started. */
   constructor(started: LoadedConfig, deps: ConfigReloaderDeps) {
-    this.#started = started;
+    this.#startupConfig = started;
     this.#deps = deps;
     this.#warnAboutOverrides(started);
-    this.#last = new Promise((resolve) => {
-      this.#allow = resolve;
+    this.#lastReload = new Promise((resolve) => {
+      this.#unblockReloads = resolve;
     });
   }
 
@@ -71,31 +71,31 @@ export class ConfigReloader {
    * Enables configuration reloads. Call this once the router is ready. Any reload that was
    * requested earlier is delayed until then.
    */
-  allow(): void {
-    this.#allow();
+  enableReloads(): void {
+    this.#unblockReloads();
   }
 
   /**
    * Reloads the configuration, after waiting for any earlier reloads to finish. Errors are logged,
    * so the returned promise never rejects.
    */
-  run(): Promise<void> {
+  reload(): Promise<void> {
     const { log, router } = this.#deps;
-    this.#last = this.#last.then(async () => {
-      router.reloading(false);
+    this.#lastReload = this.#lastReload.then(async () => {
+      router.notifyReloading(false);
       try {
-        await this.#run();
+        await this.#reload();
       } catch (error) {
         log.error('failed to reload the configuration', { error: errorText(error) });
       }
-      router.reloading(true);
+      router.notifyReloading(true);
     });
-    return this.#last;
+    return this.#lastReload;
   }
 
-  async #run(): Promise<void> {
-    const { read, log, health, replace, setLog, router } = this.#deps;
-    const request = read();
+  async #reload(): Promise<void> {
+    const { readConfig, log, health, startSuccessor, applyLogOptions, router } = this.#deps;
+    const request = readConfig();
     if (request.kind !== 'run') {
       const errors = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
       health.set(
@@ -111,12 +111,12 @@ export class ConfigReloader {
       return;
     }
     const { loaded } = request;
-    setLog(loaded.config);
+    applyLogOptions(loaded.config);
     this.#warnAboutOverrides(loaded);
     await router.setPeers(loaded.config.peers);
     router.sampleFlows(loaded.config.sampleFlows);
     for (const warning of loaded.warnings) log.warn(warning);
-    const waiting = this.#waitingForRestart(loaded);
+    const waiting = this.#optionsNeedingRestart(loaded);
     if (!router.reloadPassword(loaded)) waiting.push('password');
     health.set(
       'reload',
@@ -131,10 +131,10 @@ export class ConfigReloader {
     );
     const options = waiting.join(' ');
     const canHandOver = !waiting.some((option) => NOT_HANDED_OVER.has(option));
-    if (waiting.length > 0 && canHandOver && replace()) {
+    if (waiting.length > 0 && canHandOver && startSuccessor()) {
       log.info('starting a new process to apply the changed settings', { options });
     }
-    log.info('configuration reloaded', { options: loaded.given });
+    log.info('configuration reloaded', { options: loaded.optionsForLog });
   }
 
   #warnAboutOverrides({ overrideWarnings }: LoadedConfig): void {
@@ -147,9 +147,9 @@ export class ConfigReloader {
   }
 
   /** Returns the names of the changed options that require a restart, except for the password. */
-  #waitingForRestart(loaded: LoadedConfig): string[] {
+  #optionsNeedingRestart(loaded: LoadedConfig): string[] {
     const { options } = loaded;
-    const before = this.#started;
+    const before = this.#startupConfig;
     return Object.keys(options).filter(
       (name) =>
         !LIVE.has(name) &&

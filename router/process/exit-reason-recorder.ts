@@ -31,7 +31,7 @@ function identify(pid: number): string | null {
 
 export class ExitReasonRecorder {
   readonly #path: string;
-  readonly #process = identify(process.pid) ?? '';
+  readonly #processIdentity = identify(process.pid) ?? '';
 
   constructor(dbPrefix: string) {
     this.#path = `${dbPrefix}${StateFileName.exitReason}`;
@@ -41,15 +41,15 @@ export class ExitReasonRecorder {
    * Writes "killed or crashed" as a provisional exit reason when this process starts. The file is
    * left unchanged if another router process wrote it and is still running.
    */
-  starting(): void {
-    this.ended(KILLED);
+  recordStarting(): void {
+    this.recordExit(KILLED);
   }
 
   /**
    * Writes "killed or crashed" as a provisional exit reason, even if another process wrote the file
    * before. Call this once this process has become the host's active router.
    */
-  running(): void {
+  recordRunning(): void {
     this.#write(KILLED);
   }
 
@@ -57,24 +57,24 @@ export class ExitReasonRecorder {
    * Saves the error that is causing the router to exit. Pass null for a stop that the user
    * requested, in which case the file is deleted.
    */
-  ended(reason: string | null): void {
+  recordExit(reason: string | null): void {
     if (this.#isOwnedByOtherProcess()) return;
-    if (reason === null) this.#change(() => rmSync(this.#path, { force: true }));
+    if (reason === null) this.#ignoreFileErrors(() => rmSync(this.#path, { force: true }));
     else this.#write(reason);
   }
 
   #isOwnedByOtherProcess(): boolean {
     try {
       const { process: other } = JSON.parse(readFileSync(this.#path, 'utf8')) as RouterExitRecord;
-      return other !== this.#process && identify(Number.parseInt(other, 10)) === other;
+      return other !== this.#processIdentity && identify(Number.parseInt(other, 10)) === other;
     } catch {
       return false;
     }
   }
 
   #write(reason: string): void {
-    const record: RouterExitRecord = { process: this.#process, reason };
-    this.#change(() => {
+    const record: RouterExitRecord = { process: this.#processIdentity, reason };
+    this.#ignoreFileErrors(() => {
       mkdirSync(dirname(this.#path), { recursive: true, mode: 0o700 });
       // Never follow a symlink, because the directory may belong to an unprivileged relay.
       rmSync(this.#path, { force: true });
@@ -85,7 +85,7 @@ export class ExitReasonRecorder {
   /**
    * Runs a file operation and ignores errors, because a read-only disk must not stop the router.
    */
-  #change(work: () => void): void {
+  #ignoreFileErrors(work: () => void): void {
     try {
       work();
     } catch {}

@@ -27,13 +27,13 @@ export interface SystemdNotifierOptions {
 
 export interface SystemdNotifierDeps {
   readonly log: Logger;
-  readonly loopAgeMs: () => number;
+  readonly dataPlaneLoopAgeMs: () => number;
 }
 
 export class SystemdNotifier {
   readonly #options: SystemdNotifierOptions;
   readonly #deps: SystemdNotifierDeps;
-  #timer: NodeJS.Timeout | null = null;
+  #watchdogTimer: NodeJS.Timeout | null = null;
   #isReplaced = false;
 
   constructor(options: SystemdNotifierOptions, deps: SystemdNotifierDeps) {
@@ -41,20 +41,20 @@ export class SystemdNotifier {
     this.#deps = deps;
   }
 
-  ready(status: string): void {
+  notifyReady(status: string): void {
     this.#notify(`READY=1\n${ALIVE}\nSTATUS=${status.replaceAll('\n', ' ')}`);
     const periodMs = Number(this.#options.watchdogMicros ?? 0) / 1000;
     if (!(periodMs > 0)) return;
-    this.#timer = setInterval(() => {
-      if (this.#deps.loopAgeMs() < DATA_PLANE_STALL_TIMEOUT_MS) this.#notify(ALIVE);
+    this.#watchdogTimer = setInterval(() => {
+      if (this.#deps.dataPlaneLoopAgeMs() < DATA_PLANE_STALL_TIMEOUT_MS) this.#notify(ALIVE);
     }, periodMs / 2);
-    this.#timer.unref();
+    this.#watchdogTimer.unref();
   }
 
   /**
    * Tells systemd that a configuration reload has started (`isFinished` is false) or has finished.
    */
-  reloading(isFinished: boolean): void {
+  notifyReloading(isFinished: boolean): void {
     const micros = process.hrtime.bigint() / 1000n;
     this.#notify(isFinished ? 'READY=1' : `RELOADING=1\nMONOTONIC_USEC=${micros}`);
   }
@@ -63,9 +63,9 @@ export class SystemdNotifier {
    * Tells systemd that the process with this PID is now the service's main process, and stops
    * sending watchdog messages.
    */
-  replacedBy(pid: number): void {
+  notifyReplacedBy(pid: number): void {
     this.#notify(`${ALIVE}\nMAINPID=${pid}`);
-    this.#end();
+    this.#stopWatchdog();
     this.#isReplaced = true;
   }
 
@@ -74,20 +74,20 @@ export class SystemdNotifier {
    * stops this object's watchdog messages and suppresses its "stopping" notification. The next
    * router creates a new `SystemdNotifier`.
    */
-  restarting(): void {
+  notifyRestarting(): void {
     this.#notify(ALIVE);
-    this.#end();
+    this.#stopWatchdog();
     this.#isReplaced = true;
   }
 
-  stopping(): void {
-    this.#end();
+  notifyStopping(): void {
+    this.#stopWatchdog();
     if (!this.#isReplaced) this.#notify('STOPPING=1');
   }
 
-  #end(): void {
-    if (this.#timer !== null) clearInterval(this.#timer);
-    this.#timer = null;
+  #stopWatchdog(): void {
+    if (this.#watchdogTimer !== null) clearInterval(this.#watchdogTimer);
+    this.#watchdogTimer = null;
   }
 
   #notify(state: string): void {

@@ -39,7 +39,7 @@ export interface ReportInput extends DataPlaneReportInput {
    * The parts of the status report that the individual features, such as DNS and IPAM, contribute.
    */
   readonly sections?: readonly ReportSection[];
-  readonly ready: boolean;
+  readonly isReady: boolean;
   /** The result of the readiness probe. If omitted, it has passed. */
   readonly readiness?: HealthProbeResult;
   readonly version: string;
@@ -56,9 +56,9 @@ export interface ReportInput extends DataPlaneReportInput {
 const NEVER = '0001-01-01T00:00:00Z';
 
 export function buildReport(input: ReportInput): RouterStatusReport {
-  const extras = { ...buildExtras(input), ...merged(input, 'extras') };
+  const extras = { ...buildExtras(input), ...merged(input, 'extendedFields') };
   const report = {
-    Ready: input.ready,
+    Ready: input.isReady,
     Version: input.version,
     VersionCheck: { Enabled: false, Success: false, NewVersion: '', NextCheckAt: NEVER },
     Router: buildRouter(input),
@@ -66,7 +66,7 @@ export function buildReport(input: ReportInput): RouterStatusReport {
     DNS: undefined,
     Proxy: undefined,
     Plugin: undefined,
-    ...merged(input, 'legacy'),
+    ...merged(input, 'legacySections'),
     WeaveNet: extras,
   };
   // The rules and the absent hosts come from different sections, so they are combined here.
@@ -87,7 +87,7 @@ export function buildReport(input: ReportInput): RouterStatusReport {
 /** Adds the reason why the router is not ready, unless a listed fault explains it. */
 function addReadiness(problems: Problem[], readiness: HealthProbeResult | undefined): Problem[] {
   if (readiness === undefined || readiness.ok) return problems;
-  if (readiness.isSymptom && problems[0]?.severity === 'fault') return problems;
+  if (readiness.isCauseReportedElsewhere && problems[0]?.severity === 'fault') return problems;
   return [explainNotReady(readiness.text), ...problems];
 }
 

@@ -17,14 +17,14 @@ export interface HealthProbeResult {
   /** A one-line explanation of the result. */
   readonly text: string;
   /** Whether the cause of the failure is normally in the list of problems in its own right. */
-  readonly isSymptom?: boolean;
+  readonly isCauseReportedElsewhere?: boolean;
 }
 
 export interface HealthProbeHandlerDeps {
   /** Returns whether all components have started. */
-  readonly started: () => boolean;
+  readonly isStarted: () => boolean;
   readonly mesh: () => Pick<MeshStatus, 'name' | 'peers' | 'connections'>;
-  readonly loopAgeMs: () => number;
+  readonly dataPlaneLoopAgeMs: () => number;
   /**
    * Checks that Kubernetes network policies are being enforced. Returns null if they are, or if the
    * feature is disabled. Otherwise returns a description of the problem.
@@ -41,7 +41,7 @@ export interface HealthProbeHandlerDeps {
    */
   readonly addressError: () => string | null;
   /** Sends a test frame through the TAP device, and returns whether the data plane received it. */
-  readonly probeDevice: () => Promise<boolean>;
+  readonly probeTapDevice: () => Promise<boolean>;
 }
 
 /**
@@ -65,15 +65,15 @@ export class HealthProbeHandler {
    * The result of the TAP device test that is currently running, or null if none is. Concurrent
    * readiness requests share one test.
    */
-  #probe: Promise<boolean> | null = null;
+  #pendingTapProbe: Promise<boolean> | null = null;
   #wasProbeLost = false;
 
   constructor(deps: HealthProbeHandlerDeps) {
     this.#deps = deps;
   }
 
-  live(): HealthProbeResult {
-    const ageMs = this.#deps.loopAgeMs();
+  checkLiveness(): HealthProbeResult {
+    const ageMs = this.#deps.dataPlaneLoopAgeMs();
     if (ageMs < DATA_PLANE_STALL_TIMEOUT_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
     const text = Number.isFinite(ageMs)
@@ -86,10 +86,10 @@ export class HealthProbeHandler {
    * Performs the readiness checks that don't involve peers: the data plane responds, startup has
    * finished, the API socket exists, and network policies are enforced.
    */
-  checkLocal(): HealthProbeResult {
-    const live = this.live();
+  checkLocalReadiness(): HealthProbeResult {
+    const live = this.checkLiveness();
     if (!live.ok) return live;
-    if (!this.#deps.started()) return { ok: false, text: 'the router is starting' };
+    if (!this.#deps.isStarted()) return { ok: false, text: 'the router is starting' };
     const missing = this.#deps.socketError();
     if (missing !== null) return { ok: false, text: missing };
     const fault = this.#deps.policyProblem();
@@ -97,20 +97,20 @@ export class HealthProbeHandler {
     return { ok: true, text: 'ok' };
   }
 
-  ready(): Promise<HealthProbeResult> {
+  checkReadiness(): Promise<HealthProbeResult> {
     return this.#check(true);
   }
 
-  /** Like `ready`, but sends a test frame only if the last one was lost. Reports are frequent. */
-  readyWithoutProbe(): Promise<HealthProbeResult> {
+  /** Sends a test frame only if the last one was lost, because reports are frequent. */
+  checkReadinessWithoutProbe(): Promise<HealthProbeResult> {
     return this.#check(this.#wasProbeLost);
   }
 
   async #check(shouldProbe: boolean): Promise<HealthProbeResult> {
-    const local = this.checkLocal();
+    const local = this.checkLocalReadiness();
     if (!local.ok) return local;
     const conflict = this.#deps.addressError();
-    if (conflict !== null) return { ok: false, text: conflict, isSymptom: true };
+    if (conflict !== null) return { ok: false, text: conflict, isCauseReportedElsewhere: true };
     const { name, peers, connections } = this.#deps.mesh();
     const establishedCount = connections.filter(({ state }) => state === 'established').length;
     if (establishedCount > 0) {
@@ -124,25 +124,26 @@ export class HealthProbeHandler {
       return {
         ok: false,
         text: 'no heartbeat has been received over the data path from any peer',
-        isSymptom: true,
+        isCauseReportedElsewhere: true,
       };
     }
     const refusal = findNetworkRejectionReason({ connections });
-    if (refusal !== null) return { ok: false, text: refusal.message, isSymptom: true };
+    if (refusal !== null)
+      return { ok: false, text: refusal.message, isCauseReportedElsewhere: true };
     for (const { outbound, lastError, address } of connections) {
       const code = toConnectionError(lastError?.code);
       if (!outbound || code === null || !PASSWORD_MISMATCH.has(code)) continue;
       return {
         ok: false,
         text: `cannot connect to ${address}: ${CONNECTION_ERRORS[code].message}`,
-        isSymptom: true,
+        isCauseReportedElsewhere: true,
       };
     }
     if (!shouldProbe) return { ok: true, text: 'ok: no peers' };
-    this.#probe ??= this.#deps.probeDevice().finally(() => {
-      this.#probe = null;
+    this.#pendingTapProbe ??= this.#deps.probeTapDevice().finally(() => {
+      this.#pendingTapProbe = null;
     });
-    this.#wasProbeLost = !(await this.#probe);
+    this.#wasProbeLost = !(await this.#pendingTapProbe);
     if (!this.#wasProbeLost)
       return { ok: true, text: 'ok: no peers; the TAP device probe succeeded' };
     return { ok: false, text: 'there are no peers, and the TAP device probe failed' };

@@ -35,7 +35,7 @@ import { renderStatus, statusViewRenderers } from './status-views.js';
 
 export interface ReportProvider
   extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {
-  readonly health: Pick<HealthProbeHandler, 'ready' | 'live'>;
+  readonly health: Pick<HealthProbeHandler, 'checkReadiness' | 'checkLiveness'>;
 }
 
 export function createReportRoutes(reporter: ReportProvider): Route[] {
@@ -62,12 +62,12 @@ function healthRoutes({ health }: ReportProvider): Route[] {
     {
       method: 'GET',
       path: ApiPath.ready,
-      handle: async (_request, reply) => respond(reply, await health.ready()),
+      handle: async (_request, reply) => respond(reply, await health.checkReadiness()),
     },
     {
       method: 'GET',
       path: ApiPath.live,
-      handle: async (_request, reply) => respond(reply, health.live()),
+      handle: async (_request, reply) => respond(reply, health.checkLiveness()),
     },
   ];
 }

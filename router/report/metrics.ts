@@ -14,8 +14,8 @@ import { registerProcessMetrics, startEventLoopDelayGauge } from './process-metr
 export class RouterMetrics {
   readonly #registry = new Registry();
   readonly #features: readonly RouterFeature[];
-  readonly #fromReport: CollectorFactory<RouterStatusReport>;
-  readonly #registered = new Set<RouterFeature>();
+  readonly #reportCollectors: CollectorFactory<RouterStatusReport>;
+  readonly #registeredFeatures = new Set<RouterFeature>();
 
   /** @param features The running features. The array may grow during startup. */
   constructor(
@@ -24,7 +24,7 @@ export class RouterMetrics {
     log: Logger,
   ) {
     this.#features = features;
-    this.#fromReport = collectFrom(buildReport, log);
+    this.#reportCollectors = collectFrom(buildReport, log);
     this.#registry.registerMetric(startEventLoopDelayGauge());
   }
 
@@ -34,9 +34,9 @@ export class RouterMetrics {
    */
   scrape(): Promise<string> {
     for (const feature of [DAEMON, ...this.#features]) {
-      if (this.#registered.has(feature)) continue;
-      this.#registered.add(feature);
-      feature.registerMetrics?.(this.#registry, this.#fromReport);
+      if (this.#registeredFeatures.has(feature)) continue;
+      this.#registeredFeatures.add(feature);
+      feature.registerMetrics?.(this.#registry, this.#reportCollectors);
     }
     return this.#registry.metrics();
   }

@@ -13,7 +13,7 @@ const MAX_TEMPLATE_CHARS = 4096;
 const MAX_OUTPUT_CHARS = 16 * 1024 * 1024;
 const ACTION = /^\s*(?:(end)|("(?:[^"\\]|\\.)*")|(?:(json|len|range)\s+)?(\.|(?:\.\w+)+))\s*$/;
 
-interface Action {
+interface TemplateAction {
   readonly verb: 'print' | 'json' | 'len' | 'range';
   /** The field path, such as `.` or `.Router.Peers`. */
   readonly field: string;
@@ -24,7 +24,7 @@ interface Action {
   readonly body: Node[];
 }
 
-type Node = string | Action;
+type Node = string | TemplateAction;
 
 /**
  * Evaluates a `weave report -f` template against the router's status report.
@@ -64,7 +64,7 @@ function parse(template: string): Node[] {
     if (isEnd !== undefined) blocks.pop();
     else if (quoted !== undefined) blocks.at(-1)?.push(parseStringLiteral(quoted));
     else {
-      const action = { verb: verb as Action['verb'], field, body: [] };
+      const action = { verb: verb as TemplateAction['verb'], field, body: [] };
       blocks.at(-1)?.push(action);
       if (verb === 'range') blocks.push(action.body);
     }

@@ -41,7 +41,7 @@ export interface ReportSources {
   readonly peers: PeerManagementFeature;
   readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
   readonly policies: Pick<NetworkPolicyFeature, 'fault' | 'podAddresses'> | null;
-  readonly api: Pick<RouterHttpApi, 'counters' | 'fault'>;
+  readonly api: Pick<RouterHttpApi, 'rejectionCounters' | 'socketError'>;
   /** Returns false while the router is starting or being reset. */
   readonly isReady: () => boolean;
 }
@@ -79,13 +79,13 @@ export class Reporter {
     scheduler.every(WARNING_INTERVAL_MS, 'router health', () => this.#updateWarnings());
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new HealthProbeHandler({
-      started: isReady,
-      mesh: () => peers.peering.runner.status(),
-      loopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
+      isStarted: isReady,
+      mesh: () => peers.connectionService.runner.status(),
+      dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
-      socketError: () => api.fault(),
+      socketError: () => api.socketError(),
       addressError: () => workloads.ipam?.client.localConflicts().conflict ?? null,
-      probeDevice: () => dataPlane.probeDevice(),
+      probeTapDevice: () => dataPlane.probeTapDevice(),
     });
   }
 
@@ -97,18 +97,18 @@ export class Reporter {
     const [{ status, mesh }, sections, readiness] = await Promise.all([
       this.#updateWarnings(),
       mapInTimeSlices(features, (feature) => feature.report?.() ?? {}),
-      this.health.readyWithoutProbe(),
+      this.health.checkReadinessWithoutProbe(),
     ]);
     return buildReport({
       ...dataPlane.reportInput(status),
       mesh,
       sections,
-      ready: this.ready(),
+      isReady: this.ready(),
       version,
       port: config.port,
       pid: process.pid,
       wallMs: env.clock.wallMs(),
-      apiRejections: api.counters.rejections(),
+      apiRejections: api.rejectionCounters.rejections(),
       readiness,
       problems: env.health.all,
     });
@@ -125,7 +125,7 @@ export class Reporter {
 
   /** Builds a status report whose `Ready` field is the result of the `/readyz` probe. */
   async #makeProbedReport(): Promise<RouterStatusReport> {
-    const { ok } = await this.health.ready();
+    const { ok } = await this.health.checkReadiness();
     return { ...(await this.report()), Ready: ok };
   }
 }

@@ -41,7 +41,7 @@ const EMPTY: RouterState = stateSchema.parse({});
 export class StateStore implements StoredState<RouterState> {
   readonly #file: DurableFile<RouterState>;
   readonly #log: Logger;
-  readonly #save: DebouncedSaver;
+  readonly #saver: DebouncedSaver;
   #state: RouterState = EMPTY;
 
   /** Creates the store. The file path is `dbPrefix` followed by `state.json`. */
@@ -55,7 +55,7 @@ export class StateStore implements StoredState<RouterState> {
       deps,
     );
     const marker = `${options.dbPrefix}${StateFileName.routerMarker}`;
-    this.#save = new DebouncedSaver('peers and settings', {
+    this.#saver = new DebouncedSaver('peers and settings', {
       save: async () => {
         await this.#file.replace(this.#state);
         if (!existsSync(marker)) await replaceFile(marker, '');
@@ -106,33 +106,33 @@ export class StateStore implements StoredState<RouterState> {
    * Returns the state that is on disk, without modifying any file or this store. It is meant for
    * read-only commands such as `--print-peer-name`.
    */
-  peek(): RouterState {
+  readFromDisk(): RouterState {
     return this.#sanitize(this.#file.peek() ?? EMPTY);
   }
 
   /** Updates the state and schedules a write. A failed write is retried until it succeeds. */
   update(change: Partial<RouterState>): void {
     this.#state = { ...this.#state, ...change };
-    this.#save.markChanged();
+    this.#saver.markChanged();
   }
 
   /** Writes pending changes immediately. */
   async flush(): Promise<void> {
-    await this.#save.flush();
+    await this.#saver.flush();
   }
 
   /** Stops writing the file until `reopen` is called. Call `flush` first to keep changes. */
   async close(): Promise<void> {
-    await this.#save.end();
+    await this.#saver.end();
   }
 
   /** Allows writing again after `close`. The caller must load the state before updating it. */
   reopen(): void {
-    this.#save.resume();
+    this.#saver.resume();
   }
 
   /** The error from the last write, or null if it succeeded. */
   get saveError(): string | null {
-    return this.#save.saveError;
+    return this.#saver.saveError;
   }
 }

@@ -44,8 +44,8 @@ const getLingerSocketPath = (controlSocketPath: string): string => `${controlSoc
 export class Linger {
   readonly #log: Logger;
   /** The shutdown steps that have been postponed. There is at most one for each component. */
-  readonly #postponed: (() => void | Promise<void>)[] = [];
-  #path: string | null = null;
+  readonly #postponedSteps: (() => void | Promise<void>)[] = [];
+  #socketPath: string | null = null;
   #isAbandoned = false;
 
   constructor(log: Logger) {
@@ -54,7 +54,7 @@ export class Linger {
 
   /** Whether this router will keep forwarding frames after it releases the lock on its state. */
   get isEnabled(): boolean {
-    return this.#path !== null;
+    return this.#socketPath !== null;
   }
 
   /** Whether `run` returned because the new router process died or never connected. */
@@ -67,7 +67,7 @@ export class Linger {
    * effect if the router has no control socket. Call this before the shutdown begins.
    */
   enable(controlSocketPath: string | null): void {
-    this.#path = controlSocketPath && getLingerSocketPath(controlSocketPath);
+    this.#socketPath = controlSocketPath && getLingerSocketPath(controlSocketPath);
   }
 
   /**
@@ -75,7 +75,7 @@ export class Linger {
    * to disk, because the new router may hold the state lock by then.
    */
   postpone(stop: () => void | Promise<void>): void {
-    this.#postponed.push(stop);
+    this.#postponedSteps.push(stop);
   }
 
   /**
@@ -83,7 +83,7 @@ export class Linger {
    * postponed shutdown steps. If `isEnabled` is false, this only calls `releaseLock`.
    */
   async run(releaseLock: () => void, limitMs = LINGER_LIMIT_MS): Promise<void> {
-    const path = this.#path;
+    const path = this.#socketPath;
     if (path === null) return releaseLock();
     const successors: Socket[] = [];
     const server = createServer();
@@ -107,7 +107,7 @@ export class Linger {
       this.#log.warn('cannot keep forwarding during the take-over', { error: errorText(error) });
     }
     clearTimeout(timer);
-    await Promise.allSettled(this.#postponed.map(async (stop) => await stop()));
+    await Promise.allSettled(this.#postponedSteps.map(async (stop) => await stop()));
     releaseLock();
     server.close();
     for (const socket of successors) socket.destroy();

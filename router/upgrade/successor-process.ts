@@ -17,13 +17,13 @@ import {
 export interface SuccessorProcessDeps {
   /**
    * The path of the script that this process is running. The replacement process runs the same
-   * path, with the arguments and environment in `given`.
+   * path, with the arguments and environment in `originalArgsAndEnv`.
    */
-  readonly program: string;
-  readonly given: UnredactedArgsAndEnv;
-  readonly running: string;
+  readonly programPath: string;
+  readonly originalArgsAndEnv: UnredactedArgsAndEnv;
+  readonly runningVersion: string;
   /** Returns the currently installed version. */
-  readonly installed: () => string;
+  readonly readInstalledVersion: () => string;
   readonly log: Logger;
 }
 
@@ -49,7 +49,7 @@ export class SuccessorProcess {
    * Call this when another process has taken over from this router. Returns the PID of the
    * replacement process that this object started, or null if it did not start one.
    */
-  takesOver(): number | null {
+  handleTakeOver(): number | null {
     // If the configuration changed again while the new process was starting, tell it to reload. It
     // has installed its SIGHUP handler by now, so the signal will not kill it.
     if (this.#isOutdated) this.#process?.kill('SIGHUP');
@@ -66,16 +66,16 @@ export class SuccessorProcess {
    * Checks whether the version installed on disk differs from the running version. If so, starts a
    * new router process to replace this one. Returns true if a new process is starting.
    */
-  upgrade(): boolean {
-    const { running, installed, log } = this.#deps;
+  startIfUpgraded(): boolean {
+    const { runningVersion, readInstalledVersion, log } = this.#deps;
     let version: string;
     try {
-      version = installed();
+      version = readInstalledVersion();
     } catch {
       // The version cannot be read while a package installation is in progress.
       return false;
     }
-    if (version === running || !this.start()) return false;
+    if (version === runningVersion || !this.start()) return false;
     log.info('a different router version is installed; starting it to replace this process', {
       version,
     });
@@ -87,17 +87,17 @@ export class SuccessorProcess {
    * anything, if the router is not running under systemd.
    */
   start(): boolean {
-    const { program, given, log } = this.#deps;
-    if (!given.env['NOTIFY_SOCKET']) return false;
+    const { programPath, originalArgsAndEnv, log } = this.#deps;
+    if (!originalArgsAndEnv.env['NOTIFY_SOCKET']) return false;
     if (this.#process !== null) {
       this.#isOutdated = true;
       return true;
     }
-    const { argv: args, env } = movePasswordToEnvironment(given);
+    const { argv: args, env } = movePasswordToEnvironment(originalArgsAndEnv);
     // The option comes first, because an argument after `--` is a peer. This process may itself
     // have been started with it.
     const options = args.filter((argument) => !/^--take-over(=|$)/.test(argument));
-    const argv = [...process.execArgv, program, '--take-over', ...options];
+    const argv = [...process.execArgv, programPath, '--take-over', ...options];
     const successor = spawn(process.execPath, argv, { stdio: 'inherit', env });
     this.#process = successor;
     const fail = (reason: string): void => {

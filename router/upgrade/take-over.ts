@@ -75,12 +75,12 @@ export interface RouterTakeOverDeps {
    */
   readonly newPeers: () => readonly string[];
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
-  readonly probe: (address: string) => Promise<HandshakeProbeResult>;
+  readonly probePeer: (address: string) => Promise<HandshakeProbeResult>;
   /**
    * If set, this process only checks that it could take over. The function is called in place of
    * the take-over, and exits the process.
    */
-  readonly endTrial?: (hasPassed: boolean) => never;
+  readonly exitAfterCheck?: (hasPassed: boolean) => never;
 }
 
 interface Neighbour {
@@ -99,11 +99,11 @@ export class RouterTakeOver {
   readonly #deps: RouterTakeOverDeps;
   readonly #lock: StateLock;
   /** The API client for the running router, or null if the control socket is disabled. */
-  readonly #running: RouterClient | null;
+  readonly #runningRouter: RouterClient | null;
 
   constructor(options: RouterTakeOverOptions, deps: RouterTakeOverDeps) {
     const { socketPath: path } = options;
-    this.#running =
+    this.#runningRouter =
       path === null ? null : new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
     this.#options = options;
     this.#deps = deps;
@@ -123,7 +123,7 @@ export class RouterTakeOver {
     // Even though the lock was free, a router with a different state directory may be running. To
     // find out, request a status report on the control socket. Ignore any other response, because
     // the socket could belong to an unrelated program.
-    const other = hasLock ? await this.#running?.report().catch(() => null) : null;
+    const other = hasLock ? await this.#runningRouter?.report().catch(() => null) : null;
     if (other?.Router !== undefined) {
       const text =
         'another router is running on this host with a different state directory; check --db-prefix';
@@ -159,8 +159,8 @@ export class RouterTakeOver {
 
   async #replaceRunningRouter(linger: boolean): Promise<void> {
     const { log } = this.#deps.env;
-    const running = this.#running;
-    if (this.#lock.tryAcquire() || running === null) return this.#deps.endTrial?.(false);
+    const running = this.#runningRouter;
+    if (this.#lock.tryAcquire() || running === null) return this.#deps.exitAfterCheck?.(false);
     const fault = await this.#deps.dryRun();
     if (fault !== null) {
       throw new WeaveError(
@@ -169,7 +169,7 @@ export class RouterTakeOver {
       );
     }
     await this.#awaitAcceptance(running);
-    this.#deps.endTrial?.(this.isPending);
+    this.#deps.exitAfterCheck?.(this.isPending);
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
     if (!(await requestHandOver(running, linger)))
@@ -177,7 +177,7 @@ export class RouterTakeOver {
     await this.#lock.acquire(TAKE_OVER_WAIT_MS);
   }
 
-  release(): void {
+  releaseLock(): void {
     this.#lock.release();
   }
 
@@ -191,21 +191,21 @@ export class RouterTakeOver {
    * @throws {WeaveError} With code `trial-failed` if the time limit is reached first.
    */
   async #awaitAcceptance(running: RouterClient): Promise<void> {
-    const { newPeers, probe } = this.#deps;
+    const { newPeers, probePeer } = this.#deps;
     const { clock, log } = this.#deps.env;
     const given = addressesOf(newPeers(), this.#options.port);
     const accepted = new Set<string>();
     let last: string | null = null;
     for (const startMs = clock.nowMs(); ; await sleep(PROBE_INTERVAL_MS)) {
-      const { neighbours, port } = await this.#peeringOf(running);
+      const { neighbours, port } = await this.#fetchNeighboursAndPort(running);
       const fault =
         neighbours.length > 0 && port !== this.#options.port
           ? {
               reason: `the port cannot be changed, because the other hosts connect to port ${port}`,
               limitMs: REFUSED_LIMIT_MS,
             }
-          : ((await probeNeighbours(neighbours, accepted, probe)) ??
-            (neighbours.length > 0 ? await probeNeighbours(given, accepted, probe) : null));
+          : ((await probeNeighbours(neighbours, accepted, probePeer)) ??
+            (neighbours.length > 0 ? await probeNeighbours(given, accepted, probePeer) : null));
       if (fault === null || this.#lock.tryAcquire()) return;
       const { reason, limitMs } = fault;
       if (clock.nowMs() - startMs >= limitMs) {
@@ -225,7 +225,7 @@ export class RouterTakeOver {
    * Asks the running router for its directly connected peers and its listening port. If the router
    * does not respond, the list of peers is empty.
    */
-  async #peeringOf(running: RouterClient): Promise<{
+  async #fetchNeighboursAndPort(running: RouterClient): Promise<{
     readonly neighbours: readonly Neighbour[];
     readonly port: number;
   }> {
@@ -246,7 +246,7 @@ export class RouterTakeOver {
   }
 }
 
-interface Blocker {
+interface TakeOverBlocker {
   /** The reason why the new router cannot replace the running one. */
   readonly reason: string;
   /** How long to keep retrying before the take-over is aborted. */
@@ -262,14 +262,14 @@ interface Blocker {
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  probe: RouterTakeOverDeps['probe'],
-): Promise<Blocker | null> {
+  probe: RouterTakeOverDeps['probePeer'],
+): Promise<TakeOverBlocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
-  let refusal: Blocker | null = null;
-  let timeout: Blocker | null = null;
+  let refusal: TakeOverBlocker | null = null;
+  let timeout: TakeOverBlocker | null = null;
   const ask = async ({ address, isDialable }: Neighbour): Promise<void> => {
     const result = await probe(address);
-    const toBlocker = (why: string, limitMs: number): Blocker => ({
+    const toBlocker = (why: string, limitMs: number): TakeOverBlocker => ({
       reason: `cannot connect to ${address}: ${why}`,
       limitMs,
     });

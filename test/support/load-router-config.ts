@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { type LoadedConfig, parseStartupAction } from '../../router/options/router-config.js';
 
 export function loadRouterConfig(argv: readonly string[]): LoadedConfig {
-  const readFile = () => ({ ok: false, missing: true, text: 'no such file' }) as const;
+  const readFile = () => ({ ok: false, isMissing: true, text: 'no such file' }) as const;
   const action = parseStartupAction({ argv, env: {}, readFile, hostName: 'host1', version: '3' });
   assert.ok(action.kind === 'run', JSON.stringify(action));
   return action.loaded;

@@ -370,8 +370,8 @@ function joining(input: Input): object {
   let networkTag: Uint8Array | null = null;
   const issuer: JoinTokenIssuer = {
     identity,
-    find: () => token.secret,
-    admit: (_id, joined) => {
+    findTokenSecret: () => token.secret,
+    admitHost: (_id, joined) => {
       networkTag = joined.networkTag;
       return { grant: members.admit(joined, { isAdmin, tokenId }), isReusable: false, options };
     },

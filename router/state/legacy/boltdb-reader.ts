@@ -44,14 +44,14 @@ const MAX_PAGE_BYTES = 65_536;
  */
 const damaged = (what: string): DecodeError => new DecodeError('bolt-damaged', what);
 
-interface Meta {
+interface BoltMetaPage {
   readonly pageBytes: number;
   readonly rootPage: number;
-  readonly pages: number;
-  readonly transaction: bigint;
+  readonly pageCount: number;
+  readonly transactionId: bigint;
 }
 
-interface Leaf {
+interface BoltLeafElement {
   readonly isBucket: boolean;
   readonly value: Uint8Array;
 }
@@ -64,7 +64,7 @@ interface Leaf {
  */
 export function readBoltBucket(file: Uint8Array, name: string): Map<string, Uint8Array> {
   const reader = new BoltReader(file);
-  const found = reader.elements(reader.meta.rootPage).get(name);
+  const found = reader.leafElements(reader.meta.rootPage).get(name);
   const values = new Map<string, Uint8Array>();
   if (found === undefined || !found.isBucket) return values;
   for (const [key, { isBucket, value }] of reader.bucket(found.value)) {
@@ -74,41 +74,41 @@ export function readBoltBucket(file: Uint8Array, name: string): Map<string, Uint
 }
 
 class BoltReader {
-  readonly meta: Meta;
+  readonly meta: BoltMetaPage;
   readonly #file: Uint8Array;
   /** The numbers of the pages visited so far. They are used to detect cycles in a corrupt file. */
-  readonly #seen = new Set<number>();
+  readonly #visitedPages = new Set<number>();
 
   constructor(file: Uint8Array) {
     this.#file = file;
     this.meta = newestMeta(file);
   }
 
-  bucket(header: Uint8Array): Map<string, Leaf> {
+  bucket(header: Uint8Array): Map<string, BoltLeafElement> {
     if (header.length < BUCKET_BYTES) throw damaged('a database bucket is truncated');
     const root = toIndex(viewOf(header).getBigUint64(0, true));
-    if (root !== 0) return this.elements(root);
-    const leaves = new Map<string, Leaf>();
+    if (root !== 0) return this.leafElements(root);
+    const leaves = new Map<string, BoltLeafElement>();
     this.#readPage(header.subarray(BUCKET_BYTES), leaves, 0);
     return leaves;
   }
 
   /** Returns all leaf elements in the tree rooted at a page. */
-  elements(page: number): Map<string, Leaf> {
-    const leaves = new Map<string, Leaf>();
+  leafElements(page: number): Map<string, BoltLeafElement> {
+    const leaves = new Map<string, BoltLeafElement>();
     this.#walk(page, leaves, 0);
     return leaves;
   }
 
-  #walk(page: number, leaves: Map<string, Leaf>, depth: number): void {
-    const { pageBytes, pages } = this.meta;
+  #walk(page: number, leaves: Map<string, BoltLeafElement>, depth: number): void {
+    const { pageBytes, pageCount } = this.meta;
     const start = page * pageBytes;
-    if (page < 2 || page >= pages || start + pageBytes > this.#file.length) {
+    if (page < 2 || page >= pageCount || start + pageBytes > this.#file.length) {
       throw damaged(`database page ${page} is out of range`);
     }
-    if (depth > MAX_DEPTH || this.#seen.has(page))
+    if (depth > MAX_DEPTH || this.#visitedPages.has(page))
       throw damaged(`database page ${page} is referenced twice`);
-    this.#seen.add(page);
+    this.#visitedPages.add(page);
     const view = viewOf(this.#file);
     if (toIndex(view.getBigUint64(start, true)) !== page)
       throw damaged(`database page ${page} has the wrong page ID`);
@@ -117,7 +117,7 @@ class BoltReader {
     this.#readPage(this.#file.subarray(start, end), leaves, depth);
   }
 
-  #readPage(page: Uint8Array, leaves: Map<string, Leaf>, depth: number): void {
+  #readPage(page: Uint8Array, leaves: Map<string, BoltLeafElement>, depth: number): void {
     if (page.length < HEADER_BYTES) throw damaged('a database page is truncated');
     const view = viewOf(page);
     const flags = view.getUint16(8, true);
@@ -146,22 +146,22 @@ class BoltReader {
  * Returns the newest valid meta record. BoltDB keeps two meta records, so that at least one
  * survives a power loss during a write.
  */
-function newestMeta(file: Uint8Array): Meta {
+function newestMeta(file: Uint8Array): BoltMetaPage {
   const first = readMeta(file, 0);
-  const metas: Meta[] = first === null ? [] : [first];
+  const metas: BoltMetaPage[] = first === null ? [] : [first];
   // The second meta record is on page 1, so its offset depends on the page size. The page size is
   // unknown if the first meta record is corrupt, so try every possible size.
   for (let bytes = MIN_PAGE_BYTES; bytes <= MAX_PAGE_BYTES; bytes *= 2) {
     const meta = readMeta(file, bytes);
     if (meta !== null && meta.pageBytes === bytes) metas.push(meta);
   }
-  const [newest] = metas.sort((a, b) => (a.transaction > b.transaction ? -1 : 1));
+  const [newest] = metas.sort((a, b) => (a.transactionId > b.transactionId ? -1 : 1));
   if (newest === undefined)
     throw damaged('the file is not a BoltDB database, or both of its metadata pages are corrupt');
   return newest;
 }
 
-function readMeta(file: Uint8Array, start: number): Meta | null {
+function readMeta(file: Uint8Array, start: number): BoltMetaPage | null {
   const at = start + HEADER_BYTES;
   if (at + META_BYTES > file.length) return null;
   const view = viewOf(file.subarray(at, at + META_BYTES));
@@ -173,8 +173,8 @@ function readMeta(file: Uint8Array, start: number): Meta | null {
   return {
     pageBytes,
     rootPage: toIndex(view.getBigUint64(16, true)),
-    pages: toIndex(view.getBigUint64(40, true)),
-    transaction: view.getBigUint64(48, true),
+    pageCount: toIndex(view.getBigUint64(40, true)),
+    transactionId: view.getBigUint64(48, true),
   };
 }
 

@@ -30,7 +30,7 @@ export interface LegacyRouterState {
    * disabled.
    */
   readonly ring: RingState | null;
-  readonly owned: readonly LegacyAllocation[];
+  readonly allocations: readonly LegacyAllocation[];
   /** The peers that the Weave Net 2 router was told to connect to, as `host[:port]`. */
   readonly targets: readonly string[];
 }
@@ -65,7 +65,7 @@ export function readLegacyRouterState(file: Uint8Array): LegacyRouterState | nul
   return {
     peer,
     ring,
-    owned: decode('ownedAddresses', decodeLegacyAllocations) ?? [],
+    allocations: decode('ownedAddresses', decodeLegacyAllocations) ?? [],
     targets: decode('directPeers', decodeLegacyPeerAddresses) ?? [],
   };
 }

@@ -87,7 +87,7 @@ export async function importLegacyDatabase(
  * Returns the number of allocated addresses that were imported.
  */
 async function importAddresses(
-  { peer, ring, owned }: LegacyRouterState,
+  { peer, ring, allocations }: LegacyRouterState,
   { dbPrefix, universe }: Pick<LegacyImportOptions, 'dbPrefix' | 'universe'>,
   { random, log }: { readonly random: Random; readonly log: Logger },
 ): Promise<number> {
@@ -100,7 +100,7 @@ async function importAddresses(
     });
     return 0;
   }
-  const snapshot = legacyStateToSnapshot(peer, ring, owned, random.uint64() || 1n);
+  const snapshot = legacyStateToSnapshot(peer, ring, allocations, random.uint64() || 1n);
   if (snapshot === null) return 0;
   const change = {
     stateWithoutAllocations: null,
@@ -110,7 +110,7 @@ async function importAddresses(
   const store = new IpamFileStore({ dbPrefix }, { log });
   await store.save(change);
   await store.close();
-  return owned.reduce((sum, { cidrs }) => sum + cidrs.length, 0);
+  return allocations.reduce((sum, { cidrs }) => sum + cidrs.length, 0);
 }
 
 function readState(path: string): LegacyRouterState | null {

@@ -65,7 +65,7 @@ export class FakePeers implements PeerCommandHandlers {
   /** Whether the fake network's password was chosen by a user. */
   isPasswordGuessable = false;
 
-  joinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
+  issueJoinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
     this.#calls.push(`join-token ${seconds} ${uses}`);
     return {
       token: 'weave-TOKEN',

@@ -53,8 +53,8 @@ export class FakeReporter implements ReportProvider {
   base: RouterStatusReport = emptyReport();
   healthy: HealthProbeResult = { ok: true, text: 'ok' };
   readonly health = {
-    ready: async (): Promise<HealthProbeResult> => this.healthy,
-    live: (): HealthProbeResult => this.healthy,
+    checkReadiness: async (): Promise<HealthProbeResult> => this.healthy,
+    checkLiveness: (): HealthProbeResult => this.healthy,
   };
   readonly #peers: { readonly targets: readonly string[] };
 

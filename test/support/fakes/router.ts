@@ -53,7 +53,7 @@ export class FakeRouter {
     const { calls, reporter, policies } = this;
     const sources = {
       report: () => reporter.report(),
-      probeReadiness: () => reporter.health.ready(),
+      probeReadiness: () => reporter.health.checkReadiness(),
       attachments: () => this.attachments.list(),
       podAddresses: (pod: string) => policies?.podAddresses(pod) ?? [],
     };

@@ -53,8 +53,8 @@ export class PodmanHost {
     for (const name of LINKS) {
       if (existsSync(`/${name}`)) symlinkSync(`usr/${name}`, join(this.#folder, 'rootfs', name));
     }
-    const [plugins, configurations] = ['plugins', 'net.d'].map((name) => join(this.#folder, name));
-    installCniPlugin({ plugins, configurations } as CniInstallDirectories, { hairpin: true });
+    const [binDir, confDir] = ['plugins', 'net.d'].map((name) => join(this.#folder, name));
+    installCniPlugin({ binDir, confDir } as CniInstallDirectories, { hairpin: true });
     const plugin = join(this.#folder, 'plugins/weave-net');
     const state = `WEAVE_SOCKET=${host.socketPath} WEAVE_CNI_STATE=${join(host.folder, 'cni')}`;
     writeFileSync(plugin, readFileSync(plugin, 'utf8').replace('exec', `export ${state}\nexec`));

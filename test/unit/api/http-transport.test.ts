@@ -62,7 +62,7 @@ test('the API client does not trust an unprivileged process listening on the def
     const endpoint = { kind: 'tcp', host: '127.0.0.1', port: Number(port) } as const;
     const named = await createHttpTransport([endpoint]).send({ method: 'GET', path: '/' });
     assert.equal(named.body, 'hello', 'an explicitly configured address is trusted');
-    const guessed = createHttpTransport([{ ...endpoint, isGuess: true }]);
+    const guessed = createHttpTransport([{ ...endpoint, isDefault: true }]);
     return (await guessed.send({ method: 'GET', path: '/' })).body;
   };
   assert.equal(await ask(['env']), 'hello');

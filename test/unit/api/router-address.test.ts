@@ -10,7 +10,7 @@ import {
 test("the router's API address comes from the socket option, the environment or the defaults", () => {
   const unix = (path: string) => ({ kind: 'unix', path });
   const tcp = (host: string, port: number) => ({ kind: 'tcp', host, port });
-  const guess = { ...tcp('127.0.0.1', 6784), isGuess: true };
+  const guess = { ...tcp('127.0.0.1', 6784), isDefault: true };
   const standard = [unix('/run/weave/weave.sock'), guess];
   assert.deepEqual(listCandidateApiAddresses(null, {}), standard);
   assert.deepEqual(

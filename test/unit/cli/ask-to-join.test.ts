@@ -34,11 +34,11 @@ async function network(t: TestContext, ...refusals: JoinRejectionCode[]) {
   const id = systemRandom.bytes(8);
   const secret = systemRandom.bytes(16);
   const requests: JoiningHost[] = [];
-  const admit = (_id: Uint8Array, host: JoiningHost) => {
+  const admitHost = (_id: Uint8Array, host: JoiningHost) => {
     requests.push(host);
     return refusals.shift() ?? { grant: GRANT, isReusable: false, options: {} };
   };
-  const issuer = { identity, find: () => secret, admit };
+  const issuer = { identity, findTokenSecret: () => secret, admitHost };
   const server = createServer((socket) => {
     const exchange = new JoinExchange(runJoinResponder(issuer, systemRandom));
     socket.on('data', (chunk) => socket.write(exchange.handleBytes(chunk)));

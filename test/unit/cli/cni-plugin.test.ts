@@ -20,26 +20,26 @@ import { run } from '../../support/shell.js';
 test('installing the CNI plugin creates weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const folders = { plugins: join(folder, 'bin'), configurations: join(folder, 'net.d') };
+  const folders = { binDir: join(folder, 'bin'), confDir: join(folder, 'net.d') };
   const [note = ''] = installCniPlugin(folders, { hairpin: true });
   assert.match(note, /no configuration was written/);
-  mkdirSync(folders.configurations);
-  writeFileSync(join(folders.plugins, 'weave-plugin-2.8.1'), 'old');
-  rmSync(join(folders.plugins, 'weave-net'));
-  symlinkSync('weave-plugin-2.8.1', join(folders.plugins, 'weave-net'));
+  mkdirSync(folders.confDir);
+  writeFileSync(join(folders.binDir, 'weave-plugin-2.8.1'), 'old');
+  rmSync(join(folders.binDir, 'weave-net'));
+  symlinkSync('weave-plugin-2.8.1', join(folders.binDir, 'weave-net'));
   installCniPlugin(folders, { hairpin: false });
-  const path = join(folders.configurations, '10-weave.conflist');
+  const path = join(folders.confDir, '10-weave.conflist');
   assert.match(readFileSync(path, 'utf8'), /"hairpinMode": false/);
   installCniPlugin(folders, { hairpin: true });
   assert.match(readFileSync(path, 'utf8'), /"hairpinMode": true/);
   writeFileSync(path, 'changed by another process');
   assert.match(installCniPlugin(folders, { hairpin: false }).join(), /Warning: .* has been edited/);
   assert.equal(readFileSync(path, 'utf8'), 'changed by another process');
-  assert.deepEqual(readdirSync(folders.configurations), ['10-weave.conflist']);
+  assert.deepEqual(readdirSync(folders.confDir), ['10-weave.conflist']);
   // The plugin must work even if Node is not on the runtime's PATH.
   for (const name of ['weave-net', 'weave-ipam']) {
     const env = { PATH: '/nowhere', CNI_COMMAND: 'VERSION' };
-    const { stdout, stderr } = await run([join(folders.plugins, name)], { env });
+    const { stdout, stderr } = await run([join(folders.binDir, name)], { env });
     assert.match(stdout, /"supportedVersions"/, stderr);
   }
 });

@@ -42,7 +42,7 @@ async function describe(
     router: { report: async () => report() },
     host: {
       nowMs: () => nowMs,
-      resolve: async (name: string) => resolve(name),
+      resolveIpv4: async (name: string) => resolve(name),
       sleep: async (ms: number) => {
         nowMs += ms;
       },

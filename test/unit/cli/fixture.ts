@@ -31,11 +31,11 @@ interface CommandOutcome {
 export class FakeHost implements HostActions {
   isRoot = true;
   isTerminal = false;
-  isInstalled = true;
+  isCliOnPath = true;
   readonly version = '3.0.0';
   launches: LaunchRequest[] = [];
   check = { exitCode: 0, stderr: '' };
-  launched: LaunchedRouter = { pid: 42, exited: () => null };
+  launched: LaunchedRouter = { pid: 42, logIfExited: () => null };
   /** Called on every sleep, so that a test can change state while the command waits. */
   onSleep: () => void | Promise<void> = () => {};
   alive = false;
@@ -66,7 +66,7 @@ export class FakeHost implements HostActions {
     return this.unmet;
   }
 
-  checkOptions() {
+  checkLaunchOptions() {
     return { stdout: '', ...this.check };
   }
 
@@ -85,50 +85,50 @@ export class FakeHost implements HostActions {
     return this.password;
   }
 
-  isAlive() {
+  isProcessAlive() {
     return this.alive;
   }
 
-  isRouter() {
+  isRouterProcess() {
     return this.router;
   }
 
-  kill(pid: number) {
+  killProcess(pid: number) {
     this.killed.push(pid);
   }
 
-  removeFiles(dbPrefix: string) {
+  removeStateFiles(dbPrefix: string) {
     return this.problems.map((problem) => `${dbPrefix}: ${problem}`);
   }
 
-  cleanUp() {
+  removeLeftovers() {
     this.cleanUps += 1;
     return this.problems;
   }
 
   lookedUp: string[] = [];
 
-  async lookUp(name: string, server: string) {
+  async queryDnsServer(name: string, server: string) {
     this.lookedUp.push(`${name} at ${server}`);
     return ['10.32.0.1', 'fd00::1'];
   }
 
-  ownAddress() {
+  underlayAddress() {
     return '192.0.2.1';
   }
 
   /** Hostnames that the system resolver can resolve, mapped to their addresses. */
   readonly resolved = new Map<string, string>();
 
-  async resolve(name: string) {
+  async resolveIpv4(name: string) {
     return this.resolved.get(name) ?? null;
   }
 
-  async resolveAll(name: string) {
+  async resolveAllAddresses(name: string) {
     return [this.resolved.get(name) ?? []].flat();
   }
 
-  addressOn(name: string) {
+  interfaceAddress(name: string) {
     return { docker0: '172.17.0.1', mybr0: '172.18.0.1' }[name] ?? null;
   }
 
@@ -142,7 +142,7 @@ export class FakeHost implements HostActions {
   /** Join tokens by file name. The key `stdin` stands for standard input. */
   tokens: Record<string, string> = {};
 
-  async readToken(file: string | null) {
+  async readJoinToken(file: string | null) {
     return this.tokens[file ?? 'stdin'] ?? '';
   }
 
@@ -199,7 +199,7 @@ export class FakeHost implements HostActions {
   /** Contents of /etc/hosts in the container `c1`. */
   hosts = '127.0.0.1\tlocalhost\n172.17.0.2\tc1\n';
 
-  async containerHosts(container: string) {
+  async findContainerHostsFile(container: string) {
     if (container !== 'c1') return null;
     const change = (edit: (text: string) => string): void => {
       this.hosts = edit(this.hosts);
@@ -209,13 +209,13 @@ export class FakeHost implements HostActions {
 
   collected: [title: string, content: string][] = [['a file', 'content']];
 
-  collect() {
+  collectDiagnostics() {
     return this.collected;
   }
 
   reports: string[] = [];
 
-  saveReport(text: string, file: string | null) {
+  saveBugReport(text: string, file: string | null) {
     this.reports.push(text);
     return file ?? '/here/report.txt';
   }
@@ -234,7 +234,7 @@ export class FakeHost implements HostActions {
   /** Callbacks scheduled with `after`. Tests run them manually. */
   later: (() => void)[] = [];
 
-  after(_ms: number, work: () => void) {
+  runAfter(_ms: number, work: () => void) {
     this.later.push(work);
     return () => {
       this.later = this.later.filter((other) => other !== work);

@@ -32,7 +32,7 @@ test('weave launch starts the router and waits for it to respond', async (t) => 
   assert.equal(outcome.code, 0);
   assert.equal(sleeps, 3);
   assert.deepEqual(host.launches, [
-    { options: ['--port=7000', 'peer1'], password: 'pw', logFile: '/l', isPermanent: false },
+    { options: ['--port=7000', 'peer1'], password: 'pw', logFile: '/l', startsAtBoot: false },
   ]);
 });
 
@@ -52,7 +52,7 @@ test('when run in a terminal, weave launch prints a join command if a join token
   setRouterPid(made.control, 42);
   made.host.isTerminal = true;
   made.host.onSleep = made.startRouter;
-  made.control.peers.joinToken = () => {
+  made.control.peers.issueJoinToken = () => {
     throw new RequestError('state-unwritable', 'the disk is full', 500);
   };
   const outcome = await made.weave(['launch']);
@@ -100,7 +100,7 @@ test('weave launch passes --socket and the password from the environment to the 
       options: ['--socket=/s', 'p'],
       password: 'env',
       logFile: '/var/log/weave.log',
-      isPermanent: true,
+      startsAtBoot: true,
     },
   ]);
 });
@@ -149,7 +149,7 @@ test('weave launch fails on invalid options, without root, or if the router exit
   assert.match((await weave(['launch'])).stderr, /must be run as 'root'/);
   assert.deepEqual(host.launches, []);
   host.isRoot = true;
-  host.launched = { pid: 42, exited: () => ({ log: 'FATA: no tun\n' }) };
+  host.launched = { pid: 42, logIfExited: () => ({ log: 'FATA: no tun\n' }) };
   const ended = await weave(['launch']);
   assert.equal(ended.code, 1);
   assert.match(ended.stderr, /exited during startup; see \/var\/log\/weave.log\nFATA: no tun\n$/);
@@ -309,7 +309,7 @@ test('weave reset succeeds when there is nothing to clean up', async (t) => {
 
 test('commands refuse a DOCKER_HOST that points to another host', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.launched = { pid: 42, exited: () => ({ log: '' }) };
+  host.launched = { pid: 42, logIfExited: () => ({ log: '' }) };
   for (const command of ['launch', 'stop', 'reset']) {
     for (const address of [
       'tcp://198.51.100.9:2376',
@@ -342,13 +342,13 @@ test('weave launch gives the router a private log file and passes the password t
     'console.log(process.argv.slice(2).join(" "), process.env.WEAVE_PASSWORD.length);',
   );
   const launched = launchDaemon(
-    { options: ['--port=1', 'p'], password: 'four', logFile, isPermanent: true },
+    { options: ['--port=1', 'p'], password: 'four', logFile, startsAtBoot: true },
     program,
   );
-  let exited = launched.exited();
+  let exited = launched.logIfExited();
   while (exited === null) {
     await new Promise((resolve) => setImmediate(resolve));
-    exited = launched.exited();
+    exited = launched.logIfExited();
   }
   assert.equal(exited.log, '--port=1 p 4\n');
   assert.equal(readFileSync(logFile, 'utf8'), 'old\n--port=1 p 4\n');
@@ -360,7 +360,7 @@ test('weave launch leaves the mode of a log file such as /dev/null alone', (t) =
   t.after(() => rmSync(folder, { recursive: true }));
   const logFile = join(folder, 'pipe');
   execFileSync('mkfifo', ['--mode=666', logFile]);
-  launchDaemon({ options: [], password: null, logFile, isPermanent: true }, '--version');
+  launchDaemon({ options: [], password: null, logFile, startsAtBoot: true }, '--version');
   assert.equal(statSync(logFile).mode & 0o777, 0o666);
 });
 

@@ -17,7 +17,7 @@ function hostWhere(report: (nowMs: number) => RouterStatusReport) {
         nowMs += ms;
       },
     },
-    note: (text: string) => notes.push(text),
+    printNote: (text: string) => notes.push(text),
   } as unknown as CommandContext;
   return { notes, context };
 }

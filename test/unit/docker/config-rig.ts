@@ -6,7 +6,7 @@ const start = (argv: readonly string[]) =>
   parseStartupAction({
     argv,
     env: {},
-    readFile: (path) => ({ ok: false, missing: true, text: `${path} does not exist` }),
+    readFile: (path) => ({ ok: false, isMissing: true, text: `${path} does not exist` }),
     hostName: 'host1',
     version: '3.0.0',
   });

@@ -29,7 +29,7 @@ const hostsOf = (kinds: string): HostHealth[] =>
   kinds.split(' ').map((kind, index) => ({
     name: `${index}`,
     nickname: `host${index}`,
-    connection: null,
+    connectionIndex: null,
     state: 'connected',
     problem: null,
     ...HOSTS[kind],

@@ -15,7 +15,7 @@ const start = (env: Readonly<Record<string, string>>, ...argv: string[]) =>
     env,
     hostName: 'pod',
     version: '3',
-    readFile: () => ({ ok: false, missing: true, text: '' }),
+    readFile: () => ({ ok: false, isMissing: true, text: '' }),
   });
 
 function load(env: Readonly<Record<string, string>>, ...argv: string[]): LoadedConfig {
@@ -74,7 +74,7 @@ test('SECOND_NETWORK selects a separate address range and a loopback DNS listene
 });
 
 test('EXTRA_ARGS overrides the router options that other manifest variables set', () => {
-  const { config, password, given } = load({
+  const { config, password, optionsForLog } = load({
     ...NODE,
     IPALLOC_RANGE: '10.40.0.0/16',
     IPALLOC_INIT: 'seed=7a:00:00:00:00:01',
@@ -114,7 +114,7 @@ test('EXTRA_ARGS overrides the router options that other manifest variables set'
     passwordSecret: { namespace: 'kube-system', name: 'weave-password', key: 'password' },
   });
   assert.equal(Buffer.from(password ?? []).toString(), 'secret-4711');
-  assert.ok(!given.includes('secret-4711'));
+  assert.ok(!optionsForLog.includes('secret-4711'));
   // An empty KUBE_PEERS marks the first node of a mesh.
   assert.ok(!load({ ...NODE, KUBE_PEERS: '' }).config.resume);
 });
@@ -128,7 +128,7 @@ test("an empty WEAVE_PASSWORD does not fall back to the host's password file", (
       version: '3',
       readFile: (path) =>
         path === '/etc/weave/weave.yaml'
-          ? { ok: false, missing: true, text: '' }
+          ? { ok: false, isMissing: true, text: '' }
           : { ok: true, text: `of ${path}\n`, mode: 0o600 },
     });
     return (request as { loaded: LoadedConfig }).loaded;

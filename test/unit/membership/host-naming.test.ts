@@ -20,7 +20,12 @@ function start(t: TestContext, { env, members, deps, online }: MemberRig) {
   };
   startMembership(
     { env, store: deps.store, members: deps.membersStore } as unknown as PeerManagementContext,
-    { members, naming, peering, join: {} } as unknown as PeerManagementFeature,
+    {
+      members,
+      hostNaming: naming,
+      connectionService: peering,
+      joinService: {},
+    } as unknown as PeerManagementFeature,
     deps,
   );
   const timer = every.mock.calls.find((call) => call.arguments[1] === 'name of this host');

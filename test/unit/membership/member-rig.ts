@@ -108,7 +108,9 @@ export class MemberRig {
   report() {
     const Members = buildMembersReport(this.deps, this.passwordFile);
     const problems = this.env.health.all;
-    return buildReport(sampleReportInput({ sections: [{ extras: { Members } }], problems }));
+    return buildReport(
+      sampleReportInput({ sections: [{ extendedFields: { Members } }], problems }),
+    );
   }
 
   #connect(host: number): void {

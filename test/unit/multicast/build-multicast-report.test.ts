@@ -61,7 +61,7 @@ function reportInput(
     ports,
     nicknameOf,
   );
-  return { sections: [{ extras: { Ports: ports, Multicast: section } }] };
+  return { sections: [{ extendedFields: { Ports: ports, Multicast: section } }] };
 }
 
 test('the JSON report has an empty sender list for a multicast group without senders', () => {

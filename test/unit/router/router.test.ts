@@ -18,9 +18,9 @@ test('reloaded peers and flow sampling survive a failed take-over', async (t) =>
     const { peers, sampleFlows } = this.context.config;
     started.push({ peers, sampleFlows });
     return {
-      service: { restarting: ignore },
-      peering: { setPeers: ignore },
-      flows: { start: ignore },
+      systemdNotifier: { notifyRestarting: ignore },
+      connectionService: { setPeers: ignore },
+      flowSampler: { start: ignore },
     };
   });
   const router = new Router(loadRouterConfig([`--db-prefix=${folder}/`, 'old']), {
@@ -28,7 +28,7 @@ test('reloaded peers and flow sampling survive a failed take-over', async (t) =>
     version: '3',
     processEnv: {},
     kubernetes: null,
-    onEnd: ignore,
+    onExit: ignore,
     onHandOver: ignore,
   });
   await router.start();

@@ -36,12 +36,12 @@ test('the router pings the systemd watchdog on take-over, on restart and when it
   const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
   const next = listen(t, options.socketPath);
   const steps: ((manager: SystemdNotifier) => void)[] = [
-    (manager) => manager.replacedBy(2),
-    (manager) => manager.restarting(),
-    (manager) => manager.ready('up'),
+    (manager) => manager.notifyReplacedBy(2),
+    (manager) => manager.notifyRestarting(),
+    (manager) => manager.notifyReady('up'),
   ];
   for (const step of steps) {
-    step(new SystemdNotifier(options, { log: silentLogger, loopAgeMs: () => 0 }));
+    step(new SystemdNotifier(options, { log: silentLogger, dataPlaneLoopAgeMs: () => 0 }));
     assert.match(next(), /^WATCHDOG=1$/m);
   }
 });

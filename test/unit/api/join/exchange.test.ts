@@ -48,7 +48,12 @@ const NOTHING = new Uint8Array(0);
 const router = (changes: Partial<JoinTokenIssuer> = {}): JoinExchange<JoinOutcome> =>
   new JoinExchange(
     runJoinResponder(
-      { identity: ISSUER, find: () => TOKEN.secret, admit: () => SECRETS, ...changes },
+      {
+        identity: ISSUER,
+        findTokenSecret: () => TOKEN.secret,
+        admitHost: () => SECRETS,
+        ...changes,
+      },
       systemRandom,
     ),
   );
@@ -99,11 +104,11 @@ test('completes the join exchange when data arrives one byte at a time', () => {
 
 test('the router learns the name and authenticated public key of the joining host', () => {
   const seen: unknown[] = [];
-  const admit: JoinTokenIssuer['admit'] = (id, host) => {
+  const admit: JoinTokenIssuer['admitHost'] = (id, host) => {
     seen.push(id, host);
     return SECRETS;
   };
-  join(router({ admit }));
+  join(router({ admitHost: admit }));
   const { name, hostKey } = NEWCOMER;
   assert.deepEqual(seen, [
     TOKEN.id,
@@ -114,7 +119,7 @@ test('the router learns the name and authenticated public key of the joining hos
 test('a host whose join token is refused receives the reason', () => {
   const refused = (text: RegExp) => (error: unknown) =>
     error instanceof ProtocolError && text.test(error.message);
-  const because = (reason: JoinRejectionCode) => router({ find: () => reason });
+  const because = (reason: JoinRejectionCode) => router({ findTokenSecret: () => reason });
   assert.throws(() => join(because(JoinRejectionCode.unknownToken)), refused(/did not issue/));
   assert.throws(() => join(because(JoinRejectionCode.expired)), refused(/expired/));
   assert.throws(() => join(because(JoinRejectionCode.usedUp)), refused(/already been used/));
@@ -123,7 +128,7 @@ test('a host whose join token is refused receives the reason', () => {
     refused(/token is no longer valid/),
   );
   // The token is used up between the host's first and last messages.
-  const late = router({ admit: () => JoinRejectionCode.usedUp });
+  const late = router({ admitHost: () => JoinRejectionCode.usedUp });
   assert.throws(() => join(late), refused(/already been used/));
   assert.equal(late.result, 'refused');
 });
@@ -152,8 +157,8 @@ test('both sides abort the join exchange when the token secret is wrong', () => 
   const other = { ...TOKEN, secret: systemRandom.bytes(16) };
   assert.throws(() => join(router(), newcomer(other)), { code: 'join-refused' });
   // The router sends only a refusal to a host with the wrong secret.
-  const admit = () => assert.fail('the host was admitted');
-  const responder = router({ admit });
+  const admitHost = () => assert.fail('the host was admitted');
+  const responder = router({ admitHost });
   const answer = responder.handleBytes(newcomer(other).handleBytes());
   assert.deepEqual(
     answer,
@@ -212,6 +217,6 @@ test('a join token has no spaces and is rejected if characters are missing or ap
 
 test('only an authenticated rejection makes a host try another name or key', () => {
   const { nameHeld } = JoinRejectionCode;
-  assert.throws(() => join(router({ find: () => nameHeld })), { code: 'join-refused' });
-  assert.throws(() => join(router({ admit: () => nameHeld })), { code: 'join-name-held' });
+  assert.throws(() => join(router({ findTokenSecret: () => nameHeld })), { code: 'join-refused' });
+  assert.throws(() => join(router({ admitHost: () => nameHeld })), { code: 'join-name-held' });
 });

@@ -27,7 +27,12 @@ async function listLateTasks(isSecond: boolean, isStopped: boolean): Promise<str
     env: testEnv(),
   };
   const router = {
-    reporter: { health: { ready: async () => ({ ok: true }), checkLocal: () => ({ ok: true }) } },
+    reporter: {
+      health: {
+        checkReadiness: async () => ({ ok: true }),
+        checkLocalReadiness: () => ({ ok: true }),
+      },
+    },
     attachments: { expose: async () => ['10.32.0.1/12'] },
   };
   const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };

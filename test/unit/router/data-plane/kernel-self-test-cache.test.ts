@@ -18,11 +18,13 @@ test('a successful kernel self-test is cached until the host reboots or the rout
     { log: silentLogger, health: newHealth() },
   );
   const tests = new KernelSelfTestCache(store, '3.0.0');
-  assert.equal(tests.isPassed('offloads'), false);
-  store.update({ passedSelfTests: tests.records({ offloads: true, forwarding: false }) });
-  assert.deepEqual([tests.isPassed('offloads'), tests.isPassed('forwarding')], [true, false]);
-  assert.equal(new KernelSelfTestCache(store, '3.0.1').isPassed('offloads'), false);
+  assert.equal(tests.hasPassed('offloads'), false);
+  store.update({
+    passedSelfTests: tests.cacheKeysOfPassedTests({ offloads: true, forwarding: false }),
+  });
+  assert.deepEqual([tests.hasPassed('offloads'), tests.hasPassed('forwarding')], [true, false]);
+  assert.equal(new KernelSelfTestCache(store, '3.0.1').hasPassed('offloads'), false);
   const [record = ''] = store.state.passedSelfTests;
   store.update({ passedSelfTests: [record.replace(/.$/, '?')] });
-  assert.equal(tests.isPassed('offloads'), false, 'after a reboot');
+  assert.equal(tests.hasPassed('offloads'), false, 'after a reboot');
 });

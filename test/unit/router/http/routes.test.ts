@@ -36,7 +36,7 @@ function control() {
   const counters = new ApiRejectionCounters();
   const app = createApiHandler(
     selectRoutesForListener('control', fake.routes()),
-    { host: true },
+    { requiresLocalHostHeader: true },
     { counters, log: silentLogger },
   );
   const send = (options: InjectedRequest) => inject(app, options);

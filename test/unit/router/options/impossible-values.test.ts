@@ -86,7 +86,7 @@ function refusal(argv: string[], env: Record<string, string> = {}, yaml: string 
   const readFile: FileReader = (path) =>
     yaml !== null && path === '/etc/weave/weave.yaml'
       ? { ok: true, text: yaml, mode: 0o600 }
-      : { ok: false, missing: true, text: `${path} does not exist` };
+      : { ok: false, isMissing: true, text: `${path} does not exist` };
   const request = parseStartupAction({ argv, env, readFile, hostName: 'host1', version: '3' });
   assert.ok(request.kind === 'exit', `accepted: ${argv.join(' ')} ${JSON.stringify(env)} ${yaml}`);
   assert.equal(request.code, 2);

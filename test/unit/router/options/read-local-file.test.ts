@@ -13,13 +13,13 @@ test('a password file that is a dangling symlink causes an error instead of bein
   symlinkSync('/run/secrets/not-mounted', link);
   assert.deepEqual(readLocalFile(link), {
     ok: false,
-    missing: false,
+    isMissing: false,
     text: `${link} is a symlink to a file that does not exist`,
   });
   for (const path of [join(folder, 'none'), `${link}.old/x`]) {
     assert.deepEqual(readLocalFile(path), {
       ok: false,
-      missing: true,
+      isMissing: true,
       text: `${path} does not exist`,
     });
   }

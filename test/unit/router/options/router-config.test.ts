@@ -32,7 +32,7 @@ function start(argv: readonly string[], given: Given = {}): StartupAction {
   const readFile: FileReader = (path) => {
     const text = given.files?.[path];
     return text === undefined
-      ? { ok: false, missing: true, text: `${path} does not exist` }
+      ? { ok: false, isMissing: true, text: `${path} does not exist` }
       : { ok: true, text, mode: given.mode ?? 0o600 };
   };
   const env = given.env ?? {};
@@ -59,7 +59,7 @@ function refused(argv: readonly string[], given: Given = {}): string {
 }
 
 test('uses the default configuration when no options are given', () => {
-  const { config, password, warnings, given } = loaded([]);
+  const { config, password, warnings, optionsForLog } = loaded([]);
   // The Docker defaults are checked in test/unit/docker/options.test.ts.
   const { docker: _, ...rest } = config;
   assert.deepEqual(rest, {
@@ -127,7 +127,7 @@ test('uses the default configuration when no options are given', () => {
     kubernetes: null,
   });
   assert.ok(Object.isFrozen(config));
-  assert.deepEqual([password, given], [null, '']);
+  assert.deepEqual([password, optionsForLog], [null, '']);
   assert.match(warnings.join(), /^no password is set, so traffic is not encrypted/);
 });
 
@@ -261,7 +261,7 @@ test('data plane features can be disabled on the command line, in the environmen
 });
 
 test('accepts --option value and --option=value mixed with peer arguments', () => {
-  const { config, given } = loaded([
+  const { config, optionsForLog } = loaded([
     ...['--port', '7000', 'peer1', '--name=::1', '--nickname', 'the host', '--no-discovery'],
     ...['--trusted-subnets', '10.9.1.1/16, 198.51.100.13/32', '--conn-limit=0', '--mtu', '8900'],
     ...['--http-addr', '/run/x.sock', '--status-addr=', '--metrics-addr', ':9000', '--socket='],
@@ -291,7 +291,7 @@ test('accepts --option value and --option=value mixed with peer arguments', () =
   assert.deepEqual(config.metrics, { kind: 'tcp', host: null, port: 9000 });
   assert.deepEqual(config.ciphers, ['aes-256-gcm', 'nacl'], 'the cipher preference order is fixed');
   assert.deepEqual(loaded(['--cipher=nacl']).config.ciphers, ['nacl']);
-  assert.match(given, /^port=7000 name=::1 .*peer1 peer2$/);
+  assert.match(optionsForLog, /^port=7000 name=::1 .*peer1 peer2$/);
 });
 
 test('the command line overrides the environment, which overrides the config file', () => {
@@ -617,8 +617,8 @@ test('an empty or missing password file is an error', () => {
 
 test('redacts passwords and tokens from logged arguments', () => {
   const env = { WEAVE_PASSWORD: 'hidden-env' };
-  const { given, config } = loaded(['--password', 'hidden-arg', '--port=1'], { env });
-  assert.equal(given, 'password=<redacted> port=1');
+  const { optionsForLog, config } = loaded(['--password', 'hidden-arg', '--port=1'], { env });
+  assert.equal(optionsForLog, 'password=<redacted> port=1');
   assert.ok(!JSON.stringify(config).includes('hidden'));
   const argv = ['--password', 'a', '--password=b', '-password', 'c', '--token=d', 'peer'];
   assert.deepEqual(redactArguments(argv), [

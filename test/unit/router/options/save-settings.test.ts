@@ -20,7 +20,7 @@ function save(text: string | null, argv: readonly string[], env: Record<string, 
     readFile: (path) => {
       if (path === '/etc/weave/password')
         return { ok: true, text: 'a-long-password\n', mode: 0o600 };
-      if (text === null) return { ok: false, missing: true, text: 'does not exist' };
+      if (text === null) return { ok: false, isMissing: true, text: 'does not exist' };
       return { ok: true, text, mode: 0o644 };
     },
   });

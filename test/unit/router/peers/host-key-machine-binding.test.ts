@@ -14,7 +14,7 @@ function install() {
   const state = { machineBinding: null };
   const store = { state, update: (changes: object) => void Object.assign(state, changes) };
   const boot = (changes: Partial<MachineFingerprint> = {}, keyId = 'key') =>
-    new MachineBinding(keyId, { store, readMachine: () => ({ ...MACHINE, ...changes }) });
+    new MachineBinding(keyId, { store, readFingerprint: () => ({ ...MACHINE, ...changes }) });
   boot();
   return boot;
 }

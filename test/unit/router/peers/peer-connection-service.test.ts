@@ -23,23 +23,23 @@ test('a peer whose hostname does not resolve stays saved until it is forgotten',
   const context = { config, env, store, shutdown, members: { members: null } };
   const sleeve = { name: 'sleeve', setForwarding() {} };
   const deps = {
-    name: parsePeerName('::1'),
+    localPeer: parsePeerName('::1'),
     host: { setNeighbours() {}, routes: { setPeerPorts() {} } },
     hostDeps: { ipv6Mapping: { range: null } },
-    dataPlane: { sleeve, lanes: [], kernel: { transport: null } },
+    dataPlane: { sleeve, lanes: [], kernelForwarding: { transport: null } },
   };
   const service = new PeerConnectionService(
     context as unknown as PeerManagementContext,
     deps as unknown as PeerConnectionServiceDeps,
   );
-  const { runner: mesh, unresolved } = service;
-  t.mock.method(unresolved, 'resolve', () => Promise.reject(new Error('no such host')));
+  const { runner: mesh, hostnameResolver } = service;
+  t.mock.method(hostnameResolver, 'resolve', () => Promise.reject(new Error('no such host')));
   await service.connect();
-  await service.connected;
+  await service.initialDialsStarted;
   assert.deepEqual(state.targets, ['host2', 'host3']);
   const commands = new PeerCommands(6783, {
     mesh,
-    unresolved,
+    hostnameResolver,
     store,
   } as unknown as PeerCommandsDeps);
   await commands.forget(['host2']);

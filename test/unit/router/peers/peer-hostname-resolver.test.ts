@@ -33,7 +33,7 @@ test('peer hostnames that fail to resolve are retried with backoff, and address 
     [['192.0.2.1']],
   );
   assert.deepEqual(targets.texts, ['host2', 'host3']);
-  const [waiting] = targets.connections();
+  const [waiting] = targets.unresolvedConnections();
   assert.deepEqual(
     [waiting?.address, waiting?.state, waiting?.lastError?.text],
     ['host2', 'failed', 'lookup host2: no such host'],
@@ -131,5 +131,5 @@ test('a hostname stops being reported as unresolved once weave connect has resol
   t.after(() => targets.stop());
   await targets.add(['host2']);
   targets.track([{ text: 'host2', ips: [parseIp('192.0.2.2')], port: null }]);
-  assert.deepEqual(targets.connections(), []);
+  assert.deepEqual(targets.unresolvedConnections(), []);
 });

@@ -10,9 +10,9 @@ import { seededRandom } from '../../../support/topology.js';
 
 const ids = systemIdsOf('0123456789abcdef\n', '');
 const all: PeerNameInput = {
-  option: parsePeerName('::1'),
+  configuredName: parsePeerName('::1'),
   bridgeMac: '02:00:00:00:00:02',
-  stored: '02:00:00:00:00:03',
+  storedName: '02:00:00:00:00:03',
   systemIds: ids,
 };
 
@@ -20,27 +20,32 @@ test('the peer name is taken from --name, the saved state, the bridge MAC or the
   const random = seededRandom(1);
   const choose = (input: Partial<PeerNameInput>) => choosePeerName({ ...all, ...input }, random);
   assert.deepEqual(choose({}), { name: parsePeerName('::1'), source: 'option' });
-  assert.deepEqual(choose({ option: null }), {
+  assert.deepEqual(choose({ configuredName: null }), {
     name: parsePeerName('02:00:00:00:00:03'),
     source: 'last run',
   });
-  assert.deepEqual(choose({ option: null, stored: null }), {
+  assert.deepEqual(choose({ configuredName: null, storedName: null }), {
     name: parsePeerName('02:00:00:00:00:02'),
     source: 'bridge',
   });
-  assert.deepEqual(choose({ option: null, bridgeMac: null, stored: null }), {
+  assert.deepEqual(choose({ configuredName: null, bridgeMac: null, storedName: null }), {
     name: peerNameFromSystemId(ids.machineId),
     source: 'machine',
   });
 });
 
 test('ignores an all-zero bridge MAC address when choosing the peer name', () => {
-  const input = { ...all, option: null, stored: null, bridgeMac: '00:00:00:00:00:00' };
+  const input = { ...all, configuredName: null, storedName: null, bridgeMac: '00:00:00:00:00:00' };
   assert.equal(choosePeerName(input, seededRandom(1)).source, 'machine');
 });
 
 test('a host with no stable identity gets a random, locally administered unicast peer name', () => {
-  const input = { option: null, bridgeMac: null, stored: null, systemIds: systemIdsOf('', '') };
+  const input = {
+    configuredName: null,
+    bridgeMac: null,
+    storedName: null,
+    systemIds: systemIdsOf('', ''),
+  };
   for (let seed = 0; seed < 50; seed++) {
     const { name, source } = choosePeerName(input, seededRandom(seed));
     assert.equal(source, 'random');
@@ -50,7 +55,7 @@ test('a host with no stable identity gets a random, locally administered unicast
 
 test('a restarted router dials its saved peers unless different peers are given', () => {
   const stored = { given: ['a'], targets: ['a', 'b'] };
-  assert.deepEqual(chooseInitialPeers({ given: ['a'], resume: false, stored }), ['a', 'b']);
-  assert.deepEqual(chooseInitialPeers({ given: ['c'], resume: false, stored }), ['c']);
-  assert.deepEqual(chooseInitialPeers({ given: [], resume: true, stored }), ['a', 'b']);
+  assert.deepEqual(chooseInitialPeers({ given: ['a'], shouldResume: false, stored }), ['a', 'b']);
+  assert.deepEqual(chooseInitialPeers({ given: ['c'], shouldResume: false, stored }), ['c']);
+  assert.deepEqual(chooseInitialPeers({ given: [], shouldResume: true, stored }), ['a', 'b']);
 });

@@ -19,11 +19,11 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
   const watch = new VmCloneDetector(
     { env: testEnv({ clock }), onCloned: () => void copies++ },
     {
-      openLog: () => {
+      openKernelLog: () => {
         if (!has.log) throw new Error('EPERM');
         return { readNextMessage: () => machine.texts.shift() ?? null, close: () => {} };
       },
-      hardwareMs: () => {
+      readHardwareClockMs: () => {
         if (!has.hardware) throw new Error('ENOENT');
         return Math.floor(machine.hardwareMs / 1_000) * 1_000;
       },

@@ -17,7 +17,7 @@ const STARTED: LoadedConfig = {
   isMember: true,
   warnings: [],
   overrideWarnings: [],
-  given: '',
+  optionsForLog: '',
   args: [],
 };
 
@@ -26,19 +26,19 @@ test('a configuration reload starts a new router process if a changed setting ne
   const tracker = newHealth();
   let replaced = 0;
   const reload = new ConfigReloader(STARTED, {
-    read: () => ({ kind: 'run', loaded: next }) as StartupAction,
+    readConfig: () => ({ kind: 'run', loaded: next }) as StartupAction,
     log: silentLogger,
     health: tracker,
-    replace: () => ++replaced > 0,
-    setLog: () => undefined,
+    startSuccessor: () => ++replaced > 0,
+    applyLogOptions: () => undefined,
     router: {
       setPeers: async () => undefined,
       sampleFlows: () => undefined,
-      reloading: () => undefined,
+      notifyReloading: () => undefined,
       reloadPassword: ({ password }) => Buffer.from(password ?? []).toString() !== 'two',
     },
   });
-  reload.allow();
+  reload.enableReloads();
   for (const [changed, expected] of [
     [{ options: { 'log-level': 'debug' } }, 0],
     [{ options: { port: 7000 } }, 1],
@@ -48,7 +48,7 @@ test('a configuration reload starts a new router process if a changed setting ne
     [{ password: encodeUtf8('two') }, 2],
   ] as const) {
     next = { ...STARTED, ...changed };
-    await reload.run();
+    await reload.reload();
     assert.equal(replaced, expected, JSON.stringify(changed));
   }
   assert.match(problemLines(tracker).join(), /^password was changed; restart the router/);

@@ -14,7 +14,7 @@ test('the router does not crash if it cannot write its exit reason to disk', (t)
   mkdirSync(join(folder, `db${StateFileName.exitReason}`));
   const fault = new ExitReasonRecorder(join(folder, 'db'));
   assert.doesNotThrow(() => {
-    fault.starting();
-    fault.ended(null);
+    fault.recordStarting();
+    fault.recordExit(null);
   });
 });

@@ -9,16 +9,16 @@ test('systemd notifications are skipped if no socket is configured, and a missin
   const log = { ...silentLogger, warn: (text: string) => warnings.push(text) };
   const none = new SystemdNotifier(
     { socketPath: undefined, watchdogMicros: undefined },
-    { log, loopAgeMs: () => 0 },
+    { log, dataPlaneLoopAgeMs: () => 0 },
   );
-  none.ready('peer');
-  none.stopping();
+  none.notifyReady('peer');
+  none.notifyStopping();
   assert.deepEqual(warnings, []);
   const wrong = new SystemdNotifier(
     { socketPath: '/nonexistent/notify', watchdogMicros: undefined },
-    { log, loopAgeMs: () => 0 },
+    { log, dataPlaneLoopAgeMs: () => 0 },
   );
-  wrong.ready('peer');
+  wrong.notifyReady('peer');
   assert.equal(warnings.length, 1);
 });
 
@@ -36,15 +36,15 @@ test('the router pings the systemd watchdog twice per watchdog interval, and sto
   };
   const service = new SystemdNotifier(
     { socketPath: '/nonexistent/notify', watchdogMicros: '2000000' },
-    { log, loopAgeMs: () => ageMs },
+    { log, dataPlaneLoopAgeMs: () => ageMs },
   );
-  service.ready('peer');
+  service.notifyReady('peer');
   assert.equal(failures, 1);
   mock.timers.tick(3_000);
   assert.equal(failures, 4);
   ageMs = 60_000;
   mock.timers.tick(10_000);
   assert.equal(failures, 4);
-  service.stopping();
+  service.notifyStopping();
   assert.equal(failures, 5);
 });

@@ -37,13 +37,13 @@ function readiness(scenario: Scenario): {
       ({ state, outbound: true, address: '192.0.2.2:6783', lastError }) as ConnectionStatus,
   );
   const subject = new HealthProbeHandler({
-    started: () => scenario.started ?? true,
+    isStarted: () => scenario.started ?? true,
     mesh: () => ({ name: SELF, peers, connections }),
-    loopAgeMs: () => scenario.loopAgeMs ?? 3,
+    dataPlaneLoopAgeMs: () => scenario.loopAgeMs ?? 3,
     policyProblem: () => scenario.policyProblem ?? null,
     addressError: () => scenario.addressFault ?? null,
     socketError: () => scenario.socketFault ?? null,
-    probeDevice: async () => {
+    probeTapDevice: async () => {
       probes += 1;
       return scenario.comesThrough ?? true;
     },
@@ -52,7 +52,7 @@ function readiness(scenario: Scenario): {
 }
 
 const isReady = async (scenario: Scenario): Promise<boolean> =>
-  (await readiness(scenario).subject.ready()).ok;
+  (await readiness(scenario).subject.checkReadiness()).ok;
 
 test('a router with configured peers is ready only once it has an established connection', async () => {
   const peers = [SELF, OTHER];
@@ -75,11 +75,19 @@ test('the router is not ready while network policies cannot be enforced', async 
 test('the router is not ready if addresses conflict or its API socket was deleted', async () => {
   const socketFault = 'the socket /run/weave/weave.sock was deleted';
   const hidden = readiness({ states: ['established'], socketFault });
-  assert.deepEqual(await hidden.subject.ready(), { ok: false, text: socketFault });
+  assert.deepEqual(await hidden.subject.checkReadiness(), { ok: false, text: socketFault });
   const addressFault = 'addresses conflict with host2: 10.32.0.1 in use twice';
   const { subject } = readiness({ states: ['established'], addressFault });
-  assert.deepEqual(await subject.ready(), { ok: false, text: addressFault, isSymptom: true });
-  assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'the fault may not be local');
+  assert.deepEqual(await subject.checkReadiness(), {
+    ok: false,
+    text: addressFault,
+    isCauseReportedElsewhere: true,
+  });
+  assert.deepEqual(
+    subject.checkLocalReadiness(),
+    { ok: true, text: 'ok' },
+    'the fault may not be local',
+  );
 });
 
 test('a router with no reachable peers is ready if its data plane can forward a test frame', async () => {
@@ -88,30 +96,36 @@ test('a router with no reachable peers is ready if its data plane can forward a 
   assert.equal(await isReady({ states: ['failed', 'retrying'] }), true);
   assert.equal(await isReady({ states: ['retrying'], error: 'tcp-econnrefused' }), true);
   const { subject, probes } = readiness({});
-  await Promise.all([subject.ready(), subject.ready(), subject.ready()]);
+  await Promise.all([subject.checkReadiness(), subject.checkReadiness(), subject.checkReadiness()]);
   assert.equal(probes(), 1);
-  await subject.ready();
+  await subject.checkReadiness();
   assert.equal(probes(), 2);
 });
 
 test('the router is not ready if its peers reject its password or have removed it from the network', async () => {
   for (const error of ['wrong-password', 'password-only-remote', 'password-only-local']) {
-    const { ok, text } = await readiness({ states: ['retrying'], error }).subject.ready();
+    const { ok, text } = await readiness({ states: ['retrying'], error }).subject.checkReadiness();
     assert.deepEqual(
       [ok, /connect to 192\.0\.2\.2:6783: the peer has (a|no) [a-z ]*password/.test(text)],
       [false, true],
     );
     assert.equal(await isReady({ states: ['established'], error }), true);
   }
-  const { text } = await readiness({ states: ['retrying'], error: 'removed' }).subject.ready();
+  const { text } = await readiness({
+    states: ['retrying'],
+    error: 'removed',
+  }).subject.checkReadiness();
   assert.equal(text, 'a peer says that this host was removed from the network');
 });
 
 test('the router is not ready while it is starting or its data plane is hung', async () => {
   assert.equal(await isReady({ started: false, states: ['established'] }), false);
   assert.equal(await isReady({ loopAgeMs: 11_000, states: ['established'] }), false);
-  assert.equal(readiness({ started: false }).subject.live().ok, true);
-  const hung = readiness({ loopAgeMs: 12_000 }).subject.live();
+  assert.equal(readiness({ started: false }).subject.checkLiveness().ok, true);
+  const hung = readiness({ loopAgeMs: 12_000 }).subject.checkLiveness();
   assert.deepEqual(hung, { ok: false, text: 'the data plane has not responded for 12 s' });
-  assert.equal(readiness({ loopAgeMs: Number.POSITIVE_INFINITY }).subject.live().ok, false);
+  assert.equal(
+    readiness({ loopAgeMs: Number.POSITIVE_INFINITY }).subject.checkLiveness().ok,
+    false,
+  );
 });

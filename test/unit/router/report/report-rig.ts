@@ -111,7 +111,7 @@ export const dataPlane: DataPlaneStatus = {
 
 export function sampleReportInput(changed: Partial<ReportInput> = {}): ReportInput {
   return {
-    ready: true,
+    isReady: true,
     version: '3.0.0',
     port: 6783,
     pid: 42,

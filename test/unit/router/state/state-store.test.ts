@@ -132,5 +132,5 @@ test('peek ignores an invalid peer name, as load does', async (t) => {
   const store = makeStore(t);
   store.update({ peerName: 'edited by hand' });
   await store.flush();
-  assert.equal(reopen(store).peek().peerName, null);
+  assert.equal(reopen(store).readFromDisk().peerName, null);
 });

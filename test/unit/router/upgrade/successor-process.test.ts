@@ -13,10 +13,10 @@ const DEADLINE_MS = 10_000;
 test('the router starts a newly installed version only once and passes it the same arguments', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const program = join(folder, 'program.cjs');
+  const programPath = join(folder, 'program.cjs');
   const seen = join(folder, 'seen');
   writeFileSync(
-    program,
+    programPath,
     `const { writeFileSync } = require('node:fs');
     const seen = [process.env.WEAVE_PASSWORD, ...process.argv.slice(2)];
     writeFileSync(process.env.SEEN, JSON.stringify(seen));
@@ -30,17 +30,17 @@ test('the router starts a newly installed version only once and passes it the sa
   };
   const make = (installed: string, env: Record<string, string> = given.env): SuccessorProcess =>
     new SuccessorProcess({
-      program,
-      given: { ...given, env },
-      running: '3.0.0',
+      programPath,
+      originalArgsAndEnv: { ...given, env },
+      runningVersion: '3.0.0',
       log,
-      installed: () => installed,
+      readInstalledVersion: () => installed,
     });
-  assert.equal(make('3.0.0').upgrade(), false, 'the same version');
-  assert.equal(make('3.0.1', {}).upgrade(), false, 'no service manager');
+  assert.equal(make('3.0.0').startIfUpgraded(), false, 'the same version');
+  assert.equal(make('3.0.1', {}).startIfUpgraded(), false, 'no service manager');
 
   const successor = make('3.0.1');
-  assert.equal(successor.upgrade(), true);
+  assert.equal(successor.startIfUpgraded(), true);
   const { pid } = successor;
   assert.ok(pid);
   assert.equal(successor.start(), true, 'the successor is already starting');
@@ -61,10 +61,10 @@ test('the router starts a newly installed version only once and passes it the sa
 test('the old router tells its replacement to reload if settings change while the replacement is starting', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const program = join(folder, 'program.cjs');
+  const programPath = join(folder, 'program.cjs');
   const seen = join(folder, 'seen');
   writeFileSync(
-    program,
+    programPath,
     `const { writeFileSync } = require('node:fs');
     process.on('SIGHUP', () => {
       writeFileSync(process.env.SEEN, 'reloads');
@@ -73,19 +73,19 @@ test('the old router tells its replacement to reload if settings change while th
     writeFileSync(process.env.SEEN, 'starts');
     setTimeout(() => {}, 30_000);`,
   );
-  const given = { argv: [], env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen } };
+  const originalArgsAndEnv = { argv: [], env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen } };
   const successor = new SuccessorProcess({
-    program,
-    given,
-    running: '3.0.0',
+    programPath,
+    originalArgsAndEnv,
+    runningVersion: '3.0.0',
     log: silentLogger,
-    installed: () => '3.0.0',
+    readInstalledVersion: () => '3.0.0',
   });
   const says = (text: string): Promise<unknown> =>
     waitFor(text, DEADLINE_MS, () => existsSync(seen) && readFileSync(seen, 'utf8') === text);
   assert.equal(successor.start(), true);
   await says('starts');
   assert.equal(successor.start(), true);
-  assert.equal(successor.takesOver(), successor.pid);
+  assert.equal(successor.handleTakeOver(), successor.pid);
   await says('reloads');
 });

@@ -15,7 +15,7 @@ const deps = {
   env: testEnv(),
   dryRun: async (): Promise<string | null> => null,
   newPeers: () => [],
-  probe: async (): Promise<HandshakeProbeResult> => ({ type: 'silent' }),
+  probePeer: async (): Promise<HandshakeProbeResult> => ({ type: 'silent' }),
 };
 
 interface RouterLocation {
@@ -73,9 +73,9 @@ test('a router acquires the exclusive state lock immediately when no other route
   await first.finish();
   const second = new RouterTakeOver({ ...where, takeOver: false }, deps);
   await assert.rejects(second.begin(), { code: 'state-in-use' });
-  first.release();
+  first.releaseLock();
   await second.begin();
-  second.release();
+  second.releaseLock();
 });
 
 test('a new router requests a take-over from the running router only after it has finished loading', async (t) => {
@@ -87,7 +87,7 @@ test('a new router requests a take-over from the running router only after it ha
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
   assert.equal(new StateLock(where, deps.env).tryAcquire(), false);
-  next.release();
+  next.releaseLock();
 });
 
 const OUTBOUND = { Address: '192.0.2.1:7783', Outbound: true };
@@ -108,7 +108,7 @@ for (const [name, answers, isReplaced] of [
         ...deps,
         // This clock step leaves time for two attempts.
         env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
-        probe: async (address) => ({
+        probePeer: async (address) => ({
           type: (answers as Record<string, 'accepted' | 'refused'>)[address] ?? 'silent',
           reason: 'another password',
         }),
@@ -119,7 +119,7 @@ for (const [name, answers, isReplaced] of [
     else
       await assert.rejects(next.finish(), { code: 'trial-failed', message: /cannot connect to/ });
     assert.deepEqual(calls, isReplaced ? ['POST /hand-over'] : []);
-    next.release();
+    next.releaseLock();
   });
 }
 
@@ -134,7 +134,7 @@ test('a router take-over is aborted if none of the newly configured peers respon
       ...deps,
       env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
       newPeers: () => ['203.0.113.9', 'a.name', '203.0.113.8:https'],
-      probe: async (address) => {
+      probePeer: async (address) => {
         dialled.push(address);
         return { type: 'silent' };
       },
@@ -155,7 +155,7 @@ test('a new router refuses to replace a running router that uses a different sta
     deps,
   );
   await assert.rejects(next.begin(), { code: 'state-elsewhere' });
-  next.release();
+  next.releaseLock();
 });
 
 test('a router take-over does not require dialling peers if the running router has only inbound connections', async (t) => {
@@ -165,7 +165,7 @@ test('a router take-over does not require dialling peers if the running router h
   await next.begin();
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
-  next.release();
+  next.releaseLock();
 });
 
 test('a new router does not request a take-over if its dry run fails', async (t) => {
@@ -199,13 +199,13 @@ test('the error for a state directory that cannot be created includes its path',
 });
 
 test('a trial ends after the checks without a take-over, and fails if no router is running', async (t) => {
-  const endTrial = (hasPassed: boolean): never => {
+  const exitAfterCheck = (hasPassed: boolean): never => {
     throw new Error(hasPassed ? 'passed' : 'failed');
   };
   const runTrial = async (where: RouterLocation): Promise<void> => {
-    const trial = new RouterTakeOver({ ...where, takeOver: true }, { ...deps, endTrial });
+    const trial = new RouterTakeOver({ ...where, takeOver: true }, { ...deps, exitAfterCheck });
     await trial.begin();
-    await trial.finish().finally(() => trial.release());
+    await trial.finish().finally(() => trial.releaseLock());
   };
   const where = tempLocation(t);
   await assert.rejects(runTrial(where), { message: 'failed' });

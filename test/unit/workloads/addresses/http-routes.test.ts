@@ -24,7 +24,7 @@ function api() {
   const counters = new ApiRejectionCounters();
   const app = createApiHandler(
     selectRoutesForListener('control', control.routes()),
-    { host: true },
+    { requiresLocalHostHeader: true },
     { counters, log: silentLogger },
   );
   const ask = async (method: string, url: string, more: Partial<InjectedRequest> = {}) => {

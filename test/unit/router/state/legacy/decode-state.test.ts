@@ -21,8 +21,8 @@ function read(file: Uint8Array): LegacyRouterState {
   return state;
 }
 
-const addressesByOwner = ({ owned }: LegacyRouterState): Record<string, string[]> =>
-  Object.fromEntries(owned.map(({ ident, cidrs }) => [ident, cidrs.map(formatIpv4Cidr)]));
+const addressesByOwner = ({ allocations }: LegacyRouterState): Record<string, string[]> =>
+  Object.fromEntries(allocations.map(({ ident, cidrs }) => [ident, cidrs.map(formatIpv4Cidr)]));
 
 test('the peer name, addresses, IPAM ring and configured peers are read from a Weave Net 2 database', () => {
   const state = read(legacyDatabase('small'));
