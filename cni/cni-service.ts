@@ -44,10 +44,13 @@ export interface CniServiceDeps {
    * Returns the IP families (IPv4, IPv6 or both) in which new pods get addresses. On Kubernetes,
    * the families depend on the cluster's configuration.
    */
-  readonly families: () => readonly Family[];
+  readonly podIpFamilies: () => readonly Family[];
   /** The Kubernetes node, which may delay new pods, or null outside Kubernetes. */
   readonly kubernetes: { podDelayReason(): Promise<string | null> } | null;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'registry' | 'expect' | 'addSpec' | 'setRoutes'>;
+  readonly workloads: Pick<
+    WorkloadRegistryRunner,
+    'registry' | 'expectWorkload' | 'addSpec' | 'setRoutes'
+  >;
   readonly workloadStore: WorkloadStore;
   readonly env: Env;
 }
@@ -58,11 +61,11 @@ export interface CniServiceDeps {
  */
 export interface CniRouterOperations extends Pick<AttachOperations, 'expose'> {
   /** Returns false while the router is starting or being reset. */
-  ready(): boolean;
+  isReady(): boolean;
 }
 
 export class CniService {
-  readonly #network: PodNetwork;
+  readonly #podNetwork: PodNetwork;
   readonly #commands: CniCommandHandler;
   readonly #spoolReplayer: CniSpoolReplayer;
   readonly #workloadStore: WorkloadStoreSectionAccessor<CniState>;
@@ -78,29 +81,29 @@ export class CniService {
    * Ignored configuration fields that have already been logged. Holds at most MAX_LOGGED_FIELDS
    * entries.
    */
-  readonly #loggedFields = new Set<string>();
-  #control: CniRouterOperations | null = null;
+  readonly #loggedIgnoredFields = new Set<string>();
+  #router: CniRouterOperations | null = null;
 
   /**
    * Creates the service.
    * @throws {SysError} If a system call fails.
    */
   constructor(options: CniServiceOptions, deps: CniServiceDeps) {
-    const { hostDeps, connector, ipam, families, workloads, workloadStore } = deps;
+    const { hostDeps, connector, ipam, podIpFamilies, workloads, workloadStore } = deps;
     const { env } = deps;
     this.#env = env;
     this.#kubernetes = deps.kubernetes;
-    this.#network = new PodNetwork(options, { ...hostDeps, connector });
+    this.#podNetwork = new PodNetwork(options, { ...hostDeps, connector });
     this.#commands = new CniCommandHandler({
-      network: this.#network,
-      addresses: ipam,
+      network: this.#podNetwork,
+      allocator: ipam,
       ipv6Mapping: hostDeps.ipv6Mapping,
-      families,
+      podIpFamilies,
       expose: (subnet, signal) => this.#expose(subnet, signal),
-      ready: () => this.#control?.ready() ?? false,
+      isReady: () => this.#router?.isReady() ?? false,
       isAttachedOutsideCni: (id) => workloads.registry.getSpec(id) !== null,
       onConnected: (ident, port, { addresses, routes, staticRoutes }) => {
-        workloads.expect(ident, port);
+        workloads.expectWorkload(ident, port);
         workloads.addSpec(ident, {
           ...EMPTY_ATTACH_SPEC,
           cidrs: addresses.map(formatCidr),
@@ -108,14 +111,14 @@ export class CniService {
         });
         workloads.setRoutes(ident, routes.map(toStoredRoute));
       },
-      onIgnored: (field) => this.#logIgnoredField(field),
+      onIgnoredField: (field) => this.#logIgnoredField(field),
     });
     const directory = join(dirname(options.dbPrefix), 'cni');
     this.#workloadStore = workloadStore.section(cniStoreSection);
     this.#bootId = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
     this.#spoolReplayer = new CniSpoolReplayer(directory, {
       env,
-      perform: (request) => this.#commands.run(request, new AbortController().signal),
+      runRequest: (request) => this.#commands.run(request, new AbortController().signal),
     });
   }
 
@@ -125,7 +128,7 @@ export class CniService {
    * @param control Lets the service assign a gateway address to the bridge.
    */
   async start(control: CniRouterOperations): Promise<void> {
-    this.#control = control;
+    this.#router = control;
     await this.#spoolReplayer.start();
     await this.#releaseAfterReboot();
   }
@@ -138,14 +141,14 @@ export class CniService {
     const { bootId } = this.#workloadStore.loaded;
     if (bootId === this.#bootId) return;
     try {
-      if (bootId !== '') await this.#commands.forgetLost();
+      if (bootId !== '') await this.#commands.removeLostAttachments();
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
       this.#env.log.warn('failed to release pod addresses from the previous boot', fields);
       return;
     }
-    this.#workloadStore.keep('bootId', () => this.#bootId);
-    this.#workloadStore.touch();
+    this.#workloadStore.registerProvider('bootId', () => this.#bootId);
+    this.#workloadStore.markDirty();
     // Write the new boot ID to disk immediately. Otherwise, after a crash, the router would detect
     // the same reboot again and could release the addresses of new pods.
     await this.#workloadStore.flush();
@@ -167,7 +170,7 @@ export class CniService {
   }
 
   connectedPods(): readonly AttachedPodInterface[] {
-    return this.#network.connectedPods().map((pod) => {
+    return this.#podNetwork.connectedPods().map((pod) => {
       if (pod.ips.length > 0) return pod;
       const ident = formatCniAttachmentId(pod.network, pod.containerId, pod.interface);
       return { ...pod, ips: this.#commands.addressesOf(ident) };
@@ -175,15 +178,15 @@ export class CniService {
   }
 
   interfaceNames(netns: string): readonly string[] {
-    return this.#network.interfaceNames(netns);
+    return this.#podNetwork.interfaceNames(netns);
   }
 
   /**
    * Returns the IDs of the CNI attachments that still have an allocated IP address, but whose veth
    * interface no longer exists on the host.
    */
-  lost(): readonly string[] {
-    return this.#commands.lost();
+  lostAttachments(): readonly string[] {
+    return this.#commands.lostAttachments();
   }
 
   /**
@@ -191,8 +194,8 @@ export class CniService {
    * conflicts with that of another workload. The pod has no network until the container runtime
    * recreates the pod.
    */
-  async discard(ident: string): Promise<void> {
-    await this.#commands.discard(ident);
+  async discardAttachment(ident: string): Promise<void> {
+    await this.#commands.discardAttachment(ident);
   }
 
   counters(): Readonly<Record<string, number>> {
@@ -208,14 +211,15 @@ export class CniService {
    * because the same configuration is sent for every pod.
    */
   #logIgnoredField(field: string): void {
-    if (this.#loggedFields.has(field) || this.#loggedFields.size >= MAX_LOGGED_FIELDS) return;
-    this.#loggedFields.add(field);
+    if (this.#loggedIgnoredFields.has(field) || this.#loggedIgnoredFields.size >= MAX_LOGGED_FIELDS)
+      return;
+    this.#loggedIgnoredFields.add(field);
     this.#env.log.warn('ignoring unknown field in CNI configuration', { field });
   }
 
   async #expose(subnet: Cidr | null, signal: AbortSignal): Promise<void> {
     const address = subnet === null ? 'net:default' : `net:${formatCidr(subnet)}`;
-    await this.#control?.expose([address], { masquerade: true, signal });
+    await this.#router?.expose([address], { masquerade: true, signal });
   }
 }
 

@@ -72,7 +72,13 @@ export interface PodAddressAllocator {
 
 export type PodNetworkOperations = Pick<
   PodNetwork,
-  'bridge' | 'bridgeAddresses' | 'attach' | 'addresses' | 'missing' | 'idents' | 'remove'
+  | 'bridge'
+  | 'bridgeAddresses'
+  | 'attach'
+  | 'addresses'
+  | 'findMissingIdents'
+  | 'attachmentIdents'
+  | 'remove'
 >;
 
 interface PodAddressesAndRoutes {
@@ -86,22 +92,22 @@ interface PodAddressesAndRoutes {
 export interface CniCommandHandlerDeps {
   readonly network: PodNetworkOperations;
   /** The IP allocator, or null if IPAM is disabled. */
-  readonly addresses: PodAddressAllocator | null;
+  readonly allocator: PodAddressAllocator | null;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /** Returns whether `weave attach` has given addresses to the workload with this ID. */
   readonly isAttachedOutsideCni: (id: string) => boolean;
   /** Returns the address families that the cluster uses for pods. */
-  readonly families: () => readonly Family[];
+  readonly podIpFamilies: () => readonly Family[];
   /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
   readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
-  readonly ready: () => boolean;
+  readonly isReady: () => boolean;
   /** Called after a pod has been attached to the bridge. */
   readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
   /** Called for each configuration field that is ignored. */
-  readonly onIgnored: (field: string) => void;
+  readonly onIgnoredField: (field: string) => void;
 }
 
-interface Attachment {
+interface AttachmentRequest {
   readonly request: CniRequest;
   readonly config: CniConfig;
   readonly ident: string;
@@ -123,15 +129,15 @@ export class CniCommandHandler {
   /** Runs a CNI command. It never rejects, because errors are returned in the reply. */
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     try {
-      const { network, onIgnored } = this.#deps;
-      const config = parseCniConfig(request.config, request, network.bridge, onIgnored);
+      const { network, onIgnoredField } = this.#deps;
+      const config = parseCniConfig(request.config, request, network.bridge, onIgnoredField);
       const { containerId, ifName, command } = request;
       const ident = formatCniAttachmentId(config.name, containerId, ifName);
       const attachment = { request, config, ident };
       if (command === 'STATUS') return { result: this.#status() };
       if (command === 'GC') return { result: await this.#garbageCollect(config) };
       return await this.#queue.run(ident, async () => ({
-        result: await this.#perform(attachment, signal),
+        result: await this.#runCommand(attachment, signal),
       }));
     } catch (error) {
       this.counters.failures += 1;
@@ -146,7 +152,7 @@ export class CniCommandHandler {
     }
   }
 
-  async #perform(attachment: Attachment, signal: AbortSignal) {
+  async #runCommand(attachment: AttachmentRequest, signal: AbortSignal) {
     const { plugin, command } = attachment.request;
     switch (command) {
       case 'ADD':
@@ -165,7 +171,7 @@ export class CniCommandHandler {
     }
   }
 
-  async #allocate({ request, config, ident }: Attachment, signal: AbortSignal) {
+  async #allocate({ request, config, ident }: AttachmentRequest, signal: AbortSignal) {
     const { cidrs } = await this.#obtainAddress(
       ident,
       config,
@@ -240,8 +246,8 @@ export class CniCommandHandler {
     );
   }
 
-  async #add({ request, config, ident }: Attachment, signal: AbortSignal) {
-    const { network, addresses: allocator, onConnected } = this.#deps;
+  async #add({ request, config, ident }: AttachmentRequest, signal: AbortSignal) {
+    const { network, allocator, onConnected } = this.#deps;
     if (request.netns === '') {
       throw new CniError(
         CniErrorCode.invalidEnvironment,
@@ -260,7 +266,7 @@ export class CniCommandHandler {
           : this.#buildResult(config, granted.cidrs);
       const hostAddresses = new Set<Ip>();
       const given = await addRoutes(offer, config, async (cidr) => {
-        const gateway = await this.#gateway(cidr, config, signal);
+        const gateway = await this.#gatewayFor(cidr, config, signal);
         if (cidrContains(networkOf(cidr), gateway)) hostAddresses.add(gateway);
         return gateway;
       });
@@ -302,8 +308,8 @@ export class CniCommandHandler {
   }
 
   #buildResult(config: CniConfig, granted: readonly Cidr[]): CniAttachmentResult {
-    const { ipv6Mapping, families } = this.#deps;
-    return buildCniResultFromAllocator(config, granted, ipv6Mapping, families());
+    const { ipv6Mapping, podIpFamilies } = this.#deps;
+    return buildCniResultFromAllocator(config, granted, ipv6Mapping, podIpFamilies());
   }
 
   /**
@@ -311,7 +317,7 @@ export class CniCommandHandler {
    * pod's subnet is preferred. The fallback is the bridge's first address in the same IP family. If
    * the bridge has no address in that family, this method first tries to assign one to the bridge.
    */
-  async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
+  async #gatewayFor(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
     const { network } = this.#deps;
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
@@ -323,7 +329,7 @@ export class CniCommandHandler {
       );
     };
     let found = find();
-    if (found === undefined && (!usesThirdPartyIpam || this.#deps.addresses !== null)) {
+    if (found === undefined && (!usesThirdPartyIpam || this.#deps.allocator !== null)) {
       // The first pods on a host often start concurrently. Serialise these requests so that the
       // bridge is assigned an address only once.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
@@ -342,8 +348,8 @@ export class CniCommandHandler {
   }
 
   /** Removes an attachment. Succeeds even if there is nothing to delete. */
-  async #delete({ request, config, ident }: Attachment): Promise<void> {
-    const { network, addresses } = this.#deps;
+  async #delete({ request, config, ident }: AttachmentRequest): Promise<void> {
+    const { network, allocator: addresses } = this.#deps;
     // Remove the interface first, because a released address may be reassigned immediately.
     if (request.plugin === 'weave-net') await network.remove(ident);
     if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
@@ -354,8 +360,8 @@ export class CniCommandHandler {
     await addresses.client.release(request.containerId);
   }
 
-  #check({ request, config, ident }: Attachment): void {
-    const { network, addresses } = this.#deps;
+  #check({ request, config, ident }: AttachmentRequest): void {
+    const { network, allocator: addresses } = this.#deps;
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     if (
       !usesThirdPartyIpam &&
@@ -404,7 +410,7 @@ export class CniCommandHandler {
    * Releases the IP addresses of pods whose interface no longer exists. Call this after a reboot,
    * before serving new CNI requests.
    */
-  async forgetLost(): Promise<void> {
+  async removeLostAttachments(): Promise<void> {
     await this.#removeAllExcept(new Set(), CNI_ATTACHMENT_ID_PREFIX, true);
   }
 
@@ -413,10 +419,10 @@ export class CniCommandHandler {
     prefix: string,
     keepsConnected: boolean,
   ): Promise<void> {
-    const { network, addresses } = this.#deps;
+    const { network, allocator: addresses } = this.#deps;
     const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
     const present = [
-      ...network.idents(prefix),
+      ...network.attachmentIdents(prefix),
       ...held.filter((ident) => ident.startsWith(prefix)),
     ];
     const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
@@ -424,7 +430,7 @@ export class CniCommandHandler {
       this.#queue.run(ident, async () => {
         // Check for the interface only once this task is running, because a concurrent ADD command
         // may have created the interface while the task was queued.
-        const isKept = keepsConnected && network.missing([ident]).length === 0;
+        const isKept = keepsConnected && network.findMissingIdents([ident]).length === 0;
         if (!isKept) await this.#removeAttachment(ident);
       }),
     );
@@ -436,34 +442,36 @@ export class CniCommandHandler {
    * empty if the pod uses a third-party IPAM plugin.
    */
   addressesOf(ident: string): readonly Ip[] {
-    const { addresses, ipv6Mapping, families } = this.#deps;
+    const { allocator: addresses, ipv6Mapping, podIpFamilies } = this.#deps;
     const all = ipv6Mapping.withDerived(addresses?.client.lookup(ident, null) ?? []);
-    return all.map(({ address }) => address).filter((ip) => families().includes(ipFamily(ip)));
+    return all.map(({ address }) => address).filter((ip) => podIpFamilies().includes(ipFamily(ip)));
   }
 
   /**
    * Returns the IDs of the CNI attachments that still have an allocated IP address, but whose veth
    * interface no longer exists on the host.
    */
-  lost(): readonly string[] {
-    const { network, addresses } = this.#deps;
+  lostAttachments(): readonly string[] {
+    const { network, allocator: addresses } = this.#deps;
     const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
-    return network.missing(held.filter((ident) => ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)));
+    return network.findMissingIdents(
+      held.filter((ident) => ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)),
+    );
   }
 
   /** Removes a pod's interface and releases its address. */
-  async discard(ident: string): Promise<void> {
+  async discardAttachment(ident: string): Promise<void> {
     await this.#queue.run(ident, () => this.#removeAttachment(ident));
   }
 
   async #removeAttachment(ident: string): Promise<void> {
     await this.#deps.network.remove(ident);
-    await this.#deps.addresses?.client.release(ident);
+    await this.#deps.allocator?.client.release(ident);
     this.counters.collected += 1;
   }
 
   #status(): null {
-    if (!this.#deps.ready()) {
+    if (!this.#deps.isReady()) {
       throw new CniError(
         CniErrorCode.notAvailable,
         'the router is starting',
@@ -477,7 +485,7 @@ export class CniCommandHandler {
   }
 
   #requireAllocator(): PodAddressAllocator {
-    const { addresses } = this.#deps;
+    const { allocator: addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new CniError(
       CniErrorCode.invalidConfig,

@@ -14,7 +14,10 @@ import { createCniApiRoutes } from './http-routes.js';
  */
 export interface CniFeature
   extends RouterFeature,
-    Pick<CniService, 'start' | 'run' | 'connectedPods' | 'interfaceNames' | 'lost' | 'discard'> {}
+    Pick<
+      CniService,
+      'start' | 'run' | 'connectedPods' | 'interfaceNames' | 'lostAttachments' | 'discardAttachment'
+    > {}
 
 export function createCniFeature(config: CniServiceOptions, deps: CniServiceDeps): CniFeature {
   const service = new CniService(config, deps);
@@ -25,8 +28,8 @@ export function createCniFeature(config: CniServiceOptions, deps: CniServiceDeps
     run: (request, signal) => service.run(request, signal),
     connectedPods: () => service.connectedPods(),
     interfaceNames: (netns) => service.interfaceNames(netns),
-    lost: () => service.lost(),
-    discard: (ident) => service.discard(ident),
+    lostAttachments: () => service.lostAttachments(),
+    discardAttachment: (ident) => service.discardAttachment(ident),
     stop: () => service.stop(),
   };
 }

@@ -118,7 +118,7 @@ export class PodNetwork {
     bandwidth,
     ...settings
   }: PodInterfaceSpec): Promise<PodAttachResult> {
-    const netns = this.#open(path);
+    const netns = this.#openNetns(path);
     try {
       const { port, link, routedElsewhere } = await this.#deps.connector.attach({
         ...settings,
@@ -145,7 +145,7 @@ export class PodNetwork {
    * down, or is not attached to the bridge.
    */
   addresses(ident: string, path: string, ifName: string): readonly string[] | null {
-    const netns = this.#open(path);
+    const netns = this.#openNetns(path);
     try {
       const found = this.#deps.connector.find(netns, ifName, ident);
       if (found === null || found.port.master !== this.bridge) return null;
@@ -158,7 +158,7 @@ export class PodNetwork {
 
   connectedPods(): readonly AttachedPodInterface[] {
     const ports = new Map(this.#deps.connector.podPorts().map((port) => [port.name, port]));
-    return this.#ports(CNI_ATTACHMENT_ID_PREFIX).flatMap(({ alias, name }) => {
+    return this.#bridgePorts(CNI_ATTACHMENT_ID_PREFIX).flatMap(({ alias, name }) => {
       const attachment = parseCniAttachmentId(alias);
       if (attachment === null) return [];
       const { network, containerId, ifName } = attachment;
@@ -174,7 +174,7 @@ export class PodNetwork {
    * @throws {CniError} If the namespace is invalid.
    */
   interfaceNames(path: string): readonly string[] {
-    const netns = this.#open(path);
+    const netns = this.#openNetns(path);
     try {
       return this.#deps.ip.links(netns).map(({ name }) => name);
     } finally {
@@ -186,15 +186,15 @@ export class PodNetwork {
    * Lists the CNI attachments whose veth interface exists on the host, and returns their IDs. Only
    * IDs that start with `prefix` are included.
    */
-  idents(prefix: string): readonly string[] {
-    return this.#ports(prefix).map(({ alias }) => alias);
+  attachmentIdents(prefix: string): readonly string[] {
+    return this.#bridgePorts(prefix).map(({ alias }) => alias);
   }
 
   /**
    * Filters a list of CNI attachment IDs, and returns the IDs whose veth interface does not exist
    * on the host.
    */
-  missing(idents: readonly string[]): readonly string[] {
+  findMissingIdents(idents: readonly string[]): readonly string[] {
     const { ip, netns } = this.#deps;
     const present = new Set(ip.links(netns.host).map(({ name }) => name));
     return idents.filter((ident) => !present.has(derivePodVethName(ident)));
@@ -213,12 +213,12 @@ export class PodNetwork {
     if (ifb !== null) await ip.remove(ifb.index);
   }
 
-  #ports(prefix: string): LinkState[] {
+  #bridgePorts(prefix: string): LinkState[] {
     const { ip, netns } = this.#deps;
     return ip.links(netns.host).filter(({ alias }) => alias.startsWith(prefix));
   }
 
-  #open(path: string): NetnsHandle {
+  #openNetns(path: string): NetnsHandle {
     const { netns } = this.#deps;
     let handle: NetnsHandle;
     try {

@@ -26,7 +26,7 @@ const PERMANENT_ERRORS: readonly number[] = [
 export interface CniSpoolReplayerDeps {
   readonly env: Env;
   /** Executes a CNI request that was read from the spool directory. */
-  readonly perform: (request: CniRequest) => Promise<CniReply>;
+  readonly runRequest: (request: CniRequest) => Promise<CniReply>;
 }
 
 export class CniSpoolReplayer {
@@ -97,10 +97,10 @@ export class CniSpoolReplayer {
 
   /** Executes a request and deletes its file. Returns an error message if it must be retried. */
   async #replay(path: string): Promise<string | null> {
-    const { perform, env } = this.#deps;
+    const { runRequest, env } = this.#deps;
     const request = cniRequestSchema.safeParse(readSpooledRequest(path));
     const reply = request.success
-      ? await perform(request.data)
+      ? await runRequest(request.data)
       : { error: { code: CniErrorCode.invalidConfig, msg: z.prettifyError(request.error) } };
     if ('error' in reply) {
       if (!PERMANENT_ERRORS.includes(reply.error.code)) return reply.error.msg;

@@ -21,14 +21,14 @@ import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.
 export interface ContainerNetworkConfiguratorDeps {
   readonly engines: Pick<DockerEngineClient, 'responsiveSockets' | 'network' | 'aliases'>;
   readonly leases: DockerLeases;
-  readonly links: Pick<KernelVethManager, 'complete'>;
+  readonly veths: Pick<KernelVethManager, 'finishSetup'>;
   readonly host: Pick<HostNetwork, 'attachments'>;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'containerState'> & {
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expectWorkload' | 'containerState'> & {
     readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
   };
   /** The name service, or null if DNS is disabled. */
-  readonly names: Pick<NameService, 'workloadAttached'> | null;
+  readonly names: Pick<NameService, 'handleWorkloadAttached'> | null;
 }
 
 export class ContainerNetworkConfigurator {
@@ -37,7 +37,7 @@ export class ContainerNetworkConfigurator {
    * The IDs of endpoints whose container has been set up. The size is limited by the number of
    * endpoints.
    */
-  #configured = new Set<string>();
+  #configuredEndpoints = new Set<string>();
   /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
   readonly #queue = new SerialQueue();
 
@@ -75,15 +75,17 @@ export class ContainerNetworkConfigurator {
   /** Returns the leases whose container has joined the network but has not been set up yet. */
   #pendingLeases(renamed: string | null): DockerLease[] {
     const used = this.#deps.leases.list().filter(({ endpoint }) => endpoint !== null);
-    const before = this.#configured;
-    this.#configured = new Set(
+    const before = this.#configuredEndpoints;
+    this.#configuredEndpoints = new Set(
       used.flatMap(({ container, endpoint }) => {
         const isSettled = endpoint !== null && before.has(endpoint.id) && container?.id !== renamed;
         return isSettled ? endpoint.id : [];
       }),
     );
     return used.filter(({ endpoint }) => {
-      return endpoint !== null && endpoint.sandbox !== '' && !this.#configured.has(endpoint.id);
+      return (
+        endpoint !== null && endpoint.sandbox !== '' && !this.#configuredEndpoints.has(endpoint.id)
+      );
     });
   }
 
@@ -92,11 +94,11 @@ export class ContainerNetworkConfigurator {
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
   ): Promise<void> {
-    const { engines, leases, links, names } = this.#deps;
+    const { engines, leases, veths, names } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
     // The container can leave the network during any await, and its address can then be reused.
-    const hasLeft = (): boolean => leases.at(cidr.address)?.endpoint?.id !== endpoint.id;
+    const hasLeft = (): boolean => leases.findByAddress(cidr.address)?.endpoint?.id !== endpoint.id;
     if (hasLeft()) return;
     const port = getEndpointHostVethName(endpoint.id);
     const attachment = attachments.find(({ portName }) => portName === port);
@@ -106,11 +108,11 @@ export class ContainerNetworkConfigurator {
     const isKnown = before?.id === container.id;
     if (!isKnown) leases.update(cidr.address, { container });
     this.#registerPort(container.id, port, attachments);
-    await links.complete(attachment, container.id);
+    await veths.finishSetup(attachment, container.id);
     const aliases =
       (await engines.aliases(container.engine, container.id)).get(endpoint.network) ?? [];
     if (hasLeft()) return;
-    this.#configured.add(endpoint.id);
+    this.#configuredEndpoints.add(endpoint.id);
     // Docker adds the container's short ID to the aliases.
     const shortId = container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
     const chosen = aliases.filter((alias) => alias !== shortId);
@@ -118,9 +120,11 @@ export class ContainerNetworkConfigurator {
     // If the container was renamed, remove its old name from DNS, because another container may now
     // use that name.
     const isRenamed = isKnown && before.name !== container.name;
-    const former = isRenamed ? { container: before.name, given: validName(before.name) } : null;
+    const former = isRenamed
+      ? { container: before.name, givenNames: validName(before.name) }
+      : null;
     const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
-    await names?.workloadAttached(container.id, cidrs, valid, former);
+    await names?.handleWorkloadAttached(container.id, cidrs, valid, former);
     if (isRenamed) leases.update(cidr.address, { container });
   }
 
@@ -142,7 +146,7 @@ export class ContainerNetworkConfigurator {
     const { workloads } = this.#deps;
     const owners = workloads.registry.ports();
     const hasPort = attachments.some(({ portName }) => owners.get(portName) === id);
-    if (!hasPort || !workloads.registry.isAttached(id)) workloads.expect(id, port);
+    if (!hasPort || !workloads.registry.isAttached(id)) workloads.expectWorkload(id, port);
   }
 
   /** Updates the DNS names of a renamed container that was attached with `weave attach`. */
@@ -156,9 +160,9 @@ export class ContainerNetworkConfigurator {
         ({ portName }) => ports.get(portName) === id,
       );
       if (attachment === undefined) return;
-      const former = { container: formerName, given: [] };
+      const former = { container: formerName, givenNames: [] };
       const cidrs = this.#configuredCidrs(attachment, spec.cidrs);
-      await names?.workloadAttached(id, cidrs, spec.names, former);
+      await names?.handleWorkloadAttached(id, cidrs, spec.names, former);
     });
   }
 }

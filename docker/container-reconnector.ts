@@ -34,21 +34,21 @@ export class ContainerReconnector {
    * Maps each pending reconnection to its last error message, or to null if no attempt has failed
    * yet. The size is limited by the number of local containers.
    */
-  readonly #waiting = new Map<PendingContainerReconnect, string | null>();
+  readonly #pendingReconnects = new Map<PendingContainerReconnect, string | null>();
   /**
    * Reconnections that `start` is still working on. The size is limited by the number of local
    * containers.
    */
-  readonly #inProgress = new Set<PendingContainerReconnect>();
+  readonly #reconnectsInProgress = new Set<PendingContainerReconnect>();
   readonly #deps: ContainerReconnectorDeps;
 
   constructor(stored: readonly PendingContainerReconnect[], deps: ContainerReconnectorDeps) {
-    for (const reconnection of stored) this.#waiting.set(reconnection, null);
+    for (const reconnection of stored) this.#pendingReconnects.set(reconnection, null);
     this.#deps = deps;
   }
 
   list(): readonly PendingContainerReconnect[] {
-    return [...this.#waiting.keys()];
+    return [...this.#pendingReconnects.keys()];
   }
 
   /**
@@ -61,8 +61,8 @@ export class ContainerReconnector {
     between: () => Promise<void>,
   ): Promise<void> {
     const { engines, save } = this.#deps;
-    this.#waiting.set(reconnection, null);
-    this.#inProgress.add(reconnection);
+    this.#pendingReconnects.set(reconnection, null);
+    this.#reconnectsInProgress.add(reconnection);
     await save();
     try {
       await engines.disconnect(
@@ -72,17 +72,20 @@ export class ContainerReconnector {
       );
       await between();
     } finally {
-      await this.#connect(reconnection).finally(() => this.#inProgress.delete(reconnection));
+      await this.#connect(reconnection).finally(() =>
+        this.#reconnectsInProgress.delete(reconnection),
+      );
     }
   }
 
   /** Retries the pending reconnections. Call this periodically. */
   async retry(): Promise<void> {
     const { engines } = this.#deps;
-    if (this.#waiting.size === 0) return;
+    if (this.#pendingReconnects.size === 0) return;
     const present = await engines.responsiveSockets();
     for (const reconnection of this.list()) {
-      if (!present.includes(reconnection.engine) || this.#inProgress.has(reconnection)) continue;
+      if (!present.includes(reconnection.engine) || this.#reconnectsInProgress.has(reconnection))
+        continue;
       const isGone =
         (await engines.resolveContainerId(reconnection.engine, reconnection.container.id)) === null;
       if (isGone) await this.#finish(reconnection);
@@ -101,20 +104,20 @@ export class ContainerReconnector {
       }
       await this.#finish(reconnection);
     } catch (error) {
-      this.#waiting.set(reconnection, errorText(error));
+      this.#pendingReconnects.set(reconnection, errorText(error));
       this.#updateWarnings();
       throw error;
     }
   }
 
   async #finish(reconnection: PendingContainerReconnect): Promise<void> {
-    this.#waiting.delete(reconnection);
+    this.#pendingReconnects.delete(reconnection);
     this.#updateWarnings();
     await this.#deps.save();
   }
 
   #updateWarnings(): void {
-    const failed = [...this.#waiting].filter(([, lastError]) => lastError !== null);
+    const failed = [...this.#pendingReconnects].filter(([, lastError]) => lastError !== null);
     this.#deps.env.health.set(
       'Docker reconnections',
       failed.map(([{ container }, lastError]) =>

@@ -16,7 +16,7 @@ export interface ContainerRewriteOptions {
   /**
    * The host directory to mount at `/w`. It contains the entry point that waits for the overlay.
    */
-  readonly waitSource: string;
+  readonly waitMountSource: string;
   /**
    * The DNS settings to apply, or null to leave the container's DNS settings and hostname
    * unchanged.
@@ -72,7 +72,7 @@ export function rewriteContainerCreate(
   const isWrapped = entryPoint[0] === WAIT_ENTRY_POINT;
   const hostConfig = asObject(body['HostConfig']);
   const taken = asStringList(hostConfig['Binds']).find(isWaitBind);
-  if (!isWrapped && taken !== undefined && !taken.startsWith(`${rules.waitSource}:`)) {
+  if (!isWrapped && taken !== undefined && !taken.startsWith(`${rules.waitMountSource}:`)) {
     const text = `cannot mount ${taken} because the API proxy uses /w; choose another path, or use --net=weave`;
     throw new RequestError('mount-point-reserved', text);
   }
@@ -95,12 +95,12 @@ const hasQualifiedHostname = (body: JsonObject): boolean =>
  */
 export function rewriteHostConfig(
   hostConfig: JsonObject,
-  { waitSource, dns }: ContainerRewriteOptions,
+  { waitMountSource, dns }: ContainerRewriteOptions,
   hasOwnDomain = false,
 ): JsonObject {
   const others = asStringList(hostConfig['Binds']).filter((bind) => !isWaitBind(bind));
   // The `z` option lets containers read the directory on hosts that use SELinux.
-  const Binds = [...others, `${waitSource}:${WAIT_MOUNT_POINT}:ro,z`];
+  const Binds = [...others, `${waitMountSource}:${WAIT_MOUNT_POINT}:ro,z`];
   if (dns === null) return { ...hostConfig, Binds };
   const search = asStringList(hostConfig['DnsSearch']);
   return {

@@ -59,7 +59,7 @@ export interface DockerServiceDeps {
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly connector: WorkloadConnector;
-  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly interfaceManager: WorkloadInterfaceManager;
   readonly attachments: AttachOperations;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
@@ -67,7 +67,7 @@ export interface DockerServiceDeps {
    * The socket of the "weave" network driver, if the caller has already opened it. This is the case
    * when the router runs as a Docker managed plugin. If null, this service opens the socket.
    */
-  readonly opened: PluginSocket | null;
+  readonly openedPluginSocket: PluginSocket | null;
   /** The address allocator, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /** The name service, or null if DNS is disabled. */
@@ -83,17 +83,17 @@ export class DockerService implements WorkloadListener {
   readonly #options: DockerServiceOptions;
   readonly #deps: DockerServiceDeps;
   readonly #engines: DockerEngineClient;
-  readonly #links: KernelVethManager;
+  readonly #veths: KernelVethManager;
   readonly #leases: DockerLeases;
-  readonly #ipam: IpamDriver;
-  readonly #network: NetworkDriver;
-  readonly #networks: DockerNetworkManager;
+  readonly #ipamDriver: IpamDriver;
+  readonly #networkDriver: NetworkDriver;
+  readonly #networkManager: DockerNetworkManager;
   readonly #configurator: ContainerNetworkConfigurator;
-  readonly #monitor: EndpointMonitor;
-  readonly #proxied: ProxiedContainers;
-  readonly #reconnections: ContainerReconnector;
+  readonly #endpointMonitor: EndpointMonitor;
+  readonly #proxiedContainers: ProxiedContainers;
+  readonly #reconnector: ContainerReconnector;
   readonly #queue = new SerialQueue();
-  #listening: PluginSocket[] = [];
+  #pluginSockets: PluginSocket[] = [];
   #proxy: DockerProxyService | null = null;
   #stopChecks = (): void => {};
   #isStopping = false;
@@ -116,61 +116,66 @@ export class DockerService implements WorkloadListener {
     const { host, hostDeps, connector, workloads, ipam, names } = deps;
     const workloadStore = deps.workloadStore.section(dockerStateSection);
     const { env } = deps;
-    const onChange = (): void => workloadStore.touch();
+    const onChange = (): void => workloadStore.markDirty();
     this.#leases = new DockerLeases(
       heldLeases(workloadStore.loaded.leases, ipam),
       env.clock,
       onChange,
     );
-    workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
+    workloadStore.registerProvider('leases', () => this.#leases.list().map(storedLease));
     const engines = new DockerEngineClient(engineSockets);
     this.#engines = engines;
-    this.#links = new KernelVethManager(bridge, { ...hostDeps, connector });
-    this.#ipam = new IpamDriver({
-      addresses: ipam,
+    this.#veths = new KernelVethManager(bridge, { ...hostDeps, connector });
+    this.#ipamDriver = new IpamDriver({
+      allocator: ipam,
       leases: this.#leases,
-      findStarting: (ids) => this.#engines.findStarting(ids),
-      isPresent: (address) => this.#isPresent(address),
-      after: (ms) => AbortSignal.timeout(ms),
+      findStartingContainers: (ids) => this.#engines.findStartingContainers(ids),
+      isAddressPresent: (address) => this.#isAddressPresent(address),
+      timeoutSignal: (ms) => AbortSignal.timeout(ms),
       onReleased: (lease) => this.#removeNames(lease),
       env,
     });
     const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
-    this.#networks = new DockerNetworkManager(
+    this.#networkManager = new DockerNetworkManager(
       { ...config, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
       workloadStore.loaded.networks,
       { engines, onChange, env },
     );
-    workloadStore.keep('networks', () => this.#networks.list());
+    workloadStore.registerProvider('networks', () => this.#networkManager.list());
     this.#configurator = new ContainerNetworkConfigurator({
       engines,
       leases: this.#leases,
-      links: this.#links,
+      veths: this.#veths,
       host,
       workloads,
       names,
       ipv6Mapping: hostDeps.ipv6Mapping,
     });
-    this.#monitor = new EndpointMonitor({ leases: this.#leases, links: this.#links, host, env });
-    this.#proxied = new ProxiedContainers(config.proxied, {
+    this.#endpointMonitor = new EndpointMonitor({
+      leases: this.#leases,
+      veths: this.#veths,
+      host,
+      env,
+    });
+    this.#proxiedContainers = new ProxiedContainers(config.proxied, {
       ...deps,
       engines,
       ipv6Mapping: hostDeps.ipv6Mapping,
     });
-    this.#reconnections = new ContainerReconnector(workloadStore.loaded.reconnections, {
+    this.#reconnector = new ContainerReconnector(workloadStore.loaded.reconnections, {
       engines,
       env,
       save: async () => {
-        workloadStore.touch();
-        await workloadStore.saved();
+        workloadStore.markDirty();
+        await workloadStore.waitUntilSaved();
       },
     });
-    workloadStore.keep('reconnections', () => this.#reconnections.list());
-    this.#network = new NetworkDriver({
+    workloadStore.registerProvider('reconnections', () => this.#reconnector.list());
+    this.#networkDriver = new NetworkDriver({
       leases: this.#leases,
-      ipam: this.#ipam,
-      links: this.#links,
-      networks: this.#networks,
+      ipam: this.#ipamDriver,
+      veths: this.#veths,
+      networks: this.#networkManager,
       ipv6Mapping: hostDeps.ipv6Mapping,
       env,
     });
@@ -184,18 +189,20 @@ export class DockerService implements WorkloadListener {
     const { workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
     await this.#dropOrphanedLeases();
-    await this.#monitor.start();
+    await this.#endpointMonitor.start();
     const { managed } = this.#options.config;
-    if (managed !== null || this.#engines.isDockerInstalled()) await this.#serveAll();
+    if (managed !== null || this.#engines.isDockerInstalled()) await this.#serveAllSockets();
     workloads.subscribe(this);
     const stops = [
       scheduler.every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
-        if (this.#networks.takeDeletion()) await this.#prepareNetworks();
+        if (this.#networkManager.consumeRecentDeletion()) await this.#prepareNetworks();
         await this.#configurator.setUpPending();
       }),
-      scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () => this.#monitor.check()),
+      scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () =>
+        this.#endpointMonitor.check(),
+      ),
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
-        this.#reconnections.retry(),
+        this.#reconnector.retry(),
       ),
       scheduler.every(RETRY_INTERVAL_MS, 'scan Docker containers', async () => {
         if (this.#needsScan) await this.#scanContainers();
@@ -215,7 +222,7 @@ export class DockerService implements WorkloadListener {
     this.#stopChecks();
     await this.#proxy?.stop();
     this.#proxy = null;
-    await Promise.all(this.#listening.splice(0).map((socket) => socket.close()));
+    await Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close()));
   }
 
   /**
@@ -228,7 +235,7 @@ export class DockerService implements WorkloadListener {
     this.#isStopping = true;
     this.#stopChecks();
     const sockets = this.#isServing ? await this.#engines.runningSockets() : [];
-    const problems = await this.#networks.removeAll(sockets);
+    const problems = await this.#networkManager.removeAll(sockets);
     await this.stop();
     return problems;
   }
@@ -239,10 +246,10 @@ export class DockerService implements WorkloadListener {
    * @throws {WeaveError} If the container cannot be reconnected.
    */
   async renumber(address: Ip): Promise<string | null> {
-    const { endpoint, container, isReleased } = this.#leases.at(address) ?? {};
+    const { endpoint, container, isReleased } = this.#leases.findByAddress(address) ?? {};
     // If the address is only reserved for a stopped container, cancel the reservation. Otherwise
     // the container would get the same conflicting address when it restarts.
-    if (isReleased === true) await this.#ipam.drop(address);
+    if (isReleased === true) await this.#ipamDriver.dropLease(address);
     if (endpoint == null || container == null) return null;
     const { network } = endpoint;
     for (const socket of await this.#engines.responsiveSockets()) {
@@ -250,9 +257,9 @@ export class DockerService implements WorkloadListener {
       const aliases = (await this.#engines.aliases(socket, container.id)).get(network) ?? [];
       // Free the old address while the container is disconnected. Otherwise, the container would
       // get the same address when it reconnects.
-      const release = (): Promise<void> => this.#ipam.drop(address);
+      const release = (): Promise<void> => this.#ipamDriver.dropLease(address);
       const plan = { engine: socket, container, network, aliases };
-      await this.#reconnections.start(plan, release);
+      await this.#reconnector.start(plan, release);
       const joined = (await this.#engines.network(socket, network))?.Containers?.[container.id];
       const lease = joined === undefined ? null : this.#leases.findByEndpoint(joined.EndpointID);
       await this.#configurator.setUpPending();
@@ -266,7 +273,7 @@ export class DockerService implements WorkloadListener {
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
     return {
       plugin: this.#isServing ? config : null,
-      proxy: this.#proxy?.addresses ?? null,
+      proxy: this.#proxy?.listenAddresses ?? null,
       containers: [...new Set(used.flatMap(({ container }) => container?.name ?? []))].sort(),
       reservedAddresses: this.#leases.list().length - used.length,
     };
@@ -275,9 +282,9 @@ export class DockerService implements WorkloadListener {
   handleContainer({ kind, id, formerName }: ContainerEvent): void {
     if (kind === 'started') {
       void this.#configurator.setUpPending().catch((error) => this.#logFailure(error));
-      void this.#proxied.handleStarted(id).catch((error) => this.#scanLater(error));
+      void this.#proxiedContainers.handleStarted(id).catch((error) => this.#scanLater(error));
     } else if (kind === 'destroyed') {
-      void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
+      void this.#ipamDriver.forgetContainer(id).catch((error) => this.#logFailure(error));
       if (this.#hasLegacyRouter) void this.#scanContainers();
     } else if (kind === 'renamed') {
       void this.#configurator.setUpPending(id).catch((error) => this.#logFailure(error));
@@ -296,11 +303,11 @@ export class DockerService implements WorkloadListener {
       // Do nothing if the service is shutting down. A new router process may already be listening
       // on the plugin's socket paths.
       if (this.#isStopping) return;
-      if (sockets.length > 0) await this.#serveAll();
+      if (sockets.length > 0) await this.#serveAllSockets();
       this.#proxy?.copyEngineSocketPermissions();
-      if (this.#isServing) await this.#networks.prepare(sockets);
+      if (this.#isServing) await this.#networkManager.prepare(sockets);
       await this.#scanContainers();
-      await this.#releaseMissed();
+      await this.#releaseMissedLeases();
     });
   }
 
@@ -318,7 +325,7 @@ export class DockerService implements WorkloadListener {
       const warning = getLegacyRouterWarning(found);
       this.#hasLegacyRouter = warning !== null;
       this.#deps.env.health.set('Weave Net 2 router', warning);
-      await this.#proxied.handleListed(found);
+      await this.#proxiedContainers.handleListed(found);
     } catch (error) {
       this.#scanLater(error);
     }
@@ -332,7 +339,7 @@ export class DockerService implements WorkloadListener {
   }
 
   get #isServing(): boolean {
-    return this.#listening.length > 0;
+    return this.#pluginSockets.length > 0;
   }
 
   /**
@@ -342,12 +349,12 @@ export class DockerService implements WorkloadListener {
    */
   async #dropOrphanedLeases(): Promise<void> {
     for (const { cidr, endpoint, isExternal } of this.#leases.list()) {
-      const isLost = endpoint !== null && !this.#links.exists(endpoint.id);
-      if (isExternal && isLost) await this.#ipam.drop(cidr.address);
+      const isLost = endpoint !== null && !this.#veths.exists(endpoint.id);
+      if (isExternal && isLost) await this.#ipamDriver.dropLease(cidr.address);
     }
   }
 
-  async #serveAll(): Promise<void> {
+  async #serveAllSockets(): Promise<void> {
     const { meshSocket, globalSocket, proxy } = this.#options.config;
     if (this.#hasTriedToServe) return;
     this.#hasTriedToServe = true;
@@ -366,7 +373,12 @@ export class DockerService implements WorkloadListener {
     if (this.#isStopping) return;
     const { config, engineSockets, naming } = this.#options;
     const [socket = engineSockets[0] as string] = await this.#engines.responsiveSockets();
-    const deps = { ...this.#deps, engines: this.#engines, containers: this.#proxied, naming };
+    const deps = {
+      ...this.#deps,
+      engines: this.#engines,
+      containers: this.#proxiedContainers,
+      naming,
+    };
     const service = new DockerProxyService({ ...proxy, ...config.proxied }, socket, deps);
     this.#proxy = service;
     try {
@@ -381,17 +393,17 @@ export class DockerService implements WorkloadListener {
   async #serve(path: string, scope: 'local' | 'global'): Promise<void> {
     if (this.#isStopping) return;
     const { log } = this.#deps.env;
-    const ipam = scope === 'local' ? this.#ipam : null;
-    const opened = scope === 'global' ? this.#deps.opened : null;
+    const ipam = scope === 'local' ? this.#ipamDriver : null;
+    const opened = scope === 'global' ? this.#deps.openedPluginSocket : null;
     const socket = opened ?? (await PluginSocket.listen(path));
-    this.#listening.push(socket);
-    socket.serve({ scope }, { network: this.#network, ipam, counters: this.counters, log });
+    this.#pluginSockets.push(socket);
+    socket.serve({ scope }, { network: this.#networkDriver, ipam, counters: this.counters, log });
     log.info('serving the Docker network plugin', { socket: path });
   }
 
   async #prepareNetworks(): Promise<void> {
     await this.#queue.run('engine', async () => {
-      await this.#networks.prepare(await this.#engines.responsiveSockets());
+      await this.#networkManager.prepare(await this.#engines.responsiveSockets());
     });
   }
 
@@ -399,7 +411,7 @@ export class DockerService implements WorkloadListener {
    * Releases the addresses of containers that were stopped or removed while the engine could not
    * reach the plugin.
    */
-  async #releaseMissed(): Promise<void> {
+  async #releaseMissedLeases(): Promise<void> {
     const { host, workloads } = this.#deps;
     const known = this.#leases.list().filter(({ container }) => container !== null);
     if (known.length === 0) return;
@@ -410,19 +422,20 @@ export class DockerService implements WorkloadListener {
       const state = workloads.containerState(container?.id ?? '', container?.engine);
       const isUsed = present.has(address) || this.#leases.isNew(address);
       if (state === null || state === 'running' || (isUsed && !isReleased)) continue;
-      if (endpoint !== null) await this.#links.remove(endpoint.id);
+      if (endpoint !== null) await this.#veths.remove(endpoint.id);
       // The engine may have requested the address again while this method was waiting.
-      if (!isReleased && !this.#leases.isNew(address)) await this.#ipam.release(address);
-      if (state === 'gone' && container !== null) await this.#ipam.forget(container.id);
+      if (!isReleased && !this.#leases.isNew(address)) await this.#ipamDriver.release(address);
+      if (state === 'gone' && container !== null)
+        await this.#ipamDriver.forgetContainer(container.id);
     }
   }
 
   #removeNames({ container, cidr }: DockerLease): void {
     if (container === null) return;
-    this.#deps.names?.workloadDetached(container.id, [formatCidr(cidr)]);
+    this.#deps.names?.handleWorkloadDetached(container.id, [formatCidr(cidr)]);
   }
 
-  async #isPresent(address: Ip): Promise<boolean> {
+  async #isAddressPresent(address: Ip): Promise<boolean> {
     const start = `${address}/`;
     const attachments = await this.#deps.host.attachments();
     return attachments.some(({ cidrs }) => cidrs.some((cidr) => cidr.startsWith(start)));
@@ -446,7 +459,7 @@ const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null)
     .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))
     .filter(({ cidr: { address } }) => ipam === null || ipam.client.findOwner(address) === address);
 
-const storedLease = ({ takenMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
+const storedLease = ({ leasedAtMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
   ...lease,
   cidr: formatCidr(cidr),
 });

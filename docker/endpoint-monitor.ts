@@ -15,7 +15,7 @@ import { getEndpointHostVethName, isEndpointPort, type KernelVethManager } from 
 
 export interface EndpointMonitorDeps {
   readonly leases: Pick<DockerLeases, 'list'>;
-  readonly links: Pick<KernelVethManager, 'addMulticastRoute'>;
+  readonly veths: Pick<KernelVethManager, 'addMulticastRoute'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
   readonly env: Pick<Env, 'health'>;
 }
@@ -23,9 +23,9 @@ export interface EndpointMonitorDeps {
 export class EndpointMonitor {
   readonly #deps: EndpointMonitorDeps;
   /** The carrier changes of each bridge port when its multicast route was last restored. */
-  readonly #restored = new Map<string, number | null>();
+  readonly #carrierChangesAtRestore = new Map<string, number | null>();
   /** The containers that had no lease at startup, and have kept their interface since. */
-  #lost: readonly AttachedWorkload[] = [];
+  #containersWithoutLease: readonly AttachedWorkload[] = [];
 
   constructor(deps: EndpointMonitorDeps) {
     this.#deps = deps;
@@ -38,15 +38,15 @@ export class EndpointMonitor {
     const isLost = (port: string): boolean => isEndpointPort(port) && !leased.has(port);
     if (![...(await host.interfaceNames())].some(isLost)) return;
     // The alias of a port is its container's ID only if the port once had a lease.
-    this.#lost = (await host.attachments()).filter(
+    this.#containersWithoutLease = (await host.attachments()).filter(
       ({ portName, target }) => isLost(portName) && isContainerId(target),
     );
-    await this.#reportLost();
+    await this.#reportContainersWithoutLease();
   }
 
   /** Call this every few seconds. */
   async check(): Promise<void> {
-    await this.#reportLost();
+    await this.#reportContainersWithoutLease();
     await this.#restoreMulticastRoutes();
   }
 
@@ -54,12 +54,16 @@ export class EndpointMonitor {
     return this.#deps.leases.list().flatMap(({ endpoint }) => endpoint ?? []);
   }
 
-  async #reportLost(): Promise<void> {
-    if (this.#lost.length === 0) return;
+  async #reportContainersWithoutLease(): Promise<void> {
+    if (this.#containersWithoutLease.length === 0) return;
     const { host, env } = this.#deps;
     const interfaces = await host.interfaceNames();
-    this.#lost = this.#lost.filter(({ portName }) => interfaces.has(portName));
-    const ids = new Set(this.#lost.map(({ target }) => target.slice(0, SHORT_CONTAINER_ID_LENGTH)));
+    this.#containersWithoutLease = this.#containersWithoutLease.filter(({ portName }) =>
+      interfaces.has(portName),
+    );
+    const ids = new Set(
+      this.#containersWithoutLease.map(({ target }) => target.slice(0, SHORT_CONTAINER_ID_LENGTH)),
+    );
     env.health.set(
       'Docker leases',
       [...ids].map((id) =>
@@ -74,21 +78,22 @@ export class EndpointMonitor {
   }
 
   async #restoreMulticastRoutes(): Promise<void> {
-    const { host, links } = this.#deps;
+    const { host, veths } = this.#deps;
     const ports = new Set(
       this.#endpoints().flatMap(({ id, hasMulticastRoute }) =>
         hasMulticastRoute ? getEndpointHostVethName(id) : [],
       ),
     );
-    for (const port of this.#restored.keys()) if (!ports.has(port)) this.#restored.delete(port);
+    for (const port of this.#carrierChangesAtRestore.keys())
+      if (!ports.has(port)) this.#carrierChangesAtRestore.delete(port);
     for (const port of ports) {
       const changes = readCarrierChanges(port);
-      if (!hasFlapped(changes) || this.#restored.get(port) === changes) continue;
+      if (!hasFlapped(changes) || this.#carrierChangesAtRestore.get(port) === changes) continue;
       // Scan after reading the count, so that a link that comes up in between is seen next time.
       const attachment = (await host.attachments()).find(({ portName }) => portName === port);
       // Try once for each flap, so that one failing container cannot hold up the others.
-      this.#restored.set(port, changes);
-      if (attachment?.isUp) links.addMulticastRoute(attachment);
+      this.#carrierChangesAtRestore.set(port, changes);
+      if (attachment?.isUp) veths.addMulticastRoute(attachment);
     }
   }
 }

@@ -102,12 +102,12 @@ export interface DockerContainerConfig {
   readonly id: string;
   readonly name: string;
   /** The path of the container's entry point. */
-  readonly program: string;
+  readonly entryPoint: string;
   readonly env: readonly string[];
   /** The container's Docker network mode. */
-  readonly mode: string;
+  readonly networkMode: string;
   /** Whether the container has a restart policy, so that the engine starts it automatically. */
-  readonly restarts: boolean;
+  readonly hasRestartPolicy: boolean;
   readonly isRunning: boolean;
   /** The container's mounts, keyed by their paths in the container. */
   readonly mounts: ReadonlyMap<string, { readonly hostPath: string; readonly isReadOnly: boolean }>;
@@ -121,7 +121,7 @@ export class DockerEngineClient {
    * Maps each socket path to true if it belongs to Docker, or to false if it belongs to Podman. A
    * path is added when its engine first responds.
    */
-  readonly #isDocker = new Map<string, boolean>();
+  readonly #isDockerBySocket = new Map<string, boolean>();
 
   /**
    * Creates a client for the given Unix sockets. Sockets that turn out to belong to Podman are
@@ -166,7 +166,7 @@ export class DockerEngineClient {
     const responsive: string[] = [];
     const silent: string[] = [];
     for (const socket of sockets) {
-      if (this.#isDocker.get(socket) === false) continue;
+      if (this.#isDockerBySocket.get(socket) === false) continue;
       const reply = await sendContainerEngineRequest(socket, { path: '/version' }).catch(
         (error: unknown) => {
           // A stopped engine may leave its socket file behind.
@@ -177,7 +177,7 @@ export class DockerEngineClient {
       if (reply?.status !== 200) continue;
       const { Components } = version.safeParse(parse(reply.body)).data ?? {};
       const isDocker = Components?.some(({ Name }) => Name.includes('Podman')) !== true;
-      this.#isDocker.set(socket, isDocker);
+      this.#isDockerBySocket.set(socket, isDocker);
       if (isDocker) responsive.push(socket);
     }
     return { responsive, silent };
@@ -258,10 +258,10 @@ export class DockerEngineClient {
     return {
       id: Id,
       name: Name.replace(/^\//, ''),
-      program: Path,
+      entryPoint: Path,
       env: Config.Env ?? [],
-      mode: HostConfig.NetworkMode,
-      restarts: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
+      networkMode: HostConfig.NetworkMode,
+      hasRestartPolicy: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
       isRunning: State.Running && !State.Restarting,
       mounts: new Map(
         Mounts?.map(({ Source, Destination, RW }) => [
@@ -347,7 +347,7 @@ export class DockerEngineClient {
    * Docker locks a container while starting it. A container is therefore considered to be starting
    * if its inspect request stalls while Docker answers other requests promptly.
    */
-  async findStarting(ids: readonly string[]): Promise<ReadonlySet<string> | null> {
+  async findStartingContainers(ids: readonly string[]): Promise<ReadonlySet<string> | null> {
     const responding: string[] = [];
     const startedMs = performance.now();
     await Promise.all(
@@ -361,9 +361,11 @@ export class DockerEngineClient {
     const waitMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
     // Ignore Podman sockets. Podman would immediately answer 404 for a Docker container, and a
     // prompt answer is taken to mean that the container is not starting.
-    if (responding.some((socket) => !this.#isDocker.has(socket)))
+    if (responding.some((socket) => !this.#isDockerBySocket.has(socket)))
       await this.#detectDocker(responding);
-    const dockerSockets = responding.filter((socket) => this.#isDocker.get(socket) !== false);
+    const dockerSockets = responding.filter(
+      (socket) => this.#isDockerBySocket.get(socket) !== false,
+    );
     if (dockerSockets.length === 0) return null;
     const unanswered = new Set(ids);
     const inspect = async (id: string): Promise<void> => {

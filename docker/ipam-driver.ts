@@ -33,17 +33,17 @@ const ANONYMOUS_OWNER = { ident: ANONYMOUS_OWNER_ID, watched: false };
 
 export interface IpamDriverDeps {
   /** The address allocator, or null if IPAM is disabled. */
-  readonly addresses: DockerAddressAllocator | null;
+  readonly allocator: DockerAddressAllocator | null;
   readonly leases: DockerLeases;
   /**
    * Returns the subset of the given container IDs that an engine is currently starting, or null if
    * no engine responds.
    */
-  readonly findStarting: (ids: readonly string[]) => Promise<ReadonlySet<string> | null>;
+  readonly findStartingContainers: (ids: readonly string[]) => Promise<ReadonlySet<string> | null>;
   /** Reports whether the address is configured on a local workload's interface. */
-  readonly isPresent: (address: Ip) => Promise<boolean>;
+  readonly isAddressPresent: (address: Ip) => Promise<boolean>;
   /** Returns a signal that aborts after the given time. */
-  readonly after: (ms: number) => AbortSignal;
+  readonly timeoutSignal: (ms: number) => AbortSignal;
   /** Called when a container stops using an address. */
   readonly onReleased: (lease: DockerLease) => void;
   readonly env: Env;
@@ -97,7 +97,7 @@ export class IpamDriver {
         "IPv6 pools are not supported; create the network without --ipv6, because each container's IPv6 address is derived from its IPv4 address";
       throw new RequestError('pool-invalid', text);
     }
-    const pool = createAddressPool(Pool, SubPool, this.#addresses.defaultSubnet);
+    const pool = createAddressPool(Pool, SubPool, this.#requireAllocator.defaultSubnet);
     const subnet = formatCidr(pool.subnet);
     // Docker allocates a gateway address unless the driver supplies one. The overlay needs no
     // gateway, so supply the subnet's network address as a placeholder.
@@ -109,9 +109,9 @@ export class IpamDriver {
    * @throws {RequestError} If the address is invalid or in use, or if the request times out.
    */
   async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
-    const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
-    const signal = this.#deps.after(REQUEST_TIMEOUT_MS);
-    if (Address === '') return formatCidr(await this.#useAny(pool, signal));
+    const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
+    const signal = this.#deps.timeoutSignal(REQUEST_TIMEOUT_MS);
+    if (Address === '') return formatCidr(await this.#leaseAnyAddress(pool, signal));
     const cidr = { address: parseIp(Address), prefixLength: pool.subnet.prefixLength };
     if (!cidrContains(pool.subnet, cidr.address)) {
       const text = `${Address} is outside the network's subnet ${formatCidr(pool.subnet)}`;
@@ -119,7 +119,7 @@ export class IpamDriver {
     }
     const isGateway = Options['RequestAddressType'] === GATEWAY;
     if (!isPlaceholderGateway(pool, cidr.address)) {
-      await this.#queue.run(Address, () => this.#useExact(cidr, isGateway, signal));
+      await this.#queue.run(Address, () => this.#leaseExactAddress(cidr, isGateway, signal));
     }
     return formatCidr(cidr);
   }
@@ -133,18 +133,19 @@ export class IpamDriver {
     // IPv6 addresses need no release. Each one is derived from an IPv4 address, and only the IPv4
     // address is allocated.
     if (isIpv6(address)) return;
-    const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
+    const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
     if (isPlaceholderGateway(pool, address)) return;
     // The request names no container. An engine deletes an endpoint before it releases the address,
     // so a request for the address of a live endpoint is a late one from the previous owner.
-    const { leases, isPresent } = this.#deps;
-    if (leases.at(address)?.endpoint != null && (await isPresent(address))) return;
+    const { leases, isAddressPresent } = this.#deps;
+    if (leases.findByAddress(address)?.endpoint != null && (await isAddressPresent(address)))
+      return;
     await this.release(address);
   }
 
   async release(address: Ip): Promise<void> {
     const { leases, onReleased } = this.#deps;
-    const lease = leases.at(address);
+    const lease = leases.findByAddress(address);
     if (lease === null) {
       // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
       // it, or if the saved leases were lost. Free the address in the allocator anyway.
@@ -152,28 +153,28 @@ export class IpamDriver {
       return;
     }
     if (!lease.isReleased) onReleased(lease);
-    if (lease.container === null || lease.isExternal) await this.drop(address);
+    if (lease.container === null || lease.isExternal) await this.dropLease(address);
     else leases.update(address, { isReleased: true, endpoint: null });
   }
 
   /** Deletes the lease on an address and returns the address to the allocator. */
-  async drop(address: Ip): Promise<void> {
+  async dropLease(address: Ip): Promise<void> {
     this.#deps.leases.drop(address);
     await this.#free(address);
   }
 
   /** Frees all addresses that are reserved for a container, after the engine has removed it. */
-  async forget(container: string): Promise<void> {
+  async forgetContainer(container: string): Promise<void> {
     const reserved = this.#deps.leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === container);
     // Drop all the leases concurrently. If they were dropped one at a time, Docker could reuse one
     // of the remaining addresses while this function waited for a disk write.
-    await Promise.all(reserved.map(({ cidr }) => this.drop(cidr.address)));
+    await Promise.all(reserved.map(({ cidr }) => this.dropLease(cidr.address)));
   }
 
   async #free(address: Ip): Promise<void> {
-    await this.#deps.addresses?.client.freeIfOwnedBy(address, address);
+    await this.#deps.allocator?.client.freeIfOwnedBy(address, address);
   }
 
   /**
@@ -183,43 +184,43 @@ export class IpamDriver {
    * @throws {RequestError} If the address is in use.
    */
   async useExternalAddress(cidr: Cidr): Promise<void> {
-    const { addresses, leases, after } = this.#deps;
+    const { allocator, leases, timeoutSignal } = this.#deps;
     const text = cidr.address;
     await this.#queue.run(text, async () => {
-      if (addresses !== null) {
-        const owner = addresses.client.findOwner(cidr.address);
+      if (allocator !== null) {
+        const owner = allocator.client.findOwner(cidr.address);
         if (owner !== null) throw inUse(cidr, owner);
-        await this.#claim(cidr, after(REQUEST_TIMEOUT_MS));
+        await this.#claim(cidr, timeoutSignal(REQUEST_TIMEOUT_MS));
       }
       leases.use(cidr, { isExternal: true });
     });
   }
 
-  get #addresses(): DockerAddressAllocator {
-    const { addresses } = this.#deps;
-    if (addresses !== null) return addresses;
+  get #requireAllocator(): DockerAddressAllocator {
+    const { allocator } = this.#deps;
+    if (allocator !== null) return allocator;
     throw new RequestError(
       'ipam-off',
       'address allocation is disabled on the Weave Net router; start the router with --ipalloc-range',
     );
   }
 
-  async #useExact(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
-    const { leases, isPresent } = this.#deps;
+  async #leaseExactAddress(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
+    const { leases, isAddressPresent } = this.#deps;
     const { address } = cidr;
-    const owner = this.#addresses.client.findOwner(address);
+    const owner = this.#requireAllocator.client.findOwner(address);
     if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
     if (owner !== null && owner !== address) throw inUse(cidr, owner);
-    const lease = leases.at(address);
+    const lease = leases.findByAddress(address);
     if (owner !== null && lease?.isReleased !== true) {
       // The address is already allocated, but the allocation may be stale. If Docker released the
       // address while the router was down, that request was lost and Docker does not repeat it.
-      if (leases.isNew(address) || (await isPresent(address))) {
+      if (leases.isNew(address) || (await isAddressPresent(address))) {
         throw inUse(cidr, lease?.container?.name ?? owner);
       }
     }
     // Check the owner again, because the address may have been released during the await above.
-    const isFree = this.#addresses.client.findOwner(address) === null;
+    const isFree = this.#requireAllocator.client.findOwner(address) === null;
     if (isFree) await this.#claim(cidr, signal);
     leases.use(cidr);
   }
@@ -228,17 +229,21 @@ export class IpamDriver {
   async #claim(cidr: Cidr, signal: AbortSignal): Promise<void> {
     const request = { ...ANONYMOUS_OWNER, cidr, optimistic: false };
     const options = { signal, isUnused: true };
-    await this.#explainTimeout(signal, cidr, () => this.#addresses.client.claim(request, options));
+    await this.#explainTimeout(signal, cidr, () =>
+      this.#requireAllocator.client.claim(request, options),
+    );
   }
 
-  async #useAny(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
+  async #leaseAnyAddress(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
     const { leases } = this.#deps;
-    const starting = await this.#findRestarting(pool.range);
+    const starting = await this.#findRestartingContainers(pool.range);
     // Choose a reservation and take it without awaiting in between, because a concurrent request
     // may want the same one.
     const previous = leases
-      .released(pool.range)
-      .filter(({ cidr: { address } }) => this.#addresses.client.findOwner(address) === address)
+      .listReleased(pool.range)
+      .filter(
+        ({ cidr: { address } }) => this.#requireAllocator.client.findOwner(address) === address,
+      )
       .find(({ container }) => starting.has(container?.id ?? ''));
     const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
@@ -253,36 +258,36 @@ export class IpamDriver {
    * container that Docker is now starting. As a result, two containers that start at the same time
    * may swap addresses.
    */
-  async #findRestarting(range: Cidr): Promise<ReadonlySet<string>> {
-    const { leases, findStarting } = this.#deps;
-    const stopped = leases.released(range).slice(-MAX_INSPECTED);
+  async #findRestartingContainers(range: Cidr): Promise<ReadonlySet<string>> {
+    const { leases, findStartingContainers } = this.#deps;
+    const stopped = leases.listReleased(range).slice(-MAX_INSPECTED);
     const ids = stopped.flatMap(({ container }) => container?.id ?? []);
     if (ids.length === 0) return new Set();
     // If the engine does not respond, assume that it is starting up and restoring all of its
     // containers.
-    return (await findStarting(ids)) ?? new Set(ids);
+    return (await findStartingContainers(ids)) ?? new Set(ids);
   }
 
   async #allocate(range: Cidr, signal: AbortSignal): Promise<Cidr> {
-    const { leases, after } = this.#deps;
+    const { leases, timeoutSignal } = this.#deps;
     const { log } = this.#deps.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
       const request = { ...ANONYMOUS_OWNER, subnet: range };
-      return (await this.#addresses.client.allocate(request, { signal })).cidr;
+      return (await this.#requireAllocator.client.allocate(request, { signal })).cidr;
     };
-    if (leases.released(range).length > 0) {
+    if (leases.listReleased(range).length > 0) {
       try {
-        return await allocate(after(SEARCH_TIMEOUT_MS));
+        return await allocate(timeoutSignal(SEARCH_TIMEOUT_MS));
       } catch (error) {
         if (errorCode(error) !== 'ipam-cancelled') throw error;
       }
-      const [oldest] = leases.released(range);
+      const [oldest] = leases.listReleased(range);
       if (oldest !== undefined) {
         log.info('no free addresses; reusing the address of a stopped container', {
           address: formatCidr(oldest.cidr),
           container: oldest.container?.name,
         });
-        await this.drop(oldest.cidr.address);
+        await this.dropLease(oldest.cidr.address);
       }
     }
     return await this.#explainTimeout(signal, range, () => allocate(signal));
@@ -293,7 +298,7 @@ export class IpamDriver {
       return await work();
     } catch (error) {
       if (!signal.aborted) throw error;
-      const reasons = this.#addresses.client
+      const reasons = this.#requireAllocator.client
         .listProblems()
         .map(({ message }) => message)
         .join('; ');

@@ -57,7 +57,7 @@ export interface DockerLease {
    * The time at which the engine last requested the address, or -Infinity if that was before this
    * process started.
    */
-  readonly takenMs: number;
+  readonly leasedAtMs: number;
 }
 
 export class DockerLeases {
@@ -69,9 +69,13 @@ export class DockerLeases {
   readonly #clock: Clock;
   readonly #onChange: () => void;
 
-  constructor(stored: readonly Omit<DockerLease, 'takenMs'>[], clock: Clock, onChange: () => void) {
+  constructor(
+    stored: readonly Omit<DockerLease, 'leasedAtMs'>[],
+    clock: Clock,
+    onChange: () => void,
+  ) {
     for (const lease of stored) {
-      this.#leases.set(lease.cidr.address, { ...lease, takenMs: Number.NEGATIVE_INFINITY });
+      this.#leases.set(lease.cidr.address, { ...lease, leasedAtMs: Number.NEGATIVE_INFINITY });
     }
     this.#clock = clock;
     this.#onChange = onChange;
@@ -81,7 +85,7 @@ export class DockerLeases {
     return [...this.#leases.values()];
   }
 
-  at(address: Ip): DockerLease | null {
+  findByAddress(address: Ip): DockerLease | null {
     return this.#leases.get(address) ?? null;
   }
 
@@ -93,7 +97,7 @@ export class DockerLeases {
    * Returns the leases in `range` that are reserved for stopped containers. The lease that was
    * released longest ago comes first.
    */
-  released(range: Cidr): readonly DockerLease[] {
+  listReleased(range: Cidr): readonly DockerLease[] {
     return this.list().filter(
       ({ isReleased, cidr }) => isReleased && cidrContains(range, cidr.address),
     );
@@ -101,20 +105,20 @@ export class DockerLeases {
 
   /** Reports whether the address was requested so recently that its interface may not exist yet. */
   isNew(address: Ip): boolean {
-    const lease = this.at(address);
-    return lease !== null && this.#clock.nowMs() - lease.takenMs < SET_UP_MS;
+    const lease = this.findByAddress(address);
+    return lease !== null && this.#clock.nowMs() - lease.leasedAtMs < SET_UP_MS;
   }
 
   /** Marks an address as in use, creating its lease if necessary. */
   use(cidr: Cidr, { isExternal } = { isExternal: false }): void {
-    const container = this.at(cidr.address)?.container ?? null;
-    const takenMs = this.#clock.nowMs();
-    this.#set({ cidr, isReleased: false, endpoint: null, container, isExternal, takenMs });
+    const container = this.findByAddress(cidr.address)?.container ?? null;
+    const leasedAtMs = this.#clock.nowMs();
+    this.#set({ cidr, isReleased: false, endpoint: null, container, isExternal, leasedAtMs });
   }
 
   /** Updates the given fields of a lease, if the lease exists. */
   update(address: Ip, change: Partial<Omit<DockerLease, 'cidr'>>): void {
-    const lease = this.at(address);
+    const lease = this.findByAddress(address);
     if (lease !== null) this.#set({ ...lease, ...change });
   }
 

@@ -19,7 +19,7 @@ import type { DockerEndpoint, DockerLeases } from './leases.js';
 export interface NetworkDriverDeps {
   readonly leases: DockerLeases;
   readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release'>;
-  readonly links: EndpointVethManager;
+  readonly veths: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly env: Env;
@@ -127,20 +127,20 @@ export class NetworkDriver {
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
   ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
-    const { leases, ipam, links, networks, ipv6Mapping } = this.#deps;
+    const { leases, ipam, veths, networks, ipv6Mapping } = this.#deps;
     if (wanted === null) {
       const text =
         'the request has no Interface field; create the network with an IPAM driver, such as weavemesh';
       throw new RequestError('interface-missing', text);
     }
     const cidr = wanted.Address === '' ? null : parseCidr(wanted.Address);
-    const lease = cidr === null ? null : leases.at(cidr.address);
+    const lease = cidr === null ? null : leases.findByAddress(cidr.address);
     const isAllocated = lease !== null && !lease.isReleased && lease.endpoint === null;
     if (cidr !== null && !isAllocated) await ipam.useExternalAddress(cidr);
     try {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
-      const mac = await links.create(EndpointID, given ?? (cidr && deriveMac(cidr)), mtu);
+      const mac = await veths.create(EndpointID, given ?? (cidr && deriveMac(cidr)), mtu);
       if (cidr !== null) {
         const endpoint = { id: EndpointID, network: NetworkID };
         leases.update(cidr.address, {
@@ -165,8 +165,8 @@ export class NetworkDriver {
 
   /** Removes an endpoint, if it exists. */
   async deleteEndpoint(id: string): Promise<void> {
-    const { leases, ipam, links } = this.#deps;
-    await links.remove(id);
+    const { leases, ipam, veths } = this.#deps;
+    await veths.remove(id);
     const lease = leases.findByEndpoint(id);
     if (lease === null) return;
     if (lease.isExternal) await ipam.release(lease.cidr.address);
@@ -174,7 +174,7 @@ export class NetworkDriver {
   }
 
   join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
-    const { leases, links, networks } = this.#deps;
+    const { leases, veths, networks } = this.#deps;
     const others = leases
       .list()
       .flatMap(({ endpoint }) => endpoint ?? [])
@@ -187,7 +187,7 @@ export class NetworkDriver {
     const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
     return {
       InterfaceName: {
-        SrcName: links.containerVethName(EndpointID),
+        SrcName: veths.containerVethName(EndpointID),
         DstName: '',
         DstPrefix: INTERFACE_PREFIX,
       },

@@ -44,7 +44,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   readonly #networks: Map<string, DockerNetworkSettings>;
   /**
    * The time at which Docker last deleted one of the plugin's networks. Null if there has been no
-   * deletion, or if `takeDeletion` has already reported it.
+   * deletion, or if `consumeRecentDeletion` has already reported it.
    */
   #removedAtMs: number | null = null;
   readonly #meshDriver: string;
@@ -95,7 +95,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
    * default network. A deletion counts as finished after REMOVAL_MS. Each deletion is reported only
    * once.
    */
-  takeDeletion(): boolean {
+  consumeRecentDeletion(): boolean {
     const { clock } = this.#deps.env;
     if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;
     this.#removedAtMs = null;
@@ -152,7 +152,9 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
   }
 
-  /** Deletes all of the plugin's networks, for `weave reset`. Returns a message for each failure. */
+  /**
+   * Deletes all of the plugin's networks, for `weave reset`. Returns a message for each failure.
+   */
   async removeAll(sockets: readonly string[]): Promise<string[]> {
     const problems: string[] = [];
     for (const socket of sockets) {

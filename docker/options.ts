@@ -119,14 +119,14 @@ export const dockerOptions = {
   tls: flagOption('accepted only together with --tlsverify, which implies it'),
 };
 
-type DockerValues = ParsedOptions<typeof dockerOptions> & {
+type DockerOptionValues = ParsedOptions<typeof dockerOptions> & {
   readonly 'db-prefix': string;
   readonly socket: string;
 };
 export type DockerConfig = ReturnType<typeof buildDockerConfig>;
 export type ProxyConfig = NonNullable<DockerConfig['proxy']>;
 
-export function buildDockerConfig(values: DockerValues) {
+export function buildDockerConfig(values: DockerOptionValues) {
   const socket = (path: string): string | null => (values.plugin && path !== '' ? path : null);
   return Object.freeze({
     /**
@@ -184,7 +184,7 @@ export function buildDockerConfig(values: DockerValues) {
  * @param readFile Reads a file. If that fails, `text` is the error message.
  */
 export function findProxyOptionErrors(
-  values: DockerValues,
+  values: DockerOptionValues,
   readFile: (path: string) => { readonly ok: boolean; readonly text: string },
 ): [string, string][] {
   const { H: address, socket, tlsverify } = values;

@@ -19,8 +19,8 @@ import {
  */
 export class PluginSocket {
   readonly #requests = new EventEmitter();
-  #handle: RequestListener | null = null;
-  #listening: HttpListener | null = null;
+  #requestHandler: RequestListener | null = null;
+  #httpListener: HttpListener | null = null;
   #counters: PluginCounters | null = null;
 
   /**
@@ -30,10 +30,10 @@ export class PluginSocket {
   static async listen(path: string): Promise<PluginSocket> {
     const socket = new PluginSocket();
     const handle: RequestListener = async (request, response) => {
-      if (socket.#handle === null) await once(socket.#requests, 'ready');
-      socket.#handle?.(request, response);
+      if (socket.#requestHandler === null) await once(socket.#requests, 'ready');
+      socket.#requestHandler?.(request, response);
     };
-    socket.#listening = await listen({ kind: 'unix', path }, handle, () => {
+    socket.#httpListener = await listen({ kind: 'unix', path }, handle, () => {
       if (socket.#counters !== null) socket.#counters['docker-request-failures'] += 1;
     });
     return socket;
@@ -41,11 +41,11 @@ export class PluginSocket {
 
   serve(options: PluginServerOptions, deps: PluginServerDeps): void {
     this.#counters = deps.counters;
-    this.#handle = createPluginListener(options, deps);
+    this.#requestHandler = createPluginListener(options, deps);
     this.#requests.emit('ready');
   }
 
   async close(): Promise<void> {
-    await this.#listening?.close();
+    await this.#httpListener?.close();
   }
 }

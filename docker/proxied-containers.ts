@@ -24,9 +24,9 @@ export interface ProxiedContainersDeps {
   readonly engines: Pick<DockerEngineClient, 'container' | 'kill' | 'runningSockets'>;
   readonly workloads: Pick<
     WorkloadRegistryRunner,
-    'restarted' | 'addSpec' | 'detach' | 'containerState' | 'registry'
+    'handleRestarted' | 'addSpec' | 'detach' | 'containerState' | 'registry'
   >;
-  readonly weaveAttach: Pick<WorkloadInterfaceManager, 'isReady'>;
+  readonly interfaceManager: Pick<WorkloadInterfaceManager, 'isReady'>;
   /** The address allocator, or null if IPAM is disabled. */
   readonly ipam: { readonly universe: Cidr } | null;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
@@ -66,7 +66,7 @@ export class ProxiedContainers {
       this.#updateSpec(container, stored, wanted);
       // Attach the container again if its interface is not marked as ready. The previous router
       // process may have stopped partway through attaching it.
-      if (isRunning && !(await this.#isReady(id))) void workloads.restarted(id);
+      if (isRunning && !(await this.#isReady(id))) void workloads.handleRestarted(id);
     }
   }
 
@@ -122,7 +122,7 @@ export class ProxiedContainers {
     workloads.addSpec(id, spec);
     // Attach in the background. The allocation may have to wait for other hosts, and that must not
     // delay other containers.
-    void workloads.restarted(id);
+    void workloads.handleRestarted(id);
   }
 
   /**
@@ -130,13 +130,13 @@ export class ProxiedContainers {
    * through the proxy or should not be attached.
    */
   #specFor(container: DockerContainerConfig): AttachSpec | null {
-    const { program, env, mode, mounts, hasOwnHostsEntry } = container;
+    const { entryPoint, env, networkMode, mounts, hasOwnHostsEntry } = container;
     const { hasDns, hasMulticastRoute, rewritesHosts, waitDirectory } = this.#config;
     // An image can set its own entry point, WEAVE_CIDR and volumes, but it cannot declare a
     // read-only mount. Requiring that mount stops an image from attaching itself to the overlay.
     const waitMount = mounts.get(WAIT_MOUNT_POINT);
-    if (program !== WAIT_ENTRY_POINT || !waitMount?.isReadOnly) return null;
-    const args = parseWeaveCidrVariable(env, mode, true);
+    if (entryPoint !== WAIT_ENTRY_POINT || !waitMount?.isReadOnly) return null;
+    const args = parseWeaveCidrVariable(env, networkMode, true);
     if (args === null) return null;
     const cidrs = args.length === 0 ? ['net:default'] : args.map((arg) => arg.replace(/^ip:/, ''));
     const isLegacy = !waitMount.hostPath.startsWith(waitDirectory);
@@ -155,6 +155,6 @@ export class ProxiedContainers {
 
   async #isReady(id: string): Promise<boolean> {
     // Treat an error as "not ready", because the container may exit during the check.
-    return await this.#deps.weaveAttach.isReady(id).catch(() => false);
+    return await this.#deps.interfaceManager.isReady(id).catch(() => false);
   }
 }

@@ -46,15 +46,15 @@ export class DockerProxyService {
   readonly #engineSocket: string;
   readonly #deps: ProxyServiceDeps;
   readonly #proxy: DockerApiProxy;
-  readonly #install = singleFlight(() => installWaitProgram(this.#config.waitDirectory));
+  readonly #installWaitProgram = singleFlight(() => installWaitProgram(this.#config.waitDirectory));
   /** The proxy's addresses in `DOCKER_HOST` format. The Unix socket is first. */
-  readonly addresses: string[];
+  readonly listenAddresses: string[];
 
   constructor(config: ProxyServiceConfig, engineSocket: string, deps: ProxyServiceDeps) {
     this.#config = config;
     this.#engineSocket = engineSocket;
     this.#deps = deps;
-    this.addresses = [`unix://${config.socketPath}`];
+    this.listenAddresses = [`unix://${config.socketPath}`];
     const interceptors: RequestInterceptor[] = [
       {
         pattern: /^POST \/containers\/create$/,
@@ -92,9 +92,11 @@ export class DockerProxyService {
       };
       // Reject an empty CA file, so that Node.js cannot fall back to trusting the public CAs.
       if (credentials.ca.length === 0) throw new Error(`${tls.caFile} is empty`);
-      this.addresses.push(`tcp://${await this.#proxy.listenTls(tls.address, credentials)}`);
+      this.listenAddresses.push(`tcp://${await this.#proxy.listenTls(tls.address, credentials)}`);
     }
-    this.#deps.env.log.info('serving the Docker API proxy', { address: this.addresses.join(' ') });
+    this.#deps.env.log.info('serving the Docker API proxy', {
+      address: this.listenAddresses.join(' '),
+    });
   }
 
   async stop(): Promise<void> {
@@ -131,8 +133,11 @@ export class DockerProxyService {
     // copy will not be attached, mount the variant that does not wait, or it would wait forever.
     const [program] = [body['Entrypoint']].flat();
     if (program === WAIT_ENTRY_POINT && !shouldAttach(body, true)) {
-      await this.#install();
-      const HostConfig = rewriteHostConfig(asObject(body['HostConfig']), this.#rules(false));
+      await this.#installWaitProgram();
+      const HostConfig = rewriteHostConfig(
+        asObject(body['HostConfig']),
+        this.#rewriteOptions(false),
+      );
       return { ...body, HostConfig };
     }
     if (!shouldAttach(body, isDefault)) return body;
@@ -142,8 +147,8 @@ export class DockerProxyService {
     // Clients recognise this status and message, and pull the image.
     if (image === null) throw new RequestError('no-image', `No such image: ${imageName}`, 404);
     if (!shouldAttach(body, isDefault, image)) return body;
-    await this.#install();
-    return rewriteContainerCreate(body, name, image, this.#rules(true));
+    await this.#installWaitProgram();
+    return rewriteContainerCreate(body, name, image, this.#rewriteOptions(true));
   }
 
   /**
@@ -153,10 +158,10 @@ export class DockerProxyService {
   async #rewriteStart(body: JsonObject, name: string): Promise<JsonObject> {
     if (Object.keys(body).length === 0) return body;
     const container = await this.#deps.engines.container(this.#engineSocket, name);
-    if (container?.program !== WAIT_ENTRY_POINT) return body;
+    if (container?.entryPoint !== WAIT_ENTRY_POINT) return body;
     const HostConfig = asObject(body['HostConfig'] ?? body);
-    const rules = this.#rules(shouldAttach({ HostConfig, Env: container.env }, true));
-    await this.#install();
+    const rules = this.#rewriteOptions(shouldAttach({ HostConfig, Env: container.env }, true));
+    await this.#installWaitProgram();
     const rewritten = rewriteHostConfig(HostConfig, rules);
     return HostConfig === body ? rewritten : { ...body, HostConfig: rewritten };
   }
@@ -177,7 +182,7 @@ export class DockerProxyService {
     return { ...body, NetworkSettings: { ...asObject(body['NetworkSettings']), ...overlay } };
   }
 
-  #rules(isAttached: boolean): ContainerRewriteOptions {
+  #rewriteOptions(isAttached: boolean): ContainerRewriteOptions {
     const { names, naming } = this.#deps;
     const { hasDns, waitDirectory } = this.#config;
     // If the router's DNS server is not listening, keep Docker's default DNS settings for the
@@ -187,6 +192,6 @@ export class DockerProxyService {
       names === null || naming === null || address === null
         ? null
         : { address, domain: names.domain.replace(/\.$/, ''), naming };
-    return { waitSource: getWaitMountSource(waitDirectory, isAttached), dns };
+    return { waitMountSource: getWaitMountSource(waitDirectory, isAttached), dns };
   }
 }

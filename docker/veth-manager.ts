@@ -25,15 +25,15 @@ const ID_CHARS = 8;
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
 const LEGACY_ID_CHARS = 9;
 
-type EndpointLinksDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl'> & {
+type KernelVethManagerDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl'> & {
   readonly connector: WorkloadConnector;
 };
 
 export class KernelVethManager implements EndpointVethManager {
   readonly #bridge: string;
-  readonly #deps: EndpointLinksDeps;
+  readonly #deps: KernelVethManagerDeps;
 
-  constructor(bridge: string, deps: EndpointLinksDeps) {
+  constructor(bridge: string, deps: KernelVethManagerDeps) {
     this.#bridge = bridge;
     this.#deps = deps;
   }
@@ -81,7 +81,7 @@ export class KernelVethManager implements EndpointVethManager {
    * alias of the bridge port, which `weave ps` reads. It then tunes the container's neighbour
    * cache, and announces the container's addresses to the network.
    */
-  async complete(
+  async finishSetup(
     { portName, netnsPath, interfaceName, cidrs }: AttachedWorkload,
     alias: string,
   ): Promise<void> {
@@ -90,7 +90,7 @@ export class KernelVethManager implements EndpointVethManager {
     const inside = netns.open(netnsPath);
     try {
       sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, cidrs.map(parseCidr)));
-      await netns.announce(inside, interfaceName);
+      await netns.announceAddresses(inside, interfaceName);
     } finally {
       inside.close();
     }

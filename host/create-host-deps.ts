@@ -56,7 +56,7 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     // later.
     ip: createIpConfigurator(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
     nft: nftTool,
-    packets: kernelPacketTracer,
+    packetTracer: kernelPacketTracer,
     netns,
     sysctl,
     hasIpv6: disableIpv6 !== null,

@@ -64,7 +64,7 @@ export interface HostNetworkOptions {
   readonly externalPortStore: ExternalPortStore;
   readonly portSecurity: PortSecurityOptions;
   /** Whether bridged packets between workloads must traverse netfilter. */
-  readonly filtersBridge: boolean;
+  readonly needsBridgeNetfilter: boolean;
   readonly isKubernetesNode?: boolean;
   /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
@@ -83,7 +83,7 @@ export class HostNetwork {
   /** A separate queue for firewall probes, so that they do not delay configuration changes. */
   readonly #probeQueue = new JobQueue(MAX_WAITING_CALLS);
   /** The writer for all of the host's nftables tables. */
-  readonly filter: NftTableManager;
+  readonly nftTables: NftTableManager;
   readonly #bridge: Bridge;
   /**
    * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
@@ -91,9 +91,9 @@ export class HostNetwork {
    */
   readonly #netfilter: BridgeNetfilter | null;
   readonly #snooping = new MulticastSnooping();
-  readonly #aliases = new PortAliasRestorer();
-  readonly #externalPorts: ExternalPortRestorer;
-  readonly #attachments: AttachedWorkloadScanner;
+  readonly #aliasRestorer = new PortAliasRestorer();
+  readonly #externalPortRestorer: ExternalPortRestorer;
+  readonly #workloadScanner: AttachedWorkloadScanner;
   readonly #exposures: ExposedAddressManager;
   readonly #firewall: HostFirewall;
   readonly routes: HostRouteManager;
@@ -106,7 +106,7 @@ export class HostNetwork {
    * repair was needed.
    */
   repairKernelPort: () => boolean = () => false;
-  readonly #fullTables = new KernelTableMonitor();
+  readonly #kernelTableMonitor = new KernelTableMonitor();
   #isUp = false;
   #hasLostIpv6 = false;
   readonly #counters = {
@@ -126,9 +126,9 @@ export class HostNetwork {
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
     this.#options = options;
     this.#deps = deps;
-    this.filter = new NftTableManager(deps);
+    this.nftTables = new NftTableManager(deps);
     this.#bridge = new Bridge({ bridge, tapName, mtu, peerMac: formatMac(options.peerMac) }, deps);
-    this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, deps) : null;
+    this.#netfilter = options.needsBridgeNetfilter ? new BridgeNetfilter(bridge, deps) : null;
     const routes = { bridge, meshPort };
     this.routes = new HostRouteManager(routes, {
       ...deps,
@@ -136,12 +136,12 @@ export class HostNetwork {
       neighbours: () => this.#firewall.neighbours,
     });
     this.ipv6Forwarding = new Ipv6ForwardingChecker(deps);
-    this.#externalPorts = new ExternalPortRestorer(options.externalPortStore, deps);
-    this.#attachments = new AttachedWorkloadScanner(this.#bridge, deps);
+    this.#externalPortRestorer = new ExternalPortRestorer(options.externalPortStore, deps);
+    this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, deps);
     const onPortRepair = (): void => {
       this.#counters.portRepairs += 1;
     };
-    this.portSecurity = new PortSecurity(options.portSecurity, deps, this.filter, onPortRepair);
+    this.portSecurity = new PortSecurity(options.portSecurity, deps, this.nftTables, onPortRepair);
     this.#exposures = new ExposedAddressManager(
       { store: options.exposureStore, isKubernetesNode: options.isKubernetesNode ?? false },
       this.#bridge,
@@ -159,8 +159,8 @@ export class HostNetwork {
       },
       {
         ...deps,
-        filter: this.filter,
-        links: () => this.#bridge.require().links,
+        nftTables: this.nftTables,
+        links: () => this.#bridge.requireLink().links,
         exposures: () => this.#exposures.list(),
         onRepaired: () => {
           this.#counters.ruleRepairs += 1;
@@ -191,10 +191,10 @@ export class HostNetwork {
   setUpBridge({ isTapHandedOver = false } = {}): Promise<boolean> {
     return this.#queue.run(async () => {
       this.#exposures.adopt(await this.#bridge.setUp(isTapHandedOver));
-      const { bridge, links } = this.#bridge.require();
-      this.#externalPorts.repair(bridge, links);
+      const { bridge, links } = this.#bridge.requireLink();
+      this.#externalPortRestorer.repair(bridge, links);
       const hasOldRules = this.portSecurity.hasTable();
-      if (hasOldRules) this.#exposures.restoreAddresses(() => this.routes.addressCheck());
+      if (hasOldRules) this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
       return hasOldRules;
     });
   }
@@ -206,12 +206,12 @@ export class HostNetwork {
   setUpRules(): Promise<void> {
     return this.#queue.run(async () => {
       await this.#firewall.start();
-      this.#exposures.restoreAddresses(() => this.routes.addressCheck());
-      await this.#attachments.syncMtu(this.#bridge.previousMtu);
+      this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
+      await this.#workloadScanner.syncMtu(this.#bridge.previousMtu);
       const links = this.#bridge.links();
       this.ensureBridgeNetfilter();
-      const bridge = guardedBridge(this.#bridge.require().bridge, links);
-      await this.portSecurity.setUp(linkNames(links), () => this.#attachments.list(), bridge);
+      const bridge = guardedBridge(this.#bridge.requireLink().bridge, links);
+      await this.portSecurity.setUp(linkNames(links), () => this.#workloadScanner.list(), bridge);
       this.routes.check();
       this.#isUp = true;
     });
@@ -263,9 +263,9 @@ export class HostNetwork {
       // A saved address is missing from the bridge if it was withheld because of a conflict.
       const isAssigned =
         existing !== undefined &&
-        cidrListIncludesCidr(this.#bridge.require().bridge.addresses, address);
+        cidrListIncludesCidr(this.#bridge.requireLink().bridge.addresses, address);
       const wider = automatic ? this.routes.widerRouteConflict(address) : null;
-      const problem = isAssigned ? null : (this.routes.addressCheck()(address) ?? wider);
+      const problem = isAssigned ? null : (this.routes.createConflictChecker()(address) ?? wider);
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
       await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
@@ -283,8 +283,8 @@ export class HostNetwork {
   }
 
   /** Exempts traffic to the given ranges (`a.b.c.d-e.f.g.h`) from masquerading. Idempotent. */
-  keepSourcesTo(ranges: readonly string[]): Promise<void> {
-    return this.#queue.run(() => this.#firewall.keepSourcesTo(ranges));
+  setUnmasqueradedRanges(ranges: readonly string[]): Promise<void> {
+    return this.#queue.run(() => this.#firewall.setUnmasqueradedRanges(ranges));
   }
 
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
@@ -293,8 +293,8 @@ export class HostNetwork {
   }
 
   /** Redirects DNS queries to the port that the DNS server listens on. Idempotent. */
-  setNameServer(server: DnsRedirect): Promise<void> {
-    return this.#queue.run(() => this.#firewall.setNameServer(server));
+  setDnsRedirect(server: DnsRedirect): Promise<void> {
+    return this.#queue.run(() => this.#firewall.setDnsRedirect(server));
   }
 
   /**
@@ -310,13 +310,13 @@ export class HostNetwork {
   }
 
   attachments(): Promise<AttachedWorkload[]> {
-    return this.#queue.run(() => this.#attachments.list());
+    return this.#queue.run(() => this.#workloadScanner.list());
   }
 
   /** Returns the bridge's MAC address, MTU, and IPv4 and IPv6 addresses. */
   bridgeState(): Promise<{ readonly mac: Mac; readonly mtu: number; readonly cidrs: string[] }> {
     return this.#queue.run(async () => {
-      const { bridge } = this.#bridge.require();
+      const { bridge } = this.#bridge.requireLink();
       const cidrs = bridge.addresses.map(formatCidr);
       return { mac: parseMac(bridge.mac), mtu: bridge.mtu, cidrs };
     });
@@ -351,14 +351,14 @@ export class HostNetwork {
     if (this.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkHairpin(links);
     this.#bridge.checkPortsAreUp(links);
-    const bridge = links.find(wanted) ?? this.#bridge.require().bridge;
-    if (this.#externalPorts.repair(bridge, links)) {
+    const bridge = links.find(wanted) ?? this.#bridge.requireLink().bridge;
+    if (this.#externalPortRestorer.repair(bridge, links)) {
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
     }
     this.#checkIpv6Mtu(bridge);
     counters.addressRepairs += this.#exposures.repairAddresses(bridge, () =>
-      this.routes.addressCheck(),
+      this.routes.createConflictChecker(),
     );
     if (await this.#firewall.repair(links)) counters.ruleRepairs += 1;
     this.routes.syncReplyRoutes();
@@ -366,10 +366,13 @@ export class HostNetwork {
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     ip.change(netns.host, this.#snooping.planRepairs(bridge, links, nowMs));
-    ip.change(netns.host, this.#aliases.planRepairs(bridge.name, links));
+    ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.reconcile(linkNames(links), guarded);
-    health.set('kernel table overflow', this.#fullTables.check(netns.readTableUsage(netns.host)));
+    health.set(
+      'kernel table overflow',
+      this.#kernelTableMonitor.check(netns.readTableUsage(netns.host)),
+    );
     return totalRepairs(counters) > before;
   }
 
@@ -451,7 +454,7 @@ export class HostNetwork {
     return this.#queue.run(async () => {
       this.#isUp = false;
       this.routes.stop();
-      await this.filter.stop();
+      await this.nftTables.stop();
       this.#exposures.forget();
       const leftovers = listRemovableHostResources(this.#options.bridge, this.#deps);
       const problems = await removeLeftoverResources(leftovers);
@@ -467,7 +470,7 @@ export class HostNetwork {
 function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): BridgeSnapshot {
   const others = links.filter((link) => link.master === name && !isWeaveBridgePort(link.name));
   const externalPorts = others.map((link) => link.name);
-  return { mtu, mac, externalPorts, hasNetworks: !others.every(isVmBridgePort) };
+  return { mtu, mac, externalPorts, hasPhysicalNetworks: !others.every(isVmBridgePort) };
 }
 
 const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>

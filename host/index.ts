@@ -44,7 +44,7 @@ export interface HostConfig extends HostNetworkSettings {
   readonly expectNpc: boolean;
   readonly ipam: { readonly ipv6Range: Cidr | null } | null;
   readonly dns: { readonly listen: { readonly port: number } } | null;
-  readonly kubernetes: { readonly isSecond: boolean } | null;
+  readonly kubernetes: { readonly isSecondNetwork: boolean } | null;
 }
 
 export interface HostFeatureDeps {
@@ -55,12 +55,12 @@ export interface HostFeatureDeps {
    * Chooses the local peer name. `bridgeMac` is the existing bridge's MAC address, or null if there
    * is no bridge yet.
    */
-  readonly chooseName: (bridgeMac: Mac | null) => PeerName;
+  readonly choosePeerName: (bridgeMac: Mac | null) => PeerName;
 }
 
 export interface HostFeature extends RouterFeature {
   /** The peer name, which is also the MAC address of a newly created bridge. */
-  readonly name: PeerName;
+  readonly peerName: PeerName;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   /** Returns whether the bridge exists in the network namespace of this process. */
@@ -70,7 +70,7 @@ export interface HostFeature extends RouterFeature {
    * @param onChecked Called after each check. If IGMP snooping is unreliable on this host, the
    *   argument is a message that explains why. Otherwise the argument is null.
    */
-  watch(onChecked: (floodMulticastReason: MulticastFloodReason | null) => void): void;
+  startPeriodicChecks(onChecked: (floodMulticastReason: MulticastFloodReason | null) => void): void;
 }
 
 /**
@@ -81,10 +81,10 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
   const { env, engines } = deps;
   const ipv6Range = config.ipam?.ipv6Range ?? null;
   const hostDeps = createHostDeps({ procPath, engines, ipv6Range, bridge, mtu }, env);
-  const name = deps.chooseName(readBridgeMac(bridge, hostDeps));
-  const host = new HostNetwork(networkOptions(config, name, deps.store), hostDeps);
+  const peerName = deps.choosePeerName(readBridgeMac(bridge, hostDeps));
+  const host = new HostNetwork(networkOptions(config, peerName, deps.store), hostDeps);
   return {
-    name,
+    peerName,
     host,
     hostDeps,
     routes: createFirewallProbeRoutes(host),
@@ -94,14 +94,14 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     }),
     registerMetrics: registerHostMetrics,
     hasBridge: () => readBridgeMac(bridge, hostDeps) !== null,
-    watch: (onChecked) => {
+    startPeriodicChecks: (onChecked) => {
       env.scheduler.every(5000, 'host network reconciliation', async () => {
         await host.reconcile();
         onChecked(host.floodMulticastReason);
       });
       env.scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
     },
-    stop: () => host.filter.stop(),
+    stop: () => host.nftTables.stop(),
   };
 }
 
@@ -123,12 +123,12 @@ function networkOptions(
     portSecurity: {
       checksPods: config.portSecurity,
       expectNpc,
-      allowsRouters: config.allowsIpv6Routers,
+      allowsIpv6Routers: config.allowsIpv6Routers,
     },
     // Pass bridged packets through netfilter if network policies are enabled, or if Weave Net is
     // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
     // replies between pods on the same node.
-    filtersBridge: expectNpc || config.kubernetes?.isSecond === false,
+    needsBridgeNetfilter: expectNpc || config.kubernetes?.isSecondNetwork === false,
     isKubernetesNode: config.kubernetes !== null,
     trustedSubnets: config.trustedSubnets,
     exposureStore: {

@@ -5,15 +5,16 @@
 import { RequestError } from '../core/errors.js';
 
 export class JobQueue {
-  readonly #limit: number;
+  readonly #maxJobs: number;
   #tail: Promise<unknown> = Promise.resolve();
   /**
-   * The number of jobs that are queued or running. New jobs are rejected once it reaches `#limit`.
+   * The number of jobs that are queued or running. New jobs are rejected once it reaches
+   * `#maxJobs`.
    */
-  #waiting = 0;
+  #jobCount = 0;
 
   constructor(limit: number) {
-    this.#limit = limit;
+    this.#maxJobs = limit;
   }
 
   /**
@@ -21,13 +22,13 @@ export class JobQueue {
    * @throws {RequestError} `host-busy` (503) if too many jobs are pending.
    */
   run<T>(job: () => Promise<T>): Promise<T> {
-    if (this.#waiting >= this.#limit) {
+    if (this.#jobCount >= this.#maxJobs) {
       const text = 'too many pending changes to the host network; try again';
       return Promise.reject(new RequestError('host-busy', text, 503));
     }
-    this.#waiting += 1;
+    this.#jobCount += 1;
     const result = this.#tail.then(job).finally(() => {
-      this.#waiting -= 1;
+      this.#jobCount -= 1;
     });
     // A failed job rejects only its own caller, and does not stop the queue.
     this.#tail = result.catch(() => {}).then(() => new Promise(setImmediate));

@@ -177,7 +177,7 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
         const found = all.find(({ name }) => name === bridge);
         // Remove the nftables rules inside workloads first, because the workloads cannot be found
         // once their bridge ports are deleted.
-        const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
+        const workloads = { requireLink: () => ({ bridge: found as LinkState, links: all }) };
         if (found !== undefined) await new AttachedWorkloadScanner(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
         for (const end of ends) if (end.status === 'rejected') throw end.reason;

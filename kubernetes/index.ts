@@ -48,14 +48,14 @@ export async function watchCluster(
   otherKinds: readonly WatchedResource[],
   { env, processEnv, kubernetes }: ClusterWatchDeps,
 ): Promise<ClusterWatch | null> {
-  const kinds = [...(kubernetes?.kinds ?? []), ...otherKinds];
+  const kinds = [...(kubernetes?.watchedResources ?? []), ...otherKinds];
   if (kinds.length === 0) return null;
   const { ResourceWatcher } = await import('./client/resource-watcher.js');
   const { KubernetesClient } = await import('./client/client.js');
   const client = kubernetes?.client ?? new KubernetesClient(processEnv);
   const watcher = new ResourceWatcher(client, kinds, env);
   watcher.start();
-  return { client, isSynced: () => watcher.synced, stop: () => watcher.stop() };
+  return { client, isSynced: () => watcher.isSynced, stop: () => watcher.stop() };
 }
 
 /**

@@ -47,7 +47,7 @@ export interface KubernetesConfig {
    * Whether Weave Net runs as a secondary pod network. If so, only pods that request it are
    * attached.
    */
-  readonly isSecond: boolean;
+  readonly isSecondNetwork: boolean;
 }
 
 /**
@@ -81,7 +81,8 @@ export const MANIFEST_ENV_VARIABLES_BY_OPTION = {
  * Source: RFC 2544.
  */
 const SECOND_RANGE = '198.18.0.0/16';
-const isSecond = (env: Environment): boolean => /^(1|true)$/i.test(env['SECOND_NETWORK'] ?? '');
+const isSecondNetwork = (env: Environment): boolean =>
+  /^(1|true)$/i.test(env['SECOND_NETWORK'] ?? '');
 
 /**
  * The router options that `--kubernetes` sets implicitly. DNS and Docker support are disabled
@@ -123,14 +124,15 @@ export function mergeManifestSettings(
   const extra = parseArguments(words(env['EXTRA_ARGS']));
   const variables = Object.entries(MANIFEST_ENV_VARIABLES_BY_OPTION).map(
     ([option, [field, defaultValue]]): OptionValueWithSource => {
-      const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : defaultValue;
+      const fallback =
+        option === 'ipalloc-range' && isSecondNetwork(env) ? SECOND_RANGE : defaultValue;
       return { option, value: env[field] || fallback, field };
     },
   );
   const root = variables.find(({ option }) => option === 'host-root')?.value;
   const fixed = {
     ...IMPLIED_OPTIONS,
-    ...(isSecond(env) ? SECONDARY_NETWORK_OPTIONS : {}),
+    ...(isSecondNetwork(env) ? SECONDARY_NETWORK_OPTIONS : {}),
     'proc-path': `${root}/proc`,
   };
   const settings = Object.entries(fixed).map(([option, value]): OptionValueWithSource => {
@@ -192,6 +194,6 @@ export function buildKubernetesConfig(
     ),
     passwordSecret: secret === '' ? null : { namespace, name, key },
     connectsToNodes: env['KUBE_PEERS'] === undefined,
-    isSecond: isSecond(env),
+    isSecondNetwork: isSecondNetwork(env),
   };
 }

@@ -22,17 +22,17 @@ export interface DroppedPacketReaderDeps {
 }
 
 export class DroppedPacketReader {
-  readonly #group: number;
+  readonly #nflogGroup: number;
   readonly #copyBytes: number;
   readonly #deps: DroppedPacketReaderDeps;
-  #packets: NflogReader | null = null;
+  #nflogReader: NflogReader | null = null;
 
   /**
    * Creates a reader for an NFLOG group. `copyBytes` is the number of bytes to capture from each
    * packet.
    */
   constructor(group: number, copyBytes: number, deps: DroppedPacketReaderDeps) {
-    this.#group = group;
+    this.#nflogGroup = group;
     this.#copyBytes = copyBytes;
     this.#deps = deps;
   }
@@ -42,10 +42,10 @@ export class DroppedPacketReader {
    * the rules.
    */
   poll(): void {
-    this.#packets ??= this.#open();
+    this.#nflogReader ??= this.#open();
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
       try {
-        const packets = this.#packets?.readPackets() ?? null;
+        const packets = this.#nflogReader?.readPackets() ?? null;
         if (packets === null) return;
         if (packets === 'lost') this.#deps.onLost('packets');
         else for (const packet of packets) this.#deps.onPacket(packet);
@@ -56,8 +56,8 @@ export class DroppedPacketReader {
   }
 
   close(): void {
-    this.#packets?.close();
-    this.#packets = null;
+    this.#nflogReader?.close();
+    this.#nflogReader = null;
     this.#deps.env.health.set('drop log', null);
   }
 
@@ -70,7 +70,7 @@ export class DroppedPacketReader {
     let packets: NflogReader | null = null;
     let problem: Problem | null = null;
     try {
-      packets = new NflogReader(this.#group, this.#copyBytes);
+      packets = new NflogReader(this.#nflogGroup, this.#copyBytes);
     } catch (error) {
       problem = createWarning(
         'drop-log-failed',

@@ -24,7 +24,7 @@ export interface PacketFlow {
    * Whether the packet could open a connection. For TCP, this means SYN without ACK; for other
    * protocols it is always true.
    */
-  readonly opens: boolean;
+  readonly opensConnection: boolean;
 }
 
 const PROTOCOLS: ReadonlyMap<number, FlowProtocol> = new Map([
@@ -103,7 +103,7 @@ function flow(number: number, source: Ip, destination: Ip, transport: Uint8Array
     destination,
     sourcePort: isWhole ? view.getUint16(0) : 0,
     destinationPort: isWhole ? view.getUint16(2) : 0,
-    opens: protocol !== 'TCP' || (flags & 0x12) === 0x02,
+    opensConnection: protocol !== 'TCP' || (flags & 0x12) === 0x02,
   };
 }
 

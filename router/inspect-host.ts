@@ -23,7 +23,7 @@ export async function inspectHost(context: RouterInstanceContext): Promise<HostF
     env,
     store,
     engines,
-    chooseName: (bridgeMac) => chooseName(context, bridgeMac),
+    choosePeerName: (bridgeMac) => chooseName(context, bridgeMac),
   });
   if (ipam !== null) await checkRangeOverlap(ipam, found.host);
   return found;

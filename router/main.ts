@@ -99,7 +99,7 @@ async function run(first: LoadedConfig): Promise<void> {
     exitReason.recordStarting();
     const env = { clock: systemClock, random: systemRandom, log, health };
     node = await prepareKubernetes(first.config, { env, processEnv: originalArgsAndEnv.env });
-    const read = node === null ? first : readWith(node.variables);
+    const read = node === null ? first : readWith(node.environmentVariables);
     const loaded = ensureNetworkPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);
     // Import the router lazily, so that --help and --check-config stay fast.

@@ -145,7 +145,7 @@ export class RouterInstance {
     takeOver: RouterTakeOver,
   ): Promise<HostNetworkingComponents> {
     const { config, env, store } = this.context;
-    const { name: localPeer, host, hostDeps } = hostFeature;
+    const { peerName: localPeer, host, hostDeps } = hostFeature;
     const rules = createRuleEnforcement(config, { env, store, host, hostDeps });
     this.#addFeature('rule enforcement', rules);
     const preload = async (): Promise<void> => {
@@ -179,7 +179,7 @@ export class RouterInstance {
     const { config, env, store, shutdown } = this.context;
     const { onIdentityChange, kubernetes } = this.#deps;
     const { hostFeature, rules, dataPlane } = parts;
-    const { name, host, hostDeps } = hostFeature;
+    const { peerName: name, host, hostDeps } = hostFeature;
     const shared = { env, store, shutdown, name, host, hostDeps };
 
     setEd25519Backend(await loadEd25519Backend());
@@ -249,8 +249,13 @@ export class RouterInstance {
 
     const nickname = (): string => mesh.topology.self.nickname;
     const identities = names && { names, workloads: workloads.workloads.registry, vms, nickname };
-    const { isGatewayFor, listOffers, listRouted } = lanGateway;
-    const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
+    const { isGatewayFor, listOffers, listRoutedNetworks } = lanGateway;
+    const networks = {
+      isGatewayFor,
+      listOffers,
+      listRoutedNetworks,
+      allocationRange: config.ipam?.universe ?? null,
+    };
     const allow = startAllowRulesFeature({
       ...shared,
       ...networks,
@@ -274,7 +279,7 @@ export class RouterInstance {
     await connectionService.start();
     await connectionService.connect();
     this.#deps.checkIdentity();
-    await workloads.serving;
+    await workloads.dnsListening;
     if (hasOldRules) await hostFeature.host.setUpRules();
     connectionService.watchNetworkChanges();
   }
@@ -286,26 +291,30 @@ export class RouterInstance {
     const { config, env, store, version } = this.context;
     const { processEnv, kubernetes } = this.#deps;
     const { hostFeature, dataPlane, peers, rttExchange, workloads } = parts;
-    const { attachments, ipam, probes } = workloads;
+    const { attachments, ipam, arpProber } = workloads;
     const { host, hostDeps } = hostFeature;
     const shared = { env, store, version, processEnv, host, hostDeps };
 
     const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
       reporting.findEndpoint(name);
     const policies = await createNetworkPolicyFeature(config, { ...shared, findEndpoint });
-    const cluster = await watchCluster(policies?.kinds ?? [], { ...shared, kubernetes });
+    const cluster = await watchCluster(policies?.watchedResources ?? [], { ...shared, kubernetes });
     this.#addFeature('cluster watch', cluster);
     if (cluster !== null) await this.#addFeature('network policies', policies)?.start(cluster);
 
-    const families = () => kubernetes?.podFamilies ?? FAMILIES;
-    const cni = createCniFeature(config, { ...shared, ...workloads, families, kubernetes });
+    const podIpFamilies = () => kubernetes?.podFamilies ?? FAMILIES;
+    const cni = createCniFeature(config, { ...shared, ...workloads, podIpFamilies, kubernetes });
     this.#addFeature('CNI service', cni);
-    const opened = pluginSocket?.socket ?? null;
-    const docker = await createDockerFeature(config, { ...shared, ...workloads, opened });
+    const openedPluginSocket = pluginSocket?.socket ?? null;
+    const docker = await createDockerFeature(config, {
+      ...shared,
+      ...workloads,
+      openedPluginSocket,
+    });
     this.#addFeature('Docker', docker);
     this.#addFeature('pod network report', kubernetes?.podNetwork(cni) ?? null);
     dataPlane.startFlowSampling();
-    workloads.watch(peers.routerInfo);
+    workloads.startWatching(peers.routerInfo);
 
     const api = createRouterHttpApi(this.context);
     const features = this.#features;
@@ -332,7 +341,7 @@ export class RouterInstance {
     const { sleeve } = dataPlane;
     const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
     const assertAdmin = (): void => parts.membership?.service.assertAdmin();
-    const peerDeps = { sleeve, arpProber: probes, ipam, localMacs, assertAdmin };
+    const peerDeps = { sleeve, arpProber, ipam, localMacs, assertAdmin };
     const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#addFeature('peer commands', peerApi);
     this.#addFeature('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
@@ -343,7 +352,7 @@ export class RouterInstance {
     const { hostFeature, dataPlane, peers, multicast, workloads, cni, api } = parts;
     await cni.start({
       expose: (addresses, options) => workloads.attachments.expose(addresses, options),
-      ready: () => this.#isReady,
+      isReady: () => this.#isReady,
     });
     const lifecycle = createLifecycleRoutes({
       reset: () => this.#reset(parts),
@@ -359,7 +368,7 @@ export class RouterInstance {
 
     peers.connectionService.saveNameAndTargets();
     dataPlane.savePassedSelfTests();
-    hostFeature.watch((floodMulticastReason) =>
+    hostFeature.startPeriodicChecks((floodMulticastReason) =>
       multicast.setReceiveAllGroups('workloads', floodMulticastReason),
     );
     peers.connectionService.startHostChecks();
@@ -384,7 +393,7 @@ export class RouterInstance {
       { socketPath: processEnv['NOTIFY_SOCKET'], watchdogMicros: processEnv['WATCHDOG_USEC'] },
       { log: env.log, dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs() },
     );
-    service.notifyReady(`peer ${formatPeerName(hostFeature.name)}`);
+    service.notifyReady(`peer ${formatPeerName(hostFeature.peerName)}`);
     shutdown.add('service manager', () => service.notifyStopping());
     return service;
   }
@@ -402,7 +411,10 @@ export class RouterInstance {
       reporter: reporting.reporter,
     };
     const { env } = this.context;
-    this.#addFeature('node setup', kubernetes.start(router, { env, cni, name: hostFeature.name }));
+    this.#addFeature(
+      'node setup',
+      kubernetes.start(router, { env, cni, name: hostFeature.peerName }),
+    );
   }
 
   /** Implements `weave stop`: asks the process to shut down. */

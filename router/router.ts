@@ -213,7 +213,7 @@ export class Router {
     await this.#instance.stop();
     const { config, store, env } = this.#context;
     const { dbPrefix } = config;
-    const { name: previousName = null, host = null } = this.#instance.host ?? {};
+    const { peerName: previousName = null, host = null } = this.#instance.host ?? {};
     if (change.type === 'name-lost' || (change.type === 'joined' && change.isRenamed)) {
       for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
     }

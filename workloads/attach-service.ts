@@ -74,11 +74,11 @@ export interface AttachServiceDeps {
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly connector: WorkloadConnector;
-  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly interfaceManager: WorkloadInterfaceManager;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   readonly store: StoredState<StoredHostOverlayAddresses>;
-  readonly probes: ArpAddressProber;
+  readonly arpProber: ArpAddressProber;
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /** The VM service, or null if IPAM is disabled. */
@@ -90,7 +90,7 @@ export interface AttachServiceDeps {
 export class AttachService implements AttachOperations {
   readonly #config: AttachServiceConfig;
   readonly #deps: AttachServiceDeps;
-  readonly #addressing: AddressAssigner;
+  readonly #addressAssigner: AddressAssigner;
   readonly reconciler: WorkloadReconciler;
   /**
    * Lists the attachments. Concurrent calls share a single scan of the host's interfaces, because
@@ -103,11 +103,11 @@ export class AttachService implements AttachOperations {
     const { ipv6Mapping } = hostDeps;
     this.#config = config;
     this.#deps = deps;
-    this.#addressing = new AddressAssigner({ ...deps, ipv6Mapping });
+    this.#addressAssigner = new AddressAssigner({ ...deps, ipv6Mapping });
     this.reconciler = new WorkloadReconciler({
       ...deps,
       ipv6Mapping,
-      range: config.ipam?.universe ?? null,
+      allocationRange: config.ipam?.universe ?? null,
       resolverForGateway: (gateway) => names?.server.resolverForGateway(gateway) ?? null,
       setResolver: (name, resolver) => this.#setResolver(name, resolver),
     });
@@ -120,7 +120,7 @@ export class AttachService implements AttachOperations {
   ): Promise<readonly string[]> {
     const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
     for (const name of options.names ?? []) dns?.assertNotReserved(name);
-    const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
+    const { id, cidrs } = await this.#addressAssigner.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
     // An address that the allocator chose is never shared.
     const exact = parseAddressArguments(addresses).flatMap((argument) =>
@@ -136,7 +136,11 @@ export class AttachService implements AttachOperations {
         addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
       cidrsWithoutDns: names === null ? cidrs : [],
     });
-    await dns?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), names ?? []);
+    await dns?.handleWorkloadAttached(
+      id,
+      hostDeps.ipv6Mapping.withDerivedStrings(cidrs),
+      names ?? [],
+    );
     // Flush before returning, so that the attachment survives a router crash.
     await workloadStore.flush();
     return cidrs;
@@ -148,16 +152,20 @@ export class AttachService implements AttachOperations {
     addresses: readonly string[],
     spec: AttachSpec,
   ): Promise<readonly string[]> {
-    const { id, cidrs } = await this.#addressing.attach(container, addresses, spec);
+    const { id, cidrs } = await this.#addressAssigner.attach(container, addresses, spec);
     const { names, hostDeps } = this.#deps;
-    await names?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), spec.names);
+    await names?.handleWorkloadAttached(
+      id,
+      hostDeps.ipv6Mapping.withDerivedStrings(cidrs),
+      spec.names,
+    );
     const { engineSockets } = this.#config;
     const restoreDeps = { engineSockets, log: this.#deps.env.log };
     if (spec.hosts !== null)
       await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
     // Mark the interface as ready last, because a container that was created through the Docker API
     // proxy starts its command as soon as it sees the flag.
-    await this.#deps.weaveAttach.markReady(container);
+    await this.#deps.interfaceManager.markReady(container);
     return cidrs;
   }
 
@@ -213,11 +221,11 @@ export class AttachService implements AttachOperations {
   }
 
   async #detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
-    const { id, cidrs, isLast } = await this.#addressing.detach(target, addresses);
+    const { id, cidrs, isLast } = await this.#addressAssigner.detach(target, addresses);
     const { workloads, workloadStore, names } = this.#deps;
     if (isLast && workloads.registry.usesHostGateway(id)) this.#setResolver(id, null);
     workloads.detach(id, cidrs, isLast);
-    names?.workloadDetached(id, cidrs);
+    names?.handleWorkloadDetached(id, cidrs);
     await this.reconciler.check();
     await workloadStore.flush();
     return cidrs;
@@ -277,8 +285,8 @@ export class AttachService implements AttachOperations {
     addresses: readonly string[],
     options: ExposeOptions & CancellableCallOptions,
   ): Promise<readonly string[]> {
-    const exposed = await this.#addressing.expose(addresses, options);
-    await this.#deps.names?.exposureChanged([]);
+    const exposed = await this.#addressAssigner.expose(addresses, options);
+    await this.#deps.names?.handleExposureChanged([]);
     await this.reconciler.check();
     await this.#deps.store.flush();
     return exposed;
@@ -307,10 +315,10 @@ export class AttachService implements AttachOperations {
   }
 
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
-    const hidden = await this.#addressing.hide(addresses);
+    const hidden = await this.#addressAssigner.hide(addresses);
     // An address that is still exposed with another prefix length keeps its DNS names.
     const kept = new Set(this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
-    await this.#deps.names?.exposureChanged(
+    await this.#deps.names?.handleExposureChanged(
       hidden.filter((cidr) => !kept.has(parseCidr(cidr).address)),
     );
     const problem = await this.reconciler.check();

@@ -107,14 +107,14 @@ interface WorkloadParts {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   readonly connector: WorkloadConnector;
-  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly interfaceManager: WorkloadInterfaceManager;
   readonly attachments: AttachService;
-  readonly probes: ArpAddressProber;
+  readonly arpProber: ArpAddressProber;
   readonly ipam: AddressService | null;
   readonly vms: VmService | null;
   readonly names: NameService | null;
   /** Resolves when the DNS server is listening. The caller must await it. */
-  readonly serving: Promise<void>;
+  readonly dnsListening: Promise<void>;
 }
 
 /**
@@ -122,7 +122,7 @@ interface WorkloadParts {
  * because they start after `startWorkloads` has run.
  */
 interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
-  readonly rules: { admit(id: string): Promise<void> };
+  readonly rules: { admitWorkload(id: string): Promise<void> };
 }
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
@@ -130,7 +130,7 @@ export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
    * Starts the periodic tasks: checking the workloads' gateways, detecting bridge loops, answering
    * oversized packets from VMs, and updating the IPAM and DNS warnings.
    */
-  watch(loops: BridgeLoopListener): void;
+  startWatching(loops: BridgeLoopListener): void;
   /**
    * Starts assigning an overlay address to this host, and starts reattaching containers when they
    * restart.
@@ -186,7 +186,7 @@ export async function startWorkloads(
 ): Promise<WorkloadsFeature> {
   const { env, host, shutdown } = deps;
   const parts = await startParts(config, deps);
-  const { workloads, attachments, ipam, names, vms, probes } = parts;
+  const { workloads, attachments, ipam, names, vms, arpProber } = parts;
   const hostAddress = createHostAddress(config, deps, parts);
   const listLostSettings = trackLostSettings(workloads.registry);
   let dhcp: DhcpService | null = null;
@@ -203,7 +203,7 @@ export async function startWorkloads(
     routes: [
       ...createWorkloadApiRoutes(parts),
       createVmCheckRoute(async () =>
-        vms === null ? [] : checkVmPorts(config.bridge, { ...deps, vms, dhcp, probes }),
+        vms === null ? [] : checkVmPorts(config.bridge, { ...deps, vms, dhcp, arpProber }),
       ),
     ],
     registerMetrics: (registry, fromReport) => {
@@ -216,14 +216,14 @@ export async function startWorkloads(
         ...refreshStatus(),
         dhcp: dhcp?.state ?? null,
         vmProblems:
-          vms === null ? [] : findVmPortProblems(config.bridge, { ...deps, vms, dhcp, probes }),
+          vms === null ? [] : findVmPortProblems(config.bridge, { ...deps, vms, dhcp, arpProber }),
         externalPorts: host.portSecurity.bridge.externalPorts,
         hosts: names?.hosts ?? [],
         ownAddress: describeHostAddress(host.exposures(), hostAddress),
       }),
-    watch: (loops) => {
+    startWatching: (loops) => {
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
-      watchForBridgeLoops(config.bridge, { env, host, facts: loops });
+      watchForBridgeLoops(config.bridge, { env, host, listener: loops });
       shutdown.add('path MTU discovery for VMs', answerOversizedPackets(deps));
       // Update the warnings periodically, so that they are logged even if no client requests a
       // status report.
@@ -233,7 +233,9 @@ export async function startWorkloads(
       await attachments.removeOutdatedExposures(previousRange);
       hostAddress?.start();
       shutdown.add('host address assignment', () => hostAddress?.stop());
-      workloads.use({ attach: (id, cidrs, spec) => attachments.reattach(id, cidrs, spec) });
+      workloads.setActionHandlers({
+        attach: (id, cidrs, spec) => attachments.reattach(id, cidrs, spec),
+      });
     },
     finishStart: (features) => {
       dhcp = startDhcp(config, deps, parts, features);
@@ -254,7 +256,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   const { env, name: localPeer, host, hostDeps, peering, sections, shutdown } = deps;
   const { dbPrefix, bridge } = config;
   const connector = new WorkloadConnector(bridge, { ...hostDeps, portSecurity: host.portSecurity });
-  const weaveAttach = new WorkloadInterfaceManager(connector, hostDeps);
+  const interfaceManager = new WorkloadInterfaceManager(connector, hostDeps);
   const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
   shutdown.add('workload store', () => workloadStore.close());
   const namespaceExists = (target: string): boolean => targetNetnsExists(target, hostDeps.netns);
@@ -262,35 +264,42 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
     env,
     workloadStore,
     host,
-    weaveAttach,
+    interfaceManager,
     namespaceExists,
   });
-  const probes = new ArpAddressProber(bridge, { env, host });
-  shutdown.add('address probes', () => probes.close());
+  const arpProber = new ArpAddressProber(bridge, { env, host });
+  shutdown.add('address probes', () => arpProber.close());
 
-  const targetCount = (): number => peering.targetCount();
-  const shared = { ...deps, mesh: peering.mesh, targetCount, workloadStore, workloads, probes };
+  const dialTargetCount = (): number => peering.targetCount();
+  const shared = {
+    ...deps,
+    mesh: peering.mesh,
+    dialTargetCount,
+    workloadStore,
+    workloads,
+    arpProber,
+  };
   const ipam = await startAddresses(config, shared);
   if (ipam === null) await workloads.begin();
   const names = await startNames(config, shared);
   const vms =
     ipam &&
     new VmService(
-      { bridge, range: ipam.universe, subnet: ipam.defaultSubnet },
+      { bridge, allocationRange: ipam.universe, subnet: ipam.defaultSubnet },
       { ...shared, ipam: ipam.client, names: names?.vms ?? null },
     );
-  const serving = names?.server.start() ?? Promise.resolve();
+  const dnsListening = names?.server.start() ?? Promise.resolve();
   // The caller awaits this promise only later. Attach an empty handler now, so that Node.js does
   // not report an early failure as an unhandled rejection.
-  serving.catch(() => {});
+  dnsListening.catch(() => {});
   // Start the workload registry last, so that the services above have subscribed before it emits
   // any events.
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 
-  const services = { connector, weaveAttach, ipam, vms, names };
+  const services = { connector, interfaceManager, ipam, vms, names };
   const attachments = new AttachService(config, { ...shared, ...services });
-  return { ...services, workloads, workloadStore, attachments, probes, serving };
+  return { ...services, workloads, workloadStore, attachments, arpProber, dnsListening };
 }
 
 /** Starts the allocator. Returns null if it is disabled. */
@@ -320,9 +329,9 @@ async function startNames(
       localPeer: deps.name,
       bridge,
       dockerBridges,
-      range: ipam?.universe ?? null,
+      allocationRange: ipam?.universe ?? null,
       engineSockets,
-      namesHost: exposesItself,
+      registersHostName: exposesItself,
       hostsRoot: findEtcHostsRoot(hostRoot),
       // systemd-resolved knows only the interfaces in the host's own network namespace.
       systemResolver: isInHostNetns() ? systemdResolved : null,
@@ -351,13 +360,13 @@ function createHostAddress(
     mesh: () => {
       const { targets, peers, connections } = peering.runner.status();
       return {
-        targets: targets.length + peering.hostnameResolver.texts.length,
-        hosts: peers.length,
+        dialTargetCount: targets.length + peering.hostnameResolver.texts.length,
+        hostCount: peers.length,
         hasLegacyPeers: connections.some(({ isLegacy }) => isLegacy),
       };
     },
     expose: (addresses, call) => attachments.expose(addresses, call),
-    correspondents: listActiveRemoteAddresses,
+    activeRemoteAddresses: listActiveRemoteAddresses,
     disable: () => store.update({ exposures: [] }),
   });
 }
@@ -371,14 +380,14 @@ function startDhcp(
 ): DhcpService | null {
   if (ipam === null || vms === null || !answersDhcp) return null;
   const dhcp = new DhcpService(
-    { bridge, range: ipam.universe },
+    { bridge, allocationRange: ipam.universe },
     {
       ...deps,
       vms,
       mesh: deps.peering.runner,
       ipam: ipam.client,
-      configurationOf: (cidr) => attachments.reconciler.configurationOf(cidr),
-      protect: (id) => rules.admit(id),
+      leaseSettingsFor: (cidr) => attachments.reconciler.leaseSettingsFor(cidr),
+      applyAllowRules: (id) => rules.admitWorkload(id),
     },
   );
   deps.shutdown.add('DHCP', () => dhcp.close());
@@ -387,7 +396,7 @@ function startDhcp(
 
 function startRenumbering(
   { env, host, hostDeps: { engines, ipv6Mapping } }: WorkloadsDeps,
-  { ipam, names, workloads: { registry }, attachments: control }: WorkloadParts,
+  { ipam, names, workloads: { registry }, attachments: attachOperations }: WorkloadParts,
   { docker, cni }: LaterFeatures,
 ): void {
   if (ipam === null) return;
@@ -399,9 +408,9 @@ function startRenumbering(
     ipam: ipam.client,
     names,
     registry,
-    control,
+    attachOperations,
     docker,
     cni,
   };
-  void ipam.renumberWith(new WorkloadRenumberer(deps));
+  void ipam.setRenumberer(new WorkloadRenumberer(deps));
 }

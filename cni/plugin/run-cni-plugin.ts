@@ -29,22 +29,26 @@ const RETRY_INTERVAL_MS = 500;
 
 export interface CniPluginDeps {
   readonly env: Readonly<Record<string, string | undefined>>;
-  readonly stdin: () => Promise<string>;
+  readonly readStdin: () => Promise<string>;
   /**
    * Sends a request to the router. Returns null if the router is not running.
    * @throws {CniError} If the request fails.
    */
-  readonly ask: (request: CniRequest) => Promise<CniReply | null>;
+  readonly sendToRouter: (request: CniRequest) => Promise<CniReply | null>;
   /**
    * Saves a DEL request to disk, so that the router can process it when it is running again. `key`
    * is the ID of the CNI attachment to delete.
    */
-  readonly spool: (key: string, request: CniRequest) => Promise<void>;
+  readonly spoolRequest: (key: string, request: CniRequest) => Promise<void>;
   /**
    * Runs another plugin from CNI_PATH and returns its output.
    * @throws {CniError} If that plugin fails.
    */
-  readonly delegate: (type: string, command: CniCommand, stdin: string) => Promise<string>;
+  readonly runDelegatedPlugin: (
+    type: string,
+    command: CniCommand,
+    stdin: string,
+  ) => Promise<string>;
   /** Returns the time on a monotonic clock. */
   readonly nowMs: () => number;
   readonly sleep: (ms: number) => Promise<void>;
@@ -66,14 +70,16 @@ export async function runCniPlugin(
   let version = DEFAULT_CNI_VERSION;
   try {
     const command = deps.env['CNI_COMMAND'] ?? '';
-    const stdin = await deps.stdin();
+    const stdin = await deps.readStdin();
     const config = parseInput(stdin, command);
     if (typeof config['cniVersion'] === 'string') version = config['cniVersion'];
     if (command === 'VERSION') return print(versions(version));
     const request = makeRequest(plugin, command, config, deps.env);
     const waits = command === 'ADD' && isKubernetesPod(deps.env['CNI_ARGS'] ?? '');
-    const ask = waits ? (sent: CniRequest) => askWithRetries(sent, deps) : deps.ask;
-    return print(await perform(request, stdin, { ...deps, ask }));
+    const sendToRouter = waits
+      ? (sent: CniRequest) => askWithRetries(sent, deps)
+      : deps.sendToRouter;
+    return print(await perform(request, stdin, { ...deps, sendToRouter }));
   } catch (error) {
     const isCniError = error instanceof CniError;
     const code = isCniError ? error.code : CniErrorCode.failed;
@@ -167,11 +173,11 @@ function makeRequest(
  */
 async function askWithRetries(
   request: CniRequest,
-  { ask, nowMs, sleep }: CniPluginDeps,
+  { sendToRouter, nowMs, sleep }: CniPluginDeps,
 ): Promise<CniReply | null> {
   const deadlineMs = nowMs() + CNI_ROUTER_WAIT_MS;
   for (;;) {
-    const reply = await ask(request);
+    const reply = await sendToRouter(request);
     const isTemporary =
       reply === null || ('error' in reply && reply.error.code === CniErrorCode.tryAgainLater);
     if (!isTemporary || nowMs() >= deadlineMs) return reply;
@@ -182,30 +188,33 @@ async function askWithRetries(
 async function perform(
   request: CniRequest,
   stdin: string,
-  { ask, spool, delegate }: CniPluginDeps,
+  { sendToRouter, spoolRequest, runDelegatedPlugin }: CniPluginDeps,
 ): Promise<object | null> {
   const { command, config, containerId, ifName, plugin } = request;
   const type = (config['ipam'] as { readonly type?: unknown } | undefined)?.type;
   const delegatedIpam = plugin === 'weave-net' && isThirdPartyIpam(type) ? type : null;
   if (delegatedIpam === null || command === 'DEL' || command === 'GC') {
-    const reply = await ask(request);
+    const reply = await sendToRouter(request);
     if (reply === null && command === 'DEL') {
-      await spool(formatCniAttachmentId(String(config['name']), containerId, ifName), request);
+      await spoolRequest(
+        formatCniAttachmentId(String(config['name']), containerId, ifName),
+        request,
+      );
     }
     const result = reply === null && command === 'DEL' ? null : unwrap(reply, command);
     // Let the third-party IPAM plugin release the address only after the router has handled the
     // request. A released address may be given to another pod immediately.
-    if (delegatedIpam !== null) await delegate(delegatedIpam, command, stdin);
+    if (delegatedIpam !== null) await runDelegatedPlugin(delegatedIpam, command, stdin);
     return result;
   }
-  const ipamText = await delegate(delegatedIpam, command, stdin);
+  const ipamText = await runDelegatedPlugin(delegatedIpam, command, stdin);
   const ipamResult: unknown = command === 'ADD' ? parseInput(ipamText, command) : undefined;
   try {
-    return unwrap(await ask({ ...request, ipamResult }), command);
+    return unwrap(await sendToRouter({ ...request, ipamResult }), command);
   } catch (error) {
     // If ADD failed, tell the third-party IPAM plugin to release the address that it just
     // allocated. Otherwise the address would leak.
-    if (command === 'ADD') await delegate(delegatedIpam, 'DEL', stdin).catch(() => {});
+    if (command === 'ADD') await runDelegatedPlugin(delegatedIpam, 'DEL', stdin).catch(() => {});
     throw error;
   }
 }

@@ -30,13 +30,13 @@ async function readInput(): Promise<string> {
 
 void runCniPlugin(pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? ''), {
   env,
-  stdin: readInput,
-  ask: (request) => sendCniRequestToRouter(router, request),
-  spool: async (key, request) => {
+  readStdin: readInput,
+  sendToRouter: (request) => sendCniRequestToRouter(router, request),
+  spoolRequest: async (key, request) => {
     const { spoolRequest } = await import('../../api/io/cni-spool.js');
     spoolRequest(spoolDirectory, key, request);
   },
-  delegate: async (type, command, stdin) => {
+  runDelegatedPlugin: async (type, command, stdin) => {
     const { runDelegatedPlugin } = await import('./run-delegated-plugin.js');
     return await runDelegatedPlugin(type, command, stdin, env);
   },

@@ -9,7 +9,8 @@ export function getLegacyRouterWarning(
   containers: readonly DockerContainerConfig[],
 ): Problem | null {
   const router = containers.find(
-    ({ program, restarts }) => program === LEGACY_ROUTER_ENTRY_POINT && restarts,
+    ({ entryPoint, hasRestartPolicy }) =>
+      entryPoint === LEGACY_ROUTER_ENTRY_POINT && hasRestartPolicy,
   );
   if (router === undefined) return null;
   return createWarning(

@@ -28,7 +28,7 @@ export interface ServiceDirectoryDeps {
   readonly records: Pick<RecordPubSub, 'subscribe'>;
   readonly store: Pick<StoredState<{ clusterServices: SavedServices | null }>, 'state' | 'update'>;
   /** The IPAM range. Endpoints and DNS servers outside it are ignored. */
-  readonly range: Cidr;
+  readonly allocationRange: Cidr;
   readonly isTrusted: (peer: PeerName) => boolean;
   readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
@@ -46,7 +46,7 @@ export interface SelectedServices extends Omit<ServiceTable, 'ports'> {
   readonly ports: readonly ServicePort[] | null;
 }
 
-interface Publication {
+interface ServicePublication {
   readonly records: readonly ServiceRecord[];
   /**
    * The Service table assembled from `records`, or null if some records have not arrived yet. The
@@ -58,8 +58,9 @@ interface Publication {
 
 export class ServiceDirectory {
   readonly #deps: ServiceDirectoryDeps;
-  readonly #publications = new Map<PeerName, Publication>();
-  #chosen: { readonly publisher: PeerName; readonly table: SelectedServices } | null = null;
+  readonly #publications = new Map<PeerName, ServicePublication>();
+  #selectedPublication: { readonly publisher: PeerName; readonly table: SelectedServices } | null =
+    null;
   /** When the chosen table's publisher was found to be demoted, or null while it is an admin. */
   #demotedAtMs: number | null = null;
 
@@ -83,7 +84,7 @@ export class ServiceDirectory {
     // Ignore the saved Service settings if the node that published them is no longer trusted, for
     // example because this host has joined a different network.
     if (!deps.isTrusted(publisher)) return;
-    this.#chosen = { publisher, table: { ...summary, isStale: true, ports: null } };
+    this.#selectedPublication = { publisher, table: { ...summary, isStale: true, ports: null } };
   }
 
   /**
@@ -105,34 +106,35 @@ export class ServiceDirectory {
       .sort(
         (a, b) => Number(a.table.isStale) - Number(b.table.isStale) || a.publisher - b.publisher,
       );
-    if (best !== undefined) this.#chosen = best;
-    else if (this.#chosen !== null && hasLeft(this.#chosen.publisher)) this.#chosen = null;
+    if (best !== undefined) this.#selectedPublication = best;
+    else if (this.#selectedPublication !== null && hasLeft(this.#selectedPublication.publisher))
+      this.#selectedPublication = null;
     this.#expireIfDemoted();
     this.#save();
-    return this.#chosen?.table ?? null;
+    return this.#selectedPublication?.table ?? null;
   }
 
   #expireIfDemoted(): void {
     const { isTrusted, nowMs } = this.#deps;
-    if (this.#chosen === null || isTrusted(this.#chosen.publisher)) {
+    if (this.#selectedPublication === null || isTrusted(this.#selectedPublication.publisher)) {
       this.#demotedAtMs = null;
       return;
     }
     this.#demotedAtMs ??= nowMs();
-    if (nowMs() - this.#demotedAtMs >= DEMOTION_GRACE_MS) this.#chosen = null;
+    if (nowMs() - this.#demotedAtMs >= DEMOTION_GRACE_MS) this.#selectedPublication = null;
   }
 
-  #tableOf(publication: Publication): ServiceTable | null {
+  #tableOf(publication: ServicePublication): ServiceTable | null {
     if (publication.table === undefined) {
       const table = assembleServiceTable(publication.records);
-      publication.table = table && restrictToOverlay(table, this.#deps.range);
+      publication.table = table && restrictToOverlay(table, this.#deps.allocationRange);
     }
     return publication.table;
   }
 
   #save(): void {
     const { store } = this.#deps;
-    const chosen = this.#chosen;
+    const chosen = this.#selectedPublication;
     const clusterServices = chosen && {
       ranges: chosen.table.ranges,
       domain: chosen.table.domain,
@@ -148,9 +150,9 @@ export class ServiceDirectory {
    * the `svc` and `pod` subdomains are returned, because other names under the cluster's domain may
    * be served by DNS servers outside the cluster.
    */
-  get dns(): ClusterDns | null {
-    if (this.#chosen === null) return null;
-    const { domain, nameServers } = this.#chosen.table;
+  get clusterDns(): ClusterDns | null {
+    if (this.#selectedPublication === null) return null;
+    const { domain, nameServers } = this.#selectedPublication.table;
     const domains = ['svc', 'pod'].map((label) => canonicalizeDomainName(`${label}.${domain}`));
     return { domains, servers: nameServers };
   }

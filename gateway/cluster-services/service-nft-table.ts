@@ -13,14 +13,14 @@ export const SERVICES_TABLE: NftTableName = { family: 'ip', name: SERVICES_NFT_T
 
 export interface ServiceRulesInput {
   /** The cluster IP ranges that this host uses. Services outside these ranges are ignored. */
-  readonly ranges: readonly Cidr[];
+  readonly serviceRanges: readonly Cidr[];
   /** This host's IPv4 overlay addresses. */
-  readonly overlay: readonly Cidr[];
+  readonly overlayCidrs: readonly Cidr[];
   /**
    * The source networks whose packets to cluster IPs are translated with DNAT. These networks never
    * include an underlay address, so the rules cannot affect traffic between routers.
    */
-  readonly clients: readonly Cidr[];
+  readonly clientNetworks: readonly Cidr[];
   /** The bridges on which a forwarded packet must arrive for DNAT to apply to it. */
   readonly bridges: readonly string[];
   /** The Service ports, or null if they are not known yet. */
@@ -32,11 +32,11 @@ export interface ServiceRulesInput {
  * no client networks.
  */
 export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | null {
-  const { ranges, clients, bridges } = input;
-  if (ranges.length === 0 || clients.length === 0) return null;
+  const { serviceRanges, clientNetworks, bridges } = input;
+  if (serviceRanges.length === 0 || clientNetworks.length === 0) return null;
   const toSet = (networks: readonly Cidr[]): string =>
     `{ ${formatUniqueSubnets(networks).join(', ')} }`;
-  const toService = `ip daddr ${toSet(ranges)} ip saddr ${toSet(clients)}`;
+  const toService = `ip daddr ${toSet(serviceRanges)} ip saddr ${toSet(clientNetworks)}`;
   const services = [...listUsableServices(input)];
   const elements = services.map(
     ([name, { address, protocol, port }]) =>
@@ -81,15 +81,15 @@ export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | nu
  * - An address outside this host's overlay subnets, which would follow the default route.
  */
 function listUsableServices({
-  ranges,
-  overlay,
+  serviceRanges,
+  overlayCidrs,
   ports,
 }: ServiceRulesInput): Map<string, ServicePort> {
   const isUsable = (endpoint: Ip): boolean =>
-    overlay.some((subnet) => cidrContains(subnet, endpoint)) &&
-    overlay.every(({ address }) => address !== endpoint);
+    overlayCidrs.some((subnet) => cidrContains(subnet, endpoint)) &&
+    overlayCidrs.every(({ address }) => address !== endpoint);
   const usable = (ports ?? [])
-    .filter(({ address }) => ranges.some((range) => cidrContains(range, address)))
+    .filter(({ address }) => serviceRanges.some((range) => cidrContains(range, address)))
     .map((port) => ({ ...port, endpoints: port.endpoints.filter(([pod]) => isUsable(pod)) }))
     .filter(({ endpoints }) => endpoints.length > 0);
   return new Map(usable.map((port) => [chainName(port), port]));

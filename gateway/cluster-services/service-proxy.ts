@@ -40,9 +40,9 @@ export class ServiceProxy {
     // Do not load br_netfilter. Loading it would make the host's firewall start filtering the
     // traffic on all of the host's other bridges.
     this.#netfilter = new BridgeNetfilter(bridge, deps, { loadsModule: false });
-    this.#tables = filter.keep({
+    this.#tables = filter.manage({
       tables: [SERVICES_TABLE],
-      gatherMs: 0,
+      debounceMs: 0,
       rules: {
         start: () => this.#table,
         compile: () => this.#table,
@@ -62,7 +62,7 @@ export class ServiceProxy {
    * cluster IPs are rejected.
    */
   async apply(input: ServiceRulesInput, isForwarding: boolean): Promise<void> {
-    const [range] = input.ranges;
+    const [range] = input.serviceRanges;
     if (range === undefined && !this.#tables.isRunning && !this.#hasLeftoverTable()) return;
     if (!isDeepStrictEqual(input, this.#input)) this.#table = compileServiceTable(input);
     this.#input = input;

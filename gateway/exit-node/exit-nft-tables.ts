@@ -70,7 +70,7 @@ const matchPeerLookup = ({ routerUid }: ExitRulesInput): string =>
   `udp dport 53 meta mark ${PEER_LOOKUP_MARK} meta skuid ${routerUid}`;
 
 function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
-  const { bridge, internal, routerUid, firstEphemeralPort } = input;
+  const { bridge, internalNetworks, routerUid, firstEphemeralPort } = input;
   const highPorts = input.listeningPorts.filter((port) => port >= firstEphemeralPort);
   const serverPorts = [`0-${firstEphemeralPort - 1}`, ...highPorts].join(', ');
   const meshUdp = listMeshSourcePorts(input.meshPort).map(
@@ -85,7 +85,7 @@ function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
     leaks: {
       hook: 'type filter hook postrouting priority 120; policy accept;',
       rules: [
-        ...perNetwork(family, 'daddr', internal, 'accept'),
+        ...perNetwork(family, 'daddr', internalNetworks, 'accept'),
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
         `oifname { "lo", "${bridge.name}" } accept`,
         `${matchPeerLookup(input)} accept`,
@@ -95,7 +95,7 @@ function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
         // direction alone does not prove that a packet is a reply. NAT has already rewritten the
         // source of a workload's genuine replies to a host address, so drop packets that still have
         // an internal source.
-        ...perNetwork(family, 'saddr', internal, 'counter drop'),
+        ...perNetwork(family, 'saddr', internalNetworks, 'counter drop'),
         // A TCP packet from this host counts as a reply only if its source is a server port, or if
         // its connection was opened by an inbound SYN.
         `meta iif 0 tcp sport { ${serverPorts} } tcp flags & (syn | ack) != syn accept`,
@@ -139,17 +139,17 @@ function inboundChain(family: Family, { bridge }: ExitPlan): NftChains {
 }
 
 function natChains(input: ExitRulesInput): NftChains {
-  const { via, bridge, internal, attached, routed, exitAddresses } = input;
+  const { via, bridge, internalNetworks, attachedNetworks, routedNetworks, exitAddresses } = input;
   const isDns = `${TCP_OR_UDP} th dport 53`;
   const mark = `meta mark set meta mark | ${REDIRECTED_DNS_MARK}`;
-  const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attached];
+  const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attachedNetworks];
   return {
     // The exit node cannot reach a resolver on this host's LAN, so redirect queries for such
     // resolvers to the exit node's own DNS server.
     'redirect-dns': {
       rules: [
         'fib daddr type local return',
-        ...perNetwork(4, 'daddr', [...internal, ...routed], 'return'),
+        ...perNetwork(4, 'daddr', [...internalNetworks, ...routedNetworks], 'return'),
         ...(via === null ? [] : perNetwork(4, 'daddr', nearby, `${mark} dnat to ${via}`)),
       ],
     },
@@ -171,7 +171,12 @@ function natChains(input: ExitRulesInput): NftChains {
       rules: [
         `oifname != "${bridge.name}" return`,
         ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
-        ...perNetwork(4, 'daddr', [...internal, ...routed, ...EXIT_NODE_BYPASS_NETWORKS], 'return'),
+        ...perNetwork(
+          4,
+          'daddr',
+          [...internalNetworks, ...routedNetworks, ...EXIT_NODE_BYPASS_NETWORKS],
+          'return',
+        ),
         // Do not masquerade a workload's connections to the exit node itself. Otherwise, the exit
         // node's access rules would treat the workload as this host.
         ...exitAddresses.map((to) => `ip daddr ${to} iifname "${bridge.name}" snat to ip saddr`),

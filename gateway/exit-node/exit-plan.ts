@@ -35,11 +35,11 @@ export interface ExitPlan {
   /** The overlay bridge. The interface index is 0 if the bridge is missing or down. */
   readonly bridge: { readonly name: string; readonly index: number; readonly mac: string };
   /** The subnets of the overlay bridge and of Docker's bridges. */
-  readonly internal: readonly Cidr[];
+  readonly internalNetworks: readonly Cidr[];
   /** The subnets of all interfaces other than the overlay bridge and Docker's bridges. */
-  readonly attached: readonly Cidr[];
+  readonly attachedNetworks: readonly Cidr[];
   /** The networks that this host reaches through LAN gateways. */
-  readonly routed: readonly Cidr[];
+  readonly routedNetworks: readonly Cidr[];
 }
 
 /**
@@ -64,9 +64,9 @@ export function readExitPlan(
     via: index === 0 ? null : via,
     families: hasIpv6 ? [4, 6] : [4],
     bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
-    internal: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
-    attached: subnetsOf(links.filter((link) => !inside.includes(link))),
-    routed: lans
+    internalNetworks: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
+    attachedNetworks: subnetsOf(links.filter((link) => !inside.includes(link))),
+    routedNetworks: lans
       .filter(({ interfaceIndex }) => interfaceIndex === index)
       .map(({ destination }) => destination),
   };

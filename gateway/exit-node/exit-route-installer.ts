@@ -24,7 +24,7 @@ export interface ExitNodeRouteInstallerConfig {
 
 /** The parts of `HostNetwork` that the exit node feature uses. */
 export interface ExitHost {
-  readonly filter: NftTableManager;
+  readonly nftTables: NftTableManager;
   readonly routes: HostRouteManager;
   exposures(): readonly { readonly cidr: string }[];
 }
@@ -36,20 +36,20 @@ export class ExitNodeRouteInstaller {
   readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
   #desiredTables: readonly NftTableSpec[] = [];
   #listeningPorts: readonly number[] | null = null;
-  #changes: RouteChangeMonitor | null = null;
+  #routeChangeMonitor: RouteChangeMonitor | null = null;
   /**
    * The inputs of the last `install` call as JSON, used to skip redundant updates. The string is
    * empty if that call failed or nothing is installed.
    */
-  #installed = '';
+  #installedPlanKey = '';
 
   constructor(config: ExitNodeRouteInstallerConfig, host: ExitHost, deps: HostDeps) {
     this.#config = config;
     this.#host = host;
     this.#deps = deps;
-    this.#tables = host.filter.keep({
+    this.#tables = host.nftTables.manage({
       tables: EXIT_TABLES,
-      gatherMs: 0,
+      debounceMs: 0,
       rules: {
         start: () => this.#desiredTables,
         compile: () => this.#desiredTables,
@@ -71,11 +71,15 @@ export class ExitNodeRouteInstaller {
     const { netns, sysctl } = this.#deps;
     const { routes } = this.#host;
     const { peerEndpoints } = routes;
-    this.#changes ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
+    this.#routeChangeMonitor ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
     const inputs = JSON.stringify([via, exitAddresses, peerEndpoints]);
-    if (!this.#changes.pollHasChanged() && inputs === this.#installed && this.#tables.isSettled)
+    if (
+      !this.#routeChangeMonitor.pollHasChanged() &&
+      inputs === this.#installedPlanKey &&
+      this.#tables.isSettled
+    )
       return;
-    this.#installed = '';
+    this.#installedPlanKey = '';
     const plan = readExitPlan(via, this.#config, this.#deps);
     const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
     this.#listeningPorts ??= readListeningPorts();
@@ -95,12 +99,12 @@ export class ExitNodeRouteInstaller {
     } finally {
       await this.#tables.settle();
     }
-    this.#installed = inputs;
+    this.#installedPlanKey = inputs;
   }
 
   /** Removes the routes and rules, so that Internet traffic uses the host's own routes again. */
   async remove(): Promise<void> {
-    this.#installed = '';
+    this.#installedPlanKey = '';
     this.#listeningPorts = null;
     removePolicyRouting(this.#deps.netns.host, ['exit']);
     this.#host.routes.check();
@@ -111,8 +115,8 @@ export class ExitNodeRouteInstaller {
 
   /** Stops monitoring the exit node's routes and nftables rules, but leaves them installed. */
   async stop(): Promise<void> {
-    this.#changes?.close();
-    this.#changes = null;
+    this.#routeChangeMonitor?.close();
+    this.#routeChangeMonitor = null;
     await this.#tables.stop();
   }
 

@@ -34,8 +34,11 @@ export function syncExitRoutes(netns: NetnsHandle, plan: ExitPlan, protectMesh: 
     purpose: 'exit',
     families: plan.families,
     routes: {
-      [EXIT_ROUTING_TABLE]: routesFor(plan, [...plan.internal, ...EXIT_NODE_BYPASS_NETWORKS]),
-      [EXIT_DNS_ROUTING_TABLE]: routesFor(plan, plan.internal),
+      [EXIT_ROUTING_TABLE]: routesFor(plan, [
+        ...plan.internalNetworks,
+        ...EXIT_NODE_BYPASS_NETWORKS,
+      ]),
+      [EXIT_DNS_ROUTING_TABLE]: routesFor(plan, plan.internalNetworks),
     },
     rules: plan.families.flatMap(rulesFor),
   };

@@ -18,13 +18,13 @@ export interface ExitNodeObservation {
    * The addresses that the exit node advertises, or null if it is unreachable or no advertisement
    * has been received.
    */
-  readonly offered: readonly Ip[] | null;
+  readonly offeredAddresses: readonly Ip[] | null;
   /** This host's overlay addresses. */
-  readonly overlay: readonly Cidr[];
+  readonly overlayCidrs: readonly Cidr[];
 }
 
 /** The reason why Internet traffic is blocked. */
-export interface ExitBlock {
+export interface ExitBlockedDecision {
   readonly via: null;
   readonly reason: string;
   /** Returns the advice for using this exit node again. It is absent if there is none. */
@@ -32,7 +32,7 @@ export interface ExitBlock {
 }
 
 /** The next hop for Internet traffic, or the reason why that traffic is blocked. */
-export type ExitDecision = { readonly via: Ip } | ExitBlock;
+export type ExitDecision = { readonly via: Ip } | ExitBlockedDecision;
 
 const BLOCKS = {
   replaced: { via: null, reason: 'it was removed from the network, or has a new host key' },
@@ -52,11 +52,11 @@ const BLOCKS = {
     repair: (host) =>
       `give this host and ${host} addresses in the same subnet with 'weave expose --closed'`,
   },
-} as const satisfies Readonly<Record<string, ExitBlock>>;
+} as const satisfies Readonly<Record<string, ExitBlockedDecision>>;
 
 export class ExitSelector {
   #via: Ip | null;
-  #seenAtMs: number;
+  #lastSeenAtMs: number;
 
   /**
    * @param via The exit node address in the routes left by the previous router process, or null if
@@ -64,28 +64,31 @@ export class ExitSelector {
    */
   constructor(via: Ip | null, nowMs: number) {
     this.#via = via;
-    this.#seenAtMs = nowMs;
+    this.#lastSeenAtMs = nowMs;
   }
 
-  decide({ isSameHost, offered, overlay }: ExitNodeObservation, nowMs: number): ExitDecision {
+  decide(
+    { isSameHost, offeredAddresses, overlayCidrs }: ExitNodeObservation,
+    nowMs: number,
+  ): ExitDecision {
     if (!isSameHost) return this.#block(BLOCKS.replaced);
-    if (offered === null) {
-      const via = nowMs - this.#seenAtMs < EXIT_GRACE_MS ? this.#via : null;
+    if (offeredAddresses === null) {
+      const via = nowMs - this.#lastSeenAtMs < EXIT_GRACE_MS ? this.#via : null;
       return via === null ? this.#block(BLOCKS.unreachable) : { via };
     }
-    if (offered.length === 0) return this.#block(BLOCKS.withdrawn);
-    const via = offered.find(
+    if (offeredAddresses.length === 0) return this.#block(BLOCKS.withdrawn);
+    const via = offeredAddresses.find(
       (address) =>
-        overlay.some((cidr) => cidrContains(cidr, address)) &&
-        overlay.every((cidr) => cidr.address !== address),
+        overlayCidrs.some((cidr) => cidrContains(cidr, address)) &&
+        overlayCidrs.every((cidr) => cidr.address !== address),
     );
     if (via === undefined) return this.#block(BLOCKS.otherSubnet);
     this.#via = via;
-    this.#seenAtMs = nowMs;
+    this.#lastSeenAtMs = nowMs;
     return { via };
   }
 
-  #block(block: ExitBlock): ExitDecision {
+  #block(block: ExitBlockedDecision): ExitDecision {
     this.#via = null;
     return block;
   }

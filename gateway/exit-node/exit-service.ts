@@ -30,7 +30,7 @@ import {
   type ExitNodeRouteInstallerConfig,
 } from './exit-route-installer.js';
 import { readExitNextHop } from './exit-routes.js';
-import { type ExitBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
+import { type ExitBlockedDecision, type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
 import { lookUpOverUplink } from './uplink-dns-lookup.js';
 
@@ -65,7 +65,7 @@ export class ExitNodeService {
   readonly #queue = new SerialQueue();
   /** The addresses advertised by each exit node (including this host), keyed by peer name. */
   readonly #offers = new Map<PeerName, readonly Ip[]>();
-  readonly #endChecks: () => void;
+  readonly #stopChecks: () => void;
   #selector: ExitSelector;
   /**
    * The latest decision on whether to forward or block Internet traffic, or null if this host uses
@@ -103,7 +103,7 @@ export class ExitNodeService {
     host.routes.onNewPeerEndpoint = () => {
       if (this.#decision !== null && !this.#isStopped) host.routes.check();
     };
-    this.#endChecks = env.scheduler.every(500, 'exit node check', () => this.check());
+    this.#stopChecks = env.scheduler.every(500, 'exit node check', () => this.check());
   }
 
   /**
@@ -113,7 +113,7 @@ export class ExitNodeService {
   check(): Promise<void> {
     return this.#queue.run('', async () => {
       if (this.#isStopped) return;
-      this.#publish();
+      this.#publishOffer();
       await this.#apply();
     });
   }
@@ -124,7 +124,7 @@ export class ExitNodeService {
    */
   stop(): Promise<void> {
     this.#isStopped = true;
-    this.#endChecks();
+    this.#stopChecks();
     return this.#queue.run('', () => this.#installer.stop());
   }
 
@@ -137,7 +137,7 @@ export class ExitNodeService {
     const { store, env } = this.#deps;
     return this.#queue.run('', async () => {
       if (this.#isStopped) throw refusal('the router is stopping');
-      const exitNode = host === NO_EXIT_NODE ? null : this.#choose(host);
+      const exitNode = host === NO_EXIT_NODE ? null : this.#chooseExitNode(host);
       if (exitNode === null) await this.#installer.remove();
       store.update({ exitNode });
       this.#decision = null;
@@ -223,7 +223,7 @@ export class ExitNodeService {
             'exit-node-blocked',
             EXIT_SUBJECT,
             `${this.#summarise()}`,
-            this.#advise(this.#decision),
+            this.#describeFix(this.#decision),
           )
         : null;
     this.#problem = failure ?? blocked;
@@ -233,12 +233,12 @@ export class ExitNodeService {
   }
 
   /** Lists the ways to unblock Internet traffic. The last one gives up the protection. */
-  #advise({ repair }: ExitBlock): string {
+  #describeFix({ repair }: ExitBlockedDecision): string {
     const { exitNode } = this.#deps.store.state;
     if (this.#localProblem() !== null) return `remove that cause; or ${UNBLOCK}`;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
     const usable = [...this.#offers.keys()].find(
-      (peer) => this.#decide(this.#identify(peer), new ExitSelector(null, 0)).via !== null,
+      (peer) => this.#decide(this.#identifyPeer(peer), new ExitSelector(null, 0)).via !== null,
     );
     return [
       ...(exitNode && repair ? [repair(nameOf(parsePeerName(exitNode.peer)))] : []),
@@ -263,8 +263,8 @@ export class ExitNodeService {
     const peer = parsePeerName(choice.peer);
     const observation = {
       isSameHost: this.#keyIdOf(peer) === choice.keyId,
-      offered: this.#offerOf(peer),
-      overlay: this.#overlay(),
+      offeredAddresses: this.#offerOf(peer),
+      overlayCidrs: this.#overlayCidrs(),
     };
     return selector.decide(observation, this.#deps.env.clock.nowMs());
   }
@@ -280,7 +280,7 @@ export class ExitNodeService {
     return store.state.isExitNode ? 'this host is an exit node itself' : null;
   }
 
-  #choose(host: string): ExitNodeChoice {
+  #chooseExitNode(host: string): ExitNodeChoice {
     const refuse = (reason: string): RequestError =>
       refusal(`cannot use ${truncateForErrorMessage(host)} as an exit node: ${reason}`);
     const problem = this.#localProblem();
@@ -290,19 +290,19 @@ export class ExitNodeService {
     if (!this.#offerOf(peer)?.length) {
       throw refuse("it is unreachable, or 'weave route add default' has not been run on it");
     }
-    const choice = this.#identify(peer);
+    const choice = this.#identifyPeer(peer);
     const decision = this.#decide(choice, new ExitSelector(null, 0));
     if (decision.via === null) throw refuse(decision.reason);
     return choice;
   }
 
-  #identify(peer: PeerName): ExitNodeChoice {
+  #identifyPeer(peer: PeerName): ExitNodeChoice {
     const keyId = this.#keyIdOf(peer) ?? '';
     const nickname = this.#nicknameOf(peer) ?? '';
     return { peer: formatPeerName(peer), keyId, nickname };
   }
 
-  #publish(): void {
+  #publishOffer(): void {
     const { mesh, store } = this.#deps;
     const self = mesh.topology.self.name;
     const addresses = store.state.isExitNode ? this.#ownAddresses() : [];
@@ -314,7 +314,7 @@ export class ExitNodeService {
   /** Returns this host's IPv4 overlay addresses, followed by its public IPv4 addresses. */
   #ownAddresses(): Ip[] {
     const { ip, netns } = this.#deps.hostDeps;
-    const overlay = this.#overlay();
+    const overlay = this.#overlayCidrs();
     if (overlay.length === 0) return [];
     const publicAddresses = ip
       .links(netns.host)
@@ -339,7 +339,7 @@ export class ExitNodeService {
     return this.#deps.authority?.members.hostNames.nameOf(peer) ?? undefined;
   }
 
-  #overlay(): Cidr[] {
+  #overlayCidrs(): Cidr[] {
     const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
     return all.filter(({ address }) => !isIpv6(address));
   }

@@ -34,7 +34,7 @@ export function changeRoute(request: LanRouteChangeRequest, deps: ChangeRouteDep
     throw refusal('an exit node must masquerade, because the Internet has no route to the overlay');
   }
   if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
-    if (action === 'add' && host.exposed.length === 0) throw refusal(NEEDS_ADDRESS);
+    if (action === 'add' && host.exposedCidrs.length === 0) throw refusal(NEEDS_ADDRESS);
     if (action === 'add' && store.state.exitNode !== null) throw refusal(USES_EXIT_NODE);
     store.update({ isExitNode: action === 'add' });
     return false;

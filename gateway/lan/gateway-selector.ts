@@ -37,7 +37,7 @@ export interface GatewaySelection {
   readonly available: readonly Gateway[];
   /** The gateways at the chosen site that are unreachable or cannot forward at present. */
   readonly unavailable: readonly Gateway[];
-  readonly otherSites: readonly Gateway[];
+  readonly gatewaysAtOtherSites: readonly Gateway[];
 }
 
 /** An external subnet, and the gateways that may forward its packets into the overlay. */
@@ -46,7 +46,7 @@ export interface RoutedNetwork {
   /** The bridge MAC addresses of the chosen site's gateways, in colon-separated form. */
   readonly gatewayMacs: readonly string[];
   /** Whether this host is an approved gateway for the network. */
-  readonly isServed: boolean;
+  readonly isServedLocally: boolean;
   /** The interface on which this host serves the network without masquerading, or null. */
   readonly unmasqueradedDevice: string | null;
 }
@@ -63,18 +63,18 @@ export interface GatewaySelectorDeps {
 
 export class GatewaySelector {
   readonly #deps: GatewaySelectorDeps;
-  readonly #startMs: number;
+  readonly #startedAtMs: number;
   /** The last time at which each gateway was reachable and had a published route record. */
   readonly #lastSeenMs = new Map<PeerName, number>();
   /**
    * Tracks known gateways that are reachable but have not published a route record. Each value is
    * the time at which the gateway was first seen in that state.
    */
-  readonly #blankSinceMs = new Map<PeerName, number>();
+  readonly #noRecordSinceMs = new Map<PeerName, number>();
 
   constructor(deps: GatewaySelectorDeps) {
     this.#deps = deps;
-    this.#startMs = deps.nowMs();
+    this.#startedAtMs = deps.nowMs();
   }
 
   /**
@@ -89,8 +89,9 @@ export class GatewaySelector {
     for (const name of names) {
       const key = formatPeerName(name);
       const { addresses = [], offers = [] } = records.get(name) ?? saved[key] ?? {};
-      if (offers.length > 0 && this.#observe(name)) knownGateways[key] = { addresses, offers };
-      else for (const times of [this.#lastSeenMs, this.#blankSinceMs]) times.delete(name);
+      if (offers.length > 0 && this.#observeGateway(name))
+        knownGateways[key] = { addresses, offers };
+      else for (const times of [this.#lastSeenMs, this.#noRecordSinceMs]) times.delete(name);
     }
     if (!isEqual(knownGateways, saved)) store.update({ knownGateways });
 
@@ -106,17 +107,17 @@ export class GatewaySelector {
    * Updates a gateway's reachability timestamps. Returns false if its saved routes should be
    * deleted, because it has left the overlay or no longer publishes a route record.
    */
-  #observe(name: PeerName): boolean {
+  #observeGateway(name: PeerName): boolean {
     const { records, canReach, hasLeft } = this.#deps;
     const nowMs = this.#deps.nowMs();
     const isReachable = canReach(name);
     if (isReachable && records.has(name)) this.#lastSeenMs.set(name, nowMs);
     // A reachable gateway may have no route record because it has just restarted, or because it was
     // reinstalled and is no longer a gateway. Wait for the grace period to tell the two apart.
-    const blankSinceMs = this.#blankSinceMs.get(name) ?? nowMs;
-    if (isReachable && !records.has(name)) this.#blankSinceMs.set(name, blankSinceMs);
-    else this.#blankSinceMs.delete(name);
-    const isBlank = this.#blankSinceMs.has(name) && nowMs - blankSinceMs >= GATEWAY_GRACE_MS;
+    const blankSinceMs = this.#noRecordSinceMs.get(name) ?? nowMs;
+    if (isReachable && !records.has(name)) this.#noRecordSinceMs.set(name, blankSinceMs);
+    else this.#noRecordSinceMs.delete(name);
+    const isBlank = this.#noRecordSinceMs.has(name) && nowMs - blankSinceMs >= GATEWAY_GRACE_MS;
     return !isBlank && !hasLeft(name);
   }
 
@@ -157,7 +158,7 @@ export class GatewaySelector {
       selections.set(network, {
         available,
         unavailable: [...site].filter((gateway) => !available.includes(gateway)),
-        otherSites: gateways.filter((gateway) => !site.has(gateway)),
+        gatewaysAtOtherSites: gateways.filter((gateway) => !site.has(gateway)),
       });
     }
     return selections;
@@ -168,7 +169,8 @@ export class GatewaySelector {
     const all = Object.entries(store.state.knownGateways).flatMap(([key, advertisement]) => {
       const name = parsePeerName(key);
       const { addresses, offers } = advertisement;
-      const isPresent = nowMs() - (this.#lastSeenMs.get(name) ?? this.#startMs) < GATEWAY_GRACE_MS;
+      const isPresent =
+        nowMs() - (this.#lastSeenMs.get(name) ?? this.#startedAtMs) < GATEWAY_GRACE_MS;
       return offers.map((offer) => {
         return { name, addresses, offer, isAvailable: isPresent && offer.isActive };
       });

@@ -6,16 +6,19 @@ export interface HostSnapshot {
   /** The name of the overlay bridge. */
   readonly bridge: string;
   /** The IPAM range, or null if IPAM is disabled. */
-  readonly range: Cidr | null;
+  readonly allocationRange: Cidr | null;
   /** This host's IPv4 overlay addresses. */
-  readonly exposed: readonly Cidr[];
+  readonly exposedCidrs: readonly Cidr[];
   readonly links: readonly LinkState[];
   /** The IPv4 routes of the main table. */
   readonly routes: readonly RouteState[];
 }
 
-export const overlapsOverlay = ({ range, exposed }: HostSnapshot, network: Cidr): boolean =>
-  [range ?? [], exposed].flat().some((cidr) => cidrsOverlap(cidr, network));
+export const overlapsOverlay = (
+  { allocationRange, exposedCidrs }: HostSnapshot,
+  network: Cidr,
+): boolean =>
+  [allocationRange ?? [], exposedCidrs].flat().some((cidr) => cidrsOverlap(cidr, network));
 
 /**
  * Returns whether the network is covered by one of the routes. Default routes do not count. Neither

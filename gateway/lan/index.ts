@@ -27,7 +27,7 @@ export interface LanGatewayConfig {
 export interface LanGateway
   extends RouterFeature,
     Pick<RouteDirectory, 'isGatewayFor' | 'listOffers'>,
-    Pick<LanRouteService, 'listRouted'> {
+    Pick<LanRouteService, 'listRoutedNetworks'> {
   /** Returns the DNS settings of the Kubernetes cluster, or null if this host has joined none. */
   clusterDns(): ClusterDns | null;
   /**
@@ -49,25 +49,25 @@ export function startLanGateway(
 ): LanGateway {
   const { bridge, dockerBridges, ipam, kubernetes } = config;
   const { mesh, authority, store, env, isSynced } = deps;
-  const range = ipam?.universe ?? null;
+  const allocationRange = ipam?.universe ?? null;
   const hasLeft = (peer: PeerName): boolean =>
     mesh.isRemoved(peer) || ['left', 'removed'].includes(mesh.peerState(peer));
   const directory = new RouteDirectory({ ...deps, hasLeft });
   // On a Kubernetes node, kube-proxy implements Services.
   const services =
-    range === null || kubernetes !== null
+    allocationRange === null || kubernetes !== null
       ? null
       : new ServiceDirectory({
           records: mesh.records,
           store,
-          range,
+          allocationRange,
           isTrusted: (peer) => authority?.members.hasAdminCertificate(peer) ?? true,
           nowMs: () => env.clock.nowMs(),
           canReach: (peer) => mesh.canReach(peer),
           hasLeft,
         });
   const service = new LanRouteService(
-    { bridge, dockerBridges, range },
+    { bridge, dockerBridges, allocationRange },
     { ...deps, directory, services },
   );
   service.start();
@@ -93,9 +93,9 @@ export function startLanGateway(
     },
     takeEvents: () => events.poll(),
     listOffers: () => directory.listOffers(),
-    listRouted: () => service.listRouted(),
+    listRoutedNetworks: () => service.listRoutedNetworks(),
     isGatewayFor: (gateway, address) => directory.isGatewayFor(gateway, address),
-    clusterDns: () => services?.dns ?? null,
+    clusterDns: () => services?.clusterDns ?? null,
     check: () => service.check(),
     stopChecks: () => service.stop(),
   };

@@ -35,19 +35,19 @@ export interface LanMonitorInput {
   /** The interface through which this host reaches the network. */
   readonly link: Pick<LinkState, 'name' | 'index' | 'mac' | 'addresses'>;
   /** The other gateways that advertise a route to the same subnet. */
-  readonly others: readonly Gateway[];
+  readonly otherGateways: readonly Gateway[];
   readonly offer: Pick<Offer, 'site' | 'sameLan' | 'probeTargets'>;
 }
 
 export class LanMonitor {
   readonly #prober: Pick<LanProber, 'neighbours' | 'openArp'>;
-  #socket: ReturnType<LanProber['openArp']> | null = null;
+  #arpSocket: ReturnType<LanProber['openArp']> | null = null;
   /** Identifies the interface and address for which the socket was opened. */
   #socketKey = '';
   #isAwaitingReply = false;
   #silentRounds = 0;
   /** The number of consecutive rounds in which each gateway seemed to be on another LAN. */
-  #misses: ReadonlyMap<string, number> = new Map();
+  #missedRoundsByGateway: ReadonlyMap<string, number> = new Map();
   #neighbours: Ip[] = [];
   #suggestedTargets: readonly Ip[] | null = null;
 
@@ -69,9 +69,9 @@ export class LanMonitor {
    * Reads the replies to the previous round of requests, and sends the next round. Call this once a
    * second. Returns the peer names of the other gateways on the LAN.
    */
-  poll({ link, others, offer }: LanMonitorInput): string[] {
-    const replies = this.#receive();
-    const gateways = others.slice(0, MAX_GATEWAYS).map((gateway) => {
+  poll({ link, otherGateways, offer }: LanMonitorInput): string[] {
+    const replies = this.#receiveArpReplies();
+    const gateways = otherGateways.slice(0, MAX_GATEWAYS).map((gateway) => {
       const name = formatPeerName(gateway.name);
       const { nic, site } = gateway.offer;
       const hasAnswered = replies.some(
@@ -95,15 +95,16 @@ export class LanMonitor {
     const isAnswered = replies.length > 0 && !isOnlyOtherAnswered;
     const isSilent = this.#isAwaitingReply && !isAnswered && lost.length > 0;
     this.#silentRounds = isSilent ? this.#silentRounds + 1 : 0;
-    this.#misses = new Map(
+    this.#missedRoundsByGateway = new Map(
       gateways
         .filter((gateway) => isAnswered && !gateway.hasAnswered)
         .filter((gateway) => gateway.isAvailable && !gateway.offer.isCutOff)
-        .map(({ name }) => [name, (this.#misses.get(name) ?? 0) + 1]),
+        .map(({ name }) => [name, (this.#missedRoundsByGateway.get(name) ?? 0) + 1]),
     );
     const isOnLan = ({ name, hasAnswered }: (typeof gateways)[number]): boolean =>
       hasAnswered ||
-      (offer.sameLan.includes(name) && (this.#misses.get(name) ?? 0) < OTHER_LAN_ROUNDS);
+      (offer.sameLan.includes(name) &&
+        (this.#missedRoundsByGateway.get(name) ?? 0) < OTHER_LAN_ROUNDS);
 
     const nics = gateways.flatMap((gateway) => gateway.offer.nic ?? []);
     const isMachine = (address: Ip): boolean => nics.every((nic) => nic.address !== address);
@@ -121,7 +122,7 @@ export class LanMonitor {
         ? [...new Set(known)].slice(0, 2 * MAX_NEIGHBOURS).map((address) => ({ address }))
         : [witness];
     const ethernetNics = nics.filter(({ mac }) => ETHERNET_MAC.test(mac));
-    this.#send(link, [
+    this.#sendArpRequests(link, [
       ...ethernetNics.map(({ address, mac }) => ({ address, mac: parseMac(mac) })),
       ...machines,
     ]);
@@ -132,20 +133,20 @@ export class LanMonitor {
   }
 
   close(): void {
-    this.#socket?.close();
-    this.#socket = null;
+    this.#arpSocket?.close();
+    this.#arpSocket = null;
   }
 
-  #receive(): ArpReply[] {
+  #receiveArpReplies(): ArpReply[] {
     try {
-      return this.#socket?.receive() ?? [];
+      return this.#arpSocket?.receive() ?? [];
     } catch {
       // The first read fails after the interface has been down.
       return [];
     }
   }
 
-  #send(
+  #sendArpRequests(
     link: LanMonitorInput['link'],
     targets: readonly (Pick<ArpReply, 'address'> & Partial<ArpReply>)[],
   ): void {
@@ -161,8 +162,8 @@ export class LanMonitor {
     this.#socketKey = key;
     this.#isAwaitingReply = true;
     try {
-      this.#socket ??= this.#prober.openArp(link.name, sender);
-      for (const { address, mac } of onLink) this.#socket.probe(address, mac);
+      this.#arpSocket ??= this.#prober.openArp(link.name, sender);
+      for (const { address, mac } of onLink) this.#arpSocket.probe(address, mac);
     } catch {
       // A failure to send is treated as packet loss.
     }

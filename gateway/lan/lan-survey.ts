@@ -21,9 +21,9 @@ export const SILENCE_MS = 8000;
 
 interface SurveyState {
   /** The inputs of the last LAN survey as JSON. A change triggers a new survey immediately. */
-  readonly inputs: string;
+  readonly inputsKey: string;
   readonly intervalMs: number;
-  readonly nextProbeMs: number;
+  readonly nextProbeAtMs: number;
   readonly probeTargets: Ip[];
 }
 
@@ -31,8 +31,10 @@ export class LanSurvey {
   readonly #prober: LanProber;
   readonly #nowMs: () => number;
   readonly #states = new Map<string, SurveyState>();
-  /** The addresses that each network's interface has failed to resolve since it last had a reply. */
-  readonly #unanswered = new Map<string, { sinceMs: number; addresses: Ip[] }>();
+  /**
+   * The addresses that each network's interface has failed to resolve since it last had a reply.
+   */
+  readonly #unansweredByNetwork = new Map<string, { sinceMs: number; addresses: Ip[] }>();
 
   constructor(prober: LanProber, nowMs: () => number) {
     this.#prober = prober;
@@ -45,13 +47,15 @@ export class LanSurvey {
 
   /** Returns whether this host asks for machines on the network's interface, and none answers. */
   isSilent(network: string): boolean {
-    return this.#nowMs() - (this.#unanswered.get(network)?.sinceMs ?? Infinity) >= SILENCE_MS;
+    return (
+      this.#nowMs() - (this.#unansweredByNetwork.get(network)?.sinceMs ?? Infinity) >= SILENCE_MS
+    );
   }
 
   /** Discards the results for a network that this host no longer offers. */
   forget(network: string): void {
     this.#states.delete(network);
-    this.#unanswered.delete(network);
+    this.#unansweredByNetwork.delete(network);
   }
 
   /**
@@ -76,18 +80,18 @@ export class LanSurvey {
           cidrContains(parseCidr(network), address) && !gatewayAddresses.includes(address),
       )
       .slice(0, MAX_CANDIDATES);
-    const inputs = JSON.stringify([
+    const inputsKey = JSON.stringify([
       gatewayAddresses,
       suggested,
       known.length === 0 && candidates.length > 0,
     ]);
-    const isUnchanged = last?.inputs === inputs;
-    if (isUnchanged && this.#nowMs() < last.nextProbeMs) return;
+    const isUnchanged = last?.inputsKey === inputsKey;
+    if (isUnchanged && this.#nowMs() < last.nextProbeAtMs) return;
 
     const probeTargets = (await this.#prober.ping(candidates)).slice(0, MAX_PROBE_TARGETS);
     const intervalMs = nextBackoffMs(PROBE_BACKOFF, isUnchanged ? last.intervalMs : 0);
-    const nextProbeMs = this.#nowMs() + intervalMs;
-    this.#states.set(network, { inputs, intervalMs, nextProbeMs, probeTargets });
+    const nextProbeAtMs = this.#nowMs() + intervalMs;
+    this.#states.set(network, { inputsKey, intervalMs, nextProbeAtMs, probeTargets });
   }
 
   /** Returns the neighbours to ping. Those of a silent LAN are kept, to notice when it recovers. */
@@ -95,14 +99,18 @@ export class LanSurvey {
     const cached = this.#prober.neighbours(device);
     const resolved = cached.flatMap(({ address, isResolved }) => (isResolved ? address : []));
     if (resolved.length > 0) {
-      this.#unanswered.delete(network);
+      this.#unansweredByNetwork.delete(network);
       return resolved;
     }
     // The kernel soon deletes failed entries, so an empty cache does not mean that the LAN is back.
-    const { sinceMs = this.#nowMs(), addresses = [] } = this.#unanswered.get(network) ?? {};
+    const { sinceMs = this.#nowMs(), addresses = [] } =
+      this.#unansweredByNetwork.get(network) ?? {};
     const asked = [...new Set([...addresses, ...cached.map(({ address }) => address)])];
     if (asked.length > 0)
-      this.#unanswered.set(network, { sinceMs, addresses: asked.slice(0, MAX_CANDIDATES) });
+      this.#unansweredByNetwork.set(network, {
+        sinceMs,
+        addresses: asked.slice(0, MAX_CANDIDATES),
+      });
     return this.isSilent(network) ? asked : [];
   }
 }

@@ -37,11 +37,11 @@ export class OfferEventTracker {
    * unreachable gateway is kept, so that an outage, which has its own event, is not also reported
    * as a route withdrawal.
    */
-  #reported: Map<PeerName, readonly string[]> | null = null;
+  #reportedOffers: Map<PeerName, readonly string[]> | null = null;
   /**
    * For each gateway, the number of consecutive polls that have seen an unreported route change.
    */
-  #pending = new Map<PeerName, number>();
+  #pendingChanges = new Map<PeerName, number>();
 
   constructor(deps: OfferEventDeps) {
     this.#deps = deps;
@@ -52,10 +52,10 @@ export class OfferEventTracker {
     const { listOffers, nicknameOf, hasLeft, wallMs } = this.#deps;
     const offers = listOffers();
     if (offers === null) return [];
-    this.#reported ??= new Map(offers);
-    const reported = this.#reported;
-    const pending = this.#pending;
-    this.#pending = new Map();
+    this.#reportedOffers ??= new Map(offers);
+    const reported = this.#reportedOffers;
+    const pending = this.#pendingChanges;
+    this.#pendingChanges = new Map();
     return [...new Set([...reported.keys(), ...offers.keys()])].flatMap((gateway) => {
       const nickname = nicknameOf(gateway);
       if (nickname === null) {
@@ -67,7 +67,7 @@ export class OfferEventTracker {
       if (changes.length === 0) return [];
       const polls = (pending.get(gateway) ?? 0) + 1;
       if (polls < STABLE_POLLS) {
-        this.#pending.set(gateway, polls);
+        this.#pendingChanges.set(gateway, polls);
         return [];
       }
       if (now.length > 0) reported.set(gateway, now);

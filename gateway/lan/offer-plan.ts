@@ -20,7 +20,7 @@ export interface OfferPlan {
   /** The interface that leads to the LAN, or null if there is none. */
   readonly device: string | null;
   /** Whether the offer is both active and approved, so that the firewall forwards its traffic. */
-  readonly isServed: boolean;
+  readonly isServedLocally: boolean;
   readonly warnings: readonly Problem[];
 }
 
@@ -46,7 +46,7 @@ export function planOffer(local: LocalOffer, host: HostSnapshot, isForwarding: b
       offer: { ...local.offer, isActive: false, nic: null },
       network,
       device: link?.name ?? null,
-      isServed: false,
+      isServedLocally: false,
       warnings: [describeObstacle(name, `not advertising a route to ${name}`, obstacle)],
     };
   }
@@ -65,7 +65,13 @@ export function planOffer(local: LocalOffer, host: HostSnapshot, isForwarding: b
     );
   }
   const offer = { ...local.offer, isActive: true, nic };
-  return { offer, network, device: link?.name ?? null, isServed: local.isApproved, warnings };
+  return {
+    offer,
+    network,
+    device: link?.name ?? null,
+    isServedLocally: local.isApproved,
+    warnings,
+  };
 }
 
 /** Returns why this host cannot act as a gateway for the network, or null if it can. */
@@ -74,7 +80,7 @@ export function findOfferObstacle(host: HostSnapshot, network: Cidr): OfferObsta
   const withdraw = `withdraw the offer with 'weave route remove ${name}'`;
   if (overlapsOverlay(host, network))
     return { reason: `${name} overlaps the overlay network`, fix: withdraw };
-  if (host.exposed.length === 0) return NO_ADDRESS;
+  if (host.exposedCidrs.length === 0) return NO_ADDRESS;
   if (findLanLink(host, network) !== null) return null;
   return {
     reason: `this host has no route to ${name}, other than a default route`,

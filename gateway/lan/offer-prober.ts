@@ -66,18 +66,18 @@ export class OfferProber {
       const { network } = offer;
       const link = this.#readLink(network);
       if (link === null) continue;
-      const others = this.#otherGateways(network);
+      const otherGateways = this.#otherGateways(network);
       const monitor = this.#monitors.get(network) ?? new LanMonitor(prober);
       this.#monitors.set(network, monitor);
       const probeTargets = this.#survey.probeTargets(network);
-      const sameLan = monitor.poll({ link, others, offer: { ...offer, probeTargets } });
+      const sameLan = monitor.poll({ link, otherGateways, offer: { ...offer, probeTargets } });
       if (`${sameLan}` !== `${offer.sameLan}`) {
         const routes = store.state.routes.map((saved) =>
           saved.network === network ? { ...saved, sameLan } : saved,
         );
         store.update({ routes });
       }
-      await this.#survey.run(network, link.name, others, monitor.suggestedTargets);
+      await this.#survey.run(network, link.name, otherGateways, monitor.suggestedTargets);
     }
   }
 

@@ -115,13 +115,13 @@ export class RouteDirectory {
   }
 
   /** Describes every advertised or approved network for `weave route`. */
-  list(overlay: Pick<HostSnapshot, 'exposed' | 'range'>): AdvertisedRouteInfo[] {
+  list(overlay: Pick<HostSnapshot, 'exposedCidrs' | 'allocationRange'>): AdvertisedRouteInfo[] {
     const { networks, selections } = this.select();
     const unmasqueraded = listUnmasqueradedNetworks(selections);
     const nicknames = (gateways: readonly Gateway[] = []): string[] =>
       gateways.map(({ name }) => this.nicknameOf(name));
     return [...new Set([...networks, ...this.#selector.networks()])].map((network) => {
-      const { available = [], unavailable, otherSites } = selections.get(network) ?? {};
+      const { available = [], unavailable, gatewaysAtOtherSites } = selections.get(network) ?? {};
       const offering = this.gatewaysOf(network).filter(({ isAvailable }) => isAvailable);
       const offeredBy = offering.map(({ name }) => name).sort((a, b) => a - b);
       return {
@@ -129,7 +129,7 @@ export class RouteDirectory {
         gateways: nicknames(available),
         activeGateway: available[0] === undefined ? null : formatPeerName(available[0].name),
         unavailable: nicknames(unavailable),
-        otherSites: nicknames(otherSites),
+        otherSites: nicknames(gatewaysAtOtherSites),
         approvals: this.approvals?.describe(network, offeredBy) ?? [],
         exceptions: available.length === 0 ? [] : this.#describeExceptions(network),
         returnRoutes: available.flatMap(

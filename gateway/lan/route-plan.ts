@@ -82,7 +82,7 @@ export interface RoutePlan {
 export const EMPTY_PLAN: RoutePlan = {
   statuses: [],
   routing: null,
-  firewall: { offered: [], reached: [] },
+  firewall: { offeredLans: [], reachedLans: [] },
   serviceRules: null,
   record: EMPTY_RECORD,
   workloadNetworks: [],
@@ -106,24 +106,24 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
       ...snapshot.networks.map(parseRoutedNetwork),
     ],
     choices: settings.routeChoices,
-    hasOverlayAddress: host.exposed.length > 0,
+    hasOverlayAddress: host.exposedCidrs.length > 0,
   });
   const docker = host.links.filter(({ name }) => isDockerBridge(name, snapshot.dockerBridges));
   const dockerAddresses = docker.flatMap(({ addresses }) => addresses);
-  const clients = [...host.exposed, ...dockerAddresses]
+  const clientNetworks = [...host.exposedCidrs, ...dockerAddresses]
     .filter(({ address }) => !isIpv6(address))
     .map(networkOf);
   const routes = planKernelRoutes(statuses, services.ranges, snapshot);
   const routing = {
     // The host's own routes to parts of these networks still take precedence.
     routes: [...routes, ...host.routes.filter(({ destination }) => covers(routes, destination))],
-    sources: [...clients, ...listLanSources(snapshot.localOffers, unmasqueraded)],
-    keepsExisting: !isSynced,
+    sources: [...clientNetworks, ...listLanSources(snapshot.localOffers, unmasqueraded)],
+    keepsExistingRoutes: !isSynced,
   };
   const serviceRules = {
-    ranges: services.ranges,
-    overlay: host.exposed,
-    clients,
+    serviceRanges: services.ranges,
+    overlayCidrs: host.exposedCidrs,
+    clientNetworks,
     bridges: [host.bridge, ...docker.map(({ name }) => name)],
     ports: snapshot.services?.ports ?? null,
   };
@@ -143,7 +143,7 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
       ...(settings.isExitNode ? ['the Internet is offered by this host'] : []),
     ],
     warnings: [
-      ...(settings.isExitNode && host.exposed.length === 0
+      ...(settings.isExitNode && host.exposedCidrs.length === 0
         ? [describeObstacle(EXIT_ROUTE, 'not offering this host as an exit node', NO_ADDRESS)]
         : []),
       ...offers.flatMap(({ warnings }) => warnings),
@@ -159,8 +159,8 @@ function planNetwork(
 ): LanRouteStatus {
   const { host, nicknameOf } = snapshot;
   const destination = parseRoutedNetwork(network);
-  const { available = [], otherSites = [] } = snapshot.selections.get(network) ?? {};
-  const common = { network, otherSites: otherSites.map(({ name }) => nicknameOf(name)) };
+  const { available = [], gatewaysAtOtherSites = [] } = snapshot.selections.get(network) ?? {};
+  const common = { network, otherSites: gatewaysAtOtherSites.map(({ name }) => nicknameOf(name)) };
   if (overlapsOverlay(host, destination) || covers(host.routes, destination)) {
     const isOffered = snapshot.localOffers.some(({ offer }) => offer.network === network);
     if (isOffered) return { ...common, kind: 'offered' };
@@ -171,10 +171,10 @@ function planNetwork(
   }
   const consent = decideRoute(snapshot.settings.routeChoices, destination);
   if (consent !== 'used') return { ...common, kind: consent };
-  if (host.exposed.length === 0) return { ...common, kind: 'no-address' };
+  if (host.exposedCidrs.length === 0) return { ...common, kind: 'no-address' };
   const isOnLink = (address: Ip): boolean =>
-    host.exposed.some((cidr) => cidrContains(cidr, address)) &&
-    host.exposed.every((cidr) => cidr.address !== address);
+    host.exposedCidrs.some((cidr) => cidrContains(cidr, address)) &&
+    host.exposedCidrs.every((cidr) => cidr.address !== address);
   for (const candidate of available) {
     const via = candidate.addresses.find(isOnLink);
     if (via === undefined) continue;
@@ -200,12 +200,12 @@ export function planReturnRoute(
   { offer }: Gateway,
   nickname: string,
   unmasqueraded: readonly string[],
-  { exposed, range }: Pick<HostSnapshot, 'exposed' | 'range'>,
+  { exposedCidrs, allocationRange }: Pick<HostSnapshot, 'exposedCidrs' | 'allocationRange'>,
 ): ReturnRoute | null {
   if (offer.masquerade) return null;
   const lan = parseRoutedNetwork(offer.network);
   const subnets = formatUniqueSubnets([
-    ...(exposed.length > 0 ? exposed : [range ?? []].flat()),
+    ...(exposedCidrs.length > 0 ? exposedCidrs : [allocationRange ?? []].flat()),
     ...unmasqueraded.map(parseRoutedNetwork).filter((other) => !cidrsOverlap(other, lan)),
   ]);
   return { gateway: nickname, subnets, via: offer.nic?.address ?? null };
@@ -221,7 +221,7 @@ function planKernelRoutes(
   { host, isSynced }: RouteSnapshot,
 ): RouteState[] {
   // A host without an overlay address never uses a gateway, so it keeps its default route.
-  const mayBlock = host.exposed.length > 0 || !isSynced;
+  const mayBlock = host.exposedCidrs.length > 0 || !isSynced;
   const lans = statuses.flatMap((status): RouteState[] => {
     const destination = parseRoutedNetwork(status.network);
     if (status.kind === 'routed' && isSynced) {
@@ -259,17 +259,22 @@ function planFirewall(
 ): RoutedLanSubnets {
   const unmasqueraded = offers
     .filter(({ offer }) => !offer.masquerade)
-    .map(({ network, device, isServed }) => ({ network, device, isServed }));
-  const remote = networksWhere(statuses, 'routed', 'blocked').map(parseRoutedNetwork);
+    .map(({ network, device, isServedLocally }) => ({ network, device, isServedLocally }));
+  const remoteLans = networksWhere(statuses, 'routed', 'blocked').map(parseRoutedNetwork);
   const attached = host.links
     .flatMap(({ addresses }) => addresses)
     .filter((cidr) => !isLinkLocal(cidr));
   return {
-    ...(remote.length > 0 && { remote, attachedPorts: listAttachedPorts(host.links, host.bridge) }),
+    ...(remoteLans.length > 0 && {
+      remoteLans,
+      attachedPorts: listAttachedPorts(host.links, host.bridge),
+    }),
     ...(unmasqueraded.length > 0 && { unmasqueraded }),
-    offered: offers.filter(({ isServed }) => isServed).map(({ network }) => network),
-    reached: networksWhere(statuses, 'routed').map(parseRoutedNetwork),
-    ...(isExitNode && { isExitNode, attached: attached.map(networkOf) }),
+    offeredLans: offers
+      .filter(({ isServedLocally }) => isServedLocally)
+      .map(({ network }) => network),
+    reachedLans: networksWhere(statuses, 'routed').map(parseRoutedNetwork),
+    ...(isExitNode && { isExitNode, attachedNetworks: attached.map(networkOf) }),
     ...(hasEnabledForwarding && { hasEnabledForwarding }),
   };
 }
@@ -279,7 +284,7 @@ function planRecord(
   offers: readonly OfferPlan[],
   { host, isForwarding }: RouteSnapshot,
 ): RouteRecord {
-  const addresses = offers.length === 0 ? [] : host.exposed.map(({ address }) => address);
+  const addresses = offers.length === 0 ? [] : host.exposedCidrs.map(({ address }) => address);
   return {
     addresses: addresses.slice(0, MAX_OFFERS),
     offers: offers.map(({ offer }) => offer),
@@ -300,15 +305,17 @@ function listRoutedNetworks(
     const {
       available = [],
       unavailable = [],
-      otherSites = [],
+      gatewaysAtOtherSites = [],
     } = snapshot.selections.get(text) ?? {};
     const site = [...available, ...unavailable];
     // A host's peer name is also the MAC address of its bridge.
     const gatewayMacs = site.map(({ name }) => formatPeerName(name)).sort();
-    const isServed = [...site, ...otherSites].some(({ name }) => name === snapshot.self);
+    const isServedLocally = [...site, ...gatewaysAtOtherSites].some(
+      ({ name }) => name === snapshot.self,
+    );
     const own = offers.find(({ offer }) => offer.network === text && !offer.masquerade);
-    const unmasqueradedDevice = own?.isServed === true ? own.device : null;
-    return [{ network, gatewayMacs, isServed, unmasqueradedDevice }];
+    const unmasqueradedDevice = own?.isServedLocally === true ? own.device : null;
+    return [{ network, gatewayMacs, isServedLocally, unmasqueradedDevice }];
   });
 }
 

@@ -45,7 +45,7 @@ export interface LanRouteServiceOptions {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
   /** The IPAM range, or null if IPAM is disabled. */
-  readonly range: Cidr | null;
+  readonly allocationRange: Cidr | null;
 }
 
 export interface LanRouteServiceDeps {
@@ -74,16 +74,17 @@ export class LanRouteService {
   /** The latest plan, which may still have to be applied. */
   #plan = EMPTY_PLAN;
   /** The inputs of the latest plan, or null unless it has been applied completely. */
-  #applied: { readonly inputs: string; readonly services: SelectedServices | null } | null = null;
+  #lastApplied: { readonly inputs: string; readonly services: SelectedServices | null } | null =
+    null;
   #skippedChecks = 0;
-  #endChecks: readonly (() => void)[] = [];
+  #stopChecks: readonly (() => void)[] = [];
 
   constructor(options: LanRouteServiceOptions, deps: LanRouteServiceDeps) {
     this.#options = options;
     this.#deps = deps;
     this.#prober = createLanProber(deps.hostDeps.netns.host);
     this.#offerProber = new OfferProber(options.bridge, { ...deps, prober: this.#prober });
-    this.#serviceProxy = new ServiceProxy(options.bridge, deps.host.filter, deps.hostDeps);
+    this.#serviceProxy = new ServiceProxy(options.bridge, deps.host.nftTables, deps.hostDeps);
   }
 
   /**
@@ -98,8 +99,8 @@ export class LanRouteService {
     );
     const mayHaveRoutes = this.#plan.statuses.length > 0;
     const workloads = new WorkloadLanRoutes(this.#options.bridge, mayHaveRoutes, this.#deps);
-    const syncWorkloads = () => workloads.sync(this.#plan.workloadNetworks, this.#exposed());
-    this.#endChecks = [
+    const syncWorkloads = () => workloads.sync(this.#plan.workloadNetworks, this.#exposedCidrs());
+    this.#stopChecks = [
       env.scheduler.every(500, 'LAN route check', () => this.check()),
       env.scheduler.every(500, 'workload LAN routes', async () => {
         if (isSynced()) await this.#queue.run('workloads', syncWorkloads);
@@ -112,7 +113,7 @@ export class LanRouteService {
 
   /** Stops the periodic checks, and leaves the kernel routes in place. */
   async stop(): Promise<void> {
-    for (const end of this.#endChecks) end();
+    for (const end of this.#stopChecks) end();
     this.#offerProber.close();
     await Promise.all(['host', 'workloads'].map((key) => this.#queue.run(key, async () => {})));
   }
@@ -123,7 +124,7 @@ export class LanRouteService {
    */
   async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
     const { store, directory, authority } = this.#deps;
-    const isSigned = changeRoute(request, { store, directory, host: this.#readHost() });
+    const isSigned = changeRoute(request, { store, directory, host: this.#readHostSnapshot() });
     await this.check();
     await Promise.all([store.flush(), authority?.flush()]);
     return { isSigned };
@@ -136,16 +137,17 @@ export class LanRouteService {
       directory.update();
       const services = this.#deps.services?.select() ?? null;
       const inputs = this.#serialiseInputs();
-      const isApplied = inputs === this.#applied?.inputs && services === this.#applied.services;
+      const isApplied =
+        inputs === this.#lastApplied?.inputs && services === this.#lastApplied.services;
       if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
       this.#skippedChecks = 0;
-      this.#applied = null;
+      this.#lastApplied = null;
       const plan = this.#updatePlan(isSynced(), services);
       await this.#applyRoutes(plan);
       if (plan.serviceRules !== null)
         await this.#serviceProxy.apply(plan.serviceRules, this.#isForwarding());
       directory.publish(plan.record);
-      this.#applied = { inputs, services };
+      this.#lastApplied = { inputs, services };
     });
   }
 
@@ -155,12 +157,12 @@ export class LanRouteService {
     const { ip, netns } = this.#deps.hostDeps;
     const { routeChoices, isExitNode, exitNode, hasEnabledForwarding } = store.state;
     const { networks, selections } = directory.select();
-    const hasRemoteLans = this.#plan.firewall.remote !== undefined;
+    const hasRemoteLans = this.#plan.firewall.remoteLans !== undefined;
     return JSON.stringify([
       [isSynced(), networks, [...selections]],
       [routeChoices, isExitNode, exitNode, hasEnabledForwarding],
       this.#offerProber.localOffers(),
-      this.#exposed(),
+      this.#exposedCidrs(),
       hasRemoteLans && listAttachedPorts(ip.links(netns.host), this.#options.bridge),
     ]);
   }
@@ -169,12 +171,12 @@ export class LanRouteService {
   #isUnused(): boolean {
     const { routes, isExitNode, exitNode } = this.#deps.store.state;
     const hasLans = this.#plan.statuses.length + routes.length > 0;
-    return !hasLans && !isExitNode && exitNode === null && this.#applied?.services === null;
+    return !hasLans && !isExitNode && exitNode === null && this.#lastApplied?.services === null;
   }
 
   #updatePlan(isSynced: boolean, services: SelectedServices | null): RoutePlan {
     const { directory, store, env } = this.#deps;
-    const host = this.#readHost();
+    const host = this.#readHostSnapshot();
     // This cannot be part of the plan, because the plan depends on whether it succeeds.
     enableForwardingIfNeeded(host, this.#deps);
     const before = new Set(this.#plan.summary);
@@ -206,11 +208,14 @@ export class LanRouteService {
   }
 
   list(): readonly AdvertisedRouteInfo[] {
-    return this.#deps.directory.list({ exposed: this.#exposed(), range: this.#options.range });
+    return this.#deps.directory.list({
+      exposedCidrs: this.#exposedCidrs(),
+      allocationRange: this.#options.allocationRange,
+    });
   }
 
   /** Returns the routed networks, including those that this host does not use. */
-  listRouted(): readonly RoutedNetwork[] {
+  listRoutedNetworks(): readonly RoutedNetwork[] {
     return this.#plan.routedNetworks;
   }
 
@@ -238,14 +243,20 @@ export class LanRouteService {
     return (await Promise.all(checks)).flat();
   }
 
-  #readHost(): HostSnapshot {
+  #readHostSnapshot(): HostSnapshot {
     const { ip, netns } = this.#deps.hostDeps;
-    const { bridge, range } = this.#options;
-    const exposed = this.#exposed();
-    return { bridge, range, exposed, links: ip.links(netns.host), routes: ip.routes(netns.host) };
+    const { bridge, allocationRange } = this.#options;
+    const exposedCidrs = this.#exposedCidrs();
+    return {
+      bridge,
+      allocationRange,
+      exposedCidrs,
+      links: ip.links(netns.host),
+      routes: ip.routes(netns.host),
+    };
   }
 
-  #exposed(): Cidr[] {
+  #exposedCidrs(): Cidr[] {
     const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
     return all.filter(({ address }) => !isIpv6(address));
   }

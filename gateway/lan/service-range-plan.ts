@@ -13,7 +13,7 @@ import type { LanGatewayState } from './state.js';
 
 export interface ServiceRangeStatus {
   /** The range to route to the bridge, or null if this host does not use it. */
-  readonly installed: Cidr | null;
+  readonly installedRange: Cidr | null;
   /** A description of the Service range's state, shown by `weave status`. */
   readonly text: string;
   /** A health warning, or null if the range is in use or was declined. */
@@ -34,7 +34,7 @@ export function planServiceRanges(
   host: ServiceRangeHost,
 ): { ranges: Cidr[]; summary: string[]; warnings: Problem[] } {
   const statuses = (services?.ranges ?? []).map((range) => planServiceRange(range, host));
-  const ranges = statuses.flatMap(({ installed }) => installed ?? []);
+  const ranges = statuses.flatMap(({ installedRange }) => installedRange ?? []);
   const warnings = statuses.flatMap(({ warning }) => warning ?? []);
   if (isSynced && services?.ports === null)
     warnings.push(...ranges.map(formatCidr).map(describeUnknownServices));
@@ -51,7 +51,7 @@ const describeUnknownServices = (range: string): Problem =>
 
 export function planServiceRange(range: string, host: ServiceRangeHost): ServiceRangeStatus {
   const refuse = (reason: string, fix?: Fix | string): ServiceRangeStatus => ({
-    installed: null,
+    installedRange: null,
     text: `${range} (Kubernetes Services) is not installed`,
     warning: createWarning(
       'services-unreachable',
@@ -69,7 +69,7 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
   const consent = decideRoute(host.choices, network);
   if (consent === 'declined') {
     const text = `${range} (Kubernetes Services) was declined on this host`;
-    return { installed: null, text, warning: null };
+    return { installedRange: null, text, warning: null };
   }
   // Ignore default routes, including the pair 0.0.0.0/1 and 128.0.0.0/1 that VPN clients use.
   const conflict = host.networks.find(
@@ -87,5 +87,5 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
   if (!host.hasOverlayAddress)
     return refuse('this host has no overlay address', fixByRunning('weave expose --closed'));
   const text = `${range} (Kubernetes Services) is translated to pod addresses`;
-  return { installed: network, text, warning: null };
+  return { installedRange: network, text, warning: null };
 }

@@ -20,17 +20,17 @@ const MAX_ATTEMPTS = 3;
 /** Number of namespaces to scan before yielding to the event loop. */
 const NETNS_BATCH_SIZE = 16;
 
-interface Match {
+interface WorkloadVethMatch {
   readonly discovered: DiscoveredNetns;
   readonly port: LinkState;
   readonly link: LinkState;
 }
 
 export class AttachedWorkloadScanner {
-  readonly #bridge: Pick<Bridge, 'require'>;
+  readonly #bridge: Pick<Bridge, 'requireLink'>;
   readonly #deps: HostDeps;
 
-  constructor(bridge: Pick<Bridge, 'require'>, deps: HostDeps) {
+  constructor(bridge: Pick<Bridge, 'requireLink'>, deps: HostDeps) {
     this.#bridge = bridge;
     this.#deps = deps;
   }
@@ -42,7 +42,7 @@ export class AttachedWorkloadScanner {
    */
   async list(): Promise<AttachedWorkload[]> {
     const { netns } = this.#deps;
-    return (await this.#matches()).map(({ discovered, port, link }) => ({
+    return (await this.#findVethMatches()).map(({ discovered, port, link }) => ({
       target: port.alias === '' ? discovered.target : port.alias,
       ident:
         discovered.name ??
@@ -69,14 +69,14 @@ export class AttachedWorkloadScanner {
   async syncMtu(previousMtu: number | null): Promise<void> {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const { bridge, links } = this.#bridge.require();
+    const { bridge, links } = this.#bridge.requireLink();
     const needsUpdate = ({ mtu }: LinkState): boolean =>
       mtu === previousMtu || mtu > MAX_BRIDGE_MTU;
     if (!links.some((link) => link.master === bridge.name && needsUpdate(link))) return;
     const { mtu } = bridge;
-    for (const { discovered, port, link } of await this.#matches()) {
+    for (const { discovered, port, link } of await this.#findVethMatches()) {
       if (!needsUpdate(link) && !needsUpdate(port)) continue;
-      await this.#inside(discovered, async (handle) => {
+      await this.#inspectNetns(discovered, async (handle) => {
         ip.change(handle, [{ setLink: link.name, mtu }]);
         ip.change(netns.host, [{ setLink: port.name, mtu }]);
         log.info('updated workload MTU to match the bridge', { target: discovered.target, mtu });
@@ -90,20 +90,20 @@ export class AttachedWorkloadScanner {
    */
   async removeRules(): Promise<void> {
     const { nft, ip } = this.#deps;
-    for (const { discovered } of await this.#matches()) {
-      await this.#inside(discovered, async (handle) => {
+    for (const { discovered } of await this.#findVethMatches()) {
+      await this.#inspectNetns(discovered, async (handle) => {
         nft.removeChain(handle, NFT_TABLE, null);
         ip.syncLanRoutes(handle, { routes: [], sources: [] });
       });
     }
   }
 
-  async #matches(): Promise<Match[]> {
-    const { bridge, links } = this.#bridge.require();
+  async #findVethMatches(): Promise<WorkloadVethMatch[]> {
+    const { bridge, links } = this.#bridge.requireLink();
     const ports = links.filter(
       (link) => link.kind === 'veth' && link.master === bridge.name && link.peerNetnsId !== null,
     );
-    const found: Match[] = [];
+    const found: WorkloadVethMatch[] = [];
     const unknown = new Set(ports);
     for (let attempt = 1; attempt <= MAX_ATTEMPTS && unknown.size > 0; attempt++) {
       if (await this.#matchAll(unknown, found)) break;
@@ -117,7 +117,7 @@ export class AttachedWorkloadScanner {
    * @returns False if a namespace could not be opened because its process exited. The caller should
    *   then scan again.
    */
-  async #matchAll(unknown: Set<LinkState>, found: Match[]): Promise<boolean> {
+  async #matchAll(unknown: Set<LinkState>, found: WorkloadVethMatch[]): Promise<boolean> {
     const { ip, netns } = this.#deps;
     // Group the ports by namespace ID, so that each namespace is queried only once.
     const byNetns = new Map<number | null, LinkState[]>();
@@ -130,7 +130,7 @@ export class AttachedWorkloadScanner {
       // Yield regularly, because scanning hundreds of namespaces would block the event loop.
       if (index % NETNS_BATCH_SIZE === NETNS_BATCH_SIZE - 1) await new Promise(setImmediate);
       if (discovered.inode === netns.host.inode) continue;
-      const isReached = await this.#inside(discovered, async (handle) => {
+      const isReached = await this.#inspectNetns(discovered, async (handle) => {
         const netnsPorts = byNetns.get(netns.idOf(handle)) ?? [];
         if (netnsPorts.length === 0) return;
         const inside = ip.links(handle);
@@ -150,7 +150,7 @@ export class AttachedWorkloadScanner {
    * because a workload may exit during the scan.
    * @returns False if the namespace can no longer be opened at the path where it was discovered.
    */
-  async #inside(
+  async #inspectNetns(
     discovered: DiscoveredNetns,
     work: (handle: NetnsHandle) => Promise<void>,
   ): Promise<boolean> {

@@ -30,10 +30,10 @@ export interface BridgeOptions {
 
 export interface BridgeSetupPlan {
   /** Indexes of the interfaces to delete before the changes are applied. */
-  readonly removed: readonly number[];
+  readonly linkIndexesToRemove: readonly number[];
   /** Link changes to apply. The bridge is brought up separately, after its sysctls are set. */
   readonly changes: readonly NetworkConfigChange[];
-  readonly adopted: boolean;
+  readonly adoptsExistingBridge: boolean;
   /**
    * The bridge's MTU. The caller must set it explicitly, because the kernel would otherwise derive
    * the MTU from the bridge's ports.
@@ -48,7 +48,7 @@ export interface HostInterfaceSnapshot {
   /** Whether this router's data plane has the TAP device open. */
   readonly ownsTap: boolean;
   /** Returns whether any process is capturing packets on the link. */
-  readonly isCaptured: (link: LinkState) => boolean;
+  readonly hasPacketCapture: (link: LinkState) => boolean;
 }
 
 /**
@@ -69,7 +69,7 @@ export function planBridgeSetup(
     return {
       ...legacyCleanup,
       changes: planDisablingStpAndQuerier(existing),
-      adopted: true,
+      adoptsExistingBridge: true,
       mtuBytes,
     };
   }
@@ -80,7 +80,7 @@ export function planBridgeSetup(
       .filter(isDetachedWorkloadPort)
       .map((link) => planPortReattachment(link, bridge)),
   ];
-  return { ...legacyCleanup, changes, adopted: false, mtuBytes };
+  return { ...legacyCleanup, changes, adoptsExistingBridge: false, mtuBytes };
 }
 
 /**
@@ -144,7 +144,7 @@ function rejectSecondRouter(
   const tap = observed.links.find((link) => link.name === tapName);
   const inUse = tap?.up === true && tap.carrier && !observed.ownsTap;
   const capture = observed.links.find((link) => link.name === LEGACY_PCAP_VETH_NAME);
-  const captured = capture !== undefined && observed.isCaptured(capture);
+  const captured = capture !== undefined && observed.hasPacketCapture(capture);
   if (!inUse && !captured) return;
   const message = inUse
     ? `another router is already using the bridge "${bridge}" (device "${tapName}" is open); stop it first`
@@ -160,14 +160,14 @@ function rejectSecondRouter(
 function removeLegacyPort(
   bridge: string,
   { links }: HostInterfaceSnapshot,
-): Pick<BridgeSetupPlan, 'removed' | 'warnings'> {
+): Pick<BridgeSetupPlan, 'linkIndexesToRemove' | 'warnings'> {
   const port = links.find((link) => link.name === LEGACY_BRIDGE_VETH_NAME);
   if (port === undefined || (port.master !== bridge && port.master !== null)) {
-    return { removed: [], warnings: [] };
+    return { linkIndexesToRemove: [], warnings: [] };
   }
   const viaDatapath = port.peerName !== null && port.peerName !== LEGACY_PCAP_VETH_NAME;
   return {
-    removed: [port.index],
+    linkIndexesToRemove: [port.index],
     warnings: viaDatapath
       ? ['the Weave Net 2 kernel datapath is no longer used and will disappear at the next reboot']
       : [],

@@ -51,7 +51,7 @@ export class Bridge {
    * The name of the VXLAN device that connects the bridge to the overlay, or null if the TAP device
    * is used instead.
    */
-  #kernelPort: string | null = null;
+  #vxlanDeviceName: string | null = null;
   /** The bridge's MTU before `setUp` changed it, or null if it was not changed. */
   previousMtu: number | null = null;
 
@@ -75,7 +75,7 @@ export class Bridge {
    * Returns the bridge and all of the host's links.
    * @throws {WeaveError} `bridge-missing` if the bridge does not exist.
    */
-  require(): { bridge: LinkState; links: LinkState[] } {
+  requireLink(): { bridge: LinkState; links: LinkState[] } {
     const links = this.links();
     const { bridge: name } = this.#options;
     const bridge = links.find((link) => link.name === name);
@@ -97,10 +97,10 @@ export class Bridge {
     const plan = planBridgeSetup(this.#options, {
       links,
       ownsTap: this.#ownsTap || isTapHandedOver,
-      isCaptured: (link) => netns.isCaptured(netns.host, link.index),
+      hasPacketCapture: (link) => netns.hasPacketCapture(netns.host, link.index),
     });
     for (const warning of plan.warnings) log.warn(warning, { bridge });
-    for (const index of plan.removed) await ip.remove(index);
+    for (const index of plan.linkIndexesToRemove) await ip.remove(index);
     ip.change(netns.host, plan.changes);
     ip.change(netns.host, [{ setBridge: bridge, maxLearned: MAX_LEARNED_ADDRESSES }]);
     const mtu = links.find(({ name }) => name === bridge)?.mtu;
@@ -116,11 +116,11 @@ export class Bridge {
     const isUp = links.some(({ name, up }) => name === bridge && up);
     const bringUp: NetworkConfigChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
     ip.change(netns.host, [...bringUp, ...planBridgeMacChange(this.#options, links)]);
-    log.info(plan.adopted ? 'adopted the existing bridge' : 'created the bridge', {
+    log.info(plan.adoptsExistingBridge ? 'adopted the existing bridge' : 'created the bridge', {
       bridge,
       mtu: plan.mtuBytes,
     });
-    return plan.removed.length > 0;
+    return plan.linkIndexesToRemove.length > 0;
   }
 
   /**
@@ -131,10 +131,10 @@ export class Bridge {
    *   attach the TAP device. Attaching both devices would duplicate frames.
    * @throws {WeaveError} `tap-missing` if the TAP device does not exist.
    */
-  async attachTap(kernelPort = this.#kernelPort): Promise<void> {
+  async attachTap(kernelPort = this.#vxlanDeviceName): Promise<void> {
     const { ip, netns, sysctl } = this.#deps;
     const { bridge, tapName } = this.#options;
-    const { links } = this.require();
+    const { links } = this.requireLink();
     const tap = links.find((link) => link.name === tapName);
     if (tap === undefined) {
       throw new WeaveError(
@@ -143,7 +143,7 @@ export class Bridge {
       );
     }
     this.#ownsTap = true;
-    this.#kernelPort = kernelPort;
+    this.#vxlanDeviceName = kernelPort;
     const devices = kernelPort === null ? [tapName] : [tapName, kernelPort];
     sysctl.writeAll(netns.host, devices.flatMap(buildBridgePortSysctls));
     const port = links.find((link) => link.name === (kernelPort ?? tapName));
@@ -177,14 +177,14 @@ export class Bridge {
     const tap = links.find((link) => link.name === tapName);
     // The data plane recreates the TAP device if it is missing.
     if (!this.#ownsTap || tap === undefined) return false;
-    const port = links.find((link) => link.name === (this.#kernelPort ?? tapName));
+    const port = links.find((link) => link.name === (this.#vxlanDeviceName ?? tapName));
     if (port === undefined) {
-      const fields = { device: this.#kernelPort };
+      const fields = { device: this.#vxlanDeviceName };
       this.#deps.env.log.error(
         'VXLAN device was deleted; falling back to userspace forwarding',
         fields,
       );
-      this.#kernelPort = null;
+      this.#vxlanDeviceName = null;
       this.onKernelPortLost();
     } else {
       const isOnlyOverlayPort = port === tap || tap.master === null;
@@ -267,7 +267,7 @@ export class Bridge {
    */
   checkHairpin(links: readonly LinkState[]): void {
     const { tapName } = this.#options;
-    const port = this.#kernelPort ?? tapName;
+    const port = this.#vxlanDeviceName ?? tapName;
     const hairpin = links.some((link) => link.name === port && link.hairpin);
     const command = `bridge link set dev ${port} hairpin off`;
     // This message must start with the same words as the equivalent Weave Net 2 message.

@@ -28,7 +28,7 @@ const PAUSE_MS = 300_000;
 type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'isMulticastRouter'>;
 
 export class MulticastSnooping {
-  #offSinceMs: number | null = null;
+  #disabledSinceMs: number | null = null;
   /** Whether the bridge has containers that were attached by Weave Net 2. */
   hasLegacyContainers = false;
 
@@ -46,8 +46,8 @@ export class MulticastSnooping {
     const changes: NetworkConfigChange[] = ports
       .filter((port) => !port.isMulticastRouter && needsAllGroups(port))
       .map((port) => ({ setLink: port.name, isMulticastRouter: true }));
-    this.#offSinceMs = multicastSnooping ? null : (this.#offSinceMs ?? nowMs);
-    if (this.#offSinceMs !== null && nowMs - this.#offSinceMs >= PAUSE_MS) {
+    this.#disabledSinceMs = multicastSnooping ? null : (this.#disabledSinceMs ?? nowMs);
+    if (this.#disabledSinceMs !== null && nowMs - this.#disabledSinceMs >= PAUSE_MS) {
       changes.push({ setBridge: name, snoopsMulticast: true });
     }
     return changes;

@@ -9,16 +9,16 @@ import type { NetworkConfigChange } from '../linux/network-config-change.js';
 
 export class PortAliasRestorer {
   /** The first non-empty alias of each bridge port, keyed by interface index. */
-  #known: ReadonlyMap<number, string> = new Map();
+  #aliasesByIndex: ReadonlyMap<number, string> = new Map();
 
   planRepairs(bridge: string, links: readonly LinkState[]): NetworkConfigChange[] {
     const ports = links.filter(
       ({ master, name }) => master === bridge && isWorkloadBridgePort(name),
     );
     const known = new Map(
-      ports.map(({ index, alias }) => [index, this.#known.get(index) || alias] as const),
+      ports.map(({ index, alias }) => [index, this.#aliasesByIndex.get(index) || alias] as const),
     );
-    this.#known = known;
+    this.#aliasesByIndex = known;
     return ports.flatMap(({ index, name, alias }) => {
       const expectedAlias = known.get(index);
       return expectedAlias === undefined || expectedAlias === alias

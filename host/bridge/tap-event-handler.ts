@@ -3,7 +3,7 @@ import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { DataPlaneDeviceEvent } from '../../fastdp/io/thread-messages.js';
 
-export interface DeviceEventDeps {
+export interface TapEventDeps {
   /** Attaches a newly created TAP device to the bridge. */
   readonly attachTap: () => Promise<void>;
   /** Stops the router after the data plane has failed. */
@@ -11,7 +11,7 @@ export interface DeviceEventDeps {
   readonly log: Logger;
 }
 
-export function handleDeviceEvent(event: DataPlaneDeviceEvent, deps: DeviceEventDeps): void {
+export function handleDeviceEvent(event: DataPlaneDeviceEvent, deps: TapEventDeps): void {
   const { attachTap, onEnd, log } = deps;
   switch (event.type) {
     case 'tap-opened':

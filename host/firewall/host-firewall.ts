@@ -58,7 +58,7 @@ export interface HostFirewallOptions {
 }
 
 export interface HostFirewallDeps extends HostDeps {
-  readonly filter: NftTableManager;
+  readonly nftTables: NftTableManager;
   /** Lists the host's interfaces. It throws if the bridge is missing. */
   readonly links: () => readonly LinkState[];
   /** Lists this host's overlay addresses. Call `HostFirewall.apply` when they change. */
@@ -75,10 +75,10 @@ export interface HostFirewallDeps extends HostDeps {
 export class HostFirewall {
   readonly #options: HostFirewallOptions;
   readonly #deps: HostFirewallDeps;
-  readonly #rules: ManagedNftTables<readonly NftTableSpec[]>;
+  readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   #neighbours: readonly Ip[] = [];
   #lans = NO_ROUTED_LAN_SUBNETS;
-  #nameServer: DnsRedirect | null = null;
+  #dnsRedirect: DnsRedirect | null = null;
   /**
    * The kernel's error message if it rejected the DNS redirect rules, otherwise null. The redirect
    * rules are omitted while this is set.
@@ -87,48 +87,48 @@ export class HostFirewall {
   /**
    * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
    */
-  #keepSourcesTo: readonly string[] | null = null;
-  readonly #foreign: ThirdPartyChainManager;
-  readonly #transit: TransitFilter;
+  #unmasqueradedRanges: readonly string[] | null = null;
+  readonly #thirdPartyChains: ThirdPartyChainManager;
+  readonly #transitFilter: TransitFilter;
   /** The input from which the host's tables were last compiled. */
-  #input: HostRulesetInput | null = null;
+  #rulesetInput: HostRulesetInput | null = null;
 
   constructor(options: HostFirewallOptions, deps: HostFirewallDeps) {
-    const { filter, links, onRepaired } = deps;
+    const { nftTables, links, onRepaired } = deps;
     this.#options = options;
     this.#deps = deps;
-    this.#foreign = new ThirdPartyChainManager(options, deps);
-    this.#transit = new TransitFilter(filter, deps.env);
+    this.#thirdPartyChains = new ThirdPartyChainManager(options, deps);
+    this.#transitFilter = new TransitFilter(nftTables, deps.env);
     const compile = (): NftTableSpec[] => {
-      this.#input = this.#inputFor(links());
-      return buildHostTables(this.#input);
+      this.#rulesetInput = this.#inputFor(links());
+      return buildHostTables(this.#rulesetInput);
     };
-    this.#rules = filter.keep({
+    this.#managedTables = nftTables.manage({
       tables: [
         { family: 'ip', name: NFT_TABLE },
         { family: 'ip6', name: NFT_TABLE },
       ],
-      gatherMs: 0,
+      debounceMs: 0,
       rules: {
         start: compile,
         compile,
         ...NFT_TABLE_RENDERER,
-        adapt: (error) => this.#disableDnsRedirect(error),
+        adaptToError: (error) => this.#disableDnsRedirect(error),
       },
       observer: {
-        repaired: ({ sinceMs }) => {
+        onRepaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'nftables rules were modified by another program; restored them';
           deps.env.log.warn(text, { table: NFT_TABLE, sinceMs });
         },
       },
     });
-    this.#rules.handleSynced();
+    this.#managedTables.handleSynced();
   }
 
   /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
   async start(): Promise<void> {
-    this.#rules.start();
+    this.#managedTables.start();
     await this.apply();
   }
 
@@ -137,39 +137,39 @@ export class HostFirewall {
    * to be changed.
    */
   async repair(links: readonly LinkState[]): Promise<boolean> {
-    await this.#rules.settle();
+    await this.#managedTables.settle();
     await this.#applyTransitRules();
     this.#updateHealth();
-    return this.#foreign.apply(this.#networks(), links, this.#lans);
+    return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
   }
 
   /**
    * Exempts traffic to local workloads from masquerading. Each range has the form
    * `a.b.c.d-e.f.g.h`.
    */
-  async keepSourcesTo(ranges: readonly string[]): Promise<void> {
-    if (this.#isInForce(ranges, this.#keepSourcesTo)) return;
-    this.#keepSourcesTo = ranges;
+  async setUnmasqueradedRanges(ranges: readonly string[]): Promise<void> {
+    if (this.#isApplied(ranges, this.#unmasqueradedRanges)) return;
+    this.#unmasqueradedRanges = ranges;
     await this.apply();
   }
 
   async setLans(lans: RoutedLanSubnets): Promise<void> {
-    if (this.#isInForce(lans, this.#lans)) return;
+    if (this.#isApplied(lans, this.#lans)) return;
     this.#lans = lans;
     await this.apply();
   }
 
-  async setNameServer(server: DnsRedirect): Promise<void> {
-    if (this.#isInForce(server, this.#nameServer)) return;
-    this.#nameServer = server;
-    this.#foreign.dnsPort = server.port;
+  async setDnsRedirect(server: DnsRedirect): Promise<void> {
+    if (this.#isApplied(server, this.#dnsRedirect)) return;
+    this.#dnsRedirect = server;
+    this.#thirdPartyChains.dnsPort = server.port;
     this.#dnsRedirectError = null;
     await this.apply();
   }
 
   /** Returns whether a setting is unchanged, and the kernel has accepted the rules for it. */
-  #isInForce<T>(wanted: T, current: T): boolean {
-    return this.#rules.isSettled && JSON.stringify(wanted) === JSON.stringify(current);
+  #isApplied<T>(wanted: T, current: T): boolean {
+    return this.#managedTables.isSettled && JSON.stringify(wanted) === JSON.stringify(current);
   }
 
   /**
@@ -188,13 +188,13 @@ export class HostFirewall {
   async apply(): Promise<void> {
     // Do nothing until `start` has been called. Until then, the rules of the previous router
     // process stay in place.
-    if (!this.#rules.isRunning) return;
-    await this.#rules.settle();
-    const knewNat = this.#foreign.hasNat;
-    await this.#foreign.apply(this.#networks(), this.#deps.links(), this.#lans);
+    if (!this.#managedTables.isRunning) return;
+    await this.#managedTables.settle();
+    const knewNat = this.#thirdPartyChains.hasNat;
+    await this.#thirdPartyChains.apply(this.#networks(), this.#deps.links(), this.#lans);
     // The router's own rules depend on whether other programs use NAT. If that has just changed,
     // apply the router's rules again.
-    if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
+    if (this.#thirdPartyChains.hasNat !== knewNat) await this.#managedTables.settle();
     await this.#applyTransitRules();
     this.#updateHealth();
   }
@@ -223,18 +223,18 @@ export class HostFirewall {
   }
 
   async #applyTransitRules(): Promise<void> {
-    if (this.#input === null) return;
-    const { bridge, bridgeMac, exposures } = this.#input;
+    if (this.#rulesetInput === null) return;
+    const { bridge, bridgeMac, exposures } = this.#rulesetInput;
     // After `weave expose --without-masquerade`, external clients can connect to workloads on other
     // hosts. Only conntrack can recognise the replies.
-    const { isWorkloadGateway = false } = this.#input;
-    await this.#transit.apply({
+    const { isWorkloadGateway = false } = this.#rulesetInput;
+    await this.#transitFilter.apply({
       bridge,
       bridgeMac,
       hasIpv6: this.#deps.hasIpv6,
-      overlay: exposures.map(({ cidr }) => cidr),
+      overlayCidrs: exposures.map(({ cidr }) => cidr),
       lans: this.#lans,
-      usesConntrack: isWorkloadGateway || usesConntrack(this.#input),
+      usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),
     });
   }
 
@@ -248,7 +248,7 @@ export class HostFirewall {
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
-    const lanBridges = listLanBridges(links, dockerBridges);
+    const lanBridgeIndexes = listLanBridges(links, dockerBridges);
     return {
       bridge,
       apiPorts,
@@ -257,24 +257,24 @@ export class HostFirewall {
       trustedSubnets,
       routerUid: process.geteuid?.() ?? 0,
       containerBridges,
-      lanBridges,
+      lanBridgeIndexes,
       hasLocalBridge: others.some(
         ({ kind, index, addresses }) =>
-          kind === 'bridge' && addresses.length > 0 && !lanBridges.includes(index),
+          kind === 'bridge' && addresses.length > 0 && !lanBridgeIndexes.includes(index),
       ),
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
       exposures: this.#withDerivedIpv6(),
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
       isWorkloadGateway: this.#deps.exposures().some(({ automatic }) => !automatic),
       lans: this.#lans,
-      keepSourcesTo: this.#keepSourcesTo,
-      hasPolicies: expectNpc,
+      unmasqueradedRanges: this.#unmasqueradedRanges,
+      hasNetworkPolicies: expectNpc,
       neighbours: this.#neighbours,
       hasIpv6: this.#deps.hasIpv6,
-      nameServer: this.#hasDnsRedirect ? this.#nameServer : null,
-      hasForeignNat: this.#foreign.hasNat,
-      canUntrackVxlan: this.#foreign.isInputOpen && hasKernelPort,
-      underlay: hasKernelPort ? this.#underlayAmong(others) : null,
+      dnsRedirect: this.#hasDnsRedirect ? this.#dnsRedirect : null,
+      hasThirdPartyNat: this.#thirdPartyChains.hasNat,
+      canUntrackVxlan: this.#thirdPartyChains.isInputOpen && hasKernelPort,
+      underlayLink: hasKernelPort ? this.#findUnderlayLink(others) : null,
     };
   }
 
@@ -282,7 +282,7 @@ export class HostFirewall {
    * Returns the underlay interface through which this host reaches its peers. Most hosts have only
    * one such interface.
    */
-  #underlayAmong(links: readonly LinkState[]): LinkState | null {
+  #findUnderlayLink(links: readonly LinkState[]): LinkState | null {
     const { ip, netns } = this.#deps;
     const [neighbour] = this.#neighbours;
     const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
@@ -309,7 +309,7 @@ export class HostFirewall {
   }
 
   get #hasDnsRedirect(): boolean {
-    return this.#dnsRedirectError === null && (this.#nameServer?.addresses ?? []).length > 0;
+    return this.#dnsRedirectError === null && (this.#dnsRedirect?.addresses ?? []).length > 0;
   }
 
   #networks(): string[] {

@@ -26,19 +26,19 @@ import {
 /** The IPv4 LANs that are made reachable from the overlay with `weave route`. */
 export interface RoutedLanSubnets {
   /** LANs for which this host is the gateway. */
-  readonly offered: readonly Cidr[];
+  readonly offeredLans: readonly Cidr[];
   /** The LANs that this host offers with `--no-masquerade`, even if inactive or unapproved. */
   readonly unmasqueraded?: readonly UnmasqueradedLan[];
   /** LANs that are reached through other hosts. */
-  readonly reached: readonly Cidr[];
+  readonly reachedLans: readonly Cidr[];
   /** All LANs behind other hosts, including LANs whose gateways are currently unavailable. */
-  readonly remote?: readonly Cidr[];
+  readonly remoteLans?: readonly Cidr[];
   /** The interface indexes of attached containers' ports on other bridges, such as Docker's. */
   readonly attachedPorts?: readonly number[];
   /** Whether this host forwards other hosts' traffic to public addresses. */
   readonly isExitNode?: boolean;
   /** An exit node's directly connected subnets. Even public ones do not count as the Internet. */
-  readonly attached?: readonly Cidr[];
+  readonly attachedNetworks?: readonly Cidr[];
   /** Whether IP forwarding was disabled until the router enabled it. */
   readonly hasEnabledForwarding?: boolean;
 }
@@ -53,7 +53,7 @@ export const NON_PUBLIC_NETWORKS = [
   '168.63.129.16',
   '192.0.0.192',
 ];
-export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offered: [], reached: [] };
+export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offeredLans: [], reachedLans: [] };
 
 /**
  * Describes the NAT rule that redirects DNS queries from `clientPort` (normally 53) to `port`, on
@@ -86,7 +86,7 @@ export interface HostRulesetInput {
   /** The bridges of the Docker and Podman networks that currently exist. */
   readonly containerBridges?: readonly string[];
   /** The interface indexes of the bridges that lead to a physical network. */
-  readonly lanBridges?: readonly number[];
+  readonly lanBridgeIndexes?: readonly number[];
   /**
    * Whether the host has an address on a host-only bridge, such as `docker0`, other than the
    * overlay bridge.
@@ -100,24 +100,24 @@ export interface HostRulesetInput {
    * The address ranges of local workloads, each written as `FIRST-LAST`. Traffic to these ranges
    * keeps its source address. If this is null, no range is exempt from masquerading.
    */
-  readonly keepSourcesTo?: readonly string[] | null;
-  readonly nameServer?: DnsRedirect | null;
+  readonly unmasqueradedRanges?: readonly string[] | null;
+  readonly dnsRedirect?: DnsRedirect | null;
   readonly lans?: RoutedLanSubnets;
   /** Whether network policies are enforced in the cluster. */
-  readonly hasPolicies?: boolean;
+  readonly hasNetworkPolicies?: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
   /** The user that the router runs as. Like root, it may send data traffic to trusted subnets. */
   readonly routerUid?: number;
   /** Whether another program's rules may apply NAT to forwarded traffic. */
-  readonly hasForeignNat?: boolean;
+  readonly hasThirdPartyNat?: boolean;
   /**
    * Whether VXLAN traffic may bypass conntrack. This is only safe if no other firewall relies on
    * connection state to accept that traffic.
    */
   readonly canUntrackVxlan?: boolean;
   /** The interface that receives most VXLAN traffic from other hosts, or null if there is none. */
-  readonly underlay?: Pick<LinkState, 'name' | 'index'> | null;
+  readonly underlayLink?: Pick<LinkState, 'name' | 'index'> | null;
 }
 
 /** The nftables keywords and constants for each address family. */
@@ -134,8 +134,8 @@ export function buildHostTables(input: HostRulesetInput): NftTableSpec[] {
 
 /** Returns the input with only the addresses of the given family. */
 function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInput {
-  const { exposures, neighbours = [], trustedSubnets = [], keepSourcesTo = null } = input;
-  const { nameServer = null, lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const { exposures, neighbours = [], trustedSubnets = [], unmasqueradedRanges = null } = input;
+  const { dnsRedirect: nameServer = null, lans = NO_ROUTED_LAN_SUBNETS } = input;
   const isInFamily = (text: string): boolean => isIpv6(text as Ip) === (family === 6);
   return {
     ...input,
@@ -145,8 +145,11 @@ function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInp
       family === 4 ? lans : { ...NO_ROUTED_LAN_SUBNETS, unmasqueraded: lans.unmasqueraded ?? [] },
     neighbours: neighbours.filter(isInFamily),
     trustedSubnets: trustedSubnets.filter(({ address }) => isInFamily(address)),
-    keepSourcesTo: keepSourcesTo?.filter(isInFamily) ?? null,
-    nameServer: nameServer && { ...nameServer, addresses: nameServer.addresses.filter(isInFamily) },
+    unmasqueradedRanges: unmasqueradedRanges?.filter(isInFamily) ?? null,
+    dnsRedirect: nameServer && {
+      ...nameServer,
+      addresses: nameServer.addresses.filter(isInFamily),
+    },
   };
 }
 
@@ -154,9 +157,9 @@ function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInp
 export function usesConntrack(input: HostRulesetInput): boolean {
   const { exposures, containerBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
   // Assume that other software uses NAT if any Docker network exists.
-  const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
-  const hasDnsRedirect = Object.keys(dnsRedirectChains('ip', input.nameServer ?? null)).length > 0;
-  const isGateway = lans.offered.length > 0 || lans.isExitNode === true;
+  const hasOtherNat = input.hasThirdPartyNat === true || containerBridges.length > 0;
+  const hasDnsRedirect = Object.keys(dnsRedirectChains('ip', input.dnsRedirect ?? null)).length > 0;
+  const isGateway = lans.offeredLans.length > 0 || lans.isExitNode === true;
   return (
     hasOtherNat || hasDnsRedirect || isGateway || exposures.some(({ masquerade }) => masquerade)
   );
@@ -167,14 +170,14 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const { ip } = names;
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
   const { trustedSubnets = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
-  const keepSourcesTo = input.keepSourcesTo ?? [];
+  const unmasqueradedRanges = input.unmasqueradedRanges ?? [];
   const masqueraded = formatUniqueSubnets(
     exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr),
   );
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
+  const dnsRedirect = dnsRedirectChains(ip, input.dnsRedirect ?? null);
   const isTracking = usesConntrack(input);
   const lanePorts = listLanePortRanges(input);
   // Match the mesh's port numbers without checking whether the packet is TCP or UDP. This keeps
@@ -210,9 +213,9 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
         // their traffic would appear to come from this host.
         ...toPeers.map((match) => `${match} goto other-hosts`),
         ...(isTracking ? ['ct state new jump switched'] : []),
-        ...(input.hasPolicies === true
+        ...(input.hasNetworkPolicies === true
           ? masqueraded.flatMap((network) =>
-              clearMasqueradeMark(ip, bridge, network, keepSourcesTo),
+              clearMasqueradeMark(ip, bridge, network, unmasqueradedRanges),
             )
           : []),
       ],
@@ -242,7 +245,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
     ...dnsRedirect,
     ...(isTracking && preserveSourceChain(ip)),
     ...lanChains(bridge, lans, exposures, isTracking),
-    ...(masqueraded.length > 0 && natChain(names, masqueraded, keepSourcesTo)),
+    ...(masqueraded.length > 0 && natChain(names, masqueraded, unmasqueradedRanges)),
     ...(isTracking &&
       input.canUntrackVxlan === true &&
       untrackedVxlan(ip, meshPort + 1, neighbours)),
@@ -262,18 +265,24 @@ function listLanePortRanges({ meshPort, dnsPort }: HostRulesetInput): string[] {
 }
 
 function isolationRules(family: Family, input: HostRulesetInput) {
-  const { bridge, bridgeMac, exposures, lanBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const {
+    bridge,
+    bridgeMac,
+    exposures,
+    lanBridgeIndexes = [],
+    lans = NO_ROUTED_LAN_SUBNETS,
+  } = input;
   return buildIsolationRules({
     ip: FAMILIES[family].ip,
     bridge,
     bridgeMac,
-    lanBridges,
+    lanBridgeIndexes,
     vxlanPort: input.meshPort + 1,
-    overlay: exposures,
+    exposedAddresses: exposures,
     otherAddresses: input.otherAddresses ?? [],
-    remoteLans: lans.remote ?? [],
+    remoteLans: lans.remoteLans ?? [],
     unmasqueraded: lans.unmasqueraded ?? [],
-    toInternet: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
+    internetMatch: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
     // Conntrack is needed even without NAT, to recognise replies from containers on other bridges
     // and from the underlay.
     usesConntrack:
@@ -310,13 +319,13 @@ const loopbackChain = (
  */
 function fastVxlan(
   family: Family,
-  { underlay = null, meshPort }: HostRulesetInput,
+  { underlayLink = null, meshPort }: HostRulesetInput,
   bridges: readonly string[],
 ): string[] {
-  if (underlay === null || bridges.includes(underlay.name)) return [];
+  if (underlayLink === null || bridges.includes(underlayLink.name)) return [];
   // Protocol 17 is UDP. Matching the IP header field directly is faster than `meta l4proto`.
   const isUdp = family === 4 ? 'ip protocol 17' : 'ip6 nexthdr 17';
-  return [`th dport ${meshPort + 1} iif ${underlay.index} ${isUdp} accept`];
+  return [`th dport ${meshPort + 1} iif ${underlayLink.index} ${isUdp} accept`];
 }
 
 /**
@@ -450,20 +459,27 @@ function lanChains(
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): NftChains {
-  const { offered, reached, remote = [], unmasqueraded = [], isExitNode = false } = lans;
+  const {
+    offeredLans,
+    reachedLans,
+    remoteLans = [],
+    unmasqueraded = [],
+    isExitNode = false,
+  } = lans;
   const overlay = formatUniqueSubnets(exposures.map(({ cidr }) => cidr));
-  if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExitNode)) return {};
+  if (overlay.length === 0 || (offeredLans.length + reachedLans.length === 0 && !isExitNode))
+    return {};
   const from = `ip saddr { ${overlay.join(', ')} }`;
   // nftables merges overlapping elements in an anonymous set.
-  const fromRemoteLans = `iifname "${bridge}" ip saddr { ${formatUniqueSubnets(remote).join(', ')} }`;
+  const fromRemoteLans = `iifname "${bridge}" ip saddr { ${formatUniqueSubnets(remoteLans).join(', ')} }`;
   const clients = [
     from,
-    ...(remote.length === 0 ? [] : [fromRemoteLans]),
+    ...(remoteLans.length === 0 ? [] : [fromRemoteLans]),
     ...matchServedLans(unmasqueraded).map((lan) => lan.from),
   ];
-  const toOffered = formatUniqueSubnets(offered).map((lan) => `ip daddr ${lan}`);
+  const toOffered = formatUniqueSubnets(offeredLans).map((lan) => `ip daddr ${lan}`);
   const toInternet = `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }`;
-  const attached = (lans.attached ?? []).filter(({ address }) => !isIpv6(address));
+  const attached = (lans.attachedNetworks ?? []).filter(({ address }) => !isIpv6(address));
   const notAttached = formatUniqueSubnets(attached).map((subnet) => ` ip daddr != ${subnet}`);
   const masqueraded = [
     ...toOffered,
@@ -474,11 +490,11 @@ function lanChains(
       ...toOffered,
       ...(isExitNode ? [`${toInternet}${notAttached.join('')}`] : []),
     ]),
-    ...buildNoMasqueradeChain(bridge, clients, unmasqueraded, offered),
+    ...buildNoMasqueradeChain(bridge, clients, unmasqueraded, offeredLans),
     lans: {
       hook: 'type nat hook postrouting priority 10; policy accept;',
       rules: [
-        ...formatUniqueSubnets(reached).map(
+        ...formatUniqueSubnets(reachedLans).map(
           (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
         ),
         ...masqueraded.flatMap((to) => clients.map((client) => `${client} ${to} masquerade`)),

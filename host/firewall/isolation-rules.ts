@@ -31,11 +31,11 @@ export interface IsolationInput {
   readonly bridgeMac: string;
   readonly vxlanPort: number;
   /** This host's overlay addresses in the table's address family. */
-  readonly overlay: readonly ExposedHostAddress[];
+  readonly exposedAddresses: readonly ExposedHostAddress[];
   /** The addresses of this host's other interfaces. */
   readonly otherAddresses: readonly Cidr[];
   /** The interface indexes of the bridges that connect to a physical network. */
-  readonly lanBridges: readonly number[];
+  readonly lanBridgeIndexes: readonly number[];
   /** The LANs behind other hosts. */
   readonly remoteLans: readonly Cidr[];
   readonly unmasqueraded: readonly UnmasqueradedLan[];
@@ -43,7 +43,7 @@ export interface IsolationInput {
    * An nftables expression that matches the Internet destinations reachable through an exit node,
    * or null if exit nodes do not support this address family.
    */
-  readonly toInternet: string | null;
+  readonly internetMatch: string | null;
   readonly usesConntrack: boolean;
 }
 
@@ -96,7 +96,7 @@ export function buildIsolationRules(input: IsolationInput): {
   readonly chains: NftChains;
 } {
   const { bridge, bridgeMac } = input;
-  const subnets = subnetsOf(input.overlay);
+  const subnets = subnetsOf(input.exposedAddresses);
   const forward = [`iifname != "${bridge}" jump from-outside`];
   const chains = {
     'from-outside': {
@@ -121,8 +121,8 @@ const subnetsOf = (addresses: readonly ExposedHostAddress[]): string[] =>
   formatUniqueSubnets(addresses.map(({ cidr }) => cidr));
 
 /** Returns an expression that matches packets from a host-only bridge, such as `docker0`. */
-const fromLocalBridge = ({ lanBridges }: IsolationInput): string =>
-  ['meta iifkind "bridge"', ...lanBridges.map((index) => `iif != ${index}`)].join(' ');
+const fromLocalBridge = ({ lanBridgeIndexes }: IsolationInput): string =>
+  ['meta iifkind "bridge"', ...lanBridgeIndexes.map((index) => `iif != ${index}`)].join(' ');
 
 /**
  * Returns rules that drop packets whose source is in the subnet of one of `addresses`. A directly
@@ -152,12 +152,14 @@ const listLanDevices = ({ unmasqueraded }: IsolationInput): string[] => [
 ];
 
 /** Returns rules that admit traffic to the subnets that `weave expose` has opened. */
-const admitOpenSubnets = ({ ip, overlay }: IsolationInput): string[] =>
-  subnetsOf(overlay.filter(({ open }) => open)).map((subnet) => `${ip} daddr ${subnet} return`);
+const admitOpenSubnets = ({ ip, exposedAddresses }: IsolationInput): string[] =>
+  subnetsOf(exposedAddresses.filter(({ open }) => open)).map(
+    (subnet) => `${ip} daddr ${subnet} return`,
+  );
 
 /** Returns the chain that filters every packet that is routed into the overlay. */
 function ingressChain(input: IsolationInput): NftChains {
-  const { ip, overlay } = input;
+  const { ip, exposedAddresses } = input;
   const routedLans = ip === 'ip' ? input.unmasqueraded.map(({ network }) => network) : [];
   return {
     ingress: {
@@ -168,7 +170,7 @@ function ingressChain(input: IsolationInput): NftChains {
         ),
         ...dropOverlaySources(
           input,
-          overlay.filter(({ masquerade }) => masquerade),
+          exposedAddresses.filter(({ masquerade }) => masquerade),
         ),
         ...(input.usesConntrack
           ? [
@@ -182,7 +184,7 @@ function ingressChain(input: IsolationInput): NftChains {
         // so their source addresses can only be dropped after DNAT connections have been admitted.
         ...dropOverlaySources(
           input,
-          overlay.filter(({ masquerade }) => !masquerade),
+          exposedAddresses.filter(({ masquerade }) => !masquerade),
         ),
         ...admitRoutedLans(input),
         // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface,
@@ -202,9 +204,9 @@ function ingressChain(input: IsolationInput): NftChains {
  * packet for any local address on any interface.
  */
 function hostAddressChains(input: IsolationInput): NftChains {
-  const { ip, bridge, overlay } = input;
-  if (overlay.length === 0) return {};
-  const addresses = [...new Set(overlay.map(({ cidr }) => cidr.address))];
+  const { ip, bridge, exposedAddresses } = input;
+  if (exposedAddresses.length === 0) return {};
+  const addresses = [...new Set(exposedAddresses.map(({ cidr }) => cidr.address))];
   return {
     prerouting: {
       // Run before DNAT, because a port may be published on an overlay address only.
@@ -213,7 +215,7 @@ function hostAddressChains(input: IsolationInput): NftChains {
         `${ip} daddr { ${addresses.join(', ')} } iif != lo iifname != "${bridge}" goto to-host`,
         // Run before conntrack, so that a forged packet cannot change the state of a connection.
         ...listLanDevices(input).flatMap((device) =>
-          subnetsOf(overlay).map(
+          subnetsOf(exposedAddresses).map(
             (subnet) =>
               `${ip} saddr ${subnet} ${ip} daddr ${subnet} iifname "${device}" counter drop`,
           ),
@@ -223,7 +225,7 @@ function hostAddressChains(input: IsolationInput): NftChains {
     'to-host': {
       rules: [
         `${fromLocalBridge(input)} return`,
-        ...dropOverlaySources(input, overlay),
+        ...dropOverlaySources(input, exposedAddresses),
         ...admitRoutedLans(input),
         ...admitOpenSubnets(input),
         'counter drop',
@@ -233,7 +235,7 @@ function hostAddressChains(input: IsolationInput): NftChains {
 }
 
 function containerChains(input: IsolationInput, subnets: readonly string[]): NftChains {
-  const { ip, lanBridges, toInternet } = input;
+  const { ip, lanBridgeIndexes, internetMatch } = input;
   const remoteLans = formatUniqueSubnets(input.remoteLans);
   const dropVxlan = `udp dport ${input.vxlanPort} counter drop`;
   return {
@@ -243,7 +245,7 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): Nft
         // if this host's router had sent them. Traffic between local bridges is exempt, because VMs
         // on those bridges may run their own Weave Net routers.
         ...(input.usesConntrack ? ['ct direction reply return'] : []),
-        ...lanBridges.map((index) => `oif ${index} ${dropVxlan}`),
+        ...lanBridgeIndexes.map((index) => `oif ${index} ${dropVxlan}`),
         'meta oifkind "bridge" return',
         dropVxlan,
       ],
@@ -254,7 +256,7 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): Nft
         // Drop traffic to the overlay and to remote LANs before allowing Internet traffic, because
         // those networks may use public addresses.
         ...[...subnets, ...remoteLans].map((network) => `${ip} daddr ${network} counter drop`),
-        ...(toInternet === null ? [] : [`${toInternet} return`]),
+        ...(internetMatch === null ? [] : [`${internetMatch} return`]),
         'counter drop',
       ],
     },

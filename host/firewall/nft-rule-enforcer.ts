@@ -3,7 +3,7 @@
  * a transaction and when to verify the tables. It is level-triggered: events only mark the state as
  * dirty, and each transaction is compiled from the complete current state.
  *
- *   starting ──handleFound──▶ waiting ──handleSynced──▶ enforcing
+ *   starting ──handleTablesFound──▶ waiting ──handleSynced──▶ enforcing
  *
  * - waiting: The complete state is not known yet. Tables from a previous run are left in place. If
  *   there are none, the startup rules are applied.
@@ -42,7 +42,7 @@ export interface NftRuleCompiler<State> {
    * Called when the kernel rejects the rules, so that the compiler can fall back to simpler ones.
    * Returns true if it has done so. The transaction is then retried immediately.
    */
-  adapt?(error: unknown): boolean;
+  adaptToError?(error: unknown): boolean;
 }
 
 export interface NftRuleObserver<State> {
@@ -52,18 +52,18 @@ export interface NftRuleObserver<State> {
    *   incrementally, and null if no change was needed.
    * @param run.waitedMs The time from the first change in the batch to the kernel's reply.
    */
-  applied?(run: {
+  onApplied?(run: {
     readonly state: State;
     readonly full: boolean | null;
     readonly waitedMs: number;
   }): void;
   /** Called when a transaction or a check fails. The enforcer will retry. */
-  failed?(fault: { readonly code: string; readonly error: string }): void;
+  onFailed?(fault: { readonly code: string; readonly error: string }): void;
   /**
    * Called after an external change has been reverted.
    * @param repair.sinceMs The time from detecting the change to the kernel's reply.
    */
-  repaired?(repair: { readonly sinceMs: number }): void;
+  onRepaired?(repair: { readonly sinceMs: number }): void;
 }
 
 export type NftEnforcerAction =
@@ -92,7 +92,7 @@ const RETRY_BACKOFF = { firstMs: 50, maxMs: 10_000 };
  */
 const REPAIR_INTERVAL_MS = 200;
 
-interface Run<State> {
+interface InFlightApply<State> {
   readonly state: State;
   readonly full: boolean;
   readonly sinceMs: number;
@@ -103,20 +103,20 @@ interface Run<State> {
   readonly damagedMs: number | null;
 }
 
-interface Reading {
+interface InFlightRead {
   readonly noticedMs: number;
 }
 
 export class NftRuleEnforcer<State> {
-  readonly #rules: NftRuleCompiler<State>;
+  readonly #compiler: NftRuleCompiler<State>;
   readonly #observer: NftRuleObserver<State>;
-  readonly #gatherMs: number;
+  readonly #debounceMs: number;
   #phase: 'starting' | 'waiting' | 'enforcing' = 'starting';
   /**
    * The state that this process last applied to the kernel, or null if the contents of the kernel's
    * tables are unknown.
    */
-  #kernel: State | null = null;
+  #stateInKernel: State | null = null;
   /**
    * A hash of the kernel's tables, used to detect changes by other programs. It is null if the
    * tables have not been read since the last transaction.
@@ -126,28 +126,28 @@ export class NftRuleEnforcer<State> {
    * The time of the oldest change to the desired state that has not been sent to the kernel, or
    * null if there is no such change.
    */
-  #changedMs: number | null = null;
+  #changedAtMs: number | null = null;
   /**
    * The time of the oldest unhandled notification that another program changed the tables, or null
    * if there is no such notification.
    */
-  #touchedMs: number | null = null;
-  #damagedMs: number | null = null;
-  #inFlight: Run<State> | Reading | null = null;
+  #externalChangeAtMs: number | null = null;
+  #damagedAtMs: number | null = null;
+  #inFlight: InFlightApply<State> | InFlightRead | null = null;
   #lastError: unknown = null;
   #backoffMs = 0;
   #notBeforeMs = 0;
-  #checkMs = 0;
+  #nextCheckAtMs = 0;
   #lastRepairMs = Number.NEGATIVE_INFINITY;
 
   /**
    * Creates the enforcer.
-   * @param gatherMs How long to wait for further changes before starting a transaction.
+   * @param debounceMs How long to wait for further changes before starting a transaction.
    */
-  constructor(rules: NftRuleCompiler<State>, observer: NftRuleObserver<State>, gatherMs: number) {
-    this.#rules = rules;
+  constructor(rules: NftRuleCompiler<State>, observer: NftRuleObserver<State>, debounceMs: number) {
+    this.#compiler = rules;
     this.#observer = observer;
-    this.#gatherMs = gatherMs;
+    this.#debounceMs = debounceMs;
   }
 
   get phase(): 'starting' | 'waiting' | 'enforcing' {
@@ -159,8 +159,8 @@ export class NftRuleEnforcer<State> {
     return (
       this.#phase === 'enforcing' &&
       this.#inFlight === null &&
-      this.#changedMs === null &&
-      this.#touchedMs === null
+      this.#changedAtMs === null &&
+      this.#externalChangeAtMs === null
     );
   }
 
@@ -173,11 +173,11 @@ export class NftRuleEnforcer<State> {
    * Tells the enforcer whether its nftables tables already existed in the kernel at startup. If
    * they did not, the startup rules are scheduled to be applied.
    */
-  handleFound(present: boolean, nowMs: number): void {
+  handleTablesFound(present: boolean, nowMs: number): void {
     if (this.#phase !== 'starting') return;
     this.#phase = 'waiting';
-    this.#checkMs = nowMs + CHECK_INTERVAL_MS;
-    if (!present) this.#changedMs = nowMs;
+    this.#nextCheckAtMs = nowMs + CHECK_INTERVAL_MS;
+    if (!present) this.#changedAtMs = nowMs;
   }
 
   /**
@@ -187,7 +187,7 @@ export class NftRuleEnforcer<State> {
   handleSynced(nowMs: number): void {
     if (this.#phase === 'enforcing') return;
     this.#phase = 'enforcing';
-    this.#changedMs ??= nowMs;
+    this.#changedAtMs ??= nowMs;
   }
 
   /**
@@ -195,14 +195,14 @@ export class NftRuleEnforcer<State> {
    * before `handleSynced` are ignored.
    */
   handleChange(nowMs: number): void {
-    if (this.#phase === 'enforcing') this.#changedMs ??= nowMs;
+    if (this.#phase === 'enforcing') this.#changedAtMs ??= nowMs;
   }
 
   /**
    * Schedules an nftables transaction and cancels any retry backoff. Use this instead of
    * `handleChange` when a caller is waiting for the rules to be applied.
    */
-  handleAwaited(nowMs: number): void {
+  handleUrgentChange(nowMs: number): void {
     this.handleChange(nowMs);
     this.#lastError = null;
     this.#notBeforeMs = nowMs;
@@ -210,29 +210,29 @@ export class NftRuleEnforcer<State> {
 
   /** Records that another process changed the tables, or that change notifications were lost. */
   handleExternalChange(nowMs: number): void {
-    this.#touchedMs ??= nowMs;
+    this.#externalChangeAtMs ??= nowMs;
   }
 
   handleApplied(nowMs: number): void {
-    const { state, full, sinceMs, damagedMs } = this.#takeInFlight() as Run<State>;
-    this.#checkMs = Math.max(this.#checkMs, nowMs + QUIET_MS);
-    this.#kernel = state;
+    const { state, full, sinceMs, damagedMs } = this.#takeInFlight() as InFlightApply<State>;
+    this.#nextCheckAtMs = Math.max(this.#nextCheckAtMs, nowMs + QUIET_MS);
+    this.#stateInKernel = state;
     this.#fingerprint = null;
     this.#lastError = null;
     this.#backoffMs = 0;
-    this.#observer.applied?.({ state, full, waitedMs: nowMs - sinceMs });
-    if (damagedMs !== null) this.#observer.repaired?.({ sinceMs: nowMs - damagedMs });
+    this.#observer.onApplied?.({ state, full, waitedMs: nowMs - sinceMs });
+    if (damagedMs !== null) this.#observer.onRepaired?.({ sinceMs: nowMs - damagedMs });
   }
 
   /** Records a failed transaction. The contents of the kernel's tables are unknown afterwards. */
   handleApplyFailed(error: unknown, nowMs: number): void {
-    const run = this.#takeInFlight() as Run<State>;
-    this.#damagedMs ??= run.damagedMs;
-    this.#changedMs = Math.min(this.#changedMs ?? run.sinceMs, run.sinceMs);
+    const run = this.#takeInFlight() as InFlightApply<State>;
+    this.#damagedAtMs ??= run.damagedMs;
+    this.#changedAtMs = Math.min(this.#changedAtMs ?? run.sinceMs, run.sinceMs);
     this.#fail(error, nowMs);
     // If an incremental update failed, retry immediately with a full replacement. Another process
     // may have deleted the table.
-    if (!run.full || this.#rules.adapt?.(error) === true) this.#notBeforeMs = nowMs;
+    if (!run.full || this.#compiler.adaptToError?.(error) === true) this.#notBeforeMs = nowMs;
   }
 
   /**
@@ -241,14 +241,14 @@ export class NftRuleEnforcer<State> {
    * the tables exist.
    */
   handleRead(fingerprint: string, nowMs: number): void {
-    const { noticedMs } = this.#takeInFlight() as Reading;
-    this.#checkMs = nowMs + CHECK_INTERVAL_MS;
+    const { noticedMs } = this.#takeInFlight() as InFlightRead;
+    this.#nextCheckAtMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
       // Skip the repair if the tables' fingerprint is unchanged, or if the enforcer does not know
       // what the tables should currently contain.
-      if (this.#kernel === null || fingerprint === this.#fingerprint) return;
+      if (this.#stateInKernel === null || fingerprint === this.#fingerprint) return;
       if (this.#fingerprint === null) {
-        if (this.#touchedMs === null) this.#fingerprint = fingerprint;
+        if (this.#externalChangeAtMs === null) this.#fingerprint = fingerprint;
         return;
       }
     }
@@ -257,24 +257,24 @@ export class NftRuleEnforcer<State> {
 
   handleReadFailed(error: unknown, nowMs: number): void {
     this.#takeInFlight();
-    this.#checkMs = nowMs + QUIET_MS;
-    this.#observer.failed?.({ code: errorCode(error), error: errorText(error) });
+    this.#nextCheckAtMs = nowMs + QUIET_MS;
+    this.#observer.onFailed?.({ code: errorCode(error), error: errorText(error) });
   }
 
   /**
-   * Returns the time at which `pollAction` should next be called. Returns null before `handleFound`
-   * is called, and while an action is in progress.
+   * Returns the time at which `pollAction` should next be called. Returns null before
+   * `handleTablesFound` is called, and while an action is in progress.
    */
   nextTimeout(): TimerDeadline | null {
     if (this.#inFlight !== null || this.#phase === 'starting') return null;
     const wait = (atMs: number | null, reason: string): TimerDeadline | null =>
       atMs === null ? null : { atMs: Math.max(atMs, this.#notBeforeMs), reason };
-    const changeMs = this.#changedMs === null ? null : this.#changedMs + this.#gatherMs;
+    const changeMs = this.#changedAtMs === null ? null : this.#changedAtMs + this.#debounceMs;
     // Skip the periodic check of the tables if a pending transaction will replace them anyway.
-    const isUnknown = this.#kernel === null && changeMs !== null;
+    const isUnknown = this.#stateInKernel === null && changeMs !== null;
     return earliestTimeout(
-      earliestTimeout(wait(this.#touchedMs, 'touched'), wait(changeMs, 'change')),
-      isUnknown ? null : wait(this.#checkMs, 'check'),
+      earliestTimeout(wait(this.#externalChangeAtMs, 'touched'), wait(changeMs, 'change')),
+      isUnknown ? null : wait(this.#nextCheckAtMs, 'check'),
     );
   }
 
@@ -286,14 +286,14 @@ export class NftRuleEnforcer<State> {
   pollAction(nowMs: number): NftEnforcerAction | null {
     const deadline = this.nextTimeout();
     if (deadline === null || deadline.atMs > nowMs) return null;
-    const touchedMs = this.#touchedMs;
-    this.#touchedMs = null;
-    const isFromPreviousRun = this.#phase === 'waiting' && this.#kernel === null;
+    const touchedMs = this.#externalChangeAtMs;
+    this.#externalChangeAtMs = null;
+    const isFromPreviousRun = this.#phase === 'waiting' && this.#stateInKernel === null;
     if (touchedMs !== null && this.#fingerprint === null && !isFromPreviousRun) {
       // Another program has changed nftables, and there is no saved hash to check the tables
       // against. Assume that the tables were modified, and schedule a repair. The repair is
       // unnecessary if a full replacement is already pending.
-      if (this.#kernel !== null) this.#noteDamage(touchedMs, nowMs);
+      if (this.#stateInKernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }
     if (touchedMs !== null || deadline.reason === 'check') {
@@ -304,29 +304,31 @@ export class NftRuleEnforcer<State> {
   }
 
   #noteDamage(noticedMs: number, nowMs: number): void {
-    this.#kernel = null;
+    this.#stateInKernel = null;
     this.#fingerprint = null;
-    this.#damagedMs ??= noticedMs;
-    this.#changedMs ??= nowMs;
+    this.#damagedAtMs ??= noticedMs;
+    this.#changedAtMs ??= nowMs;
     this.#notBeforeMs = Math.max(this.#notBeforeMs, this.#lastRepairMs + REPAIR_INTERVAL_MS);
   }
 
   #apply(nowMs: number): NftEnforcerAction | null {
-    const sinceMs = this.#changedMs ?? nowMs;
+    const sinceMs = this.#changedAtMs ?? nowMs;
     try {
-      const state = this.#phase === 'waiting' ? this.#rules.start() : this.#rules.compile();
-      const before = this.#kernel;
+      const state = this.#phase === 'waiting' ? this.#compiler.start() : this.#compiler.compile();
+      const before = this.#stateInKernel;
       const full = before === null;
-      const change = full ? this.#rules.renderAll(state) : this.#rules.renderChange(before, state);
-      this.#changedMs = null;
+      const change = full
+        ? this.#compiler.renderAll(state)
+        : this.#compiler.renderChange(before, state);
+      this.#changedAtMs = null;
       if (change === null) {
-        this.#kernel = state;
-        this.#observer.applied?.({ state, full: null, waitedMs: nowMs - sinceMs });
+        this.#stateInKernel = state;
+        this.#observer.onApplied?.({ state, full: null, waitedMs: nowMs - sinceMs });
         return null;
       }
-      this.#inFlight = { state, full, sinceMs, damagedMs: this.#damagedMs };
-      if (this.#damagedMs !== null) this.#lastRepairMs = nowMs;
-      this.#damagedMs = null;
+      this.#inFlight = { state, full, sinceMs, damagedMs: this.#damagedAtMs };
+      if (this.#damagedAtMs !== null) this.#lastRepairMs = nowMs;
+      this.#damagedAtMs = null;
       return { kind: 'apply', change };
     } catch (error) {
       this.#fail(error, nowMs);
@@ -336,15 +338,15 @@ export class NftRuleEnforcer<State> {
 
   #fail(error: unknown, nowMs: number): void {
     this.#lastError = error;
-    this.#kernel = null;
+    this.#stateInKernel = null;
     this.#fingerprint = null;
-    this.#changedMs ??= nowMs;
+    this.#changedAtMs ??= nowMs;
     this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
     this.#notBeforeMs = nowMs + this.#backoffMs;
-    this.#observer.failed?.({ code: errorCode(error), error: errorText(error) });
+    this.#observer.onFailed?.({ code: errorCode(error), error: errorText(error) });
   }
 
-  #takeInFlight(): Run<State> | Reading {
+  #takeInFlight(): InFlightApply<State> | InFlightRead {
     const flight = this.#inFlight;
     if (flight === null)
       throw new Error('internal error: got an nftables result, but no operation was in progress');

@@ -41,7 +41,7 @@ const OPTIONAL_STATEMENTS: readonly OptionalStatement[] = [
 export class NftScriptApplier {
   readonly #apply: (script: string) => Promise<void>;
   readonly #log: Logger;
-  readonly #refused = new Set<OptionalStatement>();
+  readonly #rejectedStatements = new Set<OptionalStatement>();
 
   constructor(apply: (script: string) => Promise<void>, log: Logger) {
     this.#apply = apply;
@@ -55,7 +55,7 @@ export class NftScriptApplier {
   async apply(script: string): Promise<void> {
     const errors = new Map<OptionalStatement, string>();
     for (;;) {
-      const reduced = [...this.#refused, ...errors.keys()].reduce(
+      const reduced = [...this.#rejectedStatements, ...errors.keys()].reduce(
         (text, { pattern }) => text.replace(pattern, ' counter'),
         script,
       );
@@ -71,7 +71,7 @@ export class NftScriptApplier {
     // Record statements as unsupported only after the script has succeeded without them. Before
     // that point, the error could have been caused by another part of the same rule.
     for (const [statement, error] of errors) {
-      this.#refused.add(statement);
+      this.#rejectedStatements.add(statement);
       const fields = { feature: statement.feature, error };
       this.#log.info('the kernel refused an optional nftables rule; continuing without it', fields);
     }

@@ -19,7 +19,7 @@ export interface ManagedNftTablesSpec<State> {
   readonly rules: NftRuleCompiler<State>;
   readonly observer?: NftRuleObserver<State>;
   /** How long to wait for further changes before starting a transaction. */
-  readonly gatherMs?: number;
+  readonly debounceMs?: number;
 }
 
 type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env'>;
@@ -36,7 +36,7 @@ export class NftTableManager {
    * Registers nftables tables that must be kept in sync with a desired state. No rules are applied
    * until the caller calls `start` on the returned object.
    */
-  keep<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
+  manage<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
     const kept = new ManagedNftTables(tables, this.#deps);
     this.#managedTables.add(kept);
     return kept;
@@ -70,24 +70,24 @@ export class ManagedNftTables<State> {
   readonly #deps: FilterDeps;
   readonly #clock: Clock;
   readonly #enforcer: NftRuleEnforcer<State>;
-  readonly #scripts: NftScriptApplier;
+  readonly #scriptApplier: NftScriptApplier;
   #timer: NodeJS.Timeout | undefined;
   #waiters: Waiter[] = [];
-  #endWatch: (() => Promise<void>) | null = null;
+  #stopWatch: (() => Promise<void>) | null = null;
   #isRunning = false;
   /** Resolves when the `nft` script in progress has finished. */
   #pendingScript: Promise<void> = Promise.resolve();
 
   constructor(
-    { tables, rules, observer = {}, gatherMs = 3 }: ManagedNftTablesSpec<State>,
+    { tables, rules, observer = {}, debounceMs = 3 }: ManagedNftTablesSpec<State>,
     deps: FilterDeps,
   ) {
     this.#tables = tables;
     this.#deps = deps;
     this.#clock = deps.env.clock;
-    this.#enforcer = new NftRuleEnforcer(rules, observer, gatherMs);
+    this.#enforcer = new NftRuleEnforcer(rules, observer, debounceMs);
     const apply = (script: string): Promise<void> => deps.nft.apply(deps.netns.host, script);
-    this.#scripts = new NftScriptApplier(apply, deps.env.log);
+    this.#scriptApplier = new NftScriptApplier(apply, deps.env.log);
   }
 
   get phase(): 'starting' | 'waiting' | 'enforcing' {
@@ -116,13 +116,13 @@ export class ManagedNftTables<State> {
     if (this.#isRunning) return;
     this.#isRunning = true;
     const { nft, netns } = this.#deps;
-    this.#endWatch = nft.watch(netns.host, this.#tables, () => {
+    this.#stopWatch = nft.watch(netns.host, this.#tables, () => {
       this.#enforcer.handleExternalChange(this.#clock.nowMs());
       this.#drive();
     });
     // The tables may have changed while the watcher was stopped, so check them again.
     if (this.phase === 'enforcing') this.#enforcer.handleExternalChange(this.#clock.nowMs());
-    else this.#enforcer.handleFound(this.#tablesExist(), this.#clock.nowMs());
+    else this.#enforcer.handleTablesFound(this.#tablesExist(), this.#clock.nowMs());
     this.#drive();
   }
 
@@ -148,7 +148,7 @@ export class ManagedNftTables<State> {
   async settle(): Promise<void> {
     if (!this.#isRunning) throw stopping();
     const settled = new Promise<void>((resolve, reject) => this.#waiters.push({ resolve, reject }));
-    this.#enforcer.handleAwaited(this.#clock.nowMs());
+    this.#enforcer.handleUrgentChange(this.#clock.nowMs());
     this.#drive();
     await settled;
   }
@@ -159,7 +159,7 @@ export class ManagedNftTables<State> {
     clearTimeout(this.#timer);
     for (const { reject } of this.#waiters.splice(0)) reject(stopping());
     // `start` may replace the watch while the script finishes.
-    const endWatch = this.#endWatch;
+    const endWatch = this.#stopWatch;
     await this.#pendingScript;
     await endWatch?.();
   }
@@ -223,7 +223,7 @@ export class ManagedNftTables<State> {
     }
     const { change } = action;
     if (typeof change === 'string') {
-      this.#pendingScript = this.#scripts.apply(change).then(
+      this.#pendingScript = this.#scriptApplier.apply(change).then(
         () => this.#enforcer.handleApplied(this.#clock.nowMs()),
         (error: unknown) => this.#enforcer.handleApplyFailed(error, this.#clock.nowMs()),
       );

@@ -55,7 +55,7 @@ export function renderTableDiffScript(
   ]);
 }
 
-/** The rendering functions for `NftTableManager.keep` if the state is a list of tables. */
+/** The rendering functions for `NftTableManager.manage` if the state is a list of tables. */
 export const NFT_TABLE_RENDERER: Pick<
   NftRuleCompiler<readonly NftTableSpec[]>,
   'renderAll' | 'renderChange'

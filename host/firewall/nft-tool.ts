@@ -62,9 +62,9 @@ const ownPorts = new Set<number>();
 /** The nftables change watcher of each network namespace, keyed by the namespace's inode number. */
 const watched = new Map<number, ExternalChangeWatcher>();
 
-interface Listener {
+interface TableChangeListener {
   readonly tables: readonly NftTableName[];
-  readonly onTouched: () => void;
+  readonly onChanged: () => void;
 }
 
 /**
@@ -72,48 +72,48 @@ interface Listener {
  * on a libuv worker thread.
  */
 class ExternalChangeWatcher {
-  readonly #listeners = new Set<Listener>();
-  #events: NftablesChangeMonitor | null = null;
-  #waiting: Promise<void> = Promise.resolve();
+  readonly #listeners = new Set<TableChangeListener>();
+  #changeMonitor: NftablesChangeMonitor | null = null;
+  #runningWatchLoop: Promise<void> = Promise.resolve();
 
   /**
    * Adds a listener for nftables changes in the namespace. Returns a function that removes the
    * listener.
    */
-  listen(netns: NetnsHandle, listener: Listener): () => Promise<void> {
+  listen(netns: NetnsHandle, listener: TableChangeListener): () => Promise<void> {
     this.#listeners.add(listener);
-    if (this.#events === null) {
-      this.#events = runInsideNetns(netns, () => new NftablesChangeMonitor());
-      void this.#watchLoop(this.#events);
+    if (this.#changeMonitor === null) {
+      this.#changeMonitor = runInsideNetns(netns, () => new NftablesChangeMonitor());
+      void this.#watchLoop(this.#changeMonitor);
     }
     return async () => {
       if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
-      this.#events?.wake();
-      await this.#waiting;
+      this.#changeMonitor?.wake();
+      await this.#runningWatchLoop;
     };
   }
 
   async #watchLoop(events: NftablesChangeMonitor): Promise<void> {
     while (this.#listeners.size > 0) {
-      this.#waiting = events.wait();
-      await this.#waiting;
+      this.#runningWatchLoop = events.wait();
+      await this.#runningWatchLoop;
       this.dispatchEvents();
     }
-    this.#events = null;
+    this.#changeMonitor = null;
     events.close();
   }
 
   /** Reads all pending events and notifies the affected listeners. */
   dispatchEvents(): void {
-    const changes = this.#events?.readChanges();
+    const changes = this.#changeMonitor?.readChanges();
     if (changes === undefined) return;
     const foreign = changes?.filter(({ portId }) => !ownPorts.has(portId));
-    const isAffected = ({ tables }: Listener): boolean =>
+    const isAffected = ({ tables }: TableChangeListener): boolean =>
       foreign === undefined ||
       tables.some(({ family, name }) =>
         foreign.some((change) => change.table === name && change.family === FAMILIES[family]),
       );
-    for (const listener of [...this.#listeners].filter(isAffected)) listener.onTouched();
+    for (const listener of [...this.#listeners].filter(isAffected)) listener.onChanged();
   }
 }
 
@@ -195,13 +195,13 @@ export const nftTool: NftTool = {
       tables.map(({ family, name }) => hashNftablesTable(FAMILIES[family], name)),
     ).join(''),
 
-  watch: (netns, tables, onTouched) => {
+  watch: (netns, tables, onChanged) => {
     let changes = watched.get(netns.inode);
     if (changes === undefined) {
       changes = new ExternalChangeWatcher();
       watched.set(netns.inode, changes);
     }
-    return changes.listen(netns, { tables, onTouched });
+    return changes.listen(netns, { tables, onChanged });
   },
 
   listChains: (netns) => runInsideNetns(netns, listNftablesChains),

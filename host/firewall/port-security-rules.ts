@@ -187,7 +187,7 @@ const clampMssRule = (etherType: string, bytes: number): string =>
 
 const buildChains = (
   limits: BridgePortRateLimits,
-  { isForPods, allowsRouters, bridge: { mtu, mac } }: PortSecurityRuleState,
+  { isForPods, allowsIpv6Routers, bridge: { mtu, mac } }: PortSecurityRuleState,
 ): Readonly<Record<string, readonly string[]>> => ({
   // Count the frame in one rule and drop it in the next. If a single rule did both and the counter
   // set was full, the kernel would abort the rule and the frame would not be dropped.
@@ -286,7 +286,7 @@ const buildChains = (
     clampMssRule('ip6', Math.max(mtu - 60, MIN_MSS)),
   ],
   enter: [
-    ...(allowsRouters ? [] : ['meta protocol != ip jump not-ipv4']),
+    ...(allowsIpv6Routers ? [] : ['meta protocol != ip jump not-ipv4']),
     // Fast path for the most common frames: traffic from other hosts, and unicast from workloads
     // that needs no further inspection. These rules come first, because the later rules compare
     // interface names, which is slow.
@@ -411,7 +411,7 @@ export interface BridgeSnapshot {
    * Whether any bridge port in `externalPorts` connects to a physical network (through a NIC, VLAN
    * or bond) rather than to a VM.
    */
-  readonly hasNetworks: boolean;
+  readonly hasPhysicalNetworks: boolean;
   readonly mac: string;
 }
 
@@ -419,7 +419,7 @@ export const EMPTY_BRIDGE_SNAPSHOT: BridgeSnapshot = {
   mtu: DEFAULT_MTU,
   mac: '00:00:00:00:00:00',
   externalPorts: [],
-  hasNetworks: false,
+  hasPhysicalNetworks: false,
 };
 
 /** The desired state of the port security nftables table. */
@@ -430,7 +430,7 @@ export interface PortSecurityRuleState {
    * Whether any port is blocked, either because its network policies are not yet applied or because
    * it exceeded a traffic limit.
    */
-  readonly hasClosed: boolean;
+  readonly hasClosedPorts: boolean;
   /**
    * Whether to add a fast-path rule for pod traffic. This is worthwhile on hosts where most
    * workloads are pods.
@@ -439,7 +439,7 @@ export interface PortSecurityRuleState {
   /** Whether `nft` is older than 1.0.3, in which case pods cannot send ICMP errors or IPv6. */
   readonly isOldNft: boolean;
   /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). */
-  readonly allowsRouters: boolean;
+  readonly allowsIpv6Routers: boolean;
 }
 
 /** Returns an `nft` script that recreates the table in a single transaction. */
@@ -449,7 +449,7 @@ export const renderPortSecurityRuleset = (
 ): string => renderTablesScript([buildTable(state, limits)]);
 
 function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits): NftTableSpec {
-  const { hasClosed, isOldNft } = state;
+  const { hasClosedPorts, isOldNft } = state;
   const elements = allElements(state);
   const sets: Record<string, NftSetSpec> = {};
   for (const [name, declaration] of Object.entries(SETS)) {
@@ -462,7 +462,7 @@ function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits):
   for (const [name, rules] of Object.entries(rulesByChain)) {
     chains[name] = name === 'enter' ? { hook: INGRESS_HOOK, rules } : { rules };
   }
-  if (hasClosed) {
+  if (hasClosedPorts) {
     for (const { name, hook, priority, gotoChain } of CLOSED_HOOKS) {
       chains[name] = {
         hook: `type filter hook ${HOOK_NAMES[hook]} priority ${priority}; policy accept;`,
@@ -494,9 +494,9 @@ export function diffPortSecurityRules(
   const added = [...fresh].flatMap(([key, element]) => (old.has(key) ? [] : [element]));
   const removed = [...old].flatMap(([key, element]) => (fresh.has(key) ? [] : [element]));
   const hooks =
-    before.hasClosed === after.hasClosed
+    before.hasClosedPorts === after.hasClosedPorts
       ? {}
-      : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosed } };
+      : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosedPorts } };
   if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
   // Before blocking a port, delete any existing element for it from the `closed` set. The port may
   // already be blocked temporarily for flooding, and the timeout of that element would unblock it

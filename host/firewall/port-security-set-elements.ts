@@ -177,7 +177,7 @@ export function decodePodBridgePorts(
 /** A NIC of a VM or LAN device, seen behind a bridge port that Weave Net did not create. */
 export interface DeviceSeenOnBridgePort {
   /** The interface index of the port. */
-  readonly port: number;
+  readonly portIndex: number;
   readonly mac: Mac;
   readonly address: Ip;
 }
@@ -190,7 +190,7 @@ export const decodeDevicesSeenOnBridgePorts = (
   elements: readonly NftSetElementInfo[],
 ): DeviceSeenOnBridgePort[] =>
   elements.map((element) => ({
-    port: element.key.readUInt32LE(0),
+    portIndex: element.key.readUInt32LE(0),
     mac: element.key.readUIntBE(4, 6) as Mac,
     address: ipFromBytes(element.key.subarray(12, 16)),
   }));

@@ -39,7 +39,7 @@ export interface PortSecurityOptions {
   /** Whether new pods are isolated until their network policies are applied (`--expect-npc`). */
   readonly expectNpc: boolean;
   /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). Defaults to false. */
-  readonly allowsRouters?: boolean;
+  readonly allowsIpv6Routers?: boolean;
 }
 
 /**
@@ -55,24 +55,24 @@ type DropReason = PortSecurityReport['Dropped'][number]['Reason'];
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
   readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>;
-  readonly #rules: ManagedNftTables<PortSecurityRuleState>;
+  readonly #managedTables: ManagedNftTables<PortSecurityRuleState>;
   /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
   /** The number of consecutive checks that found a pod's bridge port blocked, by port. */
-  #closedFor: ReadonlyMap<string, number> = new Map();
+  #blockedCheckCounts: ReadonlyMap<string, number> = new Map();
   /**
    * The names of the bridge ports that were added since the last `reconcile` call. The next call
    * may receive an interface list that predates these ports, and must not treat them as deleted.
    */
-  #recent = new Set<string>();
-  readonly #traffic = new PortTrafficLimitMonitor();
+  #recentlyAddedPorts = new Set<string>();
+  readonly #trafficMonitor = new PortTrafficLimitMonitor();
   #penaltyEndMs = Number.NEGATIVE_INFINITY;
-  #trafficMs = 0;
+  #lastTrafficCheckMs = 0;
   #state: 'starting' | 'on' | 'failed' = 'starting';
   #isOldNft = false;
   #bridge = EMPTY_BRIDGE_SNAPSHOT;
   /** Called whenever a pod's bridge port is added, removed or unblocked. */
-  onPorts: () => void = () => {};
+  onPortsChanged: () => void = () => {};
 
   constructor(
     options: PortSecurityOptions,
@@ -83,30 +83,30 @@ export class PortSecurity {
     this.#options = options;
     this.#deps = deps;
     const compile = (): PortSecurityRuleState => this.#compile();
-    this.#rules = filter.keep({
+    this.#managedTables = filter.manage({
       tables: [{ family: 'bridge', name: BRIDGE_PORT_NFT_TABLE }],
-      gatherMs: 0,
+      debounceMs: 0,
       rules: {
         start: compile,
         compile,
         renderAll: (rules) => renderPortSecurityRuleset(rules),
         renderChange: diffPortSecurityRules,
-        adapt: (error) => this.#adaptToOldNft(error),
+        adaptToError: (error) => this.#adaptToOldNft(error),
       },
       observer: {
-        applied: () => {
+        onApplied: () => {
           const wasOn = this.#state === 'on';
           this.#state = 'on';
-          if (!wasOn) this.onPorts();
+          if (!wasOn) this.onPortsChanged();
         },
-        repaired: ({ sinceMs }) => {
+        onRepaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'port security rules were modified by another program; restored them';
           deps.env.log.warn(text, { sinceMs });
         },
       },
     });
-    this.#rules.handleSynced();
+    this.#managedTables.handleSynced();
   }
 
   /**
@@ -136,9 +136,9 @@ export class PortSecurity {
     for (const port of [...stored, ...untracked]) {
       this.#ports.set(port.name, expectNpc ? port : { ...port, isClosed: false });
     }
-    this.#rules.start();
+    this.#managedTables.start();
     await this.#settle();
-    this.onPorts();
+    this.onPortsChanged();
   }
 
   /**
@@ -153,20 +153,20 @@ export class PortSecurity {
     const isOn = this.#state === 'on';
     const isClosed = isSame ? known.isClosed : this.#options.expectNpc && isOn;
     this.#ports.set(port.name, { ...port, isClosed });
-    this.#recent.add(port.name);
+    this.#recentlyAddedPorts.add(port.name);
     // If the nftables table could not be installed, let the pod start without port security. `weave
     // status` already shows a warning in that case.
     if (!isOn) return;
     // Wait for the rules, because the pod must not start without them.
-    await this.#rules.settle();
-    this.onPorts();
+    await this.#managedTables.settle();
+    this.onPortsChanged();
   }
 
   /** Removes a pod's port. Call this after the interface has been deleted. Idempotent. */
   async delete(name: string): Promise<void> {
     if (!this.#ports.delete(name)) return;
     await this.#settle();
-    this.onPorts();
+    this.onPortsChanged();
   }
 
   /** Returns the ports of local pods, or null if port security is disabled or not active. */
@@ -178,12 +178,12 @@ export class PortSecurity {
    * Unblocks pod ports after their network policies have been applied. Ports that have since been
    * removed or changed are skipped.
    */
-  open(ports: readonly PodBridgePort[]): void {
+  openPorts(ports: readonly PodBridgePort[]): void {
     const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
     if (closed.length === 0) return;
     for (const port of closed) this.#ports.set(port.name, { ...port, isClosed: false });
-    this.#rules.handleChange();
-    this.onPorts();
+    this.#managedTables.handleChange();
+    this.onPortsChanged();
   }
 
   /**
@@ -193,16 +193,16 @@ export class PortSecurity {
    */
   async reconcile(present: ReadonlySet<string>, bridge = this.#bridge): Promise<void> {
     this.#bridge = bridge;
-    const recent = this.#recent;
-    this.#recent = new Set();
+    const recent = this.#recentlyAddedPorts;
+    this.#recentlyAddedPorts = new Set();
     const gone = [...this.#ports.keys()].filter((name) => !present.has(name) && !recent.has(name));
     for (const name of gone) this.#ports.delete(name);
-    if (gone.length > 0) this.onPorts();
+    if (gone.length > 0) this.onPortsChanged();
     const closed = [...this.#ports.values()].filter(({ isClosed }) => isClosed);
-    this.#closedFor = new Map(
-      closed.map(({ name }) => [name, (this.#closedFor.get(name) ?? 0) + 1]),
+    this.#blockedCheckCounts = new Map(
+      closed.map(({ name }) => [name, (this.#blockedCheckCounts.get(name) ?? 0) + 1]),
     );
-    const flooding = this.#findFlooding(present);
+    const flooding = this.#findFloodingPorts(present);
     await this.#settle();
     if (flooding.length > 0) this.#blockTemporarily(flooding);
   }
@@ -212,11 +212,11 @@ export class PortSecurity {
    * blocked temporarily. A port is omitted if it is already blocked until its network policies are
    * applied. Otherwise, the port would be unblocked too early when the temporary block expires.
    */
-  #findFlooding(present: ReadonlySet<string>): string[] {
+  #findFloodingPorts(present: ReadonlySet<string>): string[] {
     const { netns } = this.#deps;
-    const traffic = netns.traffic(netns.host);
-    this.#trafficMs = traffic.atMs;
-    const flooding = this.#traffic
+    const traffic = netns.readPortTraffic(netns.host);
+    this.#lastTrafficCheckMs = traffic.atMs;
+    const flooding = this.#trafficMonitor
       .check(traffic)
       .filter((name) => isWorkloadBridgePort(name) && present.has(name))
       .filter((name) => this.#ports.get(name)?.isClosed !== true);
@@ -246,9 +246,10 @@ export class PortSecurity {
       ports,
       bridge: this.#bridge,
       isOldNft: this.#isOldNft,
-      hasClosed: ports.some(({ isClosed }) => isClosed) || this.#trafficMs < this.#penaltyEndMs,
+      hasClosedPorts:
+        ports.some(({ isClosed }) => isClosed) || this.#lastTrafficCheckMs < this.#penaltyEndMs,
       isForPods: this.#options.expectNpc,
-      allowsRouters: this.#options.allowsRouters ?? false,
+      allowsIpv6Routers: this.#options.allowsIpv6Routers ?? false,
     };
   }
 
@@ -265,7 +266,7 @@ export class PortSecurity {
 
   async #settle(): Promise<void> {
     try {
-      await this.#rules.settle();
+      await this.#managedTables.settle();
     } catch {
       this.#state = 'failed';
     }
@@ -277,7 +278,7 @@ export class PortSecurity {
    * process may have created it.
    */
   hasTable(): boolean {
-    return this.#list((list) => list('flood')) !== null;
+    return this.#listSetElements((list) => list('flood')) !== null;
   }
 
   /** Returns the allowed source addresses of each pod port, as read from the kernel. */
@@ -290,7 +291,7 @@ export class PortSecurity {
    * last few seconds.
    */
   observedNics(): readonly DeviceSeenOnBridgePort[] {
-    return this.#list((list) => decodeDevicesSeenOnBridgePorts(list('nics'))) ?? [];
+    return this.#listSetElements((list) => decodeDevicesSeenOnBridgePorts(list('nics'))) ?? [];
   }
 
   /** The bridge's MTU, MAC address and external ports, as last passed to `setUp` or `reconcile`. */
@@ -303,19 +304,19 @@ export class PortSecurity {
    * received a frame sent by this host.
    */
   loopedPorts(): readonly string[] {
-    const looped = this.#list((list) => decodePacketCountsByPort(list('looped')));
+    const looped = this.#listSetElements((list) => decodePacketCountsByPort(list('looped')));
     return this.#bridge.externalPorts.filter((port) => looped?.has(port));
   }
 
   #storedPorts(): readonly PodBridgePort[] {
-    return this.#list((list) => decodePodBridgePorts(list)) ?? [];
+    return this.#listSetElements((list) => decodePodBridgePorts(list)) ?? [];
   }
 
   /**
    * Calls `read` with a function that lists the elements of a set in the port security nftables
    * table. Returns the result of `read`, or null if the table does not exist.
    */
-  #list<T>(read: (list: (set: string) => readonly NftSetElementInfo[]) => T): T | null {
+  #listSetElements<T>(read: (list: (set: string) => readonly NftSetElementInfo[]) => T): T | null {
     const { nft, netns } = this.#deps;
     try {
       return read((set) => nft.listElements(netns.host, BRIDGE_PORT_NFT_TABLE, set));
@@ -329,7 +330,7 @@ export class PortSecurity {
 
   report(): PortSecurityReport {
     const dropped = (set: string, reason: DropReason) =>
-      [...(this.#list((list) => decodePacketCountsByPort(list(set))) ?? [])].map(
+      [...(this.#listSetElements((list) => decodePacketCountsByPort(list(set))) ?? [])].map(
         ([port, frames]) => ({
           Port: port,
           Reason: reason,
@@ -353,12 +354,12 @@ export class PortSecurity {
   #updateHealth(): void {
     const { health } = this.#deps.env;
     if (this.#state === 'failed') {
-      const why = errorText(this.#rules.lastError);
+      const why = errorText(this.#managedTables.lastError);
       const text = `port security is inactive, so pods can spoof their source addresses; the kernel rejected the nftables rules: ${why}`;
       health.set('port security', createWarning('port-security-off', 'pods', text));
       return;
     }
-    const count = [...this.#closedFor.values()].filter(
+    const count = [...this.#blockedCheckCounts.values()].filter(
       (repairs) => repairs >= CLOSED_WARNING_CHECKS,
     ).length;
     const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;

@@ -48,10 +48,10 @@ interface InjectionPoint {
   /** The ingress interface, or null for a locally generated packet. */
   readonly device: string | null;
   /** The interface through which a locally generated packet leaves. */
-  readonly egress?: string | undefined;
+  readonly egressDevice?: string | undefined;
   /** The destination MAC address. */
-  readonly destination: string;
-  readonly source?: string;
+  readonly destinationMac: string;
+  readonly sourceMac?: string;
   /** Whether the packet is bridged rather than routed. */
   readonly isSwitched?: boolean;
 }
@@ -114,15 +114,15 @@ async function probe(
   deps: HostDeps,
 ): Promise<PacketVerdict> {
   const { protocol } = query;
-  const host = new Host(topology, deps);
+  const host = new HostTopologyLookup(topology, deps);
   const from = host.addressFor(query.from, query.to, query);
   const to = host.addressFor(query.to, query.from, replyPorts(query));
   const flow: FirewallProbeFlow = { ...query, from, to };
-  const entry = host.entryOf(flow, query.isWithinSubnet === true);
+  const entry = host.injectionPointOf(flow, query.isWithinSubnet === true);
   if (entry === 'unfiltered') return { refusal: null, source: from };
   // The packet cannot get as far as the firewall, so report that no rule dropped it.
   if (entry === null) return { refusal: null, source: null };
-  const isRouted = entry.isSwitched !== true && !host.has(to);
+  const isRouted = entry.isSwitched !== true && !host.hasAddress(to);
   const outer = isRouted ? host.linkTo(to, entry.device === null ? flow : undefined) : undefined;
   if (isRouted && outer === undefined) {
     const refusal = { isReply: false, chain: null, rule: null, isRouted: false, hasNoRoute: true };
@@ -152,11 +152,11 @@ async function probe(
     PROBE_PACKET_IP_IDS.stops,
     true,
   );
-  const back = await traceProbe({ device: outer.name, destination: outer.mac }, reply, deps);
+  const back = await traceProbe({ device: outer.name, destinationMac: outer.mac }, reply, deps);
   return back.end === null ? toVerdict(back, true, deps) : toVerdict(request, false, deps);
 }
 
-class Host {
+class HostTopologyLookup {
   readonly #topology: HostTopology;
   readonly #deps: HostDeps;
 
@@ -189,7 +189,7 @@ class Host {
     return this.#topology.links.find((link) => link.name === name);
   }
 
-  has(address: Ip): boolean {
+  hasAddress(address: Ip): boolean {
     const { links } = this.#topology;
     return links.some(({ addresses }) => addresses.some((cidr) => cidr.address === address));
   }
@@ -199,20 +199,26 @@ class Host {
    * flow's packets bypass the firewall. Returns null if this host has no route to the flow's source
    * address, or if the bridge has no working port to forward the packets to.
    */
-  entryOf(flow: FirewallProbeFlow, isWithinSubnet: boolean): InjectionPoint | 'unfiltered' | null {
+  injectionPointOf(
+    flow: FirewallProbeFlow,
+    isWithinSubnet: boolean,
+  ): InjectionPoint | 'unfiltered' | null {
     const { from, to } = flow;
-    if (this.has(from)) {
-      const egress = this.has(to) ? undefined : this.linkTo(to, flow)?.name;
-      return { device: null, destination: '', egress };
+    if (this.hasAddress(from)) {
+      const egressDevice = this.hasAddress(to) ? undefined : this.linkTo(to, flow)?.name;
+      return { device: null, destinationMac: '', egressDevice };
     }
     const { bridge, links, workloads } = this.#topology;
     const receiver = workloads.find(({ cidrs }) => cidrs.some((cidr) => hasAddress(cidr, to)));
     const sender = workloads.find(({ cidrs }) =>
       cidrs.some((cidr) => hasAddress(cidr, from) && cidrContains(networkOf(parseCidr(cidr)), to)),
     );
-    if (this.has(to) || (receiver === undefined && sender === undefined && !isWithinSubnet)) {
-      const link = this.linkTo(from, this.has(to) ? replyPorts(flow) : undefined);
-      return link === undefined ? null : { device: link.name, destination: link.mac };
+    if (
+      this.hasAddress(to) ||
+      (receiver === undefined && sender === undefined && !isWithinSubnet)
+    ) {
+      const link = this.linkTo(from, this.hasAddress(to) ? replyPorts(flow) : undefined);
+      return link === undefined ? null : { device: link.name, destinationMac: link.mac };
     }
     const { sysctl, netns } = this.#deps;
     const isFiltered =
@@ -229,8 +235,8 @@ class Host {
       receiver === undefined ? name !== device : name === receiver.portName;
     if (!ports.some(isEgress) || sender?.isUp === false) return null;
     const ends = {
-      source: sender?.mac ?? PROBE_PLACEHOLDER_MAC,
-      destination: receiver?.mac ?? PROBE_FLOODED_MAC,
+      sourceMac: sender?.mac ?? PROBE_PLACEHOLDER_MAC,
+      destinationMac: receiver?.mac ?? PROBE_FLOODED_MAC,
     };
     return { device, ...ends, isSwitched: true };
   }
@@ -243,14 +249,14 @@ interface TraceResult {
    * The probe packet as it was after the last firewall chain, or null if the firewall dropped it.
    */
   readonly end: Buffer | null;
-  readonly refusedBy: NftTraceEvent | null;
+  readonly droppedBy: NftTraceEvent | null;
   readonly isRouted: boolean;
 }
 
 async function traceProbe(
-  { device, egress, destination, source = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
+  { device, egressDevice, destinationMac, sourceMac = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
-  { packets, netns }: HostDeps,
+  { packetTracer, netns }: HostDeps,
 ): Promise<TraceResult> {
   const isProbeStep = ({ table }: NftTraceEvent): boolean => table === FIREWALL_PROBE_NFT_TABLE;
   const endOf = (steps: readonly NftTraceEvent[]): TraceResult => {
@@ -263,32 +269,36 @@ async function traceProbe(
         FIREWALL_PROBE_FINAL_CHAINS.includes(step.chain) &&
         step.packet.length > 0,
     );
-    const refusedBy = matching.find((step) => step.isDrop && !isProbeStep(step)) ?? null;
+    const droppedBy = matching.find((step) => step.isDrop && !isProbeStep(step)) ?? null;
     const untilThen = matching.slice(
       0,
-      refusedBy === null ? matching.length : matching.indexOf(refusedBy) + 1,
+      droppedBy === null ? matching.length : matching.indexOf(droppedBy) + 1,
     );
     const first = untilThen.findLast(({ packet }) => packet.length > 0);
-    return { end: last?.packet ?? null, refusedBy, isRouted: first?.isRouted === true };
+    return { end: last?.packet ?? null, droppedBy, isRouted: first?.isRouted === true };
   };
-  const bytes = device === null ? packet : buildProbeFrame(destination, source, packet);
-  const steps = await packets.trace(netns.host, { bytes, device, egress }, (soFar) => {
-    const { end, refusedBy } = endOf(soFar);
-    return end !== null || refusedBy !== null;
-  });
+  const bytes = device === null ? packet : buildProbeFrame(destinationMac, sourceMac, packet);
+  const steps = await packetTracer.trace(
+    netns.host,
+    { bytes, device, egress: egressDevice },
+    (soFar) => {
+      const { end, droppedBy } = endOf(soFar);
+      return end !== null || droppedBy !== null;
+    },
+  );
   return endOf(steps);
 }
 
 async function toVerdict(
-  { end, refusedBy, isRouted }: TraceResult,
+  { end, droppedBy, isRouted }: TraceResult,
   isReplyPacket: boolean,
   { nft, netns }: HostDeps,
 ): Promise<PacketVerdict> {
   if (end !== null) return { refusal: null, source: readPacketSourceAddress(end) };
-  if (refusedBy === null) {
+  if (droppedBy === null) {
     return { refusal: { isReply: isReplyPacket, chain: null, rule: null, isRouted }, source: null };
   }
-  const location = await nft.describeRule(netns.host, refusedBy);
+  const location = await nft.describeRule(netns.host, droppedBy);
   const refusal: FirewallDrop = { isReply: isReplyPacket, ...location, isRouted };
   return { refusal, source: null };
 }

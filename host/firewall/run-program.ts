@@ -105,12 +105,12 @@ function startError(
   );
 }
 
-interface Collected {
+interface CollectedOutput {
   text(): string;
   isFull(): boolean;
 }
 
-function collect(child: ChildProcess, stream: NodeJS.ReadableStream | null): Collected {
+function collect(child: ChildProcess, stream: NodeJS.ReadableStream | null): CollectedOutput {
   const chunks: Buffer[] = [];
   let size = 0;
   stream?.on('data', (chunk: Buffer) => {

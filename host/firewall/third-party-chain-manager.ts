@@ -53,9 +53,12 @@ export class ThirdPartyChainManager {
    * The accept rules that were installed for each third-party chain. `text` is the configuration as
    * JSON, and `fingerprint` is a hash of the resulting rules. Holds at most MAX_CHAINS entries.
    */
-  readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
+  readonly #appliedByChain = new Map<
+    string,
+    { readonly text: string; readonly fingerprint: string }
+  >();
   #hasNat = false;
-  #legacy: IptablesLegacyFilter | null = null;
+  #iptablesLegacyFilter: IptablesLegacyFilter | null = null;
   /**
    * Whether any firewall input chain has had a default-drop policy since the router started. Null
    * until the chains have been checked for the first time.
@@ -92,14 +95,14 @@ export class ThirdPartyChainManager {
   async apply(
     networks: readonly string[],
     links: readonly LinkState[],
-    { offered, unmasqueraded = [] }: AcceptRuleConfig['lans'],
+    { offeredLans, unmasqueraded = [] }: AcceptRuleConfig['lans'],
   ): Promise<boolean> {
     let repaired = false;
     const wanted = {
       bridge: this.#bridge,
       dnsPort: this.dnsPort,
       networks,
-      lans: { offered, unmasqueraded },
+      lans: { offeredLans, unmasqueraded },
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
       dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
     };
@@ -111,8 +114,8 @@ export class ThirdPartyChainManager {
     // old rules still protect running pods.
     const arePoliciesReplaced =
       !this.#expectNpc || listed.some(({ table }) => table === NPC_NFT_TABLE);
-    for (const known of [...this.#applied.keys()]) {
-      if (!chains.some(({ key }) => key === known)) this.#applied.delete(known);
+    for (const known of [...this.#appliedByChain.keys()]) {
+      if (!chains.some(({ key }) => key === known)) this.#appliedByChain.delete(known);
     }
     let isInputClosed = false;
     const refused: Problem[] = [];
@@ -135,10 +138,13 @@ export class ThirdPartyChainManager {
         if (!this.#isTrusted(chain, networks)) refused.push(this.#explainRefusal(chain, error));
       }
     }
-    this.#legacy = this.#readLegacy(refused);
-    if (this.#legacy?.dropsInput === true) isInputClosed = true;
+    this.#iptablesLegacyFilter = this.#readIptablesLegacy(refused);
+    if (this.#iptablesLegacyFilter?.dropsInput === true) isInputClosed = true;
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
-    const legacy = this.#legacy === null ? [] : this.#legacyWarnings(this.#legacy);
+    const legacy =
+      this.#iptablesLegacyFilter === null
+        ? []
+        : this.#iptablesLegacyWarnings(this.#iptablesLegacyFilter);
     this.#deps.env.health.set('other firewalls', [...legacy, ...refused]);
     return repaired;
   }
@@ -154,7 +160,7 @@ export class ThirdPartyChainManager {
 
   /** Whether another program's rules may apply source NAT. */
   get hasNat(): boolean {
-    return this.#hasNat || this.#legacy !== null;
+    return this.#hasNat || this.#iptablesLegacyFilter !== null;
   }
 
   /** Returns whether firewalld is already configured to accept workload traffic in this chain. */
@@ -204,10 +210,10 @@ export class ThirdPartyChainManager {
    * Reads the iptables-legacy filter table, which `nft` can neither list nor modify. Docker sets
    * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
    */
-  #readLegacy(warnings: Problem[]): IptablesLegacyFilter | null {
+  #readIptablesLegacy(warnings: Problem[]): IptablesLegacyFilter | null {
     const { netns } = this.#deps;
     try {
-      return netns.legacyFilter(netns.host);
+      return netns.readIptablesLegacyFilter(netns.host);
     } catch (error) {
       warnings.push(
         createWarning(
@@ -224,7 +230,7 @@ export class ThirdPartyChainManager {
    * Returns warnings about iptables-legacy rules that drop workload traffic, with the commands that
    * fix them.
    */
-  #legacyWarnings({
+  #iptablesLegacyWarnings({
     dropsForwarded,
     acceptedInputInterfaces,
     droppedOutputInterfaces,
@@ -308,7 +314,7 @@ export class ThirdPartyChainManager {
     const acceptChain = getAcceptChainRef(this.#bridge, chain);
     const read = (): string => fingerprintRules(nft.readRules(netns.host, acceptChain));
     const text = JSON.stringify(wanted);
-    const applied = this.#applied.get(chain.key);
+    const applied = this.#appliedByChain.get(chain.key);
     const isSame = applied?.text === text;
     if (
       isSame &&
@@ -319,7 +325,7 @@ export class ThirdPartyChainManager {
     const jumps = rules.filter(createChainJumpMatcher(acceptChain.name));
     const guard = findLastDeliberateDrop(chain.hook, rules, acceptChain.name)?.handle;
     await nft.apply(netns.host, renderAcceptRulesScript(chain, jumps, wanted, guard));
-    this.#applied.set(chain.key, { text, fingerprint: read() });
+    this.#appliedByChain.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {
       const added =
         'added accept rules for workload traffic to a firewall chain that drops packets by default';
@@ -337,7 +343,7 @@ export class ThirdPartyChainManager {
     listed: readonly NftChainInfo[],
   ): Promise<boolean> {
     const { key } = getAcceptChainRef(this.#bridge, chain);
-    this.#applied.delete(chain.key);
+    this.#appliedByChain.delete(chain.key);
     const acceptChain = listed.find((info) => toThirdPartyChainRef(info)?.key === key);
     if (acceptChain === undefined) return false;
     await removeAcceptChain(acceptChain, listed, this.#deps);

@@ -35,7 +35,7 @@ export interface AcceptRuleConfig {
   /** The overlay networks in which this host has an address (`weave expose`), in CIDR notation. */
   readonly networks: readonly string[];
   /** The IPv4 LANs that this host routes. */
-  readonly lans: Pick<RoutedLanSubnets, 'offered' | 'unmasqueraded'>;
+  readonly lans: Pick<RoutedLanSubnets, 'offeredLans' | 'unmasqueraded'>;
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
 }
@@ -353,7 +353,7 @@ function forwardRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): stri
     `iifname "${bridge}"`,
   ];
   if (chain.family !== 'ip6') {
-    const offered = formatUniqueSubnets(lans.offered);
+    const offered = formatUniqueSubnets(lans.offeredLans);
     rules.push(...offered.map((network) => `oifname "${bridge}" ip saddr ${network}`));
     rules.push(...matchLocalTransit(lans.unmasqueraded));
   }

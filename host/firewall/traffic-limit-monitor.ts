@@ -39,12 +39,12 @@ export const BRIDGE_LOOP_MAX_FRAMES_PER_SECOND = 1000;
  * interface counters, because an nftables rate limit on every packet would use too much CPU.
  */
 export class PortTrafficLimitMonitor {
-  #last: PortTrafficCounters = { atMs: 0, ports: new Map() };
+  #previousCounters: PortTrafficCounters = { atMs: 0, ports: new Map() };
 
   /** Returns the ports that exceeded a limit since the previous call. */
   check(now: PortTrafficCounters): string[] {
-    const last = this.#last;
-    this.#last = now;
+    const last = this.#previousCounters;
+    this.#previousCounters = now;
     const seconds = (now.atMs - last.atMs) / 1000;
     if (seconds <= 0) return [];
     return [...now.ports].flatMap(([name, { frames, bytes }]) => {

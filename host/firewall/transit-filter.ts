@@ -19,9 +19,9 @@ export class TransitFilter {
     this.#env = env;
     const compile = (): NftTableSpec[] =>
       this.#input === null ? [] : buildTransitTables(this.#input);
-    this.#tables = filter.keep({
+    this.#tables = filter.manage({
       tables: TRANSIT_TABLES,
-      gatherMs: 0,
+      debounceMs: 0,
       rules: { start: compile, compile, ...NFT_TABLE_RENDERER },
     });
     this.#tables.handleSynced();

@@ -26,7 +26,7 @@ export interface TransitRulesInput {
   readonly bridgeMac: string;
   readonly hasIpv6: boolean;
   /** This host's overlay addresses. */
-  readonly overlay: readonly Cidr[];
+  readonly overlayCidrs: readonly Cidr[];
   readonly lans: RoutedLanSubnets;
   /** Whether the rules may use conntrack. Without it, replies and DNAT traffic are dropped too. */
   readonly usesConntrack: boolean;
@@ -57,8 +57,8 @@ export function buildTransitTables(input: TransitRulesInput): NftTableSpec[] {
   return tables;
 }
 
-function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): NftChains {
-  const allowed = [...overlay, ...lans.offered];
+function bridgeChain({ bridgeMac, overlayCidrs, lans }: TransitRulesInput): NftChains {
+  const allowed = [...overlayCidrs, ...lans.offeredLans];
   const accept = (family: Family, match: string): string[] =>
     formatUniqueSubnets(allowed.filter(({ address }) => ipFamily(address) === family)).map(
       (network) => `${match} ${network} accept`,
@@ -70,7 +70,7 @@ function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): NftChains
       rules: [
         // The kernel only routes frames that are addressed to the host itself (packet type 0).
         'meta pkttype != 0 accept',
-        ...renderAttachedMarkRules(lans.attachedPorts ?? [], lans.remote ?? []),
+        ...renderAttachedMarkRules(lans.attachedPorts ?? [], lans.remoteLans ?? []),
         ...accept(4, 'ip daddr'),
         ...accept(6, 'ip6 daddr'),
         `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
@@ -88,11 +88,13 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
   const { bridge, lans, usesConntrack } = input;
   const nonPublic = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
   const toInternet = family === 4 ? `ip daddr != ${nonPublic}` : 'ip6 daddr 2000::/3';
-  const offered = family === 4 ? formatUniqueSubnets(lans.offered) : [];
+  const offered = family === 4 ? formatUniqueSubnets(lans.offeredLans) : [];
   const overlay = formatUniqueSubnets(
-    input.overlay.filter(({ address }) => ipFamily(address) === family),
+    input.overlayCidrs.filter(({ address }) => ipFamily(address) === family),
   );
-  const attached = (lans.attached ?? []).filter(({ address }) => ipFamily(address) === family);
+  const attached = (lans.attachedNetworks ?? []).filter(
+    ({ address }) => ipFamily(address) === family,
+  );
   const ip = family === 4 ? 'ip' : 'ip6';
   return {
     prerouting: {

@@ -15,7 +15,7 @@ export interface UnmasqueradedLan {
    * Whether this host currently acts as a gateway for the LAN. The advertised route must be active
    * and, if the overlay has a password, approved by an admin.
    */
-  readonly isServed: boolean;
+  readonly isServedLocally: boolean;
 }
 
 /**
@@ -30,7 +30,7 @@ export const matchServedLans = (
   lans: readonly UnmasqueradedLan[] = [],
 ): { readonly from: string; readonly to: string }[] =>
   lans
-    .filter(({ isServed, device }) => isServed && device !== null)
+    .filter(({ isServedLocally, device }) => isServedLocally && device !== null)
     .map(({ device, network }) => ({
       from: `iifname "${device}" ip saddr ${formatCidr(network)}`,
       to: `oifname "${device}" ip daddr ${formatCidr(network)}`,
@@ -85,7 +85,9 @@ export function buildNoMasqueradeChain(
   lans: readonly UnmasqueradedLan[],
   offered: readonly Cidr[],
 ): NftChains {
-  const served = lans.filter(({ isServed }) => isServed).map(({ network }) => formatCidr(network));
+  const served = lans
+    .filter(({ isServedLocally }) => isServedLocally)
+    .map(({ network }) => formatCidr(network));
   if (served.length === 0) return {};
   const rules = [...offered]
     .sort((a, b) => b.prefixLength - a.prefixLength)

@@ -21,18 +21,18 @@ const FIRST_GROUP = WORKLOAD_INTERFACE_GROUP + 1;
 const GROUPS_END = 2 ** 31;
 
 export class BatchedLinkRemover {
-  readonly #open: () => LinkRemovalOperations;
+  readonly #openNetlink: () => LinkRemovalOperations;
   /** The indexes of the interfaces that will be deleted in the next batch. */
-  #waiting = new Set<number>();
-  #next: Promise<void> | null = null;
-  #running: Promise<void> = Promise.resolve();
+  #queuedIndexes = new Set<number>();
+  #nextBatch: Promise<void> | null = null;
+  #runningBatch: Promise<void> = Promise.resolve();
 
   /**
    * Creates the batch remover.
    * @param open Opens a netlink socket for one batch.
    */
   constructor(open: () => LinkRemovalOperations) {
-    this.#open = open;
+    this.#openNetlink = open;
   }
 
   /**
@@ -40,24 +40,24 @@ export class BatchedLinkRemover {
    * @throws {SysError} If the deletion fails.
    */
   async remove(index: number): Promise<void> {
-    this.#waiting.add(index);
-    if (this.#next === null) {
-      this.#next = this.#running.then(() => this.#removeWaiting());
+    this.#queuedIndexes.add(index);
+    if (this.#nextBatch === null) {
+      this.#nextBatch = this.#runningBatch.then(() => this.#removeQueued());
       // Ignore the error here, so that the next batch still runs. The callers that are waiting for
-      // this batch receive the error through `#next`.
-      this.#running = this.#next.catch(() => {});
+      // this batch receive the error through `#nextBatch`.
+      this.#runningBatch = this.#nextBatch.catch(() => {});
     }
-    await this.#next;
+    await this.#nextBatch;
   }
 
-  async #removeWaiting(): Promise<void> {
-    const indexes = this.#waiting;
-    this.#waiting = new Set();
-    this.#next = null;
+  async #removeQueued(): Promise<void> {
+    const indexes = this.#queuedIndexes;
+    this.#queuedIndexes = new Set();
+    this.#nextBatch = null;
     // Put each batch into a random interface group. If a fixed group were reused, deleting it would
     // also delete interfaces that were left in it by a failed batch.
     const group = randomInt(FIRST_GROUP, GROUPS_END);
-    const netlink = this.#open();
+    const netlink = this.#openNetlink();
     try {
       for (const index of indexes) ignoreMissing(() => netlink.setGroup(index, group));
       await netlink.deleteGroup(group);

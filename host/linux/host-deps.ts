@@ -44,7 +44,7 @@ export interface NetnsHandle {
  */
 export interface VethPairSpec {
   /** The name of the veth's host-side interface, which is attached to the bridge. */
-  readonly port: string;
+  readonly portName: string;
   readonly bridge: string;
   /** The name of the veth's workload-side interface, which is created in `netns`. */
   readonly name: string;
@@ -73,7 +73,7 @@ export interface UnderlayRoutingPlan {
   /** The name of the overlay bridge. */
   readonly bridge: string;
   /** The overlay subnets in which this host has an address. */
-  readonly overlay: readonly Cidr[];
+  readonly overlayNetworks: readonly Cidr[];
   /**
    * The router's base port number (`--port`). The router also uses the port numbers that follow it.
    */
@@ -90,7 +90,7 @@ export interface LanRoutingPlan {
   /** The source networks to which the routes apply. They also apply to new outgoing connections. */
   readonly sources: readonly Cidr[];
   /** Whether to keep all installed routes and rules, and only add the missing ones. */
-  readonly keepsExisting?: boolean;
+  readonly keepsExistingRoutes?: boolean;
 }
 
 /** Reads and changes interfaces, addresses and routes. */
@@ -315,23 +315,23 @@ export interface NetnsManager {
    * Sends gratuitous ARP requests for an interface's addresses, after waiting for its bridge port
    * to start forwarding.
    */
-  announce(netns: NetnsHandle, interfaceName: string): Promise<void>;
+  announceAddresses(netns: NetnsHandle, interfaceName: string): Promise<void>;
   /**
    * Asks the kernel to load a module through the host's modprobe. This has no effect without the
    * required privileges.
    */
   loadModule(name: string): void;
   /** Returns the receive counters of all interfaces. */
-  traffic(netns: NetnsHandle): PortTrafficCounters;
+  readPortTraffic(netns: NetnsHandle): PortTrafficCounters;
   /** Returns whether any process is capturing packets on the interface. */
-  isCaptured(netns: NetnsHandle, interfaceIndex: number): boolean;
+  hasPacketCapture(netns: NetnsHandle, interfaceIndex: number): boolean;
   /** Returns the usage of the kernel's neighbour and conntrack tables. */
   readTableUsage(netns: NetnsHandle): KernelTableUsage;
   /**
    * Returns a summary of the iptables-legacy `filter` table, or null if it does not exist.
    * @throws {SysError} If the table cannot be read.
    */
-  legacyFilter(netns: NetnsHandle): IptablesLegacyFilter | null;
+  readIptablesLegacyFilter(netns: NetnsHandle): IptablesLegacyFilter | null;
 }
 
 /** A summary of the iptables-legacy `filter` table. */
@@ -386,7 +386,7 @@ export interface SysctlFiles {
 export interface HostDeps {
   readonly ip: IpConfigurator;
   readonly nft: NftTool;
-  readonly packets: FirewallPacketTracer;
+  readonly packetTracer: FirewallPacketTracer;
   readonly netns: NetnsManager;
   readonly sysctl: SysctlFiles;
   /** Whether the kernel supports IPv6, even if the overlay does not use it. */

@@ -116,14 +116,14 @@ function addPair(
   plan: VethPairSpec,
   minMtu: number,
 ): Pick<NetlinkLink, 'index' | 'mac'> {
-  const { port, bridge, name, netns, mac, alias } = plan;
+  const { portName: port, bridge, name: peerName, netns, mac, alias } = plan;
   const fd = openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY);
   try {
     const { index: master, mtu: bridgeMtu } = netlink.link(bridge);
     const mtu = plan.mtu ?? Math.min(Math.max(bridgeMtu, minMtu), MAX_BRIDGE_MTU);
     netlink.addVeth({
       name: port,
-      peerName: name,
+      peerName,
       peerNetnsFd: fd,
       peerMac: mac,
       mtu,

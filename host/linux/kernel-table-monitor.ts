@@ -25,7 +25,7 @@ const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;
 
 export class KernelTableMonitor {
-  #overflows: number | null = null;
+  #neighbourOverflows: number | null = null;
   /**
    * The active warning for each kernel table, and the number of checks until the warning expires.
    */
@@ -42,8 +42,9 @@ export class KernelTableMonitor {
       warning.checksLeft -= 1;
       if (warning.checksLeft === 0) this.#warnings.delete(table);
     }
-    const hasOverflowed = this.#overflows !== null && (overflows ?? 0) > this.#overflows;
-    this.#overflows = overflows;
+    const hasOverflowed =
+      this.#neighbourOverflows !== null && (overflows ?? 0) > this.#neighbourOverflows;
+    this.#neighbourOverflows = overflows;
     if (hasOverflowed) {
       this.#warn(
         'neighbours',

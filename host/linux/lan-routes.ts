@@ -29,7 +29,7 @@ export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean
     });
     const sources = routes.length === 0 ? [] : [NO_SOURCE, ...plan.sources];
     const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));
-    if (plan.keepsExisting) {
+    if (plan.keepsExistingRoutes) {
       routes.unshift(...netlink.routes(4, table));
       rules.unshift(...readRules(netlink, 'lan', 4));
     }

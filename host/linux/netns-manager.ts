@@ -66,7 +66,7 @@ export function createNetnsManager({ procPath, hostNetnsPath }: NetnsManagerOpti
     },
     idOf: (netns) => runInsideNetns(host, () => idOf(netns)),
     list: () => listNetns(namedDirs, procPath),
-    async announce(netns, interfaceName): Promise<void> {
+    async announceAddresses(netns, interfaceName): Promise<void> {
       const endMs = performance.now() + PORT_WAIT_MS;
       while (isComingUp(host, netns, interfaceName) && performance.now() < endMs) {
         await delay(PORT_POLL_MS);
@@ -76,20 +76,20 @@ export function createNetnsManager({ procPath, hostNetnsPath }: NetnsManagerOpti
     // Looking up a non-existent interface makes the kernel try to load a module with that name.
     // Source: linux/net/core/dev_ioctl.c, `dev_load`.
     loadModule: (name) => void libc.ifNameToIndex(name),
-    traffic: (netns) =>
+    readPortTraffic: (netns) =>
       withNetlink(netns, (netlink) => ({
         atMs: performance.now(),
         ports: netlink.receiveCounters(),
       })),
     // Read from /proc/thread-self rather than /proc/self, because only the current thread has
     // entered the network namespace.
-    isCaptured: (netns, interfaceIndex) =>
+    hasPacketCapture: (netns, interfaceIndex) =>
       runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
         .split('\n')
         .slice(1)
         .some((line) => Number(line.trim().split(/\s+/)[4]) === interfaceIndex),
     readTableUsage: (netns) => runInsideNetns(netns, readTables),
-    legacyFilter: (netns) =>
+    readIptablesLegacyFilter: (netns) =>
       runInsideNetns(netns, () =>
         readLegacyTables().includes('filter') ? readIptablesLegacyFilter() : null,
       ),

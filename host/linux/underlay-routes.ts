@@ -63,12 +63,12 @@ const MAX_OWN_ADDRESSES = 16;
  * remain usable after the user replaces them with routes over the overlay.
  */
 export class UnderlayRouteManager {
-  #known: readonly KernelRouteEntry[] = [];
+  #knownRoutes: readonly KernelRouteEntry[] = [];
 
   /** Updates the underlay table and its rules. */
   sync(netns: NetnsHandle, plan: UnderlayRoutingPlan): void {
     withNetlink(netns, (netlink) => {
-      this.#known = FAMILIES.flatMap((family) => this.#syncFamily(netlink, family, plan));
+      this.#knownRoutes = FAMILIES.flatMap((family) => this.#syncFamily(netlink, family, plan));
     });
   }
 
@@ -93,7 +93,9 @@ export class UnderlayRouteManager {
     // After a router restart, recover the remembered routes from the underlay routing table in the
     // kernel.
     const known =
-      this.#known.length > 0 ? this.#known : netlink.routes(family, UNDERLAY_ROUTING_TABLE);
+      this.#knownRoutes.length > 0
+        ? this.#knownRoutes
+        : netlink.routes(family, UNDERLAY_ROUTING_TABLE);
     const kept = known.filter(
       ({ destination, interfaceIndex }) =>
         ipFamily(destination.address) === family && devices.has(interfaceIndex),
@@ -136,7 +138,7 @@ function overlayDevices(
     index === bridge?.index ||
     (peerIndex === bridge?.index && peerNetnsId === null) ||
     (tunnelRemoteIp !== null &&
-      plan.overlay.some((network) => cidrContains(network, tunnelRemoteIp)));
+      plan.overlayNetworks.some((network) => cidrContains(network, tunnelRemoteIp)));
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
@@ -167,7 +169,7 @@ const rulesOver = (
 
 const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan): boolean =>
   isLinkLocal(destination) ||
-  plan.overlay.some(
+  plan.overlayNetworks.some(
     (network) =>
       network.prefixLength <= destination.prefixLength &&
       cidrContains(network, destination.address),

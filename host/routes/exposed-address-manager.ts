@@ -78,7 +78,7 @@ export class ExposedAddressManager {
    * The host's overlay addresses that could not be restored on the bridge because of a routing
    * conflict. Each value describes the conflict.
    */
-  #withheld: ReadonlyMap<string, string> = new Map();
+  #withheldReasons: ReadonlyMap<string, string> = new Map();
 
   constructor(options: ExposedAddressManagerOptions, bridge: Bridge, deps: HostDeps) {
     this.#options = options;
@@ -104,7 +104,7 @@ export class ExposedAddressManager {
    */
   adopt(isLegacyBridge: boolean): void {
     const { log } = this.#deps.env;
-    const { bridge } = this.#bridge.require();
+    const { bridge } = this.#bridge.requireLink();
     const stored = isLegacyBridge ? null : this.#options.store.read();
     // Weave Net 2 gives a Kubernetes node an address automatically. On other hosts, assume that the
     // operator ran `weave expose`, and may rely on routing through this host.
@@ -140,7 +140,7 @@ export class ExposedAddressManager {
    * in place, because the route of an address lets other machines into the overlay.
    */
   restoreAddresses(createCheck: () => AddressConflictChecker): void {
-    this.#restoreMissing(this.#bridge.require().bridge, createCheck);
+    this.#restoreMissing(this.#bridge.requireLink().bridge, createCheck);
   }
 
   /**
@@ -156,7 +156,7 @@ export class ExposedAddressManager {
     const { log } = this.#deps.env;
     const cidr = parseInterfaceCidr(text);
     const key = formatCidr(cidr);
-    const { bridge } = this.#bridge.require();
+    const { bridge } = this.#bridge.requireLink();
     const before = this.#exposures.get(key);
     if (before === undefined && this.#exposures.size >= MAX_EXPOSURES) {
       throw new RequestError(
@@ -168,7 +168,7 @@ export class ExposedAddressManager {
     try {
       // The rules come first, because the address's route lets other machines into the overlay.
       await applyFirewall();
-      this.#addAllOrNone(bridge, this.#missing(bridge, cidr));
+      this.#addAllOrNone(bridge, this.#missingAddresses(bridge, cidr));
     } catch (error) {
       if (before === undefined) this.#exposures.delete(key);
       else this.#exposures.set(key, before);
@@ -176,7 +176,7 @@ export class ExposedAddressManager {
     }
     this.#options.store.write(this.list());
     try {
-      await netns.announce(netns.host, bridge.name);
+      await netns.announceAddresses(netns.host, bridge.name);
     } catch (error) {
       log.warn("failed to send a gratuitous ARP for this host's overlay address", {
         address: key,
@@ -189,7 +189,7 @@ export class ExposedAddressManager {
   hide(text: string): void {
     const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
     const cidr = parseInterfaceCidr(text);
-    const { bridge } = this.#bridge.require();
+    const { bridge } = this.#bridge.requireLink();
     const others = this.list().filter((other) => other.cidr !== formatCidr(cidr));
     const isShared = cidrListIncludesAddress(
       others.map((other) => parseCidr(other.cidr)),
@@ -233,7 +233,7 @@ export class ExposedAddressManager {
    */
   #restoreMissing(bridge: LinkState, createCheck: () => AddressConflictChecker): string[] {
     const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
-      const missing = this.#missing(bridge, cidr);
+      const missing = this.#missingAddresses(bridge, cidr);
       return missing.length === 0 ? [] : [{ text, cidr, missing }];
     });
     const withheld = new Map<string, string>();
@@ -244,7 +244,7 @@ export class ExposedAddressManager {
       if (problem === null) this.#add(bridge, missing);
       else withheld.set(text, problem);
     }
-    this.#withheld = withheld;
+    this.#withheldReasons = withheld;
     this.#updateHealth();
     return lost.map(({ text }) => text).filter((text) => !withheld.has(text));
   }
@@ -255,7 +255,7 @@ export class ExposedAddressManager {
    * length, because Linux does not allow the same IPv6 address twice on an interface. They are
    * omitted if the bridge's MTU is too low for IPv6.
    */
-  #missing({ addresses, mtu }: LinkState, exposed: Cidr): readonly Cidr[] {
+  #missingAddresses({ addresses, mtu }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.ipv6Mapping
       .withDerived([exposed])
       .filter(({ address }) => mtu >= IPV6_MIN_MTU || !isIpv6(address))
@@ -291,7 +291,7 @@ export class ExposedAddressManager {
 
   #updateHealth(): void {
     const { health } = this.#deps.env;
-    const withheld = [...this.#withheld].map(([cidr, why]) =>
+    const withheld = [...this.#withheldReasons].map(([cidr, why]) =>
       createWarning(
         'exposure-withheld',
         `addresses/${cidr}`,

@@ -108,9 +108,9 @@ export class HostRouteManager {
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     const all = this.#routes();
-    const foreign = this.#foreign(all);
+    const foreign = this.#nonOverlayRoutes(all);
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
-    const exposed = this.#exposed();
+    const exposed = this.#exposedCidrs();
     this.#restore(exposed, all);
     const parts = describeRoutesShadowingOverlay(exposed, foreign);
     const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
@@ -159,7 +159,7 @@ export class HostRouteManager {
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
     const plan = {
       bridge: this.#bridge,
-      overlay: exposed,
+      overlayNetworks: exposed,
       ...ports,
       peerEndpoints: this.peerEndpoints,
     };
@@ -215,7 +215,7 @@ export class HostRouteManager {
    */
   overlayNetworkOf(address: Ip): Cidr | null {
     const { ip, netns } = this.#deps;
-    const network = this.#exposed()
+    const network = this.#exposedCidrs()
       .map(networkOf)
       .find((cidr) => cidrContains(cidr, address));
     if (network === undefined) return null;
@@ -239,11 +239,11 @@ export class HostRouteManager {
   }
 
   /** Returns a function that checks addresses against a snapshot of the host's current routes. */
-  addressCheck(): AddressConflictChecker {
+  createConflictChecker(): AddressConflictChecker {
     const { ip, netns, neighbours } = this.#deps;
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
     const local = others.flatMap(({ addresses }) => addresses);
-    const foreign = this.#foreign();
+    const foreign = this.#nonOverlayRoutes();
     return (cidr) => findSubnetConflict(cidr, foreign, local, neighbours());
   }
 
@@ -252,12 +252,12 @@ export class HostRouteManager {
    * route to. Returns an error message if it does, or null otherwise.
    */
   widerRouteConflict(cidr: Cidr): string | null {
-    return findConflictWithSupernetRoute(cidr, this.#foreign());
+    return findConflictWithSupernetRoute(cidr, this.#nonOverlayRoutes());
   }
 
   /** Returns a message for each address that is covered by a route through another interface. */
-  conflicts(cidrs: readonly string[]): string[] {
-    const foreign = this.#foreign();
+  describeConflicts(cidrs: readonly string[]): string[] {
+    const foreign = this.#nonOverlayRoutes();
     return cidrs.flatMap((text) => describeAddressConflicts(parseInterfaceCidr(text), foreign));
   }
 
@@ -266,10 +266,10 @@ export class HostRouteManager {
    * "eth1"`.
    */
   describeOverlaps(network: Cidr): string[] {
-    return describeOverlappingRoutes(network, this.#foreign());
+    return describeOverlappingRoutes(network, this.#nonOverlayRoutes());
   }
 
-  #exposed(): readonly Cidr[] {
+  #exposedCidrs(): readonly Cidr[] {
     const { ipv6Mapping, exposures } = this.#deps;
     return ipv6Mapping.withDerived(exposures().map(({ cidr }) => parseCidr(cidr)));
   }
@@ -279,7 +279,7 @@ export class HostRouteManager {
     return [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
   }
 
-  #foreign(routes = this.#routes()): readonly RouteState[] {
+  #nonOverlayRoutes(routes = this.#routes()): readonly RouteState[] {
     return routes.filter(({ device }) => device !== this.#bridge);
   }
 }

@@ -6,7 +6,7 @@
 import * as z from 'zod';
 import { KubernetesApiError, type KubernetesClient } from './client.js';
 
-type Client = Pick<KubernetesClient, 'json'>;
+type Client = Pick<KubernetesClient, 'requestJson'>;
 
 const groupSchema = z.object({ versions: z.array(z.object({ groupVersion: z.string() })) });
 const resourcesSchema = z.object({
@@ -42,7 +42,7 @@ export async function listResources(client: Client, path: string): Promise<Serve
 
 async function discover(client: Client, path: string): Promise<unknown> {
   try {
-    return await client.json({ method: 'GET', path, permission: `get ${path}` });
+    return await client.requestJson({ method: 'GET', path, permission: `get ${path}` });
   } catch (error) {
     if (error instanceof KubernetesApiError && error.status === 404) return null;
     throw error;

@@ -56,7 +56,7 @@ export interface KubernetesApiRequest {
 }
 
 export class KubernetesClient {
-  readonly #access: ApiServerConnectionConfig;
+  readonly #connectionConfig: ApiServerConnectionConfig;
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
   /**
@@ -64,27 +64,27 @@ export class KubernetesClient {
    * @throws {WeaveError} `api-access`; see `loadApiServerConnectionConfig`.
    */
   constructor(env: Readonly<Record<string, string | undefined>>) {
-    this.#access = loadApiServerConnectionConfig(env);
+    this.#connectionConfig = loadApiServerConnectionConfig(env);
   }
 
   /** The API server's URL, for display. */
   get server(): string {
-    return this.#access.server.origin;
+    return this.#connectionConfig.server.origin;
   }
 
   /**
    * Sends a request and returns the parsed JSON body.
    * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
    */
-  async json(call: KubernetesApiRequest): Promise<unknown> {
-    return JSON.parse(await readBody(await this.open(call)));
+  async requestJson(call: KubernetesApiRequest): Promise<unknown> {
+    return JSON.parse(await readBody(await this.openStream(call)));
   }
 
   /**
    * Sends a request and returns the response, whose body the caller must read.
    * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
    */
-  async open(call: KubernetesApiRequest): Promise<IncomingMessage> {
+  async openStream(call: KubernetesApiRequest): Promise<IncomingMessage> {
     let response: IncomingMessage;
     try {
       response = await this.#send(call);
@@ -105,7 +105,7 @@ export class KubernetesClient {
   }
 
   #send(call: KubernetesApiRequest): Promise<IncomingMessage> {
-    const { server, token } = this.#access;
+    const { server, token } = this.#connectionConfig;
     const bearer = token();
     const request = server.protocol === 'https:' ? httpsRequest : httpRequest;
     const base = server.pathname.replace(/\/$/, '');
@@ -146,8 +146,8 @@ export class KubernetesClient {
    * certificate changes. Connections that were opened by the previous agent are not closed.
    */
   #currentAgent(): PlainAgent | TlsAgent {
-    const { server } = this.#access;
-    const ca = server.protocol === 'https:' ? this.#access.ca() : undefined;
+    const { server } = this.#connectionConfig;
+    const ca = server.protocol === 'https:' ? this.#connectionConfig.ca() : undefined;
     if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
     const agent =
       server.protocol === 'https:'

@@ -29,13 +29,13 @@ export interface KubernetesEvent {
  *   with this name exists.
  */
 export async function createEvent(
-  client: Pick<KubernetesClient, 'json'>,
+  client: Pick<KubernetesClient, 'requestJson'>,
   { name, object, type, reason, message, nodeName }: KubernetesEvent,
 ): Promise<void> {
   const namespace = object.namespace || 'default';
   const time = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
   const naming = name === undefined ? { generateName: `${object.name}.` } : { name };
-  await client.json({
+  await client.requestJson({
     method: 'POST',
     path: `/api/v1/namespaces/${encodeURIComponent(namespace)}/events`,
     permission: 'create events',

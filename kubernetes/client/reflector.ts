@@ -42,7 +42,7 @@ export interface ReflectorSink {
    * Called with an error message when listing or watching fails, so the objects may be out of date.
    * Called with null when the watch has recovered.
    */
-  failing(reason: string | null): void;
+  setFailure(reason: string | null): void;
 }
 
 export type ReflectorAction =
@@ -74,7 +74,7 @@ const MISSING_KIND_RETRY_MS = 15_000;
  */
 const MAX_OBJECTS = 500_000;
 
-type State =
+type ReflectorState =
   | { readonly kind: 'waiting'; readonly atMs: number; readonly next: ReflectorAction }
   | { readonly kind: 'listing' }
   /**
@@ -87,15 +87,15 @@ export class Reflector {
   readonly #sink: ReflectorSink;
   /** Returns a random number in [0, 1). */
   readonly #random: () => number;
-  #state: State;
-  #pages: unknown[] = [];
-  #version = '';
+  #state: ReflectorState;
+  #listedObjects: unknown[] = [];
+  #resourceVersion = '';
   /** The backoff after consecutive failed list requests, and after consecutive broken watches. */
   readonly #backoffMs = { list: 0, watch: 0 };
   #isFailing = false;
-  #synced = false;
+  #isSynced = false;
   /** Whether the sink has been given the empty list of a resource type that is not installed. */
-  #isMissing = false;
+  #isKindMissing = false;
 
   constructor(
     deps: { readonly sink: ReflectorSink; readonly random: () => number },
@@ -107,8 +107,8 @@ export class Reflector {
   }
 
   /** Whether a list request has succeeded, and `handleForbiddenKind` has not been called since. */
-  get synced(): boolean {
-    return this.#synced;
+  get isSynced(): boolean {
+    return this.#isSynced;
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -129,8 +129,8 @@ export class Reflector {
   }
 
   handlePage(page: KubernetesListPage, nowMs: number): void {
-    for (const item of page.items) this.#pages.push(this.#sink.trim?.(item) ?? item);
-    if (this.#pages.length > MAX_OBJECTS) {
+    for (const item of page.items) this.#listedObjects.push(this.#sink.trim?.(item) ?? item);
+    if (this.#listedObjects.length > MAX_OBJECTS) {
       this.handleFailure(
         `the API server returned a list of more than ${MAX_OBJECTS} objects`,
         nowMs,
@@ -142,12 +142,12 @@ export class Reflector {
       this.#state = { kind: 'waiting', atMs: nowMs, next };
       return;
     }
-    const objects = this.#pages;
-    this.#pages = [];
+    const objects = this.#listedObjects;
+    this.#listedObjects = [];
     this.#backoffMs.list = 0;
-    this.#synced = true;
-    this.#isMissing = false;
-    this.#version = page.resourceVersion;
+    this.#isSynced = true;
+    this.#isKindMissing = false;
+    this.#resourceVersion = page.resourceVersion;
     this.#watchAt(nowMs);
     this.#sink.replaceAll(objects);
   }
@@ -157,38 +157,38 @@ export class Reflector {
    * The sink receives an empty list, and the list request is repeated periodically.
    */
   handleMissingKind(nowMs: number): void {
-    this.#pages = [];
+    this.#listedObjects = [];
     this.#backoffMs.list = 0;
     this.#backoffMs.watch = 0;
-    this.#synced = true;
+    this.#isSynced = true;
     this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
-    if (!this.#isMissing) this.#sink.replaceAll([]);
-    this.#isMissing = true;
-    if (this.#isFailing) this.#sink.failing(null);
+    if (!this.#isKindMissing) this.#sink.replaceAll([]);
+    this.#isKindMissing = true;
+    if (this.#isFailing) this.#sink.setFailure(null);
     this.#isFailing = false;
   }
 
   /**
    * Handles a 403 response for an optional resource type that is installed. The sink may still hold
-   * the empty list from before the installation, so a forbidden list request clears `synced`.
+   * the empty list from before the installation, so a forbidden list request clears `isSynced`.
    */
   handleForbiddenKind(reason: string, nowMs: number): void {
-    if (this.#state.kind === 'listing') this.#synced = false;
-    this.#isMissing = false;
+    if (this.#state.kind === 'listing') this.#isSynced = false;
+    this.#isKindMissing = false;
     this.handleFailure(reason, nowMs);
   }
 
   /** Records that the API server has accepted the watch. */
   handleWatchOpen(nowMs: number): void {
     this.#state = { kind: 'watching', openedMs: nowMs };
-    if (this.#isFailing) this.#sink.failing(null);
+    if (this.#isFailing) this.#sink.setFailure(null);
     this.#isFailing = false;
   }
 
   /** Applies a watch event. ERROR events must be passed to `handleFailure` instead. */
   handleEvent(type: string, object: unknown): void {
     const version = (object as KubernetesApiObject | null)?.metadata?.resourceVersion;
-    if (typeof version === 'string' && version !== '') this.#version = version;
+    if (typeof version === 'string' && version !== '') this.#resourceVersion = version;
     if (type === 'ADDED' || type === 'MODIFIED') this.#sink.set(object);
     else if (type === 'DELETED') this.#sink.remove(object);
   }
@@ -205,7 +205,7 @@ export class Reflector {
 
   /** Handles a failed request or a broken watch by scheduling a new list request with backoff. */
   handleFailure(reason: string, nowMs: number): void {
-    this.#pages = [];
+    this.#listedObjects = [];
     const isWatch = this.#state.kind === 'watching';
     if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#backoffMs.watch = 0;
     const request = isWatch ? 'watch' : 'list';
@@ -217,7 +217,7 @@ export class Reflector {
     // fail.
     if (isWatch && previousMs === 0) return;
     this.#isFailing = true;
-    this.#sink.failing(reason);
+    this.#sink.setFailure(reason);
   }
 
   /** Returns how long the current watch has been open, or 0 if there is none. */
@@ -231,7 +231,7 @@ export class Reflector {
   }
 
   #watchAt(atMs: number): void {
-    const next = { kind: 'watch', resourceVersion: this.#version } as const;
+    const next = { kind: 'watch', resourceVersion: this.#resourceVersion } as const;
     this.#state = { kind: 'waiting', atMs, next };
   }
 }

@@ -51,17 +51,17 @@ export interface WatchedResource {
   readonly sink: ReflectorSink;
 }
 
-interface Loop {
-  readonly kind: Omit<WatchedResource, 'sink'>;
+interface WatchLoop {
+  readonly resource: Omit<WatchedResource, 'sink'>;
   readonly reflector: Reflector;
 }
 
 export class ResourceWatcher {
   readonly #client: KubernetesClient;
   readonly #clock: Clock;
-  readonly #loops: readonly Loop[];
+  readonly #loops: readonly WatchLoop[];
   readonly #aborter = new AbortController();
-  #running: Promise<unknown> = Promise.resolve();
+  #runningLoops: Promise<unknown> = Promise.resolve();
 
   constructor(
     client: KubernetesClient,
@@ -74,49 +74,52 @@ export class ResourceWatcher {
     const keyOf = ({ path, fieldSelector = '', labelSelector = '' }: WatchedResource): string =>
       `${path} ${fieldSelector} ${labelSelector}`;
     const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
-    this.#loops = [...byKey].map(([key, kind]) => {
+    this.#loops = [...byKey].map(([key, resource]) => {
       const sink = combineSinks(
         kinds.filter((other) => keyOf(other) === key).map((other) => other.sink),
       );
       const reflector = new Reflector({ sink, random }, env.clock.nowMs());
-      return { kind, reflector };
+      return { resource, reflector };
     });
   }
 
-  get synced(): boolean {
-    return this.#loops.every(({ reflector }) => reflector.synced);
+  get isSynced(): boolean {
+    return this.#loops.every(({ reflector }) => reflector.isSynced);
   }
 
   start(): void {
-    this.#running = Promise.all(this.#loops.map((loop) => this.#runLoop(loop)));
+    this.#runningLoops = Promise.all(this.#loops.map((loop) => this.#runLoop(loop)));
   }
 
   async stop(): Promise<void> {
     this.#aborter.abort();
-    await this.#running;
+    await this.#runningLoops;
   }
 
-  get #stopped(): boolean {
+  get #isStopped(): boolean {
     return this.#aborter.signal.aborted;
   }
 
-  async #runLoop({ kind, reflector }: Loop): Promise<void> {
-    while (!this.#stopped) {
+  async #runLoop({ resource, reflector }: WatchLoop): Promise<void> {
+    while (!this.#isStopped) {
       const due = reflector.nextTimeout();
       if (due === null)
-        throw new Error(`internal error: no list or watch request is scheduled for ${kind.path}`);
+        throw new Error(
+          `internal error: no list or watch request is scheduled for ${resource.path}`,
+        );
       const nowMs = this.#clock.nowMs();
       const { signal } = this.#aborter;
       if (due.atMs > nowMs) await delay(due.atMs - nowMs, undefined, { signal }).catch(() => {});
       const action = reflector.pollAction(this.#clock.nowMs());
       if (action === null) continue;
       try {
-        await this.#perform(kind, action, reflector);
+        await this.#perform(resource, action, reflector);
       } catch (error) {
-        if (this.#stopped) return;
-        const status = kind.isOptional && error instanceof KubernetesApiError ? error.status : 0;
+        if (this.#isStopped) return;
+        const status =
+          resource.isOptional && error instanceof KubernetesApiError ? error.status : 0;
         // The API server checks permissions first, so it also returns 403 for a missing type.
-        const isInstalled = status === 403 ? await this.#isInstalled(kind.path) : null;
+        const isInstalled = status === 403 ? await this.#isInstalled(resource.path) : null;
         const nowMs = this.#clock.nowMs();
         if (status === 404 || isInstalled === false) reflector.handleMissingKind(nowMs);
         else if (isInstalled) reflector.handleForbiddenKind(failureReason(error), nowMs);
@@ -128,7 +131,9 @@ export class ResourceWatcher {
   /** Reports whether a resource type is installed, or returns null if API discovery fails. */
   #isInstalled(path: string): Promise<boolean | null> {
     const { signal } = this.#aborter;
-    const client = { json: (call: KubernetesApiRequest) => this.#client.json({ ...call, signal }) };
+    const client = {
+      requestJson: (call: KubernetesApiRequest) => this.#client.requestJson({ ...call, signal }),
+    };
     return listResources(client, path.slice(0, path.lastIndexOf('/'))).then(
       (resources) => resources.some(({ name }) => name === resourceName(path)),
       () => null,
@@ -136,7 +141,7 @@ export class ResourceWatcher {
   }
 
   async #perform(
-    { path, fieldSelector, labelSelector }: Loop['kind'],
+    { path, fieldSelector, labelSelector }: WatchLoop['resource'],
     action: ReflectorAction,
     reflector: Reflector,
   ): Promise<void> {
@@ -147,7 +152,7 @@ export class ResourceWatcher {
     if (action.kind === 'list') {
       const query = new URLSearchParams({ ...selection, limit: `${PAGE_SIZE}` });
       if (action.continueToken !== '') query.set('continue', action.continueToken);
-      const value = await this.#client.json({
+      const value = await this.#client.requestJson({
         method: 'GET',
         path,
         query,
@@ -168,7 +173,7 @@ export class ResourceWatcher {
       resourceVersion: action.resourceVersion,
       timeoutSeconds: `${WATCH_TIMEOUT_SECONDS}`,
     });
-    const response = await this.#client.open({
+    const response = await this.#client.openStream({
       method: 'GET',
       path,
       query,
@@ -225,7 +230,7 @@ function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
     replaceAll: (objects) => forEachSink((sink) => sink.replaceAll(objects)),
     set: (object) => forEachSink((sink) => sink.set(object)),
     remove: (object) => forEachSink((sink) => sink.remove(object)),
-    failing: (reason) => forEachSink((sink) => sink.failing(reason)),
+    setFailure: (reason) => forEachSink((sink) => sink.setFailure(reason)),
   };
 }
 

@@ -64,7 +64,7 @@ export type AddressReclaimAction =
     }
   /**
    * The caller must ask the API server whether the node exists, and pass the result to
-   * `handleNode`.
+   * `handleNodeLookup`.
    */
   | { readonly kind: 'look-up'; readonly node: string }
   /** The caller must take over the peer's IP address ranges, and then call `handleRemoved`. */
@@ -112,7 +112,7 @@ const RESYNC_MS = 10 * 60_000;
 const RECHECK_DELAY_MS = RESYNC_MS / 2;
 const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 60_000 };
 
-type State =
+type ReclaimerState =
   | { readonly kind: 'resting'; readonly atMs: number }
   /** An action is due, but `pollAction` has not returned it yet. */
   | { readonly kind: 'ready'; readonly action: AddressReclaimAction }
@@ -124,10 +124,10 @@ export class AddressRangeReclaimer {
   readonly #isReady: (node: string) => boolean;
   readonly #isEncrypted: boolean;
   readonly #isMember: (peer: string) => boolean;
-  #state: State;
+  #state: ReclaimerState;
   /** The names of the cluster's nodes, or null until they have been listed. */
   #nodes: ReadonlySet<string> | null = null;
-  #stored: StoredClusterRecord | null = null;
+  #storedRecord: StoredClusterRecord | null = null;
   #record: ClusterRecord = {
     peers: [],
     reclaimers: new Map(),
@@ -138,24 +138,24 @@ export class AddressRangeReclaimer {
    * The name of a node whose deletion the API server has just confirmed. It is reset to null
    * whenever the ConfigMap is read or written.
    */
-  #confirmed: string | null = null;
+  #confirmedDeletedNode: string | null = null;
   /**
    * The name of the peer whose IP address ranges the local router has just taken over, or null. The
    * `weave-net` ConfigMap may not reflect the takeover yet.
    */
-  #removed: string | null = null;
+  #removedPeer: string | null = null;
   /**
    * Maps a peer name to the time of the last failed attempt to take over that peer's IP address
    * ranges. Holds at most one entry for each peer in the `weave-net` ConfigMap.
    */
-  readonly #refusedMs = new Map<string, number>();
+  readonly #refusedAtMs = new Map<string, number>();
   /**
    * Maps the name of each removed peer to the time at which to check whether it still owns IP
    * address ranges. Holds at most one entry for each removed peer in the `weave-net` ConfigMap.
    */
   readonly #clearAtMs = new Map<string, number>();
   #backoffMs = 0;
-  #listedIn: string | null = null;
+  #listedInClusterUid: string | null = null;
   #problem: string | null = null;
   #nameConflict: string | null = null;
 
@@ -172,8 +172,8 @@ export class AddressRangeReclaimer {
    * The UID of the `weave-net` ConfigMap in which this node is registered. Null if this node has
    * not been registered yet.
    */
-  get listedIn(): string | null {
-    return this.#listedIn;
+  get listedInClusterUid(): string | null {
+    return this.#listedInClusterUid;
   }
 
   /**
@@ -237,8 +237,8 @@ export class AddressRangeReclaimer {
    * action. `stored` is null if the ConfigMap does not exist.
    */
   handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
-    this.#stored = stored;
-    this.#confirmed = null;
+    this.#storedRecord = stored;
+    this.#confirmedDeletedNode = null;
     try {
       this.#record = decodeClusterRecord(stored?.annotations ?? {});
     } catch {
@@ -260,7 +260,7 @@ export class AddressRangeReclaimer {
     this.#state = { kind: 'resting', atMs: nowMs + waitMs };
   }
 
-  handleNode(exists: boolean, nowMs: number): void {
+  handleNodeLookup(exists: boolean, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'look-up') return;
     // If the node still exists, the cached node list is stale. Try again later.
@@ -271,7 +271,7 @@ export class AddressRangeReclaimer {
         this.#hasReservedTakeover(action.node) ? RETRY_BACKOFF.maxMs : RESYNC_MS,
       );
     else {
-      this.#confirmed = action.node;
+      this.#confirmedDeletedNode = action.node;
       this.#decide(nowMs);
     }
   }
@@ -283,7 +283,7 @@ export class AddressRangeReclaimer {
   handleRemoved(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'remove') return;
-    this.#removed = action.peer;
+    this.#removedPeer = action.peer;
     this.#write(removePeerFromClusterRecord(this.#record, action.peer));
     this.#backoffMs = 0;
     this.#problem = null;
@@ -314,7 +314,7 @@ export class AddressRangeReclaimer {
     // Record the time of the failure, so that other deleted nodes are processed first on the next
     // attempt. Otherwise, one deleted node that is still running would prevent all other addresses
     // from being reclaimed.
-    if (action.kind === 'remove') this.#refusedMs.set(action.peer, nowMs);
+    if (action.kind === 'remove') this.#refusedAtMs.set(action.peer, nowMs);
     this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
     this.#problem = reason;
     this.#state = { kind: 'resting', atMs: nowMs + withJitter(this.#backoffMs, this.#random()) };
@@ -325,7 +325,7 @@ export class AddressRangeReclaimer {
     const self = this.self;
     this.#nameConflict = null;
     const localEntry = this.#record.peers.find(({ peer }) => peer === self.peer);
-    if (localEntry?.node === self.node) this.#listedIn = this.#stored?.uid ?? null;
+    if (localEntry?.node === self.node) this.#listedInClusterUid = this.#storedRecord?.uid ?? null;
     if (nodes === null) {
       this.#idle("the cluster's nodes have not been listed yet", nowMs);
     } else if (!nodes.has(self.node)) {
@@ -352,12 +352,14 @@ export class AddressRangeReclaimer {
       const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
       this.#write({ ...addPeerToClusterRecord(this.#record, self), isEncrypted });
     } else {
-      const returned = this.#findReappeared(nodes);
+      const returned = this.#findReappearedPeer(nodes);
       // This node had started to remove the peer `returned`, but the peer's Kubernetes node has
       // since been recreated. If the peer's address ranges have already been taken over, finish the
       // removal. Otherwise, cancel it.
       const without =
-        returned?.peer === this.#removed ? removePeerFromClusterRecord : cancelAddressRangeTakeover;
+        returned?.peer === this.#removedPeer
+          ? removePeerFromClusterRecord
+          : cancelAddressRangeTakeover;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
       else this.#removeNext(listReclaimablePeers(this.#record, self, nodes), nowMs);
     }
@@ -370,9 +372,9 @@ export class AddressRangeReclaimer {
      * ranges of the old name. If so, the ConfigMap is polled more often.
      */
     let isAwaited = false;
-    for (const peer of this.#refusedMs.keys())
-      if (!listedPeers.has(peer)) this.#refusedMs.delete(peer);
-    const refusedMs = ({ peer }: ClusterPeer): number => this.#refusedMs.get(peer) ?? 0;
+    for (const peer of this.#refusedAtMs.keys())
+      if (!listedPeers.has(peer)) this.#refusedAtMs.delete(peer);
+    const refusedMs = ({ peer }: ClusterPeer): number => this.#refusedAtMs.get(peer) ?? 0;
     for (const { peer, node } of [...gone].sort((a, b) => refusedMs(a) - refusedMs(b))) {
       const reclaimer = this.#record.reclaimers.get(peer);
       const isReservedLocally = reclaimer === this.self.peer;
@@ -386,9 +388,9 @@ export class AddressRangeReclaimer {
         continue;
       }
       const action: AddressReclaimAction =
-        isReservedLocally && this.#removed === peer
+        isReservedLocally && this.#removedPeer === peer
           ? this.#writeAction(removePeerFromClusterRecord(this.#record, peer))
-          : node !== this.self.node && this.#confirmed !== node
+          : node !== this.self.node && this.#confirmedDeletedNode !== node
             ? { kind: 'look-up', node }
             : isReservedLocally
               ? { kind: 'remove', peer, node }
@@ -396,8 +398,8 @@ export class AddressRangeReclaimer {
       this.#state = { kind: 'ready', action };
       return;
     }
-    this.#removed = null;
-    const former = this.#nextFormer(nowMs);
+    this.#removedPeer = null;
+    const former = this.#nextFormerPeer(nowMs);
     if (former !== null) this.#state = { kind: 'ready', action: { kind: 'clear', peer: former } };
     else this.#idle(null, nowMs, isAwaited ? RETRY_BACKOFF.maxMs : RESYNC_MS);
   }
@@ -407,7 +409,7 @@ export class AddressRangeReclaimer {
    * there is none. A peer qualifies only if its node now runs a different peer, or if its node has
    * been deleted and the peer is no longer a member.
    */
-  #nextFormer(nowMs: number): string | null {
+  #nextFormerPeer(nowMs: number): string | null {
     const { removedPeers, peers } = this.#record;
     for (const peer of this.#clearAtMs.keys())
       if (!removedPeers.has(peer)) this.#clearAtMs.delete(peer);
@@ -426,8 +428,8 @@ export class AddressRangeReclaimer {
   }
 
   #writeAction(record: ClusterRecord): AddressReclaimAction {
-    const annotations = encodeClusterRecord(this.#stored?.annotations ?? {}, record);
-    const resourceVersion = this.#stored?.resourceVersion ?? null;
+    const annotations = encodeClusterRecord(this.#storedRecord?.annotations ?? {}, record);
+    const resourceVersion = this.#storedRecord?.resourceVersion ?? null;
     return { kind: 'write', annotations, resourceVersion };
   }
 
@@ -443,7 +445,7 @@ export class AddressRangeReclaimer {
    * The recreated node may be the original machine, or a new machine with the same name. The local
    * node cannot tell which is the case, so it must cancel the takeover.
    */
-  #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
+  #findReappearedPeer(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {
       const isReservedLocally = this.#record.reclaimers.get(peer) === this.self.peer;
       return isReservedLocally && node !== this.self.node && nodes.has(node);

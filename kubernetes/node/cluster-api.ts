@@ -73,7 +73,7 @@ export class ClusterApi {
    * Clears the node's NetworkUnavailable condition and publishes its bridge address.
    * @throws {KubernetesApiError} If the request is rejected. Connection errors are passed through.
    */
-  async networkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
+  async markNetworkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
     const now = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
     const condition = {
       type: 'NetworkUnavailable',
@@ -83,7 +83,7 @@ export class ClusterApi {
       lastTransitionTime: now,
       lastHeartbeatTime: now,
     };
-    await this.#client.json({
+    await this.#client.requestJson({
       method: 'PATCH',
       path: `${NODES_PATH}/${encodeURIComponent(nodeName)}/status`,
       permission: 'patch nodes/status',
@@ -104,7 +104,7 @@ export class ClusterApi {
   async nodeExists(name: string): Promise<boolean> {
     const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
     const found = await orNull(404, () =>
-      this.#client.json({ method: 'GET', path, permission: 'get nodes' }),
+      this.#client.requestJson({ method: 'GET', path, permission: 'get nodes' }),
     );
     return found !== null;
   }
@@ -116,7 +116,9 @@ export class ClusterApi {
   async clusterId(): Promise<string | null> {
     const path = `/api/v1/namespaces/${NAMESPACE}`;
     const permission = 'get namespaces';
-    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
+    const found = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
     return found === null ? null : namespaceSchema.parse(found).metadata.uid;
   }
 
@@ -127,7 +129,9 @@ export class ClusterApi {
   async serviceRanges(): Promise<readonly string[]> {
     const path = '/apis/networking.k8s.io/v1/servicecidrs';
     const permission = 'list servicecidrs';
-    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
+    const found = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
     const items = found === null ? [] : serviceRangesSchema.parse(found).items;
     return items.flatMap(({ spec }) => spec.cidrs);
   }
@@ -135,8 +139,8 @@ export class ClusterApi {
   /**
    * Reports whether this node's Weave Net pod is terminating and a replacement pod already exists.
    */
-  async isReplaced(nodeName: string): Promise<boolean> {
-    const value = await this.#client.json({
+  async isPodReplaced(nodeName: string): Promise<boolean> {
+    const value = await this.#client.requestJson({
       method: 'GET',
       path: '/api/v1/pods',
       query: new URLSearchParams({
@@ -158,7 +162,9 @@ export class ClusterApi {
   async readRecord(): Promise<StoredClusterRecord | null> {
     const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const path = CONFIG_MAP_PATH;
-    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
+    const value = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
     this.#configMap = null;
     return value === null ? null : this.#cacheConfigMap(value);
   }
@@ -180,7 +186,7 @@ export class ClusterApi {
       const permission = `create configmaps in ${NAMESPACE}`;
       const body = { type: JSON_TYPE, value };
       const call = { method: 'POST', path: CONFIG_MAPS_PATH, permission, body } as const;
-      return await orNull(409, () => this.#client.json(call));
+      return await orNull(409, () => this.#client.requestJson(call));
     }
     const value = { ...old, metadata: { ...old.metadata, annotations } };
     const permission = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
@@ -192,14 +198,16 @@ export class ClusterApi {
     } as const;
     // Treat a 404 as a write conflict too, because it means that the ConfigMap was deleted after it
     // was read.
-    return await orNull(409, () => orNull(404, () => this.#client.json(call)));
+    return await orNull(409, () => orNull(404, () => this.#client.requestJson(call)));
   }
 
   /** Reads the network password from its Secret. Returns null if the Secret does not exist. */
   async readPassword({ namespace, name, key }: PasswordSecret): Promise<StoredPassword | null> {
     const permission = `get secrets/${name} in ${namespace}`;
     const path = secretPath(namespace, name);
-    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
+    const value = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
     if (value === null) return null;
     this.#secret = secretSchema.parse(value);
     const { data, metadata } = this.#secret;
@@ -230,7 +238,7 @@ export class ClusterApi {
       permission: `update secrets/${name} in ${namespace}`,
       body: { type: JSON_TYPE, value },
     } as const;
-    return (await orNull(409, () => this.#client.json(call))) !== null;
+    return (await orNull(409, () => this.#client.requestJson(call))) !== null;
   }
 
   #cacheConfigMap(value: unknown): StoredClusterRecord {

@@ -13,10 +13,10 @@ import { findContainerRuntime, resolveInRoot } from '../runtime/find-runtime.js'
 
 /** The paths of the CNI directories in this container. */
 export interface CniDirectories {
-  readonly plugins: string;
-  /** The path by which processes on the host reach the `plugins` directory. */
-  readonly pluginsOnHost: string;
-  readonly configurations: string;
+  readonly pluginDirectory: string;
+  /** The path by which processes on the host reach `pluginDirectory`. */
+  readonly pluginDirectoryOnHost: string;
+  readonly configDirectory: string;
 }
 
 /**
@@ -50,8 +50,8 @@ export async function findCniDirectories(
     if (settings === null) return mounted;
     const plugins = JSON.parse(settings[1] ?? '') as readonly string[];
     const directories = {
-      plugins: choose(mounted.plugins, root, plugins),
-      configurations: choose(mounted.configurations, root, [JSON.parse(settings[2] ?? '')]),
+      pluginDirectory: choose(mounted.pluginDirectory, root, plugins),
+      configDirectory: choose(mounted.configDirectory, root, [JSON.parse(settings[2] ?? '')]),
     };
     for (const [what, directory] of Object.entries(directories)) {
       if (directory.startsWith(root)) {
@@ -59,11 +59,14 @@ export async function findCniDirectories(
         log.info('the container runtime uses a non-default CNI directory', { what, path });
       }
     }
-    const chosen = fileIdentity(directories.plugins);
+    const chosen = fileIdentity(directories.pluginDirectory);
     const pluginsOnHost = plugins.find(
       (path) => fileIdentity(resolveInRoot(root, path)) === chosen,
     );
-    return { ...directories, pluginsOnHost: pluginsOnHost ?? mounted.pluginsOnHost };
+    return {
+      ...directories,
+      pluginDirectoryOnHost: pluginsOnHost ?? mounted.pluginDirectoryOnHost,
+    };
   } catch (error) {
     log.info("failed to determine the container runtime's CNI directories; using the defaults", {
       error: errorText(error),

@@ -39,9 +39,9 @@ export class CniPluginDirectory {
   readonly #pathOnHost: string;
   readonly #cniBinDirectory: string;
   readonly #pluginPath: string;
-  readonly #host: HostCommandRunner;
+  readonly #hostRunner: HostCommandRunner;
   /** The file name of the Node binary that the installed plugin needs, or null if there is none. */
-  #nodeFile: string | null = null;
+  #nodeBinaryName: string | null = null;
 
   /**
    * Creates an installer. Paths are as seen from this container, except `runtime.pluginsOnHost`.
@@ -56,11 +56,11 @@ export class CniPluginDirectory {
     pluginPath: string,
     host: HostCommandRunner,
   ) {
-    this.path = runtime.plugins;
-    this.#pathOnHost = runtime.pluginsOnHost;
+    this.path = runtime.pluginDirectory;
+    this.#pathOnHost = runtime.pluginDirectoryOnHost;
     this.#cniBinDirectory = cniBinDirectory;
     this.#pluginPath = pluginPath;
-    this.#host = host;
+    this.#hostRunner = host;
   }
 
   /**
@@ -75,13 +75,13 @@ export class CniPluginDirectory {
   async install({ withReference } = { withReference: true }): Promise<void> {
     await mkdir(this.path, { recursive: true, mode: 0o755 });
     const source = await readFile(this.#pluginPath, 'utf8');
-    const nodeFile = NODE_SHEBANG.test(source) ? await this.#copyNode() : null;
+    const nodeFile = NODE_SHEBANG.test(source) ? await this.#copyNodeBinary() : null;
     const fileName = await this.#writeScript(
       nodeFile === null
         ? source
         : source.replace(NODE_SHEBANG, () => `#!${join(this.#pathOnHost, nodeFile)} ${NODE_FLAG}`),
     );
-    this.#nodeFile = nodeFile;
+    this.#nodeBinaryName = nodeFile;
     for (const name of CNI_PLUGIN_NAMES) await this.#link(name, fileName);
     // Delete the binaries of all other versions, including Weave Net 2.
     for (const name of await this.#filesWith(CNI_PLUGIN_FILE_PREFIX)) {
@@ -91,8 +91,11 @@ export class CniPluginDirectory {
   }
 
   /** Returns the names of the Weave Net plugin's files that are missing from the directory. */
-  missing(): readonly string[] {
-    const names = [...CNI_PLUGIN_NAMES, ...(this.#nodeFile === null ? [] : [this.#nodeFile])];
+  missingFiles(): readonly string[] {
+    const names = [
+      ...CNI_PLUGIN_NAMES,
+      ...(this.#nodeBinaryName === null ? [] : [this.#nodeBinaryName]),
+    ];
     return names.filter((name) => !existsSync(join(this.path, name)));
   }
 
@@ -108,7 +111,7 @@ export class CniPluginDirectory {
     if (current === name && existsSync(path)) return name;
     await replaceFile(path, script, 0o755);
     const error = await this.#testRun(() =>
-      this.#host.run([join(this.#pathOnHost, name)], { env: { CNI_COMMAND: 'VERSION' } }),
+      this.#hostRunner.run([join(this.#pathOnHost, name)], { env: { CNI_COMMAND: 'VERSION' } }),
     );
     if (error === null) return name;
     await rm(path, { force: true });
@@ -123,10 +126,10 @@ export class CniPluginDirectory {
    * the binary cannot run with the host's libraries, it is patched to use the image's libraries,
    * and `-libc` is appended to its name.
    */
-  async #copyNode(): Promise<string> {
+  async #copyNodeBinary(): Promise<string> {
     if (existsSync(join(this.path, NODE_FILE))) return NODE_FILE;
     // Test the binary by running it without arguments. With empty stdin, Node exits with status 0.
-    const testNode = (path: string) => this.#testRun(() => this.#host.runFile(path, {}));
+    const testNode = (path: string) => this.#testRun(() => this.#hostRunner.runFile(path, {}));
     const runError = await testNode(process.execPath);
     const content = await readFile(process.execPath);
     if (runError === null) {
@@ -153,7 +156,7 @@ export class CniPluginDirectory {
    * succeeds, or if this container cannot run commands on the host.
    */
   async #testRun(run: () => Promise<unknown>): Promise<string | null> {
-    if (!this.#host.canRun) return null;
+    if (!this.#hostRunner.canRun) return null;
     try {
       await run();
       return null;

@@ -53,8 +53,11 @@ export class DeletedNodeTracker {
    * Holds at most one entry for each mesh member. `sinceMs` is null while the node's name is back
    * in the cluster and may belong to the same machine.
    */
-  readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number | null }>();
-  #lastMs = Number.NEGATIVE_INFINITY;
+  readonly #peersOfDeletedNodes = new Map<
+    string,
+    { readonly node: string; readonly sinceMs: number | null }
+  >();
+  #lastRemovalAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(self: string) {
     this.#self = self;
@@ -74,9 +77,9 @@ export class DeletedNodeTracker {
       ...record.removedPeers,
     ];
     for (const [peer, node] of known) {
-      const before = this.#gone.get(peer);
+      const before = this.#peersOfDeletedNodes.get(peer);
       if (before === undefined && nodes.has(node)) continue;
-      this.#gone.set(peer, { node, sinceMs: before?.sinceMs ?? null });
+      this.#peersOfDeletedNodes.set(peer, { node, sinceMs: before?.sinceMs ?? null });
     }
     // A machine keeps its peer name when it registers under a new node name.
     const present = new Set(
@@ -84,23 +87,26 @@ export class DeletedNodeTracker {
     );
     // A node name that has passed to another peer does not bring the deleted machine back.
     const registered = new Set(record.peers.map(({ node }) => node));
-    for (const [peer, { node, sinceMs }] of this.#gone) {
+    for (const [peer, { node, sinceMs }] of this.#peersOfDeletedNodes) {
       const mayBeBack = present.has(peer) || (nodes.has(node) && !registered.has(node));
       if (isMember(peer))
-        this.#gone.set(peer, { node, sinceMs: mayBeBack ? null : (sinceMs ?? nowMs) });
-      else this.#gone.delete(peer);
+        this.#peersOfDeletedNodes.set(peer, {
+          node,
+          sinceMs: mayBeBack ? null : (sinceMs ?? nowMs),
+        });
+      else this.#peersOfDeletedNodes.delete(peer);
     }
     const readyPeers = record.peers.filter(
       ({ peer, node }) => nodes.has(node) && isReady(node) && isMember(peer),
     );
     const [first] = readyPeers.map(({ peer }) => peer).sort();
-    if (first !== this.#self || nowMs - this.#lastMs < MIN_REMOVAL_INTERVAL_MS) return [];
-    return [...this.#gone]
+    if (first !== this.#self || nowMs - this.#lastRemovalAtMs < MIN_REMOVAL_INTERVAL_MS) return [];
+    return [...this.#peersOfDeletedNodes]
       .filter(([, { sinceMs }]) => sinceMs !== null && nowMs - sinceMs >= GRACE_PERIOD_MS)
       .map(([peer, { node }]) => ({ peer, node }));
   }
 
   handleRemoved(nowMs: number): void {
-    this.#lastMs = nowMs;
+    this.#lastRemovalAtMs = nowMs;
   }
 }

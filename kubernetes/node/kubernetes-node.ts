@@ -36,7 +36,10 @@ export class KubernetesNode {
   readonly #components: NodeComponents;
   readonly #rollout: RolloutFeature;
   /** The features that belong to the running router, or null while it is starting. */
-  #running: { readonly membership: MembershipFeature; readonly setup: SetupFeature } | null = null;
+  #runningFeatures: {
+    readonly membership: MembershipFeature;
+    readonly setup: SetupFeature;
+  } | null = null;
 
   /** Use `prepareNode` to create an instance. */
   constructor(components: NodeComponents) {
@@ -49,13 +52,13 @@ export class KubernetesNode {
   }
 
   /** The resource kinds to watch while the router is running. */
-  get kinds(): readonly WatchedResource[] {
-    const { member, second } = this.#components;
-    return [...member.kinds, ...(second?.kinds ?? [])];
+  get watchedResources(): readonly WatchedResource[] {
+    const { membership: member, secondNetwork } = this.#components;
+    return [...member.watchedResources, ...(secondNetwork?.watchedResources ?? [])];
   }
 
-  get variables(): Environment {
-    return this.#components.variables;
+  get environmentVariables(): Environment {
+    return this.#components.environmentVariables;
   }
 
   /**
@@ -64,8 +67,8 @@ export class KubernetesNode {
    * addresses are not known yet, or if Weave Net is a secondary network.
    */
   get podFamilies(): readonly Family[] {
-    const { member, processEnv, second } = this.#components;
-    if (second !== null) return FAMILIES;
+    const { membership: member, processEnv, secondNetwork } = this.#components;
+    if (secondNetwork !== null) return FAMILIES;
     const nodeFamilies = member.ownNode()?.families ?? [];
     const service = parseIpOrNull(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
     return FAMILIES.filter(
@@ -81,9 +84,9 @@ export class KubernetesNode {
    * configuration survives a reboot, so the kubelet starts pods before node setup has completed.
    */
   async podDelayReason(): Promise<string | null> {
-    const { host, second } = this.#components;
-    if (second !== null || !(await host).isAwaitingSetup()) return null;
-    const reason = await this.#running?.setup.notReadyReason();
+    const { nodeFiles, secondNetwork } = this.#components;
+    if (secondNetwork !== null || !(await nodeFiles).isAwaitingSetup()) return null;
+    const reason = await this.#runningFeatures?.setup.notReadyReason();
     return reason ?? 'check the log of the Weave Net pod on this node';
   }
 
@@ -91,7 +94,7 @@ export class KubernetesNode {
    * Returns the name of the node on which a peer runs, or null if the peer is not a cluster node.
    */
   nodeOf(peer: string): string | null {
-    return this.#components.member.nodeOf(peer);
+    return this.#components.membership.nodeOf(peer);
   }
 
   /**
@@ -103,10 +106,15 @@ export class KubernetesNode {
   }
 
   #reportPods(pods: PodCniOperations): PodNetworkReport {
-    const { second } = this.#components;
+    const { secondNetwork } = this.#components;
     const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId)).size;
-    if (second === null) return { Role: 'only', Pods: connected, Waiting: 0, Runtime: '' };
-    return { Role: 'second', Pods: connected, Waiting: second.waiting, Runtime: second.runtime };
+    if (secondNetwork === null) return { Role: 'only', Pods: connected, Waiting: 0, Runtime: '' };
+    return {
+      Role: 'second',
+      Pods: connected,
+      Waiting: secondNetwork.waitingPodCount,
+      Runtime: secondNetwork.runtimeName,
+    };
   }
 
   /**
@@ -120,14 +128,14 @@ export class KubernetesNode {
   ): RouterFeature {
     const membership = new MembershipFeature(this.#components, router);
     const setup = new SetupFeature(this.#components, router);
-    this.#running = { membership, setup };
+    this.#runningFeatures = { membership, setup };
     membership.start(name, scheduler);
     this.#rollout.start(scheduler);
     setup.start(pods, scheduler);
     const services = this.#startPublishingServices(router, scheduler);
     return {
       stop: async () => {
-        this.#running = null;
+        this.#runningFeatures = null;
         setup.stop();
         this.#rollout.stop();
         membership.stop();
@@ -144,8 +152,8 @@ export class KubernetesNode {
     { mesh }: NodeRouterServices,
     scheduler: Scheduler,
   ): ServicePublisher | null {
-    const { client, second, env } = this.#components;
-    if (second !== null) return null;
+    const { client, secondNetwork, env } = this.#components;
+    if (secondNetwork !== null) return null;
     const isNode = (peer: string): boolean => this.nodeOf(peer) !== null;
     const publisher = new ServicePublisher({ mesh, client, isNode, env });
     scheduler.every(SERVICES_INTERVAL_MS, 'published Services', () => publisher.poll());
@@ -157,8 +165,8 @@ export class KubernetesNode {
    * standby, so that a restart of this container does not take the node back.
    */
   handOver(): void {
-    this.#components.second?.close();
-    this.#components.readyFile.standBy();
+    this.#components.secondNetwork?.close();
+    this.#components.readinessFile.enterStandby();
   }
 
   /** Delays shutdown if this pod is being replaced. See `RolloutFeature.waitForReplacement`. */
@@ -168,7 +176,7 @@ export class KubernetesNode {
 
   /** Stores a new password in the Secret. See `MembershipFeature.storeNewPassword`. */
   async storeNewPassword(password: string, removedPeers: readonly string[]): Promise<string> {
-    if (this.#running === null) throw rotationError(ROUTER_STARTING);
-    return await this.#running.membership.storeNewPassword(password, removedPeers);
+    if (this.#runningFeatures === null) throw rotationError(ROUTER_STARTING);
+    return await this.#runningFeatures.membership.storeNewPassword(password, removedPeers);
   }
 }

@@ -67,30 +67,30 @@ export class ClusterMembershipController {
    * The Kubernetes resources that this controller needs. The caller must start watching them before
    * it calls `peers`.
    */
-  readonly kinds: readonly WatchedResource[];
+  readonly watchedResources: readonly WatchedResource[];
   /** The running router, or null if it is stopped. */
   #router: RouterPeerOperations | null = null;
-  #reclaim: AddressRangeReclaimer | null = null;
-  #deleted: DeletedNodeTracker | null = null;
+  #reclaimer: AddressRangeReclaimer | null = null;
+  #deletedNodeTracker: DeletedNodeTracker | null = null;
   #timer: NodeJS.Timeout | undefined;
   #targetsTimer: NodeJS.Timeout | undefined;
-  #targets: string | null = null;
-  #onComplete: (() => void)[] = [];
+  #dialTargetsKey: string | null = null;
+  #onNodeListComplete: (() => void)[] = [];
   #lastProblem: string | null = null;
-  #listedIn: string | null = null;
+  #listedInClusterUid: string | null = null;
 
   constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
     this.#options = options;
     this.#deps = deps;
     const { log } = deps.env;
     this.#nodes = new NodeList({
-      changed: () => this.#nodesChanged(),
-      failing: (reason) => {
+      onChange: () => this.#nodesChanged(),
+      onFailure: (reason) => {
         if (reason === null) log.info("watching the cluster's nodes");
         else log.warn('failed to watch nodes; the node list may be stale', { error: reason });
       },
     });
-    this.kinds = [{ path: NODES_PATH, sink: this.#nodes }];
+    this.watchedResources = [{ path: NODES_PATH, sink: this.#nodes }];
   }
 
   /**
@@ -98,8 +98,10 @@ export class ClusterMembershipController {
    * null if it has, or otherwise a message that explains why not.
    */
   notListedReason(): string | null {
-    if (this.#listedIn !== null) return null;
-    return this.#reclaim?.problem ?? 'this node has not been added to the weave-net ConfigMap yet';
+    if (this.#listedInClusterUid !== null) return null;
+    return (
+      this.#reclaimer?.problem ?? 'this node has not been added to the weave-net ConfigMap yet'
+    );
   }
 
   /**
@@ -107,7 +109,7 @@ export class ClusterMembershipController {
    * pod addresses. Returns an error message if so, or null otherwise.
    */
   nameConflict(): string | null {
-    return this.#reclaim?.nameConflict ?? null;
+    return this.#reclaimer?.nameConflict ?? null;
   }
 
   /** Returns the state of this node's Node object, or undefined if there is none. */
@@ -126,22 +128,27 @@ export class ClusterMembershipController {
    */
   async peers(timeoutMs: number): Promise<readonly string[] | null> {
     if (!this.#nodes.isComplete) {
-      await waitAtMost(new Promise<void>((resolve) => this.#onComplete.push(resolve)), timeoutMs);
+      await waitAtMost(
+        new Promise<void>((resolve) => this.#onNodeListComplete.push(resolve)),
+        timeoutMs,
+      );
     }
     if (!this.#nodes.isComplete) return null;
     const peers = this.#nodes.peers(this.#options.nodeName);
-    this.#targets = peers.join();
+    this.#dialTargetsKey = peers.join();
     return peers;
   }
 
   /** Returns the names of the nodes that have no address to which the local router can connect. */
-  unreachable(): readonly string[] {
-    return this.#nodes.unreachable(this.#options.nodeName);
+  unreachableNodes(): readonly string[] {
+    return this.#nodes.unreachableNodes(this.#options.nodeName);
   }
 
-  /** Returns the IP ranges that appear in the cluster's Node objects. See `NodeList.ranges`. */
-  ranges(): ReturnType<NodeList['ranges']> {
-    return this.#nodes.ranges();
+  /**
+   * Returns the IP ranges that appear in the cluster's Node objects. See `NodeList.addressRanges`.
+   */
+  addressRanges(): ReturnType<NodeList['addressRanges']> {
+    return this.#nodes.addressRanges();
   }
 
   nodeCount(): number {
@@ -170,9 +177,9 @@ export class ClusterMembershipController {
     const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
     const isMember = (other: string): boolean => members?.isMember(other) ?? false;
     this.#router = router;
-    this.#listedIn = null;
-    this.#deleted = new DeletedNodeTracker(peer);
-    this.#reclaim = new AddressRangeReclaimer(
+    this.#listedInClusterUid = null;
+    this.#deletedNodeTracker = new DeletedNodeTracker(peer);
+    this.#reclaimer = new AddressRangeReclaimer(
       self,
       { random, isReady, isMember, isEncrypted: members !== null },
       clock.nowMs(),
@@ -186,9 +193,9 @@ export class ClusterMembershipController {
    */
   leave(): void {
     this.#router = null;
-    this.#reclaim = null;
+    this.#reclaimer = null;
     // The next router starts with the peers from the pod's start.
-    this.#targets = null;
+    this.#dialTargetsKey = null;
     clearTimeout(this.#timer);
     clearTimeout(this.#targetsTimer);
     this.#targetsTimer = undefined;
@@ -199,7 +206,7 @@ export class ClusterMembershipController {
    * node.
    */
   nodeOf(peer: string): string | null {
-    const found = this.#reclaim?.record.peers.find((entry) => entry.peer === peer);
+    const found = this.#reclaimer?.record.peers.find((entry) => entry.peer === peer);
     return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
   }
 
@@ -214,8 +221,8 @@ export class ClusterMembershipController {
   ): Promise<void> {
     const { api } = this.#deps;
     const { clock, log, health } = this.#deps.env;
-    const deletedNodes = this.#deleted;
-    const reclaim = this.#reclaim;
+    const deletedNodes = this.#deletedNodeTracker;
+    const reclaim = this.#reclaimer;
     if (deletedNodes === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
       record: reclaim.record,
@@ -259,9 +266,9 @@ export class ClusterMembershipController {
 
   #nodesChanged(): void {
     if (!this.#nodes.isComplete) return;
-    for (const resolve of this.#onComplete.splice(0)) resolve();
-    if (this.#reclaim === null) return;
-    this.#reclaim.handleNodes(this.#nodes.names, this.#deps.env.clock.nowMs());
+    for (const resolve of this.#onNodeListComplete.splice(0)) resolve();
+    if (this.#reclaimer === null) return;
+    this.#reclaimer.handleNodes(this.#nodes.names, this.#deps.env.clock.nowMs());
     this.#armTimer();
     this.#scheduleTargetUpdate(
       TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_JITTER_MS,
@@ -280,10 +287,10 @@ export class ClusterMembershipController {
     const { log } = this.#deps.env;
     const peers = this.#nodes.peers(this.#options.nodeName);
     const targets = peers.join();
-    if (targets === this.#targets || this.#router === null) return;
+    if (targets === this.#dialTargetsKey || this.#router === null) return;
     try {
       await this.#router.connect([...peers, ...this.#options.otherPeers], true);
-      this.#targets = targets;
+      this.#dialTargetsKey = targets;
       log.info('updated peers from the node list', { count: peers.length });
     } catch (error) {
       log.warn("failed to update the router's peers; retrying", { error: errorText(error) });
@@ -293,21 +300,21 @@ export class ClusterMembershipController {
 
   #armTimer(): void {
     clearTimeout(this.#timer);
-    const due = this.#reclaim?.nextTimeout() ?? null;
+    const due = this.#reclaimer?.nextTimeout() ?? null;
     if (due === null) return;
     const waitMs = Math.max(0, due.atMs - this.#deps.env.clock.nowMs());
     this.#timer = setTimeout(() => void this.#drive(), waitMs);
   }
 
   async #drive(): Promise<void> {
-    const reclaim = this.#reclaim;
+    const reclaim = this.#reclaimer;
     if (reclaim === null) return;
     const { clock } = this.#deps.env;
     reclaim.handleTimeout(clock.nowMs());
     for (;;) {
       const action = reclaim.pollAction();
       const router = this.#router;
-      if (router === null || reclaim !== this.#reclaim) return;
+      if (router === null || reclaim !== this.#reclaimer) return;
       if (action === null) break;
       try {
         await this.#perform(reclaim, action, router);
@@ -341,7 +348,7 @@ export class ClusterMembershipController {
         return;
       }
       case 'look-up':
-        reclaim.handleNode(await api.nodeExists(action.node), clock.nowMs());
+        reclaim.handleNodeLookup(await api.nodeExists(action.node), clock.nowMs());
         return;
       case 'remove': {
         const { peer, node } = action;
@@ -368,10 +375,10 @@ export class ClusterMembershipController {
       log.warn('failed to reconcile the peer list in the weave-net ConfigMap', { reason: problem });
     }
     this.#lastProblem = problem;
-    const { listedIn, self } = reclaim;
-    if (listedIn === null || listedIn === this.#listedIn) return;
-    this.#listedIn = listedIn;
-    onListed(self.peer, listedIn);
+    const { listedInClusterUid, self } = reclaim;
+    if (listedInClusterUid === null || listedInClusterUid === this.#listedInClusterUid) return;
+    this.#listedInClusterUid = listedInClusterUid;
+    onListed(self.peer, listedInClusterUid);
   }
 }
 

@@ -13,7 +13,7 @@ import { cachePassword } from './wait-for-password.js';
 const MEMBERS_INTERVAL_MS = 10_000;
 const PASSWORD_INTERVAL_MS = 1_000;
 
-type MembershipComponents = Pick<NodeComponents, 'api' | 'kubernetes' | 'member' | 'env'>;
+type MembershipComponents = Pick<NodeComponents, 'api' | 'kubernetes' | 'membership' | 'env'>;
 
 export class MembershipFeature {
   readonly #components: MembershipComponents;
@@ -24,7 +24,7 @@ export class MembershipFeature {
   constructor(components: MembershipComponents, router: NodeRouterServices) {
     this.#components = components;
     this.#router = router;
-    const { api, kubernetes, member, env } = components;
+    const { api, kubernetes, membership, env } = components;
     const { members } = router;
     const secret = kubernetes.passwordSecret;
     this.#passwordSync =
@@ -33,32 +33,34 @@ export class MembershipFeature {
       new PasswordSecretSync({
         members,
         secretName: `${secret.namespace}/${secret.name}`,
-        read: () => api.readPassword(secret),
-        write: (password, rotation) => api.writePassword(secret, password, rotation),
-        cache: cachePassword,
-        nodeCount: () => member.nodeCount(),
+        readSecret: () => api.readPassword(secret),
+        writeSecret: (password, rotation) => api.writePassword(secret, password, rotation),
+        cachePassword,
+        nodeCount: () => membership.nodeCount(),
         env,
       });
   }
 
   start(name: PeerName, scheduler: Scheduler): void {
-    const { member } = this.#components;
+    const { membership } = this.#components;
     const { peers, members } = this.#router;
-    member.join(formatPeerName(name), peers, members);
+    membership.join(formatPeerName(name), peers, members);
     if (members === null) return;
     scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', () =>
-      member.removeDeletedNodes(members, (deleted) => this.#requirePasswordSync().rotate(deleted)),
+      membership.removeDeletedNodes(members, (deleted) =>
+        this.#requirePasswordSync().rotate(deleted),
+      ),
     );
     const sync = this.#passwordSync;
     if (sync === null) return;
     scheduler.every(PASSWORD_INTERVAL_MS, 'password Secret sync', async () => {
       // A deleted node may still be able to read the Secret, and would rejoin after its removal.
-      if (!member.isDeleted()) await sync.poll();
+      if (!membership.isDeleted()) await sync.poll();
     });
   }
 
   stop(): void {
-    this.#components.member.leave();
+    this.#components.membership.leave();
   }
 
   /**

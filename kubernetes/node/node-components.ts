@@ -24,19 +24,19 @@ export interface NodeComponents extends NodeDeps {
   readonly config: NodeConfig;
   readonly kubernetes: KubernetesConfig;
   readonly client: KubernetesClient;
-  readonly host: Promise<NodeFileManager>;
+  readonly nodeFiles: Promise<NodeFileManager>;
   readonly api: ClusterApi;
-  readonly member: ClusterMembershipController;
-  readonly readyFile: ReadinessFile;
+  readonly membership: ClusterMembershipController;
+  readonly readinessFile: ReadinessFile;
   /**
    * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
    * Net is the cluster's primary network.
    */
-  readonly second: SecondNetworkController | null;
+  readonly secondNetwork: SecondNetworkController | null;
   /**
    * Additional environment variables for the router, with settings that were obtained from the
    * cluster: the network password, the peers and the initial IPAM peer count. Don't log this
    * object, because it contains the password.
    */
-  readonly variables: Environment;
+  readonly environmentVariables: Environment;
 }

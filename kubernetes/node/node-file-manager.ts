@@ -62,7 +62,7 @@ export type SavedNodeRegistration = z.infer<typeof registrationSchema>;
 export interface NodeFileManagerOptions {
   /** The directory under which the host's directories are mounted in this container. */
   readonly hostRoot: string;
-  readonly runtime: CniDirectories;
+  readonly cniDirectories: CniDirectories;
   /** The path of the CNI plugin script in the image. */
   readonly pluginPath: string;
   /** The path prefix of the router's state files, as set by the `--db-prefix` option. */
@@ -79,10 +79,13 @@ export interface NodeFileManagerOptions {
  * container.
  * @param pluginsOnHost The host path of the `cni-bin` volume.
  */
-const mountedDirectories = (hostRoot: string, pluginsOnHost = '/opt/cni/bin'): CniDirectories => ({
-  plugins: join(hostRoot, 'opt/cni/bin'),
-  pluginsOnHost,
-  configurations: join(hostRoot, 'etc/cni/net.d'),
+const mountedDirectories = (
+  hostRoot: string,
+  pluginDirectoryOnHost = '/opt/cni/bin',
+): CniDirectories => ({
+  pluginDirectory: join(hostRoot, 'opt/cni/bin'),
+  pluginDirectoryOnHost,
+  configDirectory: join(hostRoot, 'etc/cni/net.d'),
 });
 
 function withRoutes(work: (netlink: RouteNetlink) => void): void {
@@ -105,14 +108,14 @@ export async function createNodeFileManager(
 ): Promise<NodeFileManager> {
   // When Weave Net is a secondary network, its pod does not mount the CNI directories. Access them
   // through the host's /proc instead.
-  const hostRoot = kubernetes?.isSecond ? join(procPath, '1/root') : mounted;
+  const hostRoot = kubernetes?.isSecondNetwork ? join(procPath, '1/root') : mounted;
   const defaults = mountedDirectories(hostRoot, env['CNI_BIN_DIR'] || undefined);
   return new NodeFileManager({
     hostRoot,
     dbPrefix,
     log,
     hairpin: kubernetes?.hairpin ?? true,
-    runtime: await findCniDirectories(defaults, procPath, log, sleep),
+    cniDirectories: await findCniDirectories(defaults, procPath, log, sleep),
     pluginPath: env['WEAVE_PLUGIN'] || DEFAULT_PLUGIN,
     runDirectory: dirname(socketPath ?? DEFAULT_SOCKET_PATH),
   });
@@ -120,23 +123,23 @@ export async function createNodeFileManager(
 
 export class NodeFileManager {
   readonly #options: NodeFileManagerOptions;
-  readonly #host: HostCommandRunner;
+  readonly #hostRunner: HostCommandRunner;
   readonly #plugins: CniPluginDirectory;
   readonly #configDirectory: string;
-  readonly #listed: DurableFile<SavedNodeRegistration>;
-  readonly #bridge: DurableFile<readonly string[]>;
+  readonly #registrationFile: DurableFile<SavedNodeRegistration>;
+  readonly #bridgeAddressesFile: DurableFile<readonly string[]>;
 
   constructor(options: NodeFileManagerOptions) {
     this.#options = options;
-    const { hostRoot, runtime, pluginPath, dbPrefix } = options;
-    this.#host = new HostCommandRunner(join(hostRoot, 'proc'));
-    const usual = mountedDirectories(hostRoot).plugins;
-    this.#plugins = new CniPluginDirectory(runtime, usual, pluginPath, this.#host);
-    this.#configDirectory = runtime.configurations;
+    const { hostRoot, cniDirectories, pluginPath, dbPrefix } = options;
+    this.#hostRunner = new HostCommandRunner(join(hostRoot, 'proc'));
+    const usual = mountedDirectories(hostRoot).pluginDirectory;
+    this.#plugins = new CniPluginDirectory(cniDirectories, usual, pluginPath, this.#hostRunner);
+    this.#configDirectory = cniDirectories.configDirectory;
     const path = `${dbPrefix}${StateFileName.cluster}`;
-    this.#listed = new DurableFile({ path, schema: registrationSchema }, options);
+    this.#registrationFile = new DurableFile({ path, schema: registrationSchema }, options);
     const bridge = `${dbPrefix}${StateFileName.bridge}`;
-    this.#bridge = new DurableFile({ path: bridge, schema: bridgeSchema }, options);
+    this.#bridgeAddressesFile = new DurableFile({ path: bridge, schema: bridgeSchema }, options);
   }
 
   /**
@@ -173,7 +176,7 @@ export class NodeFileManager {
    * it last booted. The file is created at the end of setup, in a directory that is emptied on
    * reboot.
    */
-  get #configuredPath(): string {
+  get #configuredMarkerPath(): string {
     return join(this.#options.runDirectory, 'configured');
   }
 
@@ -183,7 +186,7 @@ export class NodeFileManager {
    * program may have cleaned up /run, or Weave Net 2 may have set up the node.
    */
   isAwaitingSetup(): boolean {
-    return !existsSync(this.#configuredPath) && !this.hasPods();
+    return !existsSync(this.#configuredMarkerPath) && !this.hasPods();
   }
 
   /**
@@ -238,7 +241,7 @@ export class NodeFileManager {
    * yet.
    */
   async precedenceProblem(): Promise<string | null> {
-    if (!existsSync(this.#configuredPath)) return null;
+    if (!existsSync(this.#configuredMarkerPath)) return null;
     if (!existsSync(this.#conflistPath)) {
       return `the CNI configuration file ${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
     }
@@ -253,8 +256,8 @@ export class NodeFileManager {
    * configuration. If it has one, the administrator may be deliberately switching to another
    * network plugin.
    */
-  async missing(): Promise<readonly string[]> {
-    if (!existsSync(this.#configuredPath)) {
+  async missingFiles(): Promise<readonly string[]> {
+    if (!existsSync(this.#configuredMarkerPath)) {
       // The `configured` marker file, which node setup creates, is missing. If the CNI
       // configuration still exists, Weave Net was not uninstalled, and another program must have
       // cleaned up /run. Recreate the marker file in that case.
@@ -262,18 +265,18 @@ export class NodeFileManager {
       return [];
     }
     const isGone = !existsSync(this.#conflistPath) && !hasOtherCniConfig(await this.#configs());
-    return [...this.#plugins.missing(), ...(isGone ? [CONFLIST_FILE] : [])];
+    return [...this.#plugins.missingFiles(), ...(isGone ? [CONFLIST_FILE] : [])];
   }
 
   /** Reinstalls the CNI plugin and configuration files that have been deleted from the host. */
-  async restore(): Promise<void> {
+  async restoreFiles(): Promise<void> {
     await this.installPlugin();
-    if ((await this.missing()).length > 0) await this.writeConflist();
+    if ((await this.missingFiles()).length > 0) await this.writeConflist();
   }
 
   async #markConfigured(): Promise<void> {
     await mkdir(this.#options.runDirectory, { recursive: true, mode: 0o700 });
-    await writeFile(this.#configuredPath, '');
+    await writeFile(this.#configuredMarkerPath, '');
   }
 
   /**
@@ -298,19 +301,19 @@ export class NodeFileManager {
    * cluster. Returns null if nothing has been saved.
    */
   async loadRegistration(): Promise<SavedNodeRegistration | null> {
-    return this.#listed.load();
+    return this.#registrationFile.load();
   }
 
   async saveRegistration(listed: SavedNodeRegistration): Promise<void> {
-    await this.#listed.replace(listed);
+    await this.#registrationFile.replace(listed);
   }
 
   async bridgeAddresses(): Promise<readonly string[]> {
-    return this.#bridge.load() ?? [];
+    return this.#bridgeAddressesFile.load() ?? [];
   }
 
   async saveBridgeAddresses(addresses: readonly string[]): Promise<void> {
-    await this.#bridge.replace(addresses);
+    await this.#bridgeAddressesFile.replace(addresses);
   }
 
   hasPods(): boolean {
@@ -340,7 +343,7 @@ export class NodeFileManager {
     const kept = [StateFileName.lock, StateFileName.cluster];
     const prefix = basename(this.#options.dbPrefix);
     await this.#removeState([SPOOL_DIRECTORY, ...kept.map((name) => prefix + name)]);
-    await rm(this.#listed.path, { force: true });
+    await rm(this.#registrationFile.path, { force: true });
   }
 
   /** Removes all addresses from the bridge, except its IPv6 link-local address. */
@@ -381,12 +384,12 @@ export class NodeFileManager {
    */
   async remove(): Promise<string[]> {
     const configuration = createCniConfigRemover(this.#configDirectory);
-    const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
+    const isConfigured = existsSync(this.#configuredMarkerPath) || configuration.find().length > 0;
     configuration.remove();
     // Detach the pods only if Weave Net was the node's primary network. Otherwise their firewall
     // rules belong to another network plugin and must be kept.
-    const errors = isConfigured ? await detachAllPods(this.#host, this.#plugins.path) : [];
-    await rm(this.#configuredPath, { force: true });
+    const errors = isConfigured ? await detachAllPods(this.#hostRunner, this.#plugins.path) : [];
+    await rm(this.#configuredMarkerPath, { force: true });
     this.#plugins.remove();
     await this.#removeState([]);
     return errors;

@@ -52,7 +52,7 @@ interface KnownNode {
 
 /**
  * Status details from a Node object. A watch event that changes only these fields does not trigger
- * the `changed` callback, because kubelets update their status frequently.
+ * the `onChange` callback, because kubelets update their status frequently.
  */
 export interface NodeState {
   /** The object's UID, which changes if the node is deleted and registers again. */
@@ -60,7 +60,7 @@ export interface NodeState {
   /** The IP families of the node's addresses, which its pods also use. Empty if unknown. */
   readonly families: readonly Family[];
   /** The node's InternalIP addresses. Empty if unknown. */
-  readonly internal: readonly Ip[];
+  readonly internalIps: readonly Ip[];
   /** Whether the node's Ready condition is true. */
   readonly isReady: boolean;
   /**
@@ -81,12 +81,12 @@ export interface NodeState {
 
 export interface NodeListEvents {
   /** Called when a node is added or removed, or its addresses change. */
-  changed(): void;
+  onChange(): void;
   /**
    * Called with an error message when watching the nodes fails, so the list may be out of date.
    * Called with null when the watch has recovered.
    */
-  failing(reason: string | null): void;
+  onFailure(reason: string | null): void;
 }
 
 export class NodeList implements ReflectorSink {
@@ -97,7 +97,7 @@ export class NodeList implements ReflectorSink {
   #nodes = new Map<string, KnownNode>();
   #isComplete = false;
   /** The number of objects that were ignored because they were malformed. */
-  skipped = 0;
+  skippedNodeCount = 0;
 
   constructor(events: NodeListEvents) {
     this.#events = events;
@@ -118,7 +118,7 @@ export class NodeList implements ReflectorSink {
   }
 
   /** Returns the addresses and pod CIDRs of all nodes. */
-  ranges(): { readonly nodes: readonly string[]; readonly pods: readonly string[] } {
+  addressRanges(): { readonly nodes: readonly string[]; readonly pods: readonly string[] } {
     const all = [...this.#nodes.values()];
     return {
       nodes: all.flatMap(({ addresses }) => addresses),
@@ -128,15 +128,15 @@ export class NodeList implements ReflectorSink {
 
   /** Returns the addresses of the other nodes' routers. IPv6 addresses are enclosed in brackets. */
   peers(localNodeName: string): readonly string[] {
-    return this.#others(localNodeName)
+    return this.#otherNodes(localNodeName)
       .flatMap(({ address }) => address ?? [])
       .map((ip) => (isIpv6(ip) ? `[${ip}]` : ip))
       .sort();
   }
 
   /** Returns the names of the nodes that have no address which this node can dial. */
-  unreachable(localNodeName: string): readonly string[] {
-    const others = this.#others(localNodeName).filter(({ address }) => address === null);
+  unreachableNodes(localNodeName: string): readonly string[] {
+    const others = this.#otherNodes(localNodeName).filter(({ address }) => address === null);
     return others.map(({ name }) => name).sort();
   }
 
@@ -146,7 +146,7 @@ export class NodeList implements ReflectorSink {
    * only node.
    */
   routerCount(localNodeName: string): number {
-    return this.#others(localNodeName).length + 1;
+    return this.#otherNodes(localNodeName).length + 1;
   }
 
   /**
@@ -154,7 +154,7 @@ export class NodeList implements ReflectorSink {
    * has no usable address. An address that the local node also has is not usable. For example, all
    * nodes in VirtualBox may report the same NAT address.
    */
-  #others(localNodeName: string): { readonly name: string; readonly address: Ip | null }[] {
+  #otherNodes(localNodeName: string): { readonly name: string; readonly address: Ip | null }[] {
     const localAddresses = this.#nodes.get(localNodeName)?.addresses ?? [];
     const families = new Set(localAddresses.length === 0 ? FAMILIES : localAddresses.map(ipFamily));
     return [...this.#nodes].flatMap(([name, { addresses, hasRouter }]) => {
@@ -172,22 +172,22 @@ export class NodeList implements ReflectorSink {
     for (const object of objects) this.#upsert(object);
     const isFirst = !this.#isComplete;
     this.#isComplete = true;
-    if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#events.changed();
+    if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#events.onChange();
   }
 
-  /** Adds or updates a node. Routine status updates don't trigger `changed`. */
+  /** Adds or updates a node. Routine status updates don't trigger `onChange`. */
   set(object: unknown): void {
-    if (this.#upsert(object)) this.#events.changed();
+    if (this.#upsert(object)) this.#events.onChange();
   }
 
   remove(object: unknown): void {
     const parsed = nodeSchema.safeParse(object);
-    if (!parsed.success) this.skipped += 1;
-    else if (this.#nodes.delete(parsed.data.metadata.name)) this.#events.changed();
+    if (!parsed.success) this.skippedNodeCount += 1;
+    else if (this.#nodes.delete(parsed.data.metadata.name)) this.#events.onChange();
   }
 
-  failing(reason: string | null): void {
-    this.#events.failing(reason);
+  setFailure(reason: string | null): void {
+    this.#events.onFailure(reason);
   }
 
   /**
@@ -197,19 +197,19 @@ export class NodeList implements ReflectorSink {
   #upsert(object: unknown): boolean {
     const parsed = nodeSchema.safeParse(object);
     if (!parsed.success) {
-      this.skipped += 1;
+      this.skippedNodeCount += 1;
       return false;
     }
     const { metadata } = parsed.data;
-    const internal = nodeAddresses(parsed.data, 'InternalIP');
+    const internalIps = nodeAddresses(parsed.data, 'InternalIP');
     const external = nodeAddresses(parsed.data, 'ExternalIP');
-    const addresses = [...internal, ...external];
+    const addresses = [...internalIps, ...external];
     const labels = metadata.labels ?? {};
     const isVirtual = VIRTUAL_LABELS.some(([name, value]) => labels[name] === value);
     const hasRouter = (labels[OS_LABEL] ?? 'linux') === 'linux' && !isVirtual;
     const known = this.#nodes.get(metadata.name);
-    const families = (internal.length === 0 ? external : internal).map(ipFamily);
-    const state = { ...parseNodeState(parsed.data), families, internal };
+    const families = (internalIps.length === 0 ? external : internalIps).map(ipFamily);
+    const state = { ...parseNodeState(parsed.data), families, internalIps };
     this.#nodes.set(metadata.name, { addresses, hasRouter, state });
     return known?.addresses.join() !== addresses.join() || known.hasRouter !== hasRouter;
   }
@@ -229,7 +229,7 @@ function parseNodeState({
   metadata,
   spec,
   status,
-}: NodeObject): Omit<NodeState, 'families' | 'internal'> {
+}: NodeObject): Omit<NodeState, 'families' | 'internalIps'> {
   const conditions = status?.conditions ?? [];
   const findTrueCondition = (wanted: string) =>
     conditions.find(({ type, status }) => type === wanted && status === 'True');

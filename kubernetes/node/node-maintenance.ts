@@ -24,9 +24,9 @@ import type { NodeState } from './node-list.js';
 export interface NodeMaintenanceDeps {
   readonly host: {
     /** Returns the CNI files that have been deleted since setup. */
-    missing(): Promise<readonly string[]>;
+    missingFiles(): Promise<readonly string[]>;
     /** Restores the missing CNI files. */
-    restore(): Promise<void>;
+    restoreFiles(): Promise<void>;
     /**
      * Checks whether the container runtime will attach new pods to Weave Net. Returns a message
      * that explains the problem if it won't. Returns null if it will, or if node setup has not
@@ -64,7 +64,7 @@ export interface NodeMaintenanceDeps {
     networkAvailable(bridgeAddress: string): Promise<void>;
   };
   /** The addresses (in CIDR notation) that were assigned to the bridge during node setup. */
-  readonly exposed: readonly string[];
+  readonly exposedCidrs: readonly string[];
   readonly env: Pick<Env, 'health' | 'log'>;
 }
 
@@ -86,7 +86,7 @@ export class NodeMaintenance {
     'check CNI files': () => this.#checkFiles(),
     'check the CNI configuration': () => this.#checkConflist(),
     'check the container runtime': () => this.#checkRuntime(),
-    'check the Node object': () => this.#checkObject(),
+    'check the Node object': () => this.#checkNodeObject(),
     'remove old bridge addresses': () => this.#checkAddresses(),
   };
 
@@ -94,11 +94,11 @@ export class NodeMaintenance {
     const { host, env } = this.#deps;
     let problem: string | null;
     try {
-      const missing = (await host.missing()).join(', ');
+      const missing = (await host.missingFiles()).join(', ');
       // Restore files only if they were missing in two consecutive checks. This avoids interfering
       // with a manual uninstall that is in progress.
       if (missing !== '' && missing === this.#previouslyMissing) {
-        await host.restore();
+        await host.restoreFiles();
         env.log.warn('restored CNI files that other software had deleted', {
           missing,
         });
@@ -145,11 +145,11 @@ export class NodeMaintenance {
     env.health.set('container runtime', createWarning('cni-not-loaded', 'pods', text, fix));
   }
 
-  async #checkObject(): Promise<void> {
-    const { cluster, router, exposed, env } = this.#deps;
+  async #checkNodeObject(): Promise<void> {
+    const { cluster, router, exposedCidrs, env } = this.#deps;
     const node = cluster.node();
     if (node === undefined) return;
-    const [address = ''] = exposed[0]?.split('/') ?? [];
+    const [address = ''] = exposedCidrs[0]?.split('/') ?? [];
     const isPublished = node.bridgeAddress === address;
     const reason =
       node.networkUnavailableReason ??
@@ -167,9 +167,9 @@ export class NodeMaintenance {
   }
 
   async #checkAddresses(): Promise<void> {
-    const { host, router, exposed, env } = this.#deps;
+    const { host, router, exposedCidrs, env } = this.#deps;
     const stored = await host.bridgeAddresses();
-    const former = stored.filter((cidr) => !exposed.includes(cidr));
+    const former = stored.filter((cidr) => !exposedCidrs.includes(cidr));
     const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
     const stillNeeded = former.filter((cidr) => inUse.includes(networkText(cidr)));
     for (const address of former.filter((cidr) => !stillNeeded.includes(cidr))) {
@@ -178,7 +178,7 @@ export class NodeMaintenance {
         address,
       });
     }
-    const now = [...exposed, ...stillNeeded];
+    const now = [...exposedCidrs, ...stillNeeded];
     if (now.join() !== stored.join()) await host.saveBridgeAddresses(now);
   }
 }

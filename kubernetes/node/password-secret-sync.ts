@@ -80,14 +80,14 @@ export interface PasswordSyncDeps {
   /** The Secret's `namespace/name`, for messages. */
   readonly secretName: string;
   /** Reads the Secret. Returns null if it does not exist. */
-  readonly read: () => Promise<StoredPassword | null>;
+  readonly readSecret: () => Promise<StoredPassword | null>;
   /**
    * Writes the password and the rotation metadata to the Secret. Returns false if the Secret has
-   * been modified since the last `read`.
+   * been modified since the last `readSecret`.
    */
-  readonly write: (password: string, rotation: RotationNote | null) => Promise<boolean>;
+  readonly writeSecret: (password: string, rotation: RotationNote | null) => Promise<boolean>;
   /** Saves the current password for the next start of the router in this pod. */
-  readonly cache: (password: string) => Promise<void>;
+  readonly cachePassword: (password: string) => Promise<void>;
   readonly nodeCount: () => number;
   readonly env: Pick<Env, 'clock' | 'log' | 'health'> & {
     readonly random: Pick<Env['random'], 'float'>;
@@ -106,7 +106,7 @@ export class PasswordSecretSync {
   #nextConnectionCheckMs = 0;
   #isRefusedByPeers = false;
   /** The number of consecutive urgent reads of the Secret. It determines the backoff delay. */
-  #urgentReads = 0;
+  #urgentReadCount = 0;
   #isUrgentReadScheduled = false;
   /**
    * The last password that this node read from the Secret and verified as the network's current
@@ -117,7 +117,7 @@ export class PasswordSecretSync {
    * A new password found in the Secret, and the deadline for its membership snapshot to arrive. It
    * is null if this node is not waiting for a snapshot.
    */
-  #awaited: { readonly password: string; readonly untilMs: number } | null = null;
+  #awaitedPassword: { readonly password: string; readonly untilMs: number } | null = null;
   /**
    * When this node first noticed that the current password is missing both locally and from the
    * Secret, or null if the password is available.
@@ -143,7 +143,7 @@ export class PasswordSecretSync {
     const { clock, log } = this.#deps.env;
     this.#scheduleUrgentRead(clock.nowMs());
     if (clock.nowMs() < this.#nextReadMs) return;
-    await this.#exclusively(async () => {
+    await this.#runExclusively(async () => {
       try {
         await this.#reconcile(await this.#read());
       } catch (error) {
@@ -179,7 +179,7 @@ export class PasswordSecretSync {
     isForced: boolean,
   ): Promise<void> {
     const { members, secretName, env } = this.#deps;
-    return this.#exclusively(async () => {
+    return this.#runExclusively(async () => {
       const reading = await this.#read().catch((error: unknown) => {
         throw rotationError(`the Secret ${secretName} cannot be read: ${errorText(error)}`);
       });
@@ -207,15 +207,15 @@ export class PasswordSecretSync {
   }
 
   async #writeOrThrow(password: string, rotation: RotationNote): Promise<void> {
-    const { read, write, secretName } = this.#deps;
+    const { readSecret, writeSecret, secretName } = this.#deps;
     let problem = 'another node updated the Secret at the same time; try again in a minute';
     try {
-      if (await write(password, rotation)) return;
+      if (await writeSecret(password, rotation)) return;
     } catch (error) {
       problem = errorText(error);
     }
     // Read the Secret back, because the write may have succeeded even if its response was lost.
-    const stored = await read().catch(() => {
+    const stored = await readSecret().catch(() => {
       const text = `the update of the Secret ${secretName} was not confirmed (${problem}); if it was applied, the nodes will complete the rotation automatically, so check 'weave status members' in a minute`;
       throw new RequestError('password-secret', text, 503);
     });
@@ -224,12 +224,12 @@ export class PasswordSecretSync {
   }
 
   async #read(): Promise<SecretReading> {
-    const { members, read, env } = this.#deps;
-    const stored = await read();
+    const { members, readSecret, env } = this.#deps;
+    const stored = await readSecret();
     const state = this.#classify(stored);
     const isLost = !members.isAdmin && (state === 'retired' || state === 'empty');
     this.#passwordLostSinceMs = isLost ? (this.#passwordLostSinceMs ?? env.clock.nowMs()) : null;
-    if (state !== 'unknown') this.#awaited = null;
+    if (state !== 'unknown') this.#awaitedPassword = null;
     return { state, password: stored?.password ?? '', rotation: stored?.rotation ?? null };
   }
 
@@ -245,7 +245,7 @@ export class PasswordSecretSync {
   }
 
   async #reconcile(reading: SecretReading): Promise<void> {
-    const { members, write, secretName, env } = this.#deps;
+    const { members, writeSecret, secretName, env } = this.#deps;
     const { state, password, rotation } = reading;
     env.health.set(HEALTH_KEY, this.#warningFor(state));
     const current = members.password();
@@ -254,9 +254,9 @@ export class PasswordSecretSync {
       await this.#usePassword(password);
       // The rotation is complete, so delete its metadata from the Secret. Otherwise, another node
       // might try to complete it again, using outdated membership records.
-      if (rotation?.previousCaKey != null && members.hasSnapshot) await write(password, null);
+      if (rotation?.previousCaKey != null && members.hasSnapshot) await writeSecret(password, null);
     } else if ((state === 'retired' || state === 'empty') && current !== null) {
-      const isStored = await write(current, null).catch((error: unknown) => {
+      const isStored = await writeSecret(current, null).catch((error: unknown) => {
         const text = `the Secret ${secretName} lacks the current network password, so new nodes cannot join, and updating it failed: ${errorText(error)}`;
         env.health.set(HEALTH_KEY, createWarning('secret-update-failed', 'membership', text));
         return false;
@@ -275,18 +275,18 @@ export class PasswordSecretSync {
     const { members, nodeCount, env } = this.#deps;
     const { clock, log, random } = env;
     const canComplete = members.isAdmin && rotation?.previousCaKey === members.caKey;
-    if (this.#awaited?.password !== password) {
+    if (this.#awaitedPassword?.password !== password) {
       const { minMs, perNodeMs } = COMPLETION_DELAY;
       const waitMs = canComplete
         ? minMs + random.float() * perNodeMs * nodeCount()
         : SNAPSHOT_TIMEOUT_MS;
-      this.#awaited = { password, untilMs: clock.nowMs() + waitMs };
+      this.#awaitedPassword = { password, untilMs: clock.nowMs() + waitMs };
     }
     // A usable snapshot can arrive only if the old CA key has signed the new one, and if this node
     // is connected to a peer. Otherwise, there is no reason to wait.
     const mayArrive = rotation?.previousCaKey !== null && members.connectionSummary().isConnected;
-    if ((canComplete || mayArrive) && clock.nowMs() < this.#awaited.untilMs) return;
-    this.#awaited = null;
+    if ((canComplete || mayArrive) && clock.nowMs() < this.#awaitedPassword.untilMs) return;
+    this.#awaitedPassword = null;
     if (canComplete) {
       log.warn('completing an interrupted rotation of the network password');
       members.rotateTo(password, rotation.removedPeers);
@@ -298,14 +298,14 @@ export class PasswordSecretSync {
   }
 
   async #usePassword(password: string): Promise<void> {
-    const { members, cache, env } = this.#deps;
+    const { members, cachePassword, env } = this.#deps;
     if (password !== members.password()) {
       if (!members.setPassword(password)) return;
       env.log.info('read the new network password from the Secret');
     }
     if (password === this.#confirmedPassword) return;
     this.#confirmedPassword = password;
-    await cache(password);
+    await cachePassword(password);
   }
 
   #warningFor(state: SecretState): Problem | null {
@@ -338,7 +338,7 @@ export class PasswordSecretSync {
     const { members } = this.#deps;
     if (members.caKey !== this.#caKey) {
       this.#caKey = members.caKey;
-      this.#urgentReads = 0;
+      this.#urgentReadCount = 0;
       this.#isUrgentReadScheduled = false;
       this.#nextConnectionCheckMs = 0;
     } else if (nowMs >= this.#nextConnectionCheckMs) {
@@ -346,13 +346,13 @@ export class PasswordSecretSync {
       this.#isRefusedByPeers = members.connectionSummary().hasMetOtherCaKey;
     }
     const isInSync = members.isAdmin && members.password() === this.#confirmedPassword;
-    const hasNewPassword = !isInSync && this.#urgentReads === 0;
+    const hasNewPassword = !isInSync && this.#urgentReadCount === 0;
     if (members.isAdmin && !this.#isRefusedByPeers && !hasNewPassword) {
-      if (isInSync) this.#urgentReads = 0;
+      if (isInSync) this.#urgentReadCount = 0;
     } else if (!this.#isUrgentReadScheduled) {
       this.#isUrgentReadScheduled = true;
       this.#nextReadMs = Math.min(this.#nextReadMs, nowMs + this.#urgentDelayMs());
-      this.#urgentReads++;
+      this.#urgentReadCount++;
     }
   }
 
@@ -360,7 +360,7 @@ export class PasswordSecretSync {
     const { nodeCount, env } = this.#deps;
     const { perNodeMs, minMs } = URGENT_READ_WINDOW;
     const windowMs = Math.max(minMs, perNodeMs * nodeCount());
-    const factor = Math.min(2 ** this.#urgentReads, MAX_BACKOFF_FACTOR);
+    const factor = Math.min(2 ** this.#urgentReadCount, MAX_BACKOFF_FACTOR);
     return windowMs * (factor - 1 + env.random.float());
   }
 
@@ -374,14 +374,14 @@ export class PasswordSecretSync {
     const readers = Math.max(1, Math.min(nodeCount(), members.adminCount()));
     const delayMs = ROUTINE_READ_INTERVAL_MS * readers * 2 * env.random.float();
     const nowMs = env.clock.nowMs();
-    const awaitedMs = this.#awaited?.untilMs ?? Infinity;
+    const awaitedMs = this.#awaitedPassword?.untilMs ?? Infinity;
     // A snapshot deadline in the past means that the last read of the Secret failed. Retry later.
     const retryMs = awaitedMs > nowMs ? awaitedMs : nowMs + ROUTINE_READ_INTERVAL_MS;
     this.#nextReadMs = Math.min(nowMs + delayMs, retryMs);
     this.#isUrgentReadScheduled = false;
   }
 
-  #exclusively(operation: () => Promise<void>): Promise<void> {
+  #runExclusively(operation: () => Promise<void>): Promise<void> {
     const result = this.#queue.then(operation);
     this.#queue = result.catch(() => {});
     return result;

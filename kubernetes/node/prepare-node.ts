@@ -52,29 +52,30 @@ export async function prepareNode(
   // During a rolling update, the previous Weave Net pod may still be running on this node. This
   // client connects to that pod's router.
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
-  const running = new RouterClient(createHttpTransport([socket]));
-  const readyFile = new ReadinessFile();
-  const wasReady = readyFile.isReady;
+  const runningRouter = new RouterClient(createHttpTransport([socket]));
+  const readinessFile = new ReadinessFile();
+  const wasReady = readinessFile.isReady;
   // Detect whether the router is restarting after a crash, in which case the slow startup checks
   // are skipped. The readiness file survives container restarts, so it shows whether this pod was
   // ready and active before.
-  const isRestart = wasReady && !readyFile.isStandby;
-  if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
-  readyFile.write(ROUTER_STARTING);
+  const isRestart = wasReady && !readinessFile.isStandby;
+  if (readinessFile.isStandby) await standBy(runningRouter, { config, readinessFile, env });
+  readinessFile.write(ROUTER_STARTING);
   await raisePodCpuWeight(config.procPath, log);
   // Don't await this promise yet. It queries the container runtime, and a runtime that hangs must
   // not prevent the router from restarting.
-  const host = createNodeFileManager(config, processEnv, log);
+  const nodeFiles = createNodeFileManager(config, processEnv, log);
   // Detect a router in another pod by checking the state lock and the API socket. Both checks are
   // needed, because the lock file and the socket are in different volumes, and the other pod may
   // mount only one of them.
   const lock = new StateLock(config, env);
-  const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
-  if (kubernetes.isSecond) (await host).assertNotPrimaryNetwork();
+  const isServed = async (): Promise<boolean> =>
+    !lock.isFree() || (await runningRouter.isRunning());
+  if (kubernetes.isSecondNetwork) (await nodeFiles).assertNotPrimaryNetwork();
   const client = new KubernetesClient(processEnv);
   const api = new ClusterApi(client);
-  const staleStateCheck = new StaleStateCheck(nodeName, { host, api, log });
-  const member = new ClusterMembershipController(
+  const staleStateCheck = new StaleStateCheck(nodeName, { nodeFiles, api, log });
+  const membership = new ClusterMembershipController(
     { nodeName, connectsToNodes, otherPeers: config.peers },
     {
       api,
@@ -88,10 +89,10 @@ export async function prepareNode(
   );
   // Watch the cluster's nodes only during this preparation phase. The router starts a separate
   // watch once it is running.
-  const nodeWatcher = new ResourceWatcher(client, member.kinds, env);
+  const nodeWatcher = new ResourceWatcher(client, membership.watchedResources, env);
   nodeWatcher.start();
-  const nodes = () => member.peers(PEERS_TIMEOUT_MS);
-  const passwords = { secret: passwordSecret, api, nodes, running, log };
+  const nodes = () => membership.peers(PEERS_TIMEOUT_MS);
+  const passwords = { secret: passwordSecret, api, nodes, runningRouter, log };
   const password = await waitForNetworkPassword(passwords, processEnv['WEAVE_PASSWORD'], wasReady);
   if (!isRestart && !(await isServed())) await staleStateCheck.check();
   if (!isRestart) {
@@ -104,9 +105,9 @@ export async function prepareNode(
         config,
         processEnv,
         nodeName,
-        member,
+        membership,
       });
-      if (problem !== null) readyFile.write(problem);
+      if (problem !== null) readinessFile.write(problem);
       return problem;
     });
   }
@@ -115,26 +116,35 @@ export async function prepareNode(
   if (needsNodeList && peers === null) {
     log.warn('the node list is unavailable; connecting to the peers from the previous run');
   }
-  logUnreachableNodes(member, log);
+  logUnreachableNodes(membership, log);
   await nodeWatcher.stop();
-  if (kubernetes.isSecond && !isRestart && config.ipam !== null) {
+  if (kubernetes.isSecondNetwork && !isRestart && config.ipam !== null) {
     const serviceCidrs = await api.serviceRanges().catch(() => []);
     const services = [...serviceCidrs, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
-    assertNoClusterOverlap(config.ipam.universe, { ...member.ranges(), services });
+    assertNoClusterOverlap(config.ipam.universe, { ...membership.addressRanges(), services });
   }
-  const second = kubernetes.isSecond
+  const secondNetwork = kubernetes.isSecondNetwork
     ? new SecondNetworkController(
         { nodeName, procPath: config.procPath },
-        { client, env, nodeUid: () => member.ownNode()?.uid ?? null },
+        { client, env, nodeUid: () => membership.ownNode()?.uid ?? null },
       )
     : null;
-  second?.listen();
-  const variables: Record<string, string> = { WEAVE_PASSWORD: password };
+  secondNetwork?.listen();
+  const environmentVariables: Record<string, string> = { WEAVE_PASSWORD: password };
   if (peers !== null) {
-    variables['KUBE_PEERS'] = peers.join(' ');
-    variables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || `consensus=${member.routerCount()}`;
+    environmentVariables['KUBE_PEERS'] = peers.join(' ');
+    environmentVariables['IPALLOC_INIT'] =
+      processEnv['IPALLOC_INIT'] || `consensus=${membership.routerCount()}`;
   }
-  const created = { client, host, api, member, readyFile, second, variables };
+  const created = {
+    client,
+    nodeFiles,
+    api,
+    membership,
+    readinessFile,
+    secondNetwork,
+    environmentVariables,
+  };
   return new KubernetesNode({ config, kubernetes, processEnv, env, ...created });
 }
 
@@ -161,8 +171,8 @@ function findStartupProblem({
   config,
   processEnv,
   nodeName,
-  member,
-}: Pick<NodeComponents, 'config' | 'processEnv' | 'member'> & {
+  membership,
+}: Pick<NodeComponents, 'config' | 'processEnv' | 'membership'> & {
   /** Whether another pod's router is currently serving this node. */
   readonly hasOtherRouter: boolean;
   /** Whether the API server has returned the node list. */
@@ -174,18 +184,18 @@ function findStartupProblem({
   // If the node list is unavailable, the API server is probably down. Don't replace a running
   // router during such an outage. If no router is running, start this one from its saved state.
   if (!hasNodeList) return hasOtherRouter ? 'the API server is not responding' : null;
-  const node = member.ownNode();
+  const node = membership.ownNode();
   // Refuse to start without a Node object. Other nodes would treat this node as deleted and reclaim
   // its addresses.
   if (node === undefined) return `the cluster has no node "${nodeName}"`;
   const localAddresses = listLocalAddresses();
   if (
-    node.internal.length > 0 &&
-    !node.internal.some((address) => localAddresses.includes(address))
+    node.internalIps.length > 0 &&
+    !node.internalIps.some((address) => localAddresses.includes(address))
   ) {
-    return `this pod is not on the host network of node "${nodeName}" (${node.internal.join(' and ')}); set "hostNetwork: true", and set HOSTNAME from spec.nodeName`;
+    return `this pod is not on the host network of node "${nodeName}" (${node.internalIps.join(' and ')}); set "hostNetwork: true", and set HOSTNAME from spec.nodeName`;
   }
-  return config.kubernetes?.isSecond
+  return config.kubernetes?.isSecondNetwork
     ? null
     : findServiceRangeOverlap(processEnv['KUBERNETES_SERVICE_HOST'], config.ipam, localAddresses);
 }
@@ -197,7 +207,7 @@ function findStartupProblem({
  */
 async function standBy(
   running: RouterClient,
-  { config, readyFile, env }: Pick<NodeComponents, 'config' | 'readyFile' | 'env'>,
+  { config, readinessFile, env }: Pick<NodeComponents, 'config' | 'readinessFile' | 'env'>,
 ): Promise<void> {
   const { clock, log } = env;
   log.info("another pod's router is now serving this node; waiting on standby");
@@ -208,17 +218,17 @@ async function standBy(
     if (!(await running.isRunning())) return 'silent';
     return (await running.notReadyReason().catch(errorText)) === null ? 'ready' : 'not-ready';
   };
-  const standby = new StandbyFailoverMonitor(readyFile.isReady, clock.nowMs());
+  const standby = new StandbyFailoverMonitor(readinessFile.isReady, clock.nowMs());
   let reason: string | null = null;
   for (; reason === null; reason = standby.handleProbe(await state(), clock.nowMs())) {
-    readyFile.standBy();
+    readinessFile.enterStandby();
     await sleep(STANDBY_POLL_MS);
   }
   log.warn('the replacement router failed; restarting the router in this pod', { reason });
 }
 
 function logUnreachableNodes(member: ClusterMembershipController, log: Logger): void {
-  const nodes = member.unreachable();
+  const nodes = member.unreachableNodes();
   if (nodes.length === 0) return;
   const message =
     "cannot connect to some nodes because their address is missing, is the same as this node's, or is in a different IP family; set their addresses with the kubelet's --node-ip option";

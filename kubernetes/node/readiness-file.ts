@@ -68,7 +68,7 @@ export class ReadinessFile {
    * readiness. This pod must stay ready so that the DaemonSet controller doesn't delete it. This
    * pod can then take the node back if the new pod fails.
    */
-  standBy(): void {
+  enterStandby(): void {
     this.#isStandby = true;
     this.refresh();
   }

@@ -110,29 +110,29 @@ export const podsPath = (namespace: string): string =>
   `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods`;
 
 export class RolloutApi {
-  readonly #client: Pick<KubernetesClient, 'json'>;
+  readonly #client: Pick<KubernetesClient, 'requestJson'>;
   readonly #namespace: string;
 
   /** @param namespace The namespace of the Weave Net pods. */
-  constructor(client: Pick<KubernetesClient, 'json'>, namespace: string) {
+  constructor(client: Pick<KubernetesClient, 'requestJson'>, namespace: string) {
     this.#client = client;
     this.#namespace = namespace;
   }
 
   /** Lists the pods on a node in all namespaces, except those that have succeeded or failed. */
-  residents(nodeName: string): Promise<readonly RolloutPod[]> {
+  listPodsOnNode(nodeName: string): Promise<readonly RolloutPod[]> {
     const fieldSelector = `spec.nodeName=${nodeName},status.phase!=Succeeded,status.phase!=Failed`;
     return this.#list('/api/v1/pods', { fieldSelector }, TIMEOUT_MS);
   }
 
   /** Lists the Weave Net pods of all nodes. */
-  routers(): Promise<readonly RolloutPod[]> {
+  listRouterPods(): Promise<readonly RolloutPod[]> {
     const query = { labelSelector: POD_LABEL };
     return this.#list(podsPath(this.#namespace), query, CLUSTER_LIST_TIMEOUT_MS);
   }
 
   /** Lists the Weave Net pods that are waiting for the scheduler. */
-  unscheduledRouters(): Promise<readonly RolloutPod[]> {
+  listUnscheduledRouterPods(): Promise<readonly RolloutPod[]> {
     const query = { labelSelector: POD_LABEL, fieldSelector: UNSCHEDULED };
     return this.#list(podsPath(this.#namespace), query, TIMEOUT_MS);
   }
@@ -140,7 +140,9 @@ export class RolloutApi {
   async node(name: string) {
     const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
     const call = { method: 'GET', path, permission: 'get nodes', timeoutMs: TIMEOUT_MS } as const;
-    const { allocatable, conditions } = nodeSchema.parse(await this.#client.json(call)).status;
+    const { allocatable, conditions } = nodeSchema.parse(
+      await this.#client.requestJson(call),
+    ).status;
     const isReady = conditions?.find(({ type }) => type === 'Ready')?.status === 'True';
     return { allocatable, isReady };
   }
@@ -149,7 +151,7 @@ export class RolloutApi {
    * Adds or removes `ANTI_AFFINITY_LABEL`. The request goes to the status subresource, because the
    * permission to patch the pod itself would also allow replacing its image.
    */
-  setExclusive(pod: string, isExclusive: boolean): Promise<void> {
+  setAntiAffinityLabel(pod: string, isExclusive: boolean): Promise<void> {
     const labels = { [ANTI_AFFINITY_LABEL]: isExclusive ? 'true' : null };
     return this.#patch(pod, 'status', { metadata: { labels } });
   }
@@ -172,7 +174,7 @@ export class RolloutApi {
    * Starts a preflight test of a new Weave Net version. The container of the replacement pod
    * (`successor`) is run as an ephemeral container inside the currently running pod (`host`).
    */
-  startTrial(name: string, host: RolloutPod, successor: RolloutPod): Promise<void> {
+  startTrialContainer(name: string, host: RolloutPod, successor: RolloutPod): Promise<void> {
     const trial = {
       ...successor.container,
       name,
@@ -195,11 +197,11 @@ export class RolloutApi {
   ): Promise<readonly RolloutPod[]> {
     const query = new URLSearchParams(selectors);
     const call = { method: 'GET', path, query, permission: 'list pods', timeoutMs } as const;
-    return listSchema.parse(await this.#client.json(call)).items.map(parseRolloutPod);
+    return listSchema.parse(await this.#client.requestJson(call)).items.map(parseRolloutPod);
   }
 
   async #patch(pod: string, subresource: string, value: object): Promise<void> {
-    await this.#client.json({
+    await this.#client.requestJson({
       method: 'PATCH',
       path: `${podsPath(this.#namespace)}/${encodeURIComponent(pod)}/${subresource}`,
       permission: `patch pods/${subresource} in ${this.#namespace}`,

@@ -42,7 +42,7 @@ export interface RolloutOptions {
 }
 
 /** Describes whether this node has enough free resources for the replacement Weave Net pod. */
-interface Room {
+interface NodeCapacityCheck {
   /** The Weave Net pods on this node, including this one. */
   readonly routers: readonly RolloutPod[];
   /** The resources that are insufficient to run the new pod alongside the existing pods. */
@@ -53,12 +53,12 @@ interface Room {
 
 export class RolloutCoordinator {
   /** Watches unscheduled Weave Net pods to detect a pending replacement for this pod. */
-  readonly kind: WatchedResource;
+  readonly watchedResource: WatchedResource;
   readonly #options: RolloutOptions;
   readonly #api: RolloutApi;
   readonly #env: Pick<Env, 'clock' | 'log' | 'health'>;
   /** The names of the unscheduled Weave Net pods that were created for this node. */
-  readonly #pending = new Set<string>();
+  readonly #pendingPods = new Set<string>();
   /** Whether this node's Weave Net pods have the label that the anti-affinity rule selects. */
   #areLabelsRestored = false;
   #nextPollMs = 0;
@@ -73,21 +73,21 @@ export class RolloutCoordinator {
     this.#env = env;
     const set = (object: unknown): void => {
       const { name, nodeName } = parseRolloutPod(object);
-      if (nodeName === options.nodeName) this.#pending.add(name);
+      if (nodeName === options.nodeName) this.#pendingPods.add(name);
     };
-    this.kind = {
+    this.watchedResource = {
       path: podsPath(options.namespace),
       labelSelector: POD_LABEL,
       fieldSelector: UNSCHEDULED,
       sink: {
         replaceAll: (objects) => {
-          this.#pending.clear();
+          this.#pendingPods.clear();
           for (const object of objects) set(object);
         },
         set,
-        remove: (object) => void this.#pending.delete(parseRolloutPod(object).name),
+        remove: (object) => void this.#pendingPods.delete(parseRolloutPod(object).name),
         // The node watch already reports API server outages.
-        failing: () => {},
+        setFailure: () => {},
       },
     };
   }
@@ -100,7 +100,7 @@ export class RolloutCoordinator {
     if (clock.nowMs() < this.#nextPollMs) return;
     const obstacle = await this.#step().catch(errorText);
     if (obstacle !== null) this.#nextPollMs = clock.nowMs() + BLOCKED_RETRY_MS;
-    const isBlocked = obstacle !== null && this.#pending.size > 0;
+    const isBlocked = obstacle !== null && this.#pendingPods.size > 0;
     health.set(
       HEALTH_KEY,
       isBlocked
@@ -121,7 +121,7 @@ export class RolloutCoordinator {
   async shutDown(): Promise<boolean> {
     const successor = await this.#findSuccessor();
     if (successor === undefined) return false;
-    const { routers, shortages } = await this.#measureRoom(successor);
+    const { routers, shortages } = await this.#checkCapacity(successor);
     await this.#api.nominate(successor.name, this.#options.nodeName);
     if (shortages.length > 0) return false;
     await this.#admit(successor, routers);
@@ -131,12 +131,12 @@ export class RolloutCoordinator {
   /** Runs one step of the rolling update. Returns the reason if the update is blocked, or null. */
   async #step(): Promise<string | null> {
     const { nodeName, podName } = this.#options;
-    const successor = this.#pending.size === 0 ? undefined : await this.#findSuccessor();
+    const successor = this.#pendingPods.size === 0 ? undefined : await this.#findSuccessor();
     if (successor === undefined) {
       if (!this.#areLabelsRestored) await this.#restoreLabels();
       return null;
     }
-    const { routers, shortages, shortagesAlone } = await this.#measureRoom(successor);
+    const { routers, shortages, shortagesAlone } = await this.#checkCapacity(successor);
     if (shortages.length === 0) {
       await this.#api.nominate(successor.name, nodeName);
       await this.#admit(successor, routers);
@@ -154,16 +154,16 @@ export class RolloutCoordinator {
   }
 
   async #findSuccessor(): Promise<RolloutPod | undefined> {
-    return (await this.#api.unscheduledRouters()).find(
+    return (await this.#api.listUnscheduledRouterPods()).find(
       ({ nodeName, isTerminating }) => nodeName === this.#options.nodeName && !isTerminating,
     );
   }
 
-  async #measureRoom(successor: RolloutPod): Promise<Room> {
+  async #checkCapacity(successor: RolloutPod): Promise<NodeCapacityCheck> {
     const { nodeName, namespace } = this.#options;
     const [{ allocatable }, listed] = await Promise.all([
       this.#api.node(nodeName),
-      this.#api.residents(nodeName),
+      this.#api.listPodsOnNode(nodeName),
     ]);
     // Exclude the new pod itself, in case it has been scheduled onto this node in the meantime.
     const residents = listed.filter(
@@ -191,7 +191,7 @@ export class RolloutCoordinator {
     this.#areLabelsRestored = false;
     // Update the new pod first, because only a change to a running pod makes the scheduler retry.
     for (const { name, isExclusive } of [successor, ...routers]) {
-      if (isExclusive) await this.#api.setExclusive(name, false);
+      if (isExclusive) await this.#api.setAntiAffinityLabel(name, false);
     }
   }
 
@@ -201,8 +201,9 @@ export class RolloutCoordinator {
    * its pending replacement.
    */
   async #restoreLabels(): Promise<void> {
-    for (const pod of await this.#api.residents(this.#options.nodeName)) {
-      if (this.#isRouter(pod) && !pod.isExclusive) await this.#api.setExclusive(pod.name, true);
+    for (const pod of await this.#api.listPodsOnNode(this.#options.nodeName)) {
+      if (this.#isRouter(pod) && !pod.isExclusive)
+        await this.#api.setAntiAffinityLabel(pod.name, true);
     }
     this.#areLabelsRestored = true;
   }
@@ -236,7 +237,7 @@ export class RolloutCoordinator {
         return `the trial run of the new pod ${successor.name} failed; see "kubectl -n ${own.namespace} logs ${own.name} -c ${last?.name}", then correct the DaemonSet or roll it back`;
       }
       const container = `${prefix}${trials.length + 1}`;
-      await this.#api.startTrial(container, own, successor);
+      await this.#api.startTrialContainer(container, own, successor);
       log.info('no room for a second Weave Net pod; testing the new version in this pod', {
         insufficient: shortages.join(' '),
         container,
@@ -262,7 +263,7 @@ export class RolloutCoordinator {
    * for a second pod.
    */
   async #findUnfinishedNode({ revision }: RolloutPod): Promise<string | null> {
-    const pods = (await this.#api.routers()).filter(({ isTerminating }) => !isTerminating);
+    const pods = (await this.#api.listRouterPods()).filter(({ isTerminating }) => !isTerminating);
     const served = new Set(pods.filter(({ isReady }) => isReady).map(({ nodeName }) => nodeName));
     served.add(this.#options.nodeName);
     for (const { nodeName, revision: other } of pods) {

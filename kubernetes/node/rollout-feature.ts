@@ -49,7 +49,7 @@ export class RolloutFeature {
     const rollout = this.#coordinator;
     if (rollout === null) return;
     const { client, env } = this.#components;
-    this.#watcher = new ResourceWatcher(client, [rollout.kind], env);
+    this.#watcher = new ResourceWatcher(client, [rollout.watchedResource], env);
     this.#watcher.start();
     scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', () => rollout.poll());
   }
@@ -73,7 +73,7 @@ export class RolloutFeature {
     // If the API server does not respond, assume that there is no replacement pod and shut down
     // immediately.
     const isAdmitted = await this.#coordinator?.shutDown().catch(() => false);
-    if (!isAdmitted && !(await api.isReplaced(kubernetes.nodeName).catch(() => false))) return;
+    if (!isAdmitted && !(await api.isPodReplaced(kubernetes.nodeName).catch(() => false))) return;
     log.info('this pod is being replaced; routing continues until the new pod is up');
     await sleep(REPLACEMENT_POD_WAIT_MS);
   }

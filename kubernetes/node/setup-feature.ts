@@ -26,9 +26,9 @@ export class SetupFeature {
    * Aborted when the router stops, to cancel the setup. A task that was scheduled after that would
    * never be stopped.
    */
-  readonly #abort = new AbortController();
+  readonly #aborter = new AbortController();
   readonly #sleep = (ms: number): Promise<void> =>
-    sleep(ms, undefined, { signal: this.#abort.signal });
+    sleep(ms, undefined, { signal: this.#aborter.signal });
   #isSetUp = false;
 
   constructor(components: NodeComponents, router: NodeRouterServices) {
@@ -39,13 +39,13 @@ export class SetupFeature {
   start(pods: PodCniOperations, scheduler: Scheduler): void {
     scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
     this.#setUp(pods, scheduler).catch((error: unknown) => {
-      if (!this.#abort.signal.aborted) throw error;
+      if (!this.#aborter.signal.aborted) throw error;
     });
   }
 
   stop(): void {
-    this.#abort.abort();
-    this.#components.second?.end();
+    this.#aborter.abort();
+    this.#components.secondNetwork?.end();
   }
 
   /** Returns why the router is not ready, or null if it is. */
@@ -55,7 +55,7 @@ export class SetupFeature {
   }
 
   async #updateReadiness(): Promise<void> {
-    const { readyFile } = this.#components;
+    const { readinessFile } = this.#components;
     const { health } = this.#router.reporter;
     // Once setup is complete, ignore problems on other nodes when reporting readiness. Otherwise
     // one broken node could make every Weave Net pod unready, and the DaemonSet controller would
@@ -63,15 +63,15 @@ export class SetupFeature {
     const { ok, text } = this.#isSetUp
       ? health.checkLocalReadiness()
       : await health.checkReadiness();
-    if (readyFile.isStandby || this.#abort.signal.aborted) return;
-    if (ok) readyFile.write(this.#isSetUp ? null : 'the node is being set up');
-    else readyFile.write(text);
+    if (readinessFile.isStandby || this.#aborter.signal.aborted) return;
+    if (ok) readinessFile.write(this.#isSetUp ? null : 'the node is being set up');
+    else readinessFile.write(text);
   }
 
   async #setUp(pods: PodCniOperations, scheduler: Scheduler): Promise<void> {
-    const { second } = this.#components;
-    if (second === null) await this.#setUpPrimary(scheduler);
-    else await this.#setUpSecondary(second, pods, scheduler);
+    const { secondNetwork } = this.#components;
+    if (secondNetwork === null) await this.#setUpPrimary(scheduler);
+    else await this.#setUpSecondary(secondNetwork, pods, scheduler);
     this.#isSetUp = true;
     await this.#updateReadiness();
   }
@@ -82,11 +82,11 @@ export class SetupFeature {
     pods: PodCniOperations,
     scheduler: Scheduler,
   ): Promise<void> {
-    const { member, env } = this.#components;
+    const { membership, env } = this.#components;
     const { health, log } = env;
-    await setUpSecondNetwork({ router: this, cluster: member, log, sleep: this.#sleep });
-    const host = await this.#components.host;
-    this.#abort.signal.throwIfAborted();
+    await setUpSecondNetwork({ router: this, cluster: membership, log, sleep: this.#sleep });
+    const host = await this.#components.nodeFiles;
+    this.#aborter.signal.throwIfAborted();
     const install = async (): Promise<void> => {
       const text = await host.installForMultus();
       health.set('Multus', text === null ? null : createWarning('multus-disabled', 'pods', text));
@@ -98,14 +98,14 @@ export class SetupFeature {
   /** Sets up the node with Weave Net as the cluster's primary network. */
   async #setUpPrimary(scheduler: Scheduler): Promise<void> {
     const router = this.#router;
-    const { signal } = this.#abort;
+    const { signal } = this.#aborter;
     const notReadyReason = () => this.notReadyReason();
-    const { kubernetes, api, member, env } = this.#components;
+    const { kubernetes, api, membership, env } = this.#components;
     const { log } = env;
     const { nodeName } = kubernetes;
-    const host = await this.#components.host;
-    const networkAvailable = (address: string) => api.networkAvailable(nodeName, address);
-    const exposed = await setUpNode(kubernetes, {
+    const host = await this.#components.nodeFiles;
+    const networkAvailable = (address: string) => api.markNetworkAvailable(nodeName, address);
+    const exposedCidrs = await setUpNode(kubernetes, {
       router: {
         notReadyReason,
         expose: async (cidr) => {
@@ -124,8 +124,8 @@ export class SetupFeature {
       },
       host,
       cluster: {
-        notListedReason: () => member.notListedReason(),
-        nameConflict: () => member.nameConflict(),
+        notListedReason: () => membership.notListedReason(),
+        nameConflict: () => membership.nameConflict(),
         networkAvailable,
       },
       log,
@@ -143,8 +143,8 @@ export class SetupFeature {
         },
         hide: async (cidr) => void (await router.attachments.hide([cidr])),
       },
-      cluster: { node: () => member.ownNode(), networkAvailable },
-      exposed,
+      cluster: { node: () => membership.ownNode(), networkAvailable },
+      exposedCidrs,
       env,
     });
     for (const [name, check] of Object.entries(maintenance.checks)) {

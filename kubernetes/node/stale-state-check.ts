@@ -19,7 +19,7 @@ const API_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
 
 export interface StaleStateCheckDeps {
-  readonly host: Promise<NodeFileManager>;
+  readonly nodeFiles: Promise<NodeFileManager>;
   readonly api: ClusterApi;
   readonly log: Logger;
 }
@@ -45,7 +45,7 @@ export class StaleStateCheck {
    */
   async check(): Promise<void> {
     const { log } = this.#deps;
-    const host = await this.#deps.host;
+    const host = await this.#deps.nodeFiles;
     const limitMs = host.hasPods() ? 0 : API_TIMEOUT_MS;
     const untilMs = performance.now() + limitMs;
     try {
@@ -81,7 +81,7 @@ export class StaleStateCheck {
    */
   async saveRegistration(peerName: string, configMapUid: string): Promise<void> {
     const { api } = this.#deps;
-    const host = await this.#deps.host;
+    const host = await this.#deps.nodeFiles;
     // Save the registration immediately, and add the cluster ID in a second write, because fetching
     // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
     // start that it was removed from the cluster.
@@ -95,7 +95,7 @@ export class StaleStateCheck {
   /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
   async #hasMoved(): Promise<boolean> {
     const { api } = this.#deps;
-    const host = await this.#deps.host;
+    const host = await this.#deps.nodeFiles;
     const listed = await host.loadRegistration();
     if (listed !== null) {
       const cluster = listed.clusterId === null ? null : await api.clusterId();
@@ -114,7 +114,7 @@ export class StaleStateCheck {
    */
   async #isRemoved(): Promise<boolean> {
     const { api } = this.#deps;
-    const host = await this.#deps.host;
+    const host = await this.#deps.nodeFiles;
     const listed = await host.loadRegistration();
     if (listed === null) return false;
     const stored = await api.readRecord();

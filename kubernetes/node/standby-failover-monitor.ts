@@ -33,8 +33,8 @@ export class StandbyFailoverMonitor {
    * may have been paused since then.
    */
   #silentSinceMs: number | null;
-  #endedSinceMs: number | null = null;
-  readonly #readyByMs: number;
+  #exitedSinceMs: number | null = null;
+  readonly #readyDeadlineMs: number;
   /**
    * Whether the replacement router is exempt from READY_TIMEOUT_MS. It is exempt once it has become
    * ready, or if this pod was not ready either when it handed over the node.
@@ -52,7 +52,7 @@ export class StandbyFailoverMonitor {
   constructor(isReady: boolean, nowMs: number) {
     this.#wasReady = !isReady;
     this.#silentSinceMs = nowMs;
-    this.#readyByMs = nowMs + READY_TIMEOUT_MS;
+    this.#readyDeadlineMs = nowMs + READY_TIMEOUT_MS;
   }
 
   /**
@@ -61,16 +61,16 @@ export class StandbyFailoverMonitor {
    * returns null.
    */
   handleProbe(state: ReplacementRouterState, nowMs: number): string | null {
-    this.#endedSinceMs = state === 'ended' ? (this.#endedSinceMs ?? nowMs) : null;
+    this.#exitedSinceMs = state === 'ended' ? (this.#exitedSinceMs ?? nowMs) : null;
     this.#silentSinceMs = state === 'silent' ? (this.#silentSinceMs ?? nowMs) : null;
     if (state === 'ready') this.#wasReady = true;
-    if (nowMs - (this.#endedSinceMs ?? nowMs) >= ABSENT_TIMEOUT_MS)
+    if (nowMs - (this.#exitedSinceMs ?? nowMs) >= ABSENT_TIMEOUT_MS)
       return 'the replacement router has exited';
     const silentMs = nowMs - (this.#silentSinceMs ?? nowMs);
     if (silentMs >= UNRESPONSIVE_TIMEOUT_MS) return 'the replacement router is not responding';
     // The replacement router only has to become ready once. If it becomes unready later, switching
     // back would not help, because the cause would most likely affect this pod's router as well.
-    if (!this.#wasReady && nowMs >= this.#readyByMs) {
+    if (!this.#wasReady && nowMs >= this.#readyDeadlineMs) {
       return 'the replacement router has not become ready since the take-over';
     }
     return null;

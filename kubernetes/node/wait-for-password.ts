@@ -37,7 +37,7 @@ export interface PasswordSecretContext {
    * A client for the router in the previous Weave Net pod, which may still be running on this node
    * during a rolling update.
    */
-  readonly running: RouterClient;
+  readonly runningRouter: RouterClient;
   readonly log: Logger;
 }
 
@@ -99,8 +99,8 @@ export async function cachePassword(password: string): Promise<void> {
   await replaceFile(CACHE_PATH, Buffer.from(password), 0o600).catch(() => {});
 }
 
-async function anyRouterRuns({ nodes, running }: PasswordSecretContext): Promise<boolean> {
-  if (await running.isRunning()) return true;
+async function anyRouterRuns({ nodes, runningRouter }: PasswordSecretContext): Promise<boolean> {
+  if (await runningRouter.isRunning()) return true;
   const probes = ((await nodes()) ?? [])
     .slice(0, MAX_PROBED_NODES)
     .map((node) => acceptsConnections(node));

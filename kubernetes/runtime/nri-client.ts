@@ -23,8 +23,8 @@ export interface NriListener {
    * runtime waits for the returned promise. If the promise rejects, creating the container fails
    * and the kubelet retries.
    */
-  handleRun(pod: Sandbox): Promise<void>;
-  handleStop(pod: Sandbox): void;
+  handlePodStarting(pod: Sandbox): Promise<void>;
+  handlePodStopped(pod: Sandbox): void;
 }
 
 export interface NriClientOptions {
@@ -39,10 +39,10 @@ export class NriClient {
   readonly #listener: NriListener;
   #socket: Socket | null = null;
   #timer: NodeJS.Timeout | undefined;
-  #retryMs = RETRY_BACKOFF.firstMs;
+  #retryDelayMs = RETRY_BACKOFF.firstMs;
   #isStopped = false;
   /** The name and version of the connected runtime, or null while disconnected. */
-  runtime: string | null = null;
+  runtimeName: string | null = null;
   /** A human-readable reason why the client is disconnected. */
   disconnectReason = 'not connected to the container runtime yet';
 
@@ -108,21 +108,21 @@ export class NriClient {
         this.#env.log.info('connected to the container runtime over NRI', {
           runtime: action.runtime,
         });
-        this.runtime = action.runtime;
-        this.#retryMs = RETRY_BACKOFF.firstMs;
+        this.runtimeName = action.runtime;
+        this.#retryDelayMs = RETRY_BACKOFF.firstMs;
         this.#listener.handlePods(action.pods);
         return;
       case 'run':
       case 'create': {
         const { pod, call } = action;
-        this.#listener.handleRun(pod).then(
+        this.#listener.handlePodStarting(pod).then(
           () => answer(call, null),
           (error: unknown) => answer(call, errorText(error)),
         );
         return;
       }
       case 'stop':
-        this.#listener.handleStop(action.pod);
+        this.#listener.handlePodStopped(action.pod);
         return;
       case 'closed':
         this.disconnectReason = action.reason;
@@ -133,13 +133,13 @@ export class NriClient {
   #handleClosed(): void {
     clearTimeout(this.#timer);
     if (this.#isStopped) return;
-    if (this.runtime !== null) {
+    if (this.runtimeName !== null) {
       this.#env.log.info('lost the NRI connection to the container runtime', {
         reason: this.disconnectReason,
       });
     }
-    this.runtime = null;
-    this.#timer = setTimeout(() => this.start(), this.#retryMs);
-    this.#retryMs = nextBackoffMs(RETRY_BACKOFF, this.#retryMs);
+    this.runtimeName = null;
+    this.#timer = setTimeout(() => this.start(), this.#retryDelayMs);
+    this.#retryDelayMs = nextBackoffMs(RETRY_BACKOFF, this.#retryDelayMs);
   }
 }

@@ -89,9 +89,9 @@ export type NriAction =
   /** The session has ended, and the connection should be closed. */
   | { readonly type: 'closed'; readonly reason: string };
 
-interface OpenCall {
+interface PendingCall {
   readonly isCreation: boolean;
-  readonly untilMs: number;
+  readonly deadlineMs: number;
 }
 
 export class NriSession {
@@ -101,21 +101,21 @@ export class NriSession {
    * The container runtime's requests that have not been answered yet, keyed by call ID. Holds at
    * most MAX_OPEN_CALLS entries.
    */
-  readonly #open = new Map<number, OpenCall>();
+  readonly #pendingCalls = new Map<number, PendingCall>();
   /**
    * The pods that the container runtime has sent so far, while it sends its pod list in several
    * chunks.
    */
   #pods: Sandbox[] = [];
-  #runtime = '';
-  #limitMs = DEFAULT_TIMEOUT_MS * TIMEOUT_FRACTION;
+  #runtimeName = '';
+  #replyTimeoutMs = DEFAULT_TIMEOUT_MS * TIMEOUT_FRACTION;
   /** The deadline for the current handshake step, or null once the handshake is complete. */
-  #readyByMs: number | null;
+  #handshakeDeadlineMs: number | null;
   #isClosed = false;
 
   /** Starts the session by registering the plugin under the given name. */
   constructor(name: string, nowMs: number) {
-    this.#readyByMs = nowMs + REGISTRATION_MS;
+    this.#handshakeDeadlineMs = nowMs + REGISTRATION_MS;
     const plugin = create(RegisterPluginRequestSchema, { pluginName: name, pluginIdx: INDEX });
     const request = create(RequestSchema, {
       service: RUNTIME_SERVICE,
@@ -123,7 +123,12 @@ export class NriSession {
       payload: toBinary(RegisterPluginRequestSchema, plugin),
     });
     const data = toBinary(RequestSchema, request);
-    this.#send({ stream: FROM_PLUGIN, call: REGISTRATION, type: TtrpcMessageType.request, data });
+    this.#send({
+      streamId: FROM_PLUGIN,
+      callId: REGISTRATION,
+      type: TtrpcMessageType.request,
+      data,
+    });
   }
 
   pollAction(): NriAction | null {
@@ -132,17 +137,18 @@ export class NriSession {
 
   nextTimeout(): TimerDeadline | null {
     if (this.#isClosed) return null;
-    if (this.#readyByMs !== null) return { atMs: this.#readyByMs, reason: 'registration' };
-    const [first] = this.#open.values();
-    return first === undefined ? null : { atMs: first.untilMs, reason: 'answer' };
+    if (this.#handshakeDeadlineMs !== null)
+      return { atMs: this.#handshakeDeadlineMs, reason: 'registration' };
+    const [first] = this.#pendingCalls.values();
+    return first === undefined ? null : { atMs: first.deadlineMs, reason: 'answer' };
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#readyByMs !== null && nowMs >= this.#readyByMs) {
+    if (this.#handshakeDeadlineMs !== null && nowMs >= this.#handshakeDeadlineMs) {
       this.#close('timed out waiting for the container runtime to complete the NRI handshake');
     }
-    for (const [call, { untilMs }] of this.#open) {
-      if (untilMs <= nowMs)
+    for (const [call, { deadlineMs }] of this.#pendingCalls) {
+      if (deadlineMs <= nowMs)
         this.answer(call, 'the pod is still waiting for its interface on the second network');
     }
   }
@@ -150,10 +156,10 @@ export class NriSession {
   handleBytes(bytes: Uint8Array, nowMs: number): void {
     if (this.#isClosed) return;
     try {
-      for (const { stream, call, type, data } of this.#reader.read(bytes)) {
-        if (stream === FROM_PLUGIN && type === TtrpcMessageType.response) this.#handleReply(data);
-        if (stream === FROM_RUNTIME && type === TtrpcMessageType.request) {
-          this.#handleCall(call, data, nowMs);
+      for (const { streamId, callId, type, data } of this.#reader.read(bytes)) {
+        if (streamId === FROM_PLUGIN && type === TtrpcMessageType.response) this.#handleReply(data);
+        if (streamId === FROM_RUNTIME && type === TtrpcMessageType.request) {
+          this.#handleCall(callId, data, nowMs);
         }
       }
     } catch (error) {
@@ -168,11 +174,12 @@ export class NriSession {
    *   requests can fail, so it is ignored for `run` requests.
    */
   answer(call: number, refusal: string | null): void {
-    const open = this.#open.get(call);
+    const open = this.#pendingCalls.get(call);
     if (open === undefined || this.#isClosed) return;
-    this.#open.delete(call);
-    if (refusal !== null && open.isCreation) this.#fail(call, RpcCode.failedPrecondition, refusal);
-    else this.#succeed(call);
+    this.#pendingCalls.delete(call);
+    if (refusal !== null && open.isCreation)
+      this.#replyError(call, RpcCode.failedPrecondition, refusal);
+    else this.#replySuccess(call);
   }
 
   #handleReply(data: Uint8Array): void {
@@ -192,7 +199,7 @@ export class NriSession {
         this.#synchronize(call, payload);
         return;
       case 'Shutdown':
-        this.#succeed(call);
+        this.#replySuccess(call);
         this.#close('the container runtime is shutting down');
         return;
       case 'StateChange': {
@@ -205,54 +212,55 @@ export class NriSession {
         if (event !== undefined) {
           const { pod } = fromBinary(PodRequestSchema, payload);
           this.#handleEvent(call, event, toSandbox(pod), nowMs);
-        } else this.#fail(call, RpcCode.unimplemented, `no ${method.slice(0, 64)}`);
+        } else this.#replyError(call, RpcCode.unimplemented, `no ${method.slice(0, 64)}`);
       }
     }
   }
 
   #configure(call: number, payload: Uint8Array, nowMs: number): void {
     const request = fromBinary(ConfigureRequestSchema, payload);
-    this.#runtime = `${request.runtimeName} ${request.runtimeVersion}`.trim();
-    this.#limitMs = (Number(request.requestTimeoutMs) || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
-    this.#readyByMs = nowMs + SYNCHRONIZATION_MS;
+    this.#runtimeName = `${request.runtimeName} ${request.runtimeVersion}`.trim();
+    this.#replyTimeoutMs =
+      (Number(request.requestTimeoutMs) || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
+    this.#handshakeDeadlineMs = nowMs + SYNCHRONIZATION_MS;
     const response = create(ConfigureResponseSchema, {
       events: EVENT_MASK,
       failurePolicy: { keepConnected: true },
     });
-    this.#succeed(call, toBinary(ConfigureResponseSchema, response));
+    this.#replySuccess(call, toBinary(ConfigureResponseSchema, response));
   }
 
   #synchronize(call: number, payload: Uint8Array): void {
     const { pods, more } = fromBinary(SynchronizeRequestSchema, payload);
     this.#pods.push(...pods.map(toSandbox));
     const response = create(SynchronizeResponseSchema, { more });
-    this.#succeed(call, toBinary(SynchronizeResponseSchema, response));
+    this.#replySuccess(call, toBinary(SynchronizeResponseSchema, response));
     if (more) return;
-    this.#readyByMs = null;
-    this.#actions.push({ type: 'pods', pods: this.#pods, runtime: this.#runtime });
+    this.#handshakeDeadlineMs = null;
+    this.#actions.push({ type: 'pods', pods: this.#pods, runtime: this.#runtimeName });
     this.#pods = [];
   }
 
   #handleEvent(call: number, event: number, pod: Sandbox, nowMs: number): void {
     const isAwaited = event === PodEvent.run || event === PodEvent.create;
     const isCreation = event === PodEvent.create;
-    this.#open.set(call, { isCreation, untilMs: nowMs + this.#limitMs });
-    if (!isAwaited || this.#open.size > MAX_OPEN_CALLS) this.answer(call, null);
+    this.#pendingCalls.set(call, { isCreation, deadlineMs: nowMs + this.#replyTimeoutMs });
+    if (!isAwaited || this.#pendingCalls.size > MAX_OPEN_CALLS) this.answer(call, null);
     if (isAwaited) this.#actions.push({ type: isCreation ? 'create' : 'run', pod, call });
     else if (event === PodEvent.stop) this.#actions.push({ type: 'stop', pod });
   }
 
-  #succeed(call: number, payload: Uint8Array = new Uint8Array()): void {
+  #replySuccess(call: number, payload: Uint8Array = new Uint8Array()): void {
     this.#reply(call, { payload });
   }
 
-  #fail(call: number, code: number, message: string): void {
+  #replyError(call: number, code: number, message: string): void {
     this.#reply(call, { status: { code, message } });
   }
 
-  #reply(call: number, response: MessageInitShape<typeof ResponseSchema>): void {
+  #reply(callId: number, response: MessageInitShape<typeof ResponseSchema>): void {
     const data = toBinary(ResponseSchema, create(ResponseSchema, response));
-    this.#send({ stream: FROM_RUNTIME, call, type: TtrpcMessageType.response, data });
+    this.#send({ streamId: FROM_RUNTIME, callId, type: TtrpcMessageType.response, data });
   }
 
   #send(message: Parameters<typeof encodeTtrpc>[0]): void {

@@ -26,19 +26,19 @@ export const TtrpcMessageType = { request: 1, response: 2 } as const;
 
 export interface TtrpcMessage {
   /** The ID of the multiplexed stream that carries the message. */
-  readonly stream: number;
-  readonly call: number;
+  readonly streamId: number;
+  readonly callId: number;
   readonly type: number;
   readonly data: Uint8Array;
 }
 
-export function encodeTtrpc({ stream, call, type, data }: TtrpcMessage): Uint8Array {
-  const message = new ByteWriter().u32be(data.length).u32be(call).u8(type).u8(0).bytes(data);
+export function encodeTtrpc({ streamId, callId, type, data }: TtrpcMessage): Uint8Array {
+  const message = new ByteWriter().u32be(data.length).u32be(callId).u8(type).u8(0).bytes(data);
   const bytes = message.finish();
   const frames = new ByteWriter();
   for (let at = 0; at < bytes.length; at += MAX_SENT_FRAME_BYTES) {
     const part = bytes.subarray(at, at + MAX_SENT_FRAME_BYTES);
-    frames.u32be(stream).u32be(part.length).bytes(part);
+    frames.u32be(streamId).u32be(part.length).bytes(part);
   }
   return frames.finish();
 }
@@ -70,13 +70,13 @@ export class TtrpcReader {
    */
   read(bytes: Uint8Array): readonly TtrpcMessage[] {
     return this.#frames.read(bytes).flatMap((frame) => {
-      const stream = new ByteReader(frame).u32be();
-      const messages = this.#messages.get(stream)?.read(frame.subarray(FRAME_HEADER_BYTES)) ?? [];
+      const streamId = new ByteReader(frame).u32be();
+      const messages = this.#messages.get(streamId)?.read(frame.subarray(FRAME_HEADER_BYTES)) ?? [];
       return messages.map((message) => {
         const reader = new ByteReader(message, 4);
-        const call = reader.u32be();
+        const callId = reader.u32be();
         const type = reader.u8();
-        return { stream, call, type, data: message.subarray(MESSAGE_HEADER_BYTES) };
+        return { streamId, callId, type, data: message.subarray(MESSAGE_HEADER_BYTES) };
       });
     });
   }
@@ -89,7 +89,7 @@ export class TtrpcReader {
 class RecordSplitter {
   readonly #headerBytes: number;
   readonly #maxBytes: number;
-  readonly #lengthIn: (header: Uint8Array) => number;
+  readonly #readLength: (header: Uint8Array) => number;
   /**
    * The buffered bytes of the record that is still incomplete. The buffer holds at most `#maxBytes`
    * plus one received chunk.
@@ -102,7 +102,7 @@ class RecordSplitter {
   constructor(headerBytes: number, maxBytes: number, lengthIn: (header: Uint8Array) => number) {
     this.#headerBytes = headerBytes;
     this.#maxBytes = maxBytes;
-    this.#lengthIn = lengthIn;
+    this.#readLength = lengthIn;
     this.#neededBytes = headerBytes;
   }
 
@@ -114,7 +114,7 @@ class RecordSplitter {
     let rest: Uint8Array = Buffer.concat(this.#parts);
     this.#neededBytes = this.#headerBytes;
     while (rest.length >= this.#headerBytes) {
-      const length = this.#lengthIn(rest);
+      const length = this.#readLength(rest);
       if (length > this.#maxBytes) {
         throw new DecodeError(
           'ttrpc-too-long',

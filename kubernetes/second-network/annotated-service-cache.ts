@@ -29,9 +29,9 @@ export interface AnnotatedService {
   readonly name: string;
   readonly uid: string;
   /** The labels that select the Service's pods. */
-  readonly labels: readonly (readonly [string, string])[];
+  readonly selectorLabels: readonly (readonly [string, string])[];
   /** Whether the Service sets `publishNotReadyAddresses`. */
-  readonly areAllReady: boolean;
+  readonly publishesNotReadyAddresses: boolean;
 }
 
 /** A cache of the Kubernetes Services that have the `weave.works/network` annotation. */
@@ -40,11 +40,11 @@ export class AnnotatedServiceCache implements ReflectorSink {
   /** The annotated Services, keyed by UID. The size is limited by the reflector's MAX_OBJECTS. */
   #services = new Map<string, AnnotatedService>();
   #isComplete = false;
-  readonly failing: ReflectorSink['failing'];
+  readonly setFailure: ReflectorSink['setFailure'];
 
-  constructor(onChange: () => void, failing: ReflectorSink['failing']) {
+  constructor(onChange: () => void, failing: ReflectorSink['setFailure']) {
     this.#onChange = onChange;
-    this.failing = failing;
+    this.setFailure = failing;
   }
 
   get all(): readonly AnnotatedService[] {
@@ -93,12 +93,12 @@ function parseService(object: unknown): AnnotatedService[] {
   if (data === undefined || !text || /^(false|no|off)$/i.test(text)) return [];
   const { namespace, name, uid } = data.metadata;
   const selectors = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
-  const labels = selectors.map((selector): [string, string] => {
+  const selectorLabels = selectors.map((selector): [string, string] => {
     const [key = '', ...value] = selector.split('=');
     return [key, value.join('=')];
   });
-  const areAllReady = data.spec?.publishNotReadyAddresses ?? false;
-  return [{ namespace, name, uid, labels, areAllReady }];
+  const publishesNotReadyAddresses = data.spec?.publishNotReadyAddresses ?? false;
+  return [{ namespace, name, uid, selectorLabels, publishesNotReadyAddresses }];
 }
 
 const shortHash = (text: string): string =>
@@ -122,11 +122,11 @@ export function buildEndpointSlices(
   node: { readonly name: string; readonly uid: string },
 ): ServiceEndpointSlice[] {
   return services.flatMap((service) => {
-    const { namespace, labels } = service;
+    const { namespace, selectorLabels } = service;
     const members = pods.filter(
       ({ pod }) =>
         pod.namespace === namespace &&
-        labels.every(([key, value]) => pod.labels.get(key) === value),
+        selectorLabels.every(([key, value]) => pod.labels.get(key) === value),
     );
     return (['IPv4', 'IPv6'] as const).flatMap((family) => {
       const endpoints = members.flatMap((member) => buildEndpoint(service, member, family));
@@ -136,7 +136,7 @@ export function buildEndpointSlices(
 }
 
 function buildEndpoint(
-  { areAllReady }: AnnotatedService,
+  { publishesNotReadyAddresses }: AnnotatedService,
   { pod, interfaces }: LocalPodWithInterfaces,
   family: 'IPv4' | 'IPv6',
 ) {
@@ -147,7 +147,7 @@ function buildEndpoint(
   return [
     {
       addresses: [address],
-      conditions: { ready: pod.isReady || areAllReady },
+      conditions: { ready: pod.isReady || publishesNotReadyAddresses },
       // The hostname must be a single DNS label, so omit it if the pod name has dots or is too
       // long.
       ...(/^[a-z0-9-]{1,63}$/.test(name) ? { hostname: name } : {}),

@@ -24,15 +24,15 @@ const slicePath = ({ namespace, name }: { readonly namespace: string; readonly n
  * retried.
  */
 export class EndpointSliceWriter {
-  readonly #client: Pick<KubernetesClient, 'json'>;
+  readonly #client: Pick<KubernetesClient, 'requestJson'>;
   readonly #nodeName: string;
   /**
    * The JSON last written for each slice, keyed by API path. Null until the existing slices have
    * been listed.
    */
-  #written: Map<string, string> | null = null;
+  #writtenSlices: Map<string, string> | null = null;
 
-  constructor(client: Pick<KubernetesClient, 'json'>, nodeName: string) {
+  constructor(client: Pick<KubernetesClient, 'requestJson'>, nodeName: string) {
     this.#client = client;
     this.#nodeName = nodeName;
   }
@@ -43,7 +43,7 @@ export class EndpointSliceWriter {
    * are still processed.
    */
   async write(slices: readonly ServiceEndpointSlice[]): Promise<void> {
-    const written = await this.#listOwn();
+    const written = await this.#listOwnSlices();
     const wanted = new Map(slices.map((slice) => [slicePath(slice.metadata), slice]));
     const paths = [...new Set([...wanted.keys(), ...written.keys()])];
     await runWithConcurrencyLimit(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
@@ -62,7 +62,7 @@ export class EndpointSliceWriter {
   }
 
   async #apply(path: string, value: ServiceEndpointSlice): Promise<void> {
-    await this.#client.json({
+    await this.#client.requestJson({
       method: 'PATCH',
       path,
       permission: 'patch endpointslices',
@@ -73,21 +73,21 @@ export class EndpointSliceWriter {
 
   async #delete(path: string): Promise<void> {
     const call = { method: 'DELETE', path, permission: 'delete endpointslices' } as const;
-    await this.#client.json(call).catch((error: unknown) => {
+    await this.#client.requestJson(call).catch((error: unknown) => {
       if (!(error instanceof KubernetesApiError) || error.status !== NOT_FOUND) throw error;
     });
   }
 
-  async #listOwn(): Promise<Map<string, string>> {
-    if (this.#written !== null) return this.#written;
-    const found = await this.#client.json({
+  async #listOwnSlices(): Promise<Map<string, string>> {
+    if (this.#writtenSlices !== null) return this.#writtenSlices;
+    const found = await this.#client.requestJson({
       method: 'GET',
       path: `${GROUP}/endpointslices`,
       permission: 'list endpointslices',
       query: new URLSearchParams({ labelSelector: formatEndpointSliceNodeLabel(this.#nodeName) }),
     });
     const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
-    this.#written = new Map(paths.map((path) => [path, UNKNOWN_CONTENT]));
-    return this.#written;
+    this.#writtenSlices = new Map(paths.map((path) => [path, UNKNOWN_CONTENT]));
+    return this.#writtenSlices;
   }
 }

@@ -12,7 +12,7 @@ export class LeakedAttachmentTracker {
    * Maps the ID of each possibly leaked CNI attachment to the time at which its pod was first found
    * to be missing. Holds at most one entry for each local pod address.
    */
-  #since = new Map<string, number>();
+  #lostSinceMs = new Map<string, number>();
 
   /**
    * Returns the IDs of the CNI attachments whose addresses should be released. An attachment
@@ -28,7 +28,11 @@ export class LeakedAttachmentTracker {
     const gone = lost.filter(
       (ident) => !running.has(parseCniAttachmentId(ident)?.containerId ?? ''),
     );
-    this.#since = new Map(gone.map((ident) => [ident, this.#since.get(ident) ?? nowMs]));
-    return gone.filter((ident) => nowMs - (this.#since.get(ident) ?? nowMs) >= GRACE_PERIOD_MS);
+    this.#lostSinceMs = new Map(
+      gone.map((ident) => [ident, this.#lostSinceMs.get(ident) ?? nowMs]),
+    );
+    return gone.filter(
+      (ident) => nowMs - (this.#lostSinceMs.get(ident) ?? nowMs) >= GRACE_PERIOD_MS,
+    );
   }
 }

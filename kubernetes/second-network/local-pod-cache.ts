@@ -57,12 +57,12 @@ export interface LocalPod {
 }
 
 export interface LocalPodCacheEvents {
-  changed(): void;
+  onChange(): void;
   /**
    * Called with an error message when the pod watch fails. The cached pods may then be out of date.
    * Called with null when the watch has recovered.
    */
-  failing(reason: string | null): void;
+  onFailure(reason: string | null): void;
 }
 
 export class LocalPodCache implements ReflectorSink {
@@ -96,22 +96,22 @@ export class LocalPodCache implements ReflectorSink {
     this.#pods = new Map();
     for (const object of objects) this.#upsert(object);
     this.#isComplete = true;
-    this.#events.changed();
+    this.#events.onChange();
   }
 
   set(object: unknown): void {
     this.#upsert(object);
-    this.#events.changed();
+    this.#events.onChange();
   }
 
   remove(object: unknown): void {
     const { data } = podSchema.safeParse(object);
     if (data !== undefined) this.#pods.delete(data.metadata.uid);
-    this.#events.changed();
+    this.#events.onChange();
   }
 
-  failing(reason: string | null): void {
-    this.#events.failing(reason);
+  setFailure(reason: string | null): void {
+    this.#events.onFailure(reason);
   }
 
   #upsert(object: unknown): void {

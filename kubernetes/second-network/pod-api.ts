@@ -31,7 +31,7 @@ export class PodApi {
   async setCondition({ namespace, name, uid }: LocalPod, condition: PodCondition): Promise<void> {
     const lastTransitionTime = now();
     const conditions = [{ ...condition, lastTransitionTime }];
-    const call = this.#client.json({
+    const call = this.#client.requestJson({
       method: 'PATCH',
       path: `${podsPath(namespace)}/${encodeURIComponent(name)}/status`,
       permission: 'patch pods/status',

@@ -31,7 +31,7 @@ const NAME_PREFIX = 'net';
 
 export type PodCniOperations = Pick<
   CniService,
-  'run' | 'connectedPods' | 'interfaceNames' | 'lost' | 'discard'
+  'run' | 'connectedPods' | 'interfaceNames' | 'lostAttachments' | 'discardAttachment'
 >;
 
 export class PodConnector {
@@ -64,7 +64,7 @@ export class PodConnector {
         throw new CniError(0, 'a pod on the host network cannot have its own interface');
       }
       const { ip, mac, interfaceName } = requested;
-      const ifName = interfaceName ?? this.#freeName(netns);
+      const ifName = interfaceName ?? this.#findFreeInterfaceName(netns);
       const cniArguments = { ...(ip === null ? {} : { ip }), ...(mac === null ? {} : { mac }) };
       const request = { containerId, netns, ifName, pod, config: CONFIG, arguments: cniArguments };
       const reply = await this.#cni.run(
@@ -80,7 +80,7 @@ export class PodConnector {
   disconnect(sandboxId: string): Promise<void> {
     return this.#queue.run(sandboxId, async () => {
       for (const { interface: name, network } of this.#interfacesOf(sandboxId)) {
-        await this.#cni.discard(formatCniAttachmentId(network, sandboxId, name));
+        await this.#cni.discardAttachment(formatCniAttachmentId(network, sandboxId, name));
       }
     });
   }
@@ -89,7 +89,7 @@ export class PodConnector {
     return this.#cni.connectedPods().filter(({ containerId }) => containerId === sandboxId);
   }
 
-  #freeName(netns: string): string {
+  #findFreeInterfaceName(netns: string): string {
     const taken = this.#cni.interfaceNames(netns);
     let number = 1;
     while (taken.includes(`${NAME_PREFIX}${number}`)) number += 1;

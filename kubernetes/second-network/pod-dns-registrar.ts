@@ -18,7 +18,7 @@ const PREFIX = 'pod:';
 export class PodDnsRegistrar {
   readonly #names: Pick<DnsNameOperations, 'domain' | 'add' | 'remove' | 'list'>;
   /** The IP addresses that are registered in DNS for each local pod, keyed by the pod's UID. */
-  readonly #registered = new Map<string, string>();
+  readonly #registeredPods = new Map<string, string>();
 
   /**
    * Creates the registrar. It takes over any pod DNS records that were registered before the router
@@ -28,16 +28,16 @@ export class PodDnsRegistrar {
     this.#names = names;
     for (const { containerId } of names.list()) {
       if (containerId.startsWith(PREFIX))
-        this.#registered.set(containerId.slice(PREFIX.length), '');
+        this.#registeredPods.set(containerId.slice(PREFIX.length), '');
     }
   }
 
   async update(pods: readonly LocalPodWithInterfaces[]): Promise<void> {
     const wanted = new Set(pods.map(({ pod }) => pod.uid));
-    for (const uid of this.#registered.keys()) {
+    for (const uid of this.#registeredPods.keys()) {
       if (wanted.has(uid)) continue;
       await this.#names.remove({ containerId: PREFIX + uid });
-      this.#registered.delete(uid);
+      this.#registeredPods.delete(uid);
     }
     await runWithConcurrencyLimit(pods, 1, (local) => this.#register(local));
   }
@@ -45,16 +45,16 @@ export class PodDnsRegistrar {
   async #register({ pod, interfaces }: LocalPodWithInterfaces): Promise<void> {
     const ips = interfaces.flatMap((podInterface) => podInterface.ips);
     const hostname = `${pod.name}.${pod.namespace}.${this.#names.domain}`;
-    if (this.#registered.get(pod.uid) === ips.join()) return;
+    if (this.#registeredPods.get(pod.uid) === ips.join()) return;
     // Kubernetes allows longer names than DNS does.
     if (!createValidatorFromParser(parseHostName)(hostname)) return;
     // Track the pod first, because a call that fails may still have added a record.
-    this.#registered.set(pod.uid, '');
+    this.#registeredPods.set(pod.uid, '');
     await this.#names.remove({ containerId: PREFIX + pod.uid });
     for (const data of ips) {
       const record = parseAddressRecord(data);
       await this.#names.add(PREFIX + pod.uid, record, hostname, { checkAlive: false });
     }
-    this.#registered.set(pod.uid, ips.join());
+    this.#registeredPods.set(pod.uid, ips.join());
   }
 }

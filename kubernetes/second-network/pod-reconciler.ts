@@ -37,30 +37,33 @@ export interface LocalPodWithInterfaces {
 }
 
 export interface PodReconcilePlan {
-  readonly connected: readonly LocalPodWithInterfaces[];
+  readonly connectedPods: readonly LocalPodWithInterfaces[];
   /** The number of pods that have requested an interface but don't have one. */
-  readonly waiting: number;
-  readonly connect: readonly {
+  readonly waitingPodCount: number;
+  readonly podsToConnect: readonly {
     readonly pod: LocalPod;
     readonly interfaceRequest: PodInterfaceRequest;
   }[];
   readonly statusUpdates: readonly { readonly pod: LocalPod; readonly condition: PodCondition }[];
 }
 
-interface Failure {
-  readonly fault: string;
-  readonly waitMs: number;
-  readonly untilMs: number;
+interface AttachFailure {
+  readonly error: string;
+  readonly backoffMs: number;
+  readonly retryAtMs: number;
 }
 
 export class PodReconciler {
   /** The most recent failure to attach each local pod, keyed by the pod's UID. */
-  readonly #failures = new Map<string, Failure>();
+  readonly #failures = new Map<string, AttachFailure>();
   /**
    * The status condition that was last written for each local pod, keyed by the pod's UID. It is
    * used to avoid writing the same condition twice.
    */
-  readonly #written = new Map<string, { readonly text: string; readonly untilMs: number }>();
+  readonly #writtenStatuses = new Map<
+    string,
+    { readonly text: string; readonly untilMs: number }
+  >();
 
   /**
    * Compares this node's pods with the existing Weave Net interfaces. Returns a plan that lists the
@@ -72,16 +75,16 @@ export class PodReconciler {
     nowMs: number,
   ): PodReconcilePlan {
     const currentUids = new Set(pods.map(({ uid }) => uid));
-    for (const known of [this.#failures, this.#written]) {
+    for (const known of [this.#failures, this.#writtenStatuses]) {
       for (const uid of known.keys()) if (!currentUids.has(uid)) known.delete(uid);
     }
     // If port security is disabled, the owner of an interface may be unknown. That interface could
     // belong to any pod, so don't report any pod as having lost its interface.
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
-    const connect: PodReconcilePlan['connect'][number][] = [];
+    const podsToConnect: PodReconcilePlan['podsToConnect'][number][] = [];
     const statusUpdates: PodReconcilePlan['statusUpdates'][number][] = [];
-    const connected: LocalPodWithInterfaces[] = [];
-    let waiting = 0;
+    const connectedPods: LocalPodWithInterfaces[] = [];
+    let waitingPodCount = 0;
     for (const pod of pods) {
       if (pod.isTerminating) continue;
       const names = [pod.runtimeUid, `${pod.namespace}/${pod.name}`];
@@ -90,14 +93,14 @@ export class PodReconciler {
         podInterfaces.length > 0 ? [null, null] : validateRequest(pod);
       if (podInterfaces.length > 0) {
         this.#failures.delete(pod.uid);
-        connected.push({ pod, interfaces: podInterfaces });
+        connectedPods.push({ pod, interfaces: podInterfaces });
       }
-      if (interfaceRequest !== null || fault !== null) waiting += 1;
+      if (interfaceRequest !== null || fault !== null) waitingPodCount += 1;
       const failure = this.#failures.get(pod.uid);
-      if (interfaceRequest !== null && nowMs >= (failure?.untilMs ?? 0))
-        connect.push({ pod, interfaceRequest });
+      if (interfaceRequest !== null && nowMs >= (failure?.retryAtMs ?? 0))
+        podsToConnect.push({ pod, interfaceRequest });
       const isLost = isCertain && interfaceRequest === null && pod.condition?.status === 'True';
-      const failureReason = fault ?? (isLost ? LOST : (failure?.fault ?? null));
+      const failureReason = fault ?? (isLost ? LOST : (failure?.error ?? null));
       const condition =
         podInterfaces.length > 0
           ? buildPodConnectedCondition(podInterfaces)
@@ -105,7 +108,7 @@ export class PodReconciler {
       if (condition && this.#needsUpdate(pod, condition, nowMs))
         statusUpdates.push({ pod, condition });
     }
-    return { connected, waiting, connect, statusUpdates };
+    return { connectedPods, waitingPodCount, podsToConnect, statusUpdates };
   }
 
   /**
@@ -114,14 +117,17 @@ export class PodReconciler {
    */
   handleFailure(uid: string, fault: string, nowMs: number): boolean {
     const before = this.#failures.get(uid);
-    const waitMs = nextBackoffMs(RETRY_BACKOFF, before?.waitMs ?? 0);
-    this.#failures.set(uid, { fault, waitMs, untilMs: nowMs + waitMs });
-    return before?.fault !== fault;
+    const backoffMs = nextBackoffMs(RETRY_BACKOFF, before?.backoffMs ?? 0);
+    this.#failures.set(uid, { error: fault, backoffMs, retryAtMs: nowMs + backoffMs });
+    return before?.error !== fault;
   }
 
   /** Records that the API server has accepted a pod's status update. */
   handleStatusWritten(uid: string, condition: PodCondition, nowMs: number): void {
-    this.#written.set(uid, { text: conditionKey(condition), untilMs: nowMs + WATCH_LAG_MS });
+    this.#writtenStatuses.set(uid, {
+      text: conditionKey(condition),
+      untilMs: nowMs + WATCH_LAG_MS,
+    });
   }
 
   #needsUpdate(
@@ -131,7 +137,7 @@ export class PodReconciler {
   ): boolean {
     const text = conditionKey(wanted);
     if (present !== null && conditionKey(present) === text) return false;
-    const written = this.#written.get(uid);
+    const written = this.#writtenStatuses.get(uid);
     return written?.text !== text || nowMs >= written.untilMs;
   }
 }

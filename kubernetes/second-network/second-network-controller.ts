@@ -69,29 +69,29 @@ export class SecondNetworkController implements NriListener {
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
-  readonly #lost = new LeakedAttachmentTracker();
+  readonly #leakTracker = new LeakedAttachmentTracker();
   readonly pods: LocalPodCache;
   /** The resource kinds to watch while the router is running. */
-  readonly kinds: readonly WatchedResource[];
+  readonly watchedResources: readonly WatchedResource[];
   readonly #services: AnnotatedServiceCache;
-  readonly #slices: EndpointSliceWriter;
+  readonly #sliceWriter: EndpointSliceWriter;
   #cni: PodCniOperations | null = null;
-  #names: PodDnsRegistrar | null = null;
+  #dnsRegistrar: PodDnsRegistrar | null = null;
   #connector: PodConnector | null = null;
   /** The UIDs of the local pods that are currently being attached to the second network. */
-  readonly #connecting = new Set<string>();
+  readonly #connectingPods = new Set<string>();
   /**
    * A queue that sends Kubernetes events one at a time, because a hundred pods may be attached
    * concurrently.
    */
-  readonly #events = new SerialQueue();
+  readonly #eventQueue = new SerialQueue();
   /**
    * Pod startup is delayed until the router is ready, and these callbacks resume it. There is one
    * callback for each waiting pod, and `begin` calls them all.
    */
-  #waiting: (() => void)[] = [];
+  #startWaiters: (() => void)[] = [];
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
-  #waitingPods = 0;
+  #waitingPodCount = 0;
 
   constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
     const { nodeName, procPath } = options;
@@ -104,8 +104,8 @@ export class SecondNetworkController implements NriListener {
       this,
     );
     this.pods = new LocalPodCache({
-      changed: () => this.#scheduleReconcile(),
-      failing: (reason) => {
+      onChange: () => this.#scheduleReconcile(),
+      onFailure: (reason) => {
         const text = `the list of this node's pods may be stale: ${reason}`;
         deps.env.health.set(
           'local pods',
@@ -113,7 +113,7 @@ export class SecondNetworkController implements NriListener {
         );
       },
     });
-    this.#slices = new EndpointSliceWriter(deps.client, nodeName);
+    this.#sliceWriter = new EndpointSliceWriter(deps.client, nodeName);
     this.#services = new AnnotatedServiceCache(
       () => this.#scheduleReconcile(),
       (reason) => {
@@ -125,7 +125,7 @@ export class SecondNetworkController implements NriListener {
       },
     );
     const fieldSelector = `spec.nodeName=${nodeName}`;
-    this.kinds = [
+    this.watchedResources = [
       { path: '/api/v1/pods', fieldSelector, sink: this.pods },
       { path: '/api/v1/services', sink: this.#services },
     ];
@@ -143,12 +143,14 @@ export class SecondNetworkController implements NriListener {
   /** Starts attaching pods. Call this once the router can allocate addresses. */
   begin(cni: PodCniOperations, names: DnsNameOperations | null, scheduler: Scheduler): void {
     this.#cni = cni;
-    this.#names = names === null ? null : new PodDnsRegistrar(names);
+    this.#dnsRegistrar = names === null ? null : new PodDnsRegistrar(names);
     this.#connector = new PodConnector(cni);
-    for (const resume of this.#waiting.splice(0)) resume();
+    for (const resume of this.#startWaiters.splice(0)) resume();
     this.#scheduleReconcile();
     scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', () => this.#reconcile());
-    scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () => this.#sweep());
+    scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () =>
+      this.#removeLeakedAttachments(),
+    );
   }
 
   /** Stops attaching pods when the router stops. `begin` may be called again later. */
@@ -167,13 +169,13 @@ export class SecondNetworkController implements NriListener {
    * The name and version of the container runtime, or an empty string if there is no NRI connection
    * to it. Without that connection, pods get their interface only after they have started.
    */
-  get runtime(): string {
-    return this.#nri.runtime ?? '';
+  get runtimeName(): string {
+    return this.#nri.runtimeName ?? '';
   }
 
   /** The number of pods that have requested an interface but don't have one yet. */
-  get waiting(): number {
-    return this.#waitingPods;
+  get waitingPodCount(): number {
+    return this.#waitingPodCount;
   }
 
   handlePods(): void {
@@ -182,24 +184,25 @@ export class SecondNetworkController implements NriListener {
     this.#scheduleReconcile();
   }
 
-  async handleRun(sandbox: Sandbox): Promise<void> {
+  async handlePodStarting(sandbox: Sandbox): Promise<void> {
     const known = this.pods.find(formatPodId(sandbox));
     const interfaceRequest = parseNetworkAnnotation(
       known?.annotation ?? sandbox.annotations.get(POD_NETWORK_ANNOTATION),
     );
     if (interfaceRequest === null || sandbox.netns === null) return;
     if (this.#connector === null) {
-      await new Promise<void>((resolve) => this.#waiting.push(resolve));
+      await new Promise<void>((resolve) => this.#startWaiters.push(resolve));
     }
     const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
     await this.#connector?.connect(sandbox, interfaceRequest, signal);
     this.#scheduleReconcile();
   }
 
-  handleStop(sandbox: Sandbox): void {
+  handlePodStopped(sandbox: Sandbox): void {
     this.#connector?.disconnect(sandbox.id).catch((error: unknown) => {
       // Logging the error is enough, because nothing leaks. The kernel deletes the interface
-      // together with the pod's network namespace, and `#sweep` later releases the address.
+      // together with the pod's network namespace, and `#removeLeakedAttachments` later releases
+      // the address.
       const fields = { pod: `${sandbox.namespace}/${sandbox.name}`, error: errorText(error) };
       this.#deps.env.log.warn('failed to detach a terminating pod', fields);
     });
@@ -215,13 +218,13 @@ export class SecondNetworkController implements NriListener {
     if (nowMs < this.#reconcileAtMs || this.#cni === null || !this.pods.isComplete) return;
     const ownedInterfaces = await this.#resolveOwners(this.#cni.connectedPods());
     const tasks = this.#reconciler.plan(this.pods.all, ownedInterfaces, nowMs);
-    this.#waitingPods = tasks.waiting;
-    this.#reconcileAtMs = nowMs + (tasks.waiting > 0 ? 0 : IDLE_INTERVAL_MS);
+    this.#waitingPodCount = tasks.waitingPodCount;
+    this.#reconcileAtMs = nowMs + (tasks.waitingPodCount > 0 ? 0 : IDLE_INTERVAL_MS);
     const results = await Promise.allSettled([
-      this.#connectAll(tasks.connect),
+      this.#connectAll(tasks.podsToConnect),
       this.#writeConditions(tasks.statusUpdates),
-      this.#names?.update(tasks.connected),
-      this.#writeEndpointSlices(tasks.connected),
+      this.#dnsRegistrar?.update(tasks.connectedPods),
+      this.#writeEndpointSlices(tasks.connectedPods),
     ]);
     const errors = results.flatMap((result) =>
       result.status === 'rejected' ? [result.reason] : [],
@@ -253,20 +256,20 @@ export class SecondNetworkController implements NriListener {
     }));
   }
 
-  async #writeEndpointSlices(pods: PodReconcilePlan['connected']): Promise<void> {
+  async #writeEndpointSlices(pods: PodReconcilePlan['connectedPods']): Promise<void> {
     const uid = this.#deps.nodeUid();
     // An empty list of Services would delete the slices that were written before a restart.
     if (uid === null || !this.#services.isComplete) return;
     const node = { name: this.#options.nodeName, uid };
-    await this.#slices.write(buildEndpointSlices(this.#services.all, pods, node));
+    await this.#sliceWriter.write(buildEndpointSlices(this.#services.all, pods, node));
   }
 
   /**
    * Starts attaching the given pods without waiting for them, so that one slow allocation does not
    * delay the others.
    */
-  async #connectAll(tasks: PodReconcilePlan['connect']): Promise<void> {
-    const due = tasks.filter(({ pod }) => !this.#connecting.has(pod.uid));
+  async #connectAll(tasks: PodReconcilePlan['podsToConnect']): Promise<void> {
+    const due = tasks.filter(({ pod }) => !this.#connectingPods.has(pod.uid));
     if (due.length === 0) return;
     const runtime = this.#findRuntime();
     const sandboxes = await runtime.sandboxes();
@@ -287,7 +290,7 @@ export class SecondNetworkController implements NriListener {
   ): Promise<void> {
     const { clock, log } = this.#deps.env;
     const name = `${pod.namespace}/${pod.name}`;
-    this.#connecting.add(pod.uid);
+    this.#connectingPods.add(pod.uid);
     try {
       const sandbox = { ...found, netns: await runtime.sandboxNetns(found.id) };
       const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
@@ -299,7 +302,7 @@ export class SecondNetworkController implements NriListener {
         log.warn('failed to attach a pod to the second network', { pod: name, error: problem });
       }
     }
-    this.#connecting.delete(pod.uid);
+    this.#connectingPods.delete(pod.uid);
   }
 
   #findRuntime(): CriClient {
@@ -339,7 +342,7 @@ export class SecondNetworkController implements NriListener {
    */
   #recordEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, text: string): void {
     const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
-    this.#events.run('', add).catch((error: unknown) => {
+    this.#eventQueue.run('', add).catch((error: unknown) => {
       const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };
       this.#deps.env.log.warn('failed to record a Kubernetes event', fields);
     });
@@ -349,17 +352,17 @@ export class SecondNetworkController implements NriListener {
    * Releases the addresses of pods that no longer exist. Multus and container runtimes sometimes
    * fail to report that a pod was deleted.
    */
-  async #sweep(): Promise<void> {
+  async #removeLeakedAttachments(): Promise<void> {
     const cni = this.#cni;
-    const lost = cni?.lost() ?? [];
+    const lost = cni?.lostAttachments() ?? [];
     if (cni === null || lost.length === 0) return;
     const running = (await this.#findRuntime().sandboxes()).map(({ id }) => id);
-    for (const ident of this.#lost.findLeaked(
+    for (const ident of this.#leakTracker.findLeaked(
       lost,
       new Set(running),
       this.#deps.env.clock.nowMs(),
     )) {
-      await cni.discard(ident);
+      await cni.discardAttachment(ident);
       this.#deps.env.log.info('released the address of a terminated pod', {
         attachment: ident,
       });

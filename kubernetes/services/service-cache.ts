@@ -67,7 +67,7 @@ type Slice = z.infer<typeof sliceSchema>;
 
 export class ServiceCache {
   /** The resource kinds to watch. */
-  readonly kinds: readonly WatchedResource[];
+  readonly watchedResources: readonly WatchedResource[];
   /** A counter that is incremented whenever a cached object or the status of a watch changes. */
   version = 0;
   readonly #services = new Map<string, Service>();
@@ -77,7 +77,7 @@ export class ServiceCache {
   readonly #failures = new Map<string, string>();
 
   constructor() {
-    this.kinds = [
+    this.watchedResources = [
       this.#watch('/api/v1/services', serviceSchema, this.#services),
       this.#watch('/apis/discovery.k8s.io/v1/endpointslices', sliceSchema, this.#slices),
       {
@@ -99,7 +99,7 @@ export class ServiceCache {
    * port is therefore ranked by the space that its namespace has already used, so that one tenant
    * cannot crowd out the Services of other tenants.
    */
-  build(domain: string): ServiceTable & { readonly omitted: number } {
+  buildServiceTable(domain: string): ServiceTable & { readonly omitted: number } {
     const slicesOf = new Map<string, Slice[]>();
     for (const [, slice] of sortByKey(this.#slices)) {
       const { namespace, labels } = slice.metadata;
@@ -179,7 +179,7 @@ export class ServiceCache {
       },
       set: (object) => update(object, true),
       remove: (object) => update(object, false),
-      failing: (reason) => {
+      setFailure: (reason) => {
         if (reason === null) this.#failures.delete(path);
         else this.#failures.set(path, reason);
         this.version += 1;
@@ -223,7 +223,7 @@ function listPorts({ spec }: Service): (Omit<ServicePort, 'endpoints'> & { name:
 
 /** The ready pods of one EndpointSlice, and the port on which they listen. */
 interface SliceTarget {
-  readonly pods: readonly Ip[];
+  readonly podAddresses: readonly Ip[];
   readonly port: number;
 }
 
@@ -231,14 +231,14 @@ interface SliceTarget {
 function indexByPort(slices: readonly Slice[]): Map<string, SliceTarget[]> {
   const targets = new Map<string, SliceTarget[]>();
   for (const slice of slices) {
-    const pods = (slice.endpoints ?? [])
+    const podAddresses = (slice.endpoints ?? [])
       .filter(({ conditions }) => conditions?.ready !== false)
       .slice(0, MAX_ENDPOINTS_PER_PORT)
       .flatMap(({ addresses }) => firstIpv4(addresses.slice(0, 1)) ?? []);
     for (const { name, protocol, port } of slice.ports ?? []) {
       // The API server does not validate the port numbers of an EndpointSlice.
       if (port && port >= 1 && port <= 65_535)
-        append(targets, portKey(name, protocol), { pods, port });
+        append(targets, portKey(name, protocol), { podAddresses, port });
     }
   }
   return targets;
@@ -249,9 +249,9 @@ function listEndpoints(targets: readonly SliceTarget[]): [Ip, number][] {
   // An endpoint can briefly appear in two slices.
   const found = new Map<string, [Ip, number]>();
   let remaining = MAX_ENDPOINTS_PER_PORT;
-  for (const { pods, port } of targets) {
-    for (const pod of pods.slice(0, remaining)) found.set(`${pod}:${port}`, [pod, port]);
-    remaining -= pods.length;
+  for (const { podAddresses, port } of targets) {
+    for (const pod of podAddresses.slice(0, remaining)) found.set(`${pod}:${port}`, [pod, port]);
+    remaining -= podAddresses.length;
     if (remaining <= 0) break;
   }
   return sortByKey(found).map(([, endpoint]) => endpoint);

@@ -42,7 +42,7 @@ export class ServicePublisher {
   #watch: { readonly cache: ServiceCache; readonly watcher: ResourceWatcher } | null = null;
   #neededUntilMs = Number.NEGATIVE_INFINITY;
   /** The text of each published record, indexed by record number. */
-  #published: readonly string[] = [];
+  #publishedRecords: readonly string[] = [];
   /** The cache version and DNS domain that were last published, used to skip redundant updates. */
   #publishedInputs = '';
   #nameServers: readonly Ip[] = [];
@@ -64,12 +64,12 @@ export class ServicePublisher {
     const nowMs = env.clock.nowMs();
     if (this.#isNeeded()) this.#neededUntilMs = nowMs + LINGER_MS;
     if (nowMs >= this.#neededUntilMs) {
-      this.#publish(this.#published.map(() => ''));
+      this.#publish(this.#publishedRecords.map(() => ''));
       return await this.stop();
     }
     if (this.#watch === null) {
       const cache = new ServiceCache();
-      this.#watch = { cache, watcher: new ResourceWatcher(client, cache.kinds, env) };
+      this.#watch = { cache, watcher: new ResourceWatcher(client, cache.watchedResources, env) };
       this.#watch.watcher.start();
     }
     const { cache, watcher } = this.#watch;
@@ -84,7 +84,7 @@ export class ServicePublisher {
             `cannot update the Services for hosts outside the cluster: ${failure}`,
           ),
     );
-    if (!watcher.synced) return;
+    if (!watcher.isSynced) return;
     this.#update(cache);
     if (this.#domain !== null || nowMs < this.#domainRetryAtMs) return;
     if (cache.apiAddress === null || this.#nameServers.length === 0) return;
@@ -125,7 +125,7 @@ export class ServicePublisher {
     const inputs = `${cache.version} ${domain}`;
     if (inputs === this.#publishedInputs) return;
     this.#publishedInputs = inputs;
-    const { omitted: skipped, ...table } = cache.build(domain);
+    const { omitted: skipped, ...table } = cache.buildServiceTable(domain);
     this.#nameServers = table.nameServers;
     const { texts, omitted: overflowed } = encodeServiceRecords(table);
     const omitted = skipped + overflowed;
@@ -141,10 +141,10 @@ export class ServicePublisher {
   #publish(texts: readonly string[]): void {
     const { records } = this.#deps.mesh;
     for (const [number, text] of texts.entries()) {
-      if (text === this.#published[number]) continue;
+      if (text === this.#publishedRecords[number]) continue;
       records.publish(HOST_RECORD_TYPE.services, number, encodeUtf8(text));
     }
-    this.#published = texts;
+    this.#publishedRecords = texts;
   }
 }
 

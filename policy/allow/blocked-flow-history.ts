@@ -19,7 +19,10 @@ export class BlockedFlowHistory {
    * The number of blocked packets for each flow, keyed by a description such as `web -> db
    * tcp/5432`.
    */
-  readonly #lines = new LRUCache<string, { readonly packets: number; readonly atMs: number }>({
+  readonly #packetsByFlow = new LRUCache<
+    string,
+    { readonly packets: number; readonly atMs: number }
+  >({
     max: MAX_LINES,
   });
 
@@ -28,7 +31,7 @@ export class BlockedFlowHistory {
     if (
       flow === null ||
       isFirewallProbePacket(payload) ||
-      (!flow.opens && prefix !== SPOOFED_LOG_PREFIX)
+      (!flow.opensConnection && prefix !== SPOOFED_LOG_PREFIX)
     )
       return;
     const { source, destination, protocol, destinationPort: port } = flow;
@@ -37,12 +40,12 @@ export class BlockedFlowHistory {
     const sender = prefix === SPOOFED_LOG_PREFIX ? `spoofed source ${from}` : from;
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
     const text = `${sender} -> ${evaluator.displayName(destination)} ${service}`;
-    const packets = (this.#lines.get(text)?.packets ?? 0) + 1;
-    this.#lines.set(text, { packets, atMs: nowMs });
+    const packets = (this.#packetsByFlow.get(text)?.packets ?? 0) + 1;
+    this.#packetsByFlow.set(text, { packets, atMs: nowMs });
   }
 
   list(nowMs: number): AllowRulesReport['Denied'] {
-    const recent = [...this.#lines].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
+    const recent = [...this.#packetsByFlow].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
     return recent.map(([text, { packets }]) => ({ Text: text, Packets: packets }));
   }
 }

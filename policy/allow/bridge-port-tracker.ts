@@ -47,7 +47,7 @@ export class BridgePortTracker {
    * up to NAME_TIMEOUT_MS after this time. Once the workload's DNS names are known, the time is set
    * to -Infinity, which unblocks the port.
    */
-  #seenMs: Map<number, number>;
+  #firstSeenAtMs: Map<number, number>;
   /**
    * Maps the MAC address of each VM to the ifindex of its bridge port. The mapping does not change
    * if the address later appears on another port, because a different VM could be spoofing it.
@@ -59,19 +59,19 @@ export class BridgePortTracker {
    * appear later, they are not blocked while their workloads' DNS names are being registered.
    */
   constructor(present: readonly LinkState[]) {
-    this.#seenMs = new Map(present.map(({ index }) => [index, -Infinity]));
+    this.#firstSeenAtMs = new Map(present.map(({ index }) => [index, -Infinity]));
   }
 
   /**
    * Records that a workload's DNS names have been registered, so that its bridge ports can be
    * unblocked.
    */
-  handleNamed(
+  handleWorkloadNamed(
     id: string,
     { links, workloadIds: idsByPort }: Pick<BridgePortIdentitySources, 'links' | 'workloadIds'>,
   ): void {
     const workloadLinks = links.filter((link) => workloadId(link, idsByPort) === id);
-    for (const { index } of workloadLinks) this.#seenMs.set(index, -Infinity);
+    for (const { index } of workloadLinks) this.#firstSeenAtMs.set(index, -Infinity);
   }
 
   identifyPorts(
@@ -80,7 +80,9 @@ export class BridgePortTracker {
     nowMs: number,
   ): Pick<AllowRuleCompilerInput, 'ports' | 'vms'> {
     const { links, workloadIds: idsByPort, addressesOf } = sources;
-    this.#seenMs = new Map(links.map(({ index }) => [index, this.#seenMs.get(index) ?? nowMs]));
+    this.#firstSeenAtMs = new Map(
+      links.map(({ index }) => [index, this.#firstSeenAtMs.get(index) ?? nowMs]),
+    );
     const workloads = links
       .filter(({ name }) => isWorkloadBridgePort(name))
       .map((link): BridgePort => {
@@ -90,7 +92,7 @@ export class BridgePortTracker {
         // they are up.
         const isNamed =
           (alias.startsWith(CNI_ATTACHMENT_ID_PREFIX) && link.up) ||
-          nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
+          nowMs - (this.#firstSeenAtMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
         const id = workloadId(link, idsByPort);
         const labels = sources.workloadLabelsOf({ id, index });
         return {

@@ -62,7 +62,7 @@ export interface AllowRuleCompilerInput {
   /**
    * The addresses and name by which allow rules match this host. Null while the router is starting.
    */
-  readonly self: AllowRuleIdentity | null;
+  readonly hostIdentity: AllowRuleIdentity | null;
   readonly ports: readonly BridgePort[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
   readonly vms: readonly AllowRuleIdentity[];
@@ -73,9 +73,9 @@ export interface AllowRuleCompilerInput {
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   /** Whether bridged packets pass through conntrack. */
-  readonly tracksBridge: boolean;
+  readonly hasBridgeConntrack: boolean;
   /** Whether the kernel supports conntrack labels. */
-  readonly hasLabels: boolean;
+  readonly hasConntrackLabels: boolean;
 }
 
 /**
@@ -162,7 +162,9 @@ export function compileAllowTables(
   const sourceAddresses = sources.flatMap((name) => [...evaluator.trustedAddresses(name)]);
   const protectedPorts = state.ports.filter((port) => evaluator.targetsOf(port).length > 0);
   const protectedHost =
-    state.self !== null && evaluator.targetsOf(state.self).length > 0 ? [state.self] : [];
+    state.hostIdentity !== null && evaluator.targetsOf(state.hostIdentity).length > 0
+      ? [state.hostIdentity]
+      : [];
   const namedTargets = evaluator.targets.filter(isNamedEndpoint);
   const sets: Sets = Object.assign(
     addressSets('protected', [
@@ -304,7 +306,7 @@ const filterRules = (targets: readonly string[]): string[] => [
  * evade the rules by using an address from elsewhere.
  */
 function betweenLansChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): Chains {
-  const served = routes.filter(({ isServed }) => isServed);
+  const served = routes.filter(({ isServedLocally }) => isServedLocally);
   const lans = served.map(({ network }) => formatCidr(network));
   const devices = new Set(served.flatMap(({ unmasqueradedDevice }) => unmasqueradedDevice ?? []));
   if (devices.size === 0 || lans.length < 2) return {};
@@ -336,16 +338,16 @@ function hostTable(
   chains: Chains,
   routed: LanAntiSpoofingRules,
 ) {
-  const { bridge, self, dnsPort, hasLabels } = state;
-  const isReply = replyMatches(hasLabels);
-  const probeLabels = hasLabels ? [`ct direction reply ct label set ${PROBE_LABEL}`] : [];
+  const { bridge, hostIdentity, dnsPort, hasConntrackLabels } = state;
+  const isReply = replyMatches(hasConntrackLabels);
+  const probeLabels = hasConntrackLabels ? [`ct direction reply ct label set ${PROBE_LABEL}`] : [];
   const from = `iifname "${bridge}"`;
   const to = `oifname "${bridge}"`;
   const notFrom = `iifname != "${bridge}"`;
   const notTo = `oifname != "${bridge}"`;
-  const targets = self === null ? [] : evaluator.targetsOf(self);
-  const isClosed = self === null || targets.length > 0;
-  const ownedAddresses = self?.addresses ?? [];
+  const targets = hostIdentity === null ? [] : evaluator.targetsOf(hostIdentity);
+  const isClosed = hostIdentity === null || targets.length > 0;
+  const ownedAddresses = hostIdentity?.addresses ?? [];
   const isSource = evaluator.rules.some(
     (rule) =>
       rule.from !== ANY_SOURCE_KEYWORD &&
@@ -371,7 +373,7 @@ function hostTable(
           // server, meaning that it is not an initial SYN and its source port is below 32768.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
           'ct direction reply return',
-          ...(hasLabels
+          ...(hasConntrackLabels
             ? [`ct label set ${VERIFIED_LABEL}`, `${hasLabel(VERIFIED_LABEL)} return`]
             : []),
           `ct mark set ct mark | ${VERIFIED_MARK}`,
@@ -445,12 +447,12 @@ function portTable(
   chains: Chains,
   routed: LanAntiSpoofingRules,
 ) {
-  const { ports, self, tracksBridge } = state;
+  const { ports, hostIdentity, hasBridgeConntrack } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');
   const filterChains: Record<string, { rules: readonly string[] }> = {};
   const verdictOf = (port: BridgePort): string => {
     const targets = evaluator.targetsOf(port);
-    if (self === null) return 'goto closed';
+    if (hostIdentity === null) return 'goto closed';
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
     // The rules of one NIC must not open the address of another NIC on the same port.
     const byAddress = port.isShared ? ['jump by-address'] : [];
@@ -498,7 +500,7 @@ function portTable(
           // fragment.
           'ip frag-off & 0x1fff != 0 accept',
           'ether type ip6 frag frag-off != 0 accept',
-          ...(tracksBridge ? [] : ['tcp flags & (syn | ack) != syn accept']),
+          ...(hasBridgeConntrack ? [] : ['tcp flags & (syn | ack) != syn accept']),
           ...ALWAYS,
         ],
       },

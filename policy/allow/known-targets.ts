@@ -20,7 +20,7 @@ export interface KnownTargetsDeps extends EnforcerDeps {
   /** Returns the LANs that each gateway offers, in CIDR notation. */
   readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
   /** The IPAM range, or null if IPAM is disabled. */
-  readonly range: Cidr | null;
+  readonly allocationRange: Cidr | null;
 }
 
 /** Each list is computed on first use and then kept, so create a new object for each request. */
@@ -48,7 +48,7 @@ function listKnownNames(deps: KnownTargetsDeps, identities: LocalIdentitySources
 }
 
 function listKnownNetworks(deps: KnownTargetsDeps, identities: LocalIdentitySources): Cidr[] {
-  const { range, listOffers, host, hostDeps } = deps;
+  const { allocationRange, listOffers, host, hostDeps } = deps;
   const named = [...identities.names.table.all()]
     .filter(isLiveNameEntry)
     .flatMap(({ data }) => parseIpOrNull(data) ?? [])
@@ -57,7 +57,7 @@ function listKnownNetworks(deps: KnownTargetsDeps, identities: LocalIdentitySour
     ...host.exposures().map(({ cidr }) => cidr),
     ...[...listOffers().values()].flat(),
   ];
-  const networks = [range ?? [], subnets.map(parseCidr)].flat();
+  const networks = [allocationRange ?? [], subnets.map(parseCidr)].flat();
   return [...networks.flatMap((network) => hostDeps.ipv6Mapping.withDerived([network])), ...named];
 }
 

@@ -58,7 +58,7 @@ export function compileLanAntiSpoofingRules(
       route.gatewayMacs.map((mac) => `${match(route)} ether saddr ${mac} ${fromOverlay} accept`),
     ),
     fromOwnLans: related
-      .filter(({ isServed }) => isServed)
+      .filter(({ isServedLocally }) => isServedLocally)
       .map((route) => `${match(route)} accept`),
   };
 }

@@ -30,7 +30,7 @@ import type { PublisherCheck } from './target-record-trust.js';
 /** Maximum number of stopped containers, and of deleted VMs, whose names are remembered. */
 const MAX_ABSENT = 500;
 
-export interface LocalSubjects {
+export interface LocalNameHolders {
   readonly host: { readonly label: string; readonly addresses: readonly Ip[] };
   readonly workloads: readonly (WorkloadPort & {
     readonly addresses: readonly Ip[];
@@ -76,34 +76,34 @@ const withSuffix = (label: string, id: string): string[] => [
   ...(isVmId(id) ? [`${label}-${longSuffixOf(id)}`] : []),
 ];
 
-export class LocalNames {
+export class LocalNameTracker {
   warnings: RuleNameWarning[] = [];
   /** The DNS names under which this host is the target of an access rule. */
   hostLabels: readonly string[];
   #hostLabel: LocalNamesState['hostLabel'];
-  readonly #workloads: Map<string, string[]>;
-  readonly #vms: Map<string, string>;
+  readonly #labelsByWorkload: Map<string, string[]>;
+  readonly #labelByVm: Map<string, string>;
   #formerWorkloadNames = new Map<string, readonly string[]>();
   /**
    * The names whose rules protect this host or one of its VMs although DNS lists it under another
    * name, usually because the requested name was taken.
    */
   #unlistedNames: FormerName[] = [];
-  #subjects: LocalSubjects | null = null;
+  #holders: LocalNameHolders | null = null;
 
   constructor({ hostNames, hostLabel, workloads, vms }: LocalNamesState) {
     this.hostLabels = hostNames;
     this.#hostLabel = hostLabel;
-    this.#workloads = new Map(workloads);
-    this.#vms = new Map(vms);
+    this.#labelsByWorkload = new Map(workloads);
+    this.#labelByVm = new Map(vms);
   }
 
   get state(): LocalNamesState {
     return {
       hostNames: [...this.hostLabels],
       hostLabel: this.#hostLabel,
-      workloads: [...this.#workloads],
-      vms: [...this.#vms],
+      workloads: [...this.#labelsByWorkload],
+      vms: [...this.#labelByVm],
     };
   }
 
@@ -133,44 +133,45 @@ export class LocalNames {
   }
 
   pinnedVmLabel(id: string): string | null {
-    return this.#vms.get(id) ?? null;
+    return this.#labelByVm.get(id) ?? null;
   }
 
   vmLabelsOf(id: string): readonly string[] {
-    const label = this.#vms.get(id);
+    const label = this.#labelByVm.get(id);
     return label === undefined ? [] : withSuffix(label, id);
   }
 
-  update(subjects: LocalSubjects, context: LocalNamesContext): void {
+  update(subjects: LocalNameHolders, context: LocalNamesContext): void {
     this.warnings = [];
     this.#unlistedNames = [];
     this.#updateHost(subjects.host, context);
     this.#updateWorkloads(subjects, context);
     this.#updateVms(subjects.vms, context);
-    this.#reportOutranked(subjects, context);
-    this.#subjects = subjects;
+    this.#reportOutrankedNames(subjects, context);
+    this.#holders = subjects;
   }
 
   /**
    * Deletes the saved names that match a `weave dns-remove` command, so their rules stop applying.
    */
   release(matches: RemovalMatcher): void {
-    if (this.#subjects === null) return;
-    const { host, workloads, vms } = this.#subjects;
+    if (this.#holders === null) return;
+    const { host, workloads, vms } = this.#holders;
     this.hostLabels = this.hostLabels.filter(
       (name) => !matches(name, EXPOSED_HOST_OWNER_ID, host.addresses),
     );
     for (const workload of workloads) {
-      const names = this.#workloads.get(keyOf(workload));
+      const names = this.#labelsByWorkload.get(keyOf(workload));
       const left = names?.filter((name) => !matches(name, workload.id, workload.addresses));
-      if (left !== undefined) this.#workloads.set(keyOf(workload), left);
+      if (left !== undefined) this.#labelsByWorkload.set(keyOf(workload), left);
     }
     for (const { id, addresses } of vms) {
-      if (this.vmLabelsOf(id).some((name) => matches(name, id, addresses))) this.#vms.delete(id);
+      if (this.vmLabelsOf(id).some((name) => matches(name, id, addresses)))
+        this.#labelByVm.delete(id);
     }
   }
 
-  #updateHost({ label, addresses }: LocalSubjects['host'], context: LocalNamesContext): void {
+  #updateHost({ label, addresses }: LocalNameHolders['host'], context: LocalNamesContext): void {
     const { evaluator, publishers } = context;
     const [address] = addresses;
     const hasRules = (name: string): boolean => evaluator.targetsNamed(name).length > 0;
@@ -192,25 +193,26 @@ export class LocalNames {
     const current = [...(isIgnored ? [] : chosen), ...given];
     this.hostLabels = [...new Set([...saved, ...current.filter(hasRules)])];
     const [listed = label] = namesOf(HOST_DNS_PSEUDO_CONTAINER_ID, context);
-    if (!isIgnored) this.#addUnlisted(chosen, [listed], addresses.slice(0, 1), evaluator);
+    if (!isIgnored) this.#addUnlistedNames(chosen, [listed], addresses.slice(0, 1), evaluator);
     for (const name of this.hostLabels.filter((saved) => !current.includes(saved)))
       this.warnings.push({ code: 'former-host', holder: label, name, address });
     if (isIgnored) this.warnings.push({ code: 'host-renamed', name: label, address });
   }
 
-  #updateWorkloads({ workloads, isDetached }: LocalSubjects, context: LocalNamesContext): void {
+  #updateWorkloads({ workloads, isDetached }: LocalNameHolders, context: LocalNamesContext): void {
     const hasRules = (name: string): boolean => context.evaluator.targetsNamed(name).length > 0;
     const present = new Set(workloads.map(keyOf));
-    for (const [key, names] of this.#workloads) {
+    for (const [key, names] of this.#labelsByWorkload) {
       const mayReturn = present.has(key) || (isContainerId(key) && !isDetached(key));
-      if (mayReturn && names.some(hasRules)) this.#workloads.set(key, names.filter(hasRules));
-      else this.#workloads.delete(key);
+      if (mayReturn && names.some(hasRules))
+        this.#labelsByWorkload.set(key, names.filter(hasRules));
+      else this.#labelsByWorkload.delete(key);
     }
     this.#formerWorkloadNames = new Map();
     for (const workload of workloads.filter(({ id }) => id !== '')) {
       const { id, addresses, isRunning } = workload;
       const current = namesOf(id, context).filter(hasRules);
-      const former = this.#workloads.get(keyOf(workload)) ?? [];
+      const former = this.#labelsByWorkload.get(keyOf(workload)) ?? [];
       // A name that has rules only through another host's CNAME must not displace a former name.
       const { applied } = context.evaluator.match({
         addresses: [],
@@ -218,7 +220,7 @@ export class LocalNames {
       });
       const targets = current.flatMap((name) => context.evaluator.targetsNamed(name));
       if (targets.some((target) => applied.has(target))) {
-        this.#workloads.set(keyOf(workload), current);
+        this.#labelsByWorkload.set(keyOf(workload), current);
         continue;
       }
       this.#formerWorkloadNames.set(keyOf(workload), former);
@@ -227,20 +229,20 @@ export class LocalNames {
       for (const name of former)
         this.warnings.push({ code: 'former-workload', holder, name, address: addresses[0] });
     }
-    evictAbsent(this.#workloads, present);
+    evictAbsent(this.#labelsByWorkload, present);
   }
 
-  #updateVms(vms: LocalSubjects['vms'], context: LocalNamesContext): void {
+  #updateVms(vms: LocalNameHolders['vms'], context: LocalNamesContext): void {
     const { evaluator } = context;
     const targetsOf = (label: string | null, id: string): string[] =>
       label === null ? [] : withSuffix(label, id).flatMap((name) => evaluator.targetsNamed(name));
     const present = new Set(vms.map(({ id }) => id));
-    for (const [id, label] of this.#vms) {
-      if (!present.has(id) && targetsOf(label, id).length === 0) this.#vms.delete(id);
+    for (const [id, label] of this.#labelByVm) {
+      if (!present.has(id) && targetsOf(label, id).length === 0) this.#labelByVm.delete(id);
     }
     const remote = vms.length === 0 ? new Map<string, never>() : findRemoteVms(context);
     // Another host cannot name a VM that is already here.
-    for (const { id } of this.#subjects?.vms ?? []) remote.delete(id);
+    for (const { id } of this.#holders?.vms ?? []) remote.delete(id);
     for (const { id, label: requested, addresses } of vms) {
       const hasRules = (label: string | null): boolean => targetsOf(label, id).length > 0;
       // A VM that migrates here keeps the name that it had on its previous host, so that the same
@@ -251,14 +253,15 @@ export class LocalNames {
       const otherTargets = evaluator.targetsOf({ addresses, labels: [] });
       const isOpen = !hasRules(requested) && otherTargets.length === 0;
       const inherited = isTrusted || isOpen ? arrived?.label : undefined;
-      const previous = this.#vms.get(id) ?? inherited ?? null;
+      const previous = this.#labelByVm.get(id) ?? inherited ?? null;
       const addsRules = targetsOf(requested, id).some((target) => !otherTargets.includes(target));
       const mustKeep = hasRules(previous) || (otherTargets.length > 0 && addsRules);
       const label = (mustKeep ? previous : null) ?? requested;
-      if (label !== null && (hasRules(label) || otherTargets.length > 0)) this.#vms.set(id, label);
-      else this.#vms.delete(id);
+      if (label !== null && (hasRules(label) || otherTargets.length > 0))
+        this.#labelByVm.set(id, label);
+      else this.#labelByVm.delete(id);
       const listed = namesOf(id, context);
-      this.#addUnlisted(this.vmLabelsOf(id), listed, addresses, evaluator);
+      this.#addUnlistedNames(this.vmLabelsOf(id), listed, addresses, evaluator);
       if (label === null || requested === null) continue;
       const common = { name: label, address: addresses[0] };
       if (label !== requested) {
@@ -273,11 +276,11 @@ export class LocalNames {
       const code = owners.length > 0 ? 'vm-name-taken' : 'vm-name-free';
       this.warnings.push({ code, holder, ...common });
     }
-    evictAbsent(this.#vms, present);
+    evictAbsent(this.#labelByVm, present);
   }
 
   /** Records the labels of a host or VM that have rules but are not among its DNS names. */
-  #addUnlisted(
+  #addUnlistedNames(
     labels: readonly string[],
     listed: readonly string[],
     addresses: readonly Ip[],
@@ -290,8 +293,8 @@ export class LocalNames {
   }
 
   /** Warns about the names from other hosts that would have widened access to a local target. */
-  #reportOutranked(
-    { host, workloads, vms }: LocalSubjects,
+  #reportOutrankedNames(
+    { host, workloads, vms }: LocalNameHolders,
     { evaluator, publishers }: LocalNamesContext,
   ): void {
     const lanTargets = [...evaluator.namedAddresses.keys()]

@@ -25,7 +25,7 @@ export class NameChangeBatcher {
    * the interval.
    * @param added The new entry, or null if an entry was deleted.
    */
-  postpone(added: DnsNameEntry | null, localPeer: PeerName | null): boolean {
+  shouldPostpone(added: DnsNameEntry | null, localPeer: PeerName | null): boolean {
     if (added === null || added.origin === localPeer || isStaticEntry(added)) return false;
     this.#currentCount++;
     return this.#isFlooded;

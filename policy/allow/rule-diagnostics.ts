@@ -31,7 +31,7 @@ import { findUnmatchedRules } from './unmatched-rules.js';
 
 export interface RuleDiagnosticsDeps extends KnownTargetsDeps {
   readonly source: Pick<RuleSource, 'hasUnparsableRules' | 'describeOrigins'>;
-  readonly faults: Pick<RuleFaultExchange, 'listUnenforced'>;
+  readonly faults: Pick<RuleFaultExchange, 'listUnenforcingHosts'>;
   /** Null if DNS is disabled. */
   readonly identities: LocalIdentitySources | null;
   readonly hasRemoteNames: () => boolean;
@@ -56,9 +56,9 @@ export class RuleDiagnostics {
       Unmatched: isComplete
         ? findUnmatchedRules(this.#createEvaluator(), createKnownTargets(this.#deps, identities))
         : [],
-      Unenforced: faults.listUnenforced(),
+      Unenforced: faults.listUnenforcingHosts(),
       NameWarnings: enforcement.names.listWarnings(),
-      Denied: enforcement.enforcer?.refusals.list(env.clock.nowMs()) ?? [],
+      Denied: enforcement.enforcer?.blockedFlows.list(env.clock.nowMs()) ?? [],
     };
   }
 
@@ -132,7 +132,10 @@ export class RuleDiagnostics {
     if (isDns && listHostEntries(identities).some(({ data }) => data === target))
       return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
     const attempt = { from: source, protocol, port: number };
-    const { rules, allowing, isAllowed } = evaluator.evaluate(evaluator.subjectAt(target), attempt);
+    const { rules, allowing, isAllowed } = evaluator.evaluate(
+      evaluator.identityAt(target),
+      attempt,
+    );
     const name = evaluator.displayName(target);
     const service = `${protocol.toLowerCase()}/${number}`;
     const lines =
@@ -141,7 +144,7 @@ export class RuleDiagnostics {
         : isAllowed
           ? [`${name} has no rules, so it accepts all traffic`]
           : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
-    const unenforced = faults.listUnenforced();
+    const unenforced = faults.listUnenforcingHosts();
     if (!isAllowed && unenforced.length > 0)
       lines.push(`not enforced on: ${unenforced.join(', ')}`);
     return { allowed: isAllowed, lines };

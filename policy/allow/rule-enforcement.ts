@@ -16,7 +16,7 @@ import {
   type LocalIdentitySources,
 } from './rule-enforcer.js';
 import type { RuleFault } from './rule-faults.js';
-import { RuleNames } from './rule-name-tracker.js';
+import { RuleNameTracker } from './rule-name-tracker.js';
 import { listSavedRules } from './rule-source.js';
 import type { AllowRulesState } from './state.js';
 
@@ -39,7 +39,7 @@ export interface EnforcementNetwork {
   /** Null if DNS is disabled, or if the network has no password and therefore no rules. */
   readonly identities: LocalIdentitySources | null;
   /** Returns the routed networks and their gateways. */
-  readonly listRouted: () => readonly RoutedNetwork[];
+  readonly listRoutedNetworks: () => readonly RoutedNetwork[];
   /**
    * Reports whether the DNS name table is complete enough to evaluate rules. That is the case once
    * the DNS records of other hosts have arrived, or if there are no such records to wait for.
@@ -49,13 +49,13 @@ export interface EnforcementNetwork {
 
 export class RuleEnforcement {
   readonly options: RuleEnforcementOptions;
-  readonly names: RuleNames;
+  readonly names: RuleNameTracker;
   readonly #deps: RuleEnforcementDeps;
   #rules: readonly AllowRule[] = [];
   /** Until `connect` is called, no names are known. */
   #network: EnforcementNetwork = {
     identities: null,
-    listRouted: () => [],
+    listRoutedNetworks: () => [],
     hasRemoteNames: () => false,
   };
   #enforcer: AllowRuleEnforcer | null = null;
@@ -63,12 +63,12 @@ export class RuleEnforcement {
   #enforcerSync: Promise<void> = Promise.resolve();
   #hasTables = false;
   #isStopped = false;
-  #endWatch: (() => Promise<void>) | null = null;
+  #stopWatch: (() => Promise<void>) | null = null;
 
   constructor(options: RuleEnforcementOptions, deps: RuleEnforcementDeps) {
     this.options = options;
     this.#deps = deps;
-    this.names = new RuleNames({
+    this.names = new RuleNameTracker({
       store: deps.store,
       health: deps.env.health,
       ipv6Mapping: () => deps.hostDeps.ipv6Mapping,
@@ -81,7 +81,7 @@ export class RuleEnforcement {
   }
 
   /** The state of the running enforcer, or null if there are no rules or this host is exempt. */
-  get enforcer(): Pick<AllowRuleEnforcer, 'fault' | 'refusals' | 'describePorts'> | null {
+  get enforcer(): Pick<AllowRuleEnforcer, 'fault' | 'blockedFlows' | 'describePorts'> | null {
     return this.#enforcer;
   }
 
@@ -97,7 +97,7 @@ export class RuleEnforcement {
       table === ALLOW_RULE_NFT_TABLE_REFS[0].name;
     // Without rules there is no enforcer, but `nft -f` can still restore the tables of old rules.
     // The periodic check then deletes them.
-    this.#endWatch = nft.watch(netns.host, ALLOW_RULE_NFT_TABLE_REFS, () => {
+    this.#stopWatch = nft.watch(netns.host, ALLOW_RULE_NFT_TABLE_REFS, () => {
       if (this.#enforcer === null) this.#hasTables = true;
     });
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
@@ -113,9 +113,9 @@ export class RuleEnforcement {
     if (network.identities === null) return;
     const { names } = network.identities;
     names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
-    names.onNamed = (id) => this.admit(id);
+    names.onNamed = (id) => this.admitWorkload(id);
     names.onRemove = (filter) => this.names.handleRemove(filter);
-    names.pinnedVmLabel = (id) => this.names.local.pinnedVmLabel(id);
+    names.pinnedVmLabel = (id) => this.names.localNames.pinnedVmLabel(id);
   }
 
   /** Schedules a rebuild of the tables, because the rules or the meaning of a name changed. */
@@ -139,7 +139,7 @@ export class RuleEnforcement {
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    await this.#endWatch?.();
+    await this.#stopWatch?.();
     await this.#enforcerSync.catch(() => {});
     await this.#enforcer?.stop();
     this.#enforcer = null;
@@ -149,8 +149,8 @@ export class RuleEnforcement {
    * Unblocks a new workload's bridge port after the workload's DNS names have been registered. The
    * port then accepts the traffic that the allow rules permit.
    */
-  async admit(id: string): Promise<void> {
-    await this.#enforcer?.admit(id);
+  async admitWorkload(id: string): Promise<void> {
+    await this.#enforcer?.admitWorkload(id);
   }
 
   /** Applies the rules in `state.json`. Call this whenever they change. */
@@ -186,7 +186,7 @@ export class RuleEnforcement {
       if (this.#rules.length > 0 && exemption === null) {
         this.#enforcer ??= new AllowRuleEnforcer(
           this.options,
-          { ...this.#deps, listRouted: () => this.#network.listRouted() },
+          { ...this.#deps, listRoutedNetworks: () => this.#network.listRoutedNetworks() },
           this.#rules,
           this.names,
         );
@@ -198,7 +198,7 @@ export class RuleEnforcement {
         this.#enforcer = null;
         await last?.stop();
         this.names.clear();
-        await host.filter.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
+        await host.nftTables.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
         const filter = { setBridge: bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;

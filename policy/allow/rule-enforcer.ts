@@ -39,7 +39,7 @@ import { NameChangeBatcher } from './name-change-batcher.js';
 import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
-import type { RuleNames } from './rule-name-tracker.js';
+import type { RuleNameTracker } from './rule-name-tracker.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -65,7 +65,7 @@ export interface EnforcerDeps {
 }
 
 interface RoutedNetworkSource {
-  readonly listRouted: () => readonly RoutedNetwork[];
+  readonly listRoutedNetworks: () => readonly RoutedNetwork[];
 }
 
 /** The services that provide the names and addresses of this host and of its workloads and VMs. */
@@ -78,15 +78,15 @@ export interface LocalIdentitySources {
 }
 
 export class AllowRuleEnforcer {
-  readonly refusals = new BlockedFlowHistory();
+  readonly blockedFlows = new BlockedFlowHistory();
   readonly #options: EnforcerOptions;
   readonly #deps: EnforcerDeps & RoutedNetworkSource;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
-  readonly #ports: BridgePortTracker;
-  readonly #drops: DroppedPacketReader;
+  readonly #portTracker: BridgePortTracker;
+  readonly #dropReader: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
-  readonly #ruleNames: RuleNames;
+  readonly #ruleNames: RuleNameTracker;
   #rules: readonly AllowRule[];
   /**
    * The services that provide the names and addresses of this host and its workloads. Null while
@@ -104,7 +104,7 @@ export class AllowRuleEnforcer {
     options: EnforcerOptions,
     deps: EnforcerDeps & RoutedNetworkSource,
     rules: readonly AllowRule[],
-    ruleNames: RuleNames,
+    ruleNames: RuleNameTracker,
   ) {
     const { host, hostDeps, env } = deps;
     const { clock, log } = env;
@@ -112,30 +112,30 @@ export class AllowRuleEnforcer {
     this.#deps = deps;
     this.#rules = rules;
     this.#ruleNames = ruleNames;
-    this.#ports = new BridgePortTracker(this.#links());
+    this.#portTracker = new BridgePortTracker(this.#links());
     this.#conntrackFlusher = new ConntrackFlusher(env);
     this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
     this.#netfilter.check();
-    this.#drops = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
+    this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
       onPacket: ({ payload, prefix }) =>
-        this.refusals.handlePacket(payload, prefix, this.#createEvaluator(), clock.nowMs()),
+        this.blockedFlows.handlePacket(payload, prefix, this.#createEvaluator(), clock.nowMs()),
       onLost: () => {},
     });
-    this.#drops.poll();
+    this.#dropReader.poll();
     const compile = (): readonly NftTableSpec[] => this.#compile();
-    this.#managedTables = host.filter.keep({
+    this.#managedTables = host.nftTables.manage({
       tables: ALLOW_RULE_NFT_TABLE_REFS,
-      gatherMs: DEBOUNCE_MS,
+      debounceMs: DEBOUNCE_MS,
       rules: {
         start: compile,
         compile,
         ...NFT_TABLE_RENDERER,
-        adapt: (error) => this.#disableLabels(error),
+        adaptToError: (error) => this.#disableLabels(error),
       },
       observer: {
-        failed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
-        repaired: ({ sinceMs }) =>
+        onFailed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
+        onRepaired: ({ sinceMs }) =>
           log.warn('reapplied nftables rules that other software had changed', { sinceMs }),
       },
     });
@@ -182,7 +182,7 @@ export class AllowRuleEnforcer {
    */
   handleNameChange(added: DnsNameEntry | null): void {
     const localPeer = this.#identities?.names.table.localPeer ?? null;
-    if (!this.#nameChanges.postpone(added, localPeer)) this.#managedTables.handleChange();
+    if (!this.#nameChanges.shouldPostpone(added, localPeer)) this.#managedTables.handleChange();
   }
 
   /**
@@ -194,9 +194,9 @@ export class AllowRuleEnforcer {
   }
 
   /** Unblocks a workload's bridge port after its DNS names have been registered. */
-  async admit(id: string): Promise<void> {
+  async admitWorkload(id: string): Promise<void> {
     const idsByPort = this.#identities?.workloads.ports() ?? new Map();
-    this.#ports.handleNamed(id, { links: this.#links(), workloadIds: idsByPort });
+    this.#portTracker.handleWorkloadNamed(id, { links: this.#links(), workloadIds: idsByPort });
     // Wait for the updated rules to reach the kernel, unless the router is still starting. At
     // startup, applying the rules may itself depend on this call returning, so waiting could
     // deadlock.
@@ -206,13 +206,13 @@ export class AllowRuleEnforcer {
   /** Polls for changes to the ports, routes and the host's identity. Call this twice a second. */
   check(): void {
     if (this.#nameChanges.endInterval()) this.#managedTables.handleChange();
-    this.#drops.poll();
+    this.#dropReader.poll();
     this.#netfilter.check();
     const snapshot = JSON.stringify([
       listBridgePortNames(this.#options.bridge),
-      this.self(),
+      this.hostIdentity(),
       this.fault?.text,
-      this.#deps.listRouted(),
+      this.#deps.listRoutedNetworks(),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
@@ -224,11 +224,11 @@ export class AllowRuleEnforcer {
   /** Stops updating the tables, but leaves them in the kernel. */
   async stop(): Promise<void> {
     await this.#managedTables.stop();
-    this.#drops.close();
+    this.#dropReader.close();
     this.#conntrackFlusher.close();
   }
 
-  self(): AllowRuleIdentity | null {
+  hostIdentity(): AllowRuleIdentity | null {
     return this.#identities && getLocalHostIdentityForRules(this.#deps, this.#identities);
   }
 
@@ -294,15 +294,15 @@ export class AllowRuleEnforcer {
     const links = this.#links();
     if (identities !== null) this.#updateNames(identities, links);
     const evaluator = this.#createEvaluator();
-    const self = this.self();
-    const { local } = this.#ruleNames;
+    const self = this.hostIdentity();
+    const { localNames } = this.#ruleNames;
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     const requestedAddresses = (id: string): Ip[] =>
       hostDeps.ipv6Mapping
         .withDerivedStrings(identities?.workloads.getSpec(id)?.cidrs ?? [])
         .flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
-    const found = this.#ports.identifyPorts(
+    const found = this.#portTracker.identifyPorts(
       {
         links,
         workloadIds: identities?.workloads.ports() ?? new Map(),
@@ -315,8 +315,8 @@ export class AllowRuleEnforcer {
         ],
         vms: identities?.vms?.list() ?? [],
         portOf: (mac) => identities?.vms?.portOf(parseMac(mac)) ?? null,
-        workloadLabelsOf: (port) => local.formerNamesOf(port),
-        vmLabelsOf: (mac) => local.vmLabelsOf(vmIdForMac(parseMac(mac))),
+        workloadLabelsOf: (port) => localNames.formerNamesOf(port),
+        vmLabelsOf: (mac) => localNames.vmLabelsOf(vmIdForMac(parseMac(mac))),
         isLocal: (origin) => origin === identities?.names.table.localPeer,
       },
       evaluator,
@@ -331,14 +331,14 @@ export class AllowRuleEnforcer {
     if (removedAddresses.length > 0) this.#conntrackFlusher.flush(new Set(removedAddresses));
     this.#lastPorts = found.ports;
     const overlay = host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
-    const tracksBridge = this.#netfilter.problem === null;
+    const hasBridgeConntrack = this.#netfilter.problem === null;
     return compileAllowTables(evaluator, {
       ...this.#options,
       ...found,
-      self: self && { ...self, labels: local.hostLabels },
-      tracksBridge,
-      routes: this.#deps.listRouted(),
-      hasLabels: this.#hasLabels,
+      hostIdentity: self && { ...self, labels: localNames.hostLabels },
+      hasBridgeConntrack,
+      routes: this.#deps.listRoutedNetworks(),
+      hasConntrackLabels: this.#hasLabels,
       isOverlayAddress: (address) => overlay.some((network) => cidrContains(network, address)),
       formerTargets: this.#ruleNames.listFormerNames().map(({ address }) => address),
     });

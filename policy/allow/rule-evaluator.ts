@@ -330,7 +330,7 @@ export class RuleEvaluator {
    * Returns the identity of the workload, VM or host that has the given address, according to the
    * DNS name table.
    */
-  subjectAt(address: Ip): AllowRuleIdentity {
+  identityAt(address: Ip): AllowRuleIdentity {
     const entries = this.#entriesAt(address);
     const siblings = entries
       .filter((entry) => !isDnsNameChosenByVm(entry) && !entry.containerId.startsWith('weave:'))

@@ -60,7 +60,7 @@ export class RuleFaultExchange {
   }
 
   /** Lists the hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
-  listUnenforced(): string[] {
+  listUnenforcingHosts(): string[] {
     const { records, topology } = this.#deps.mesh;
     const hosts = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =

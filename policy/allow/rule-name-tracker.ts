@@ -4,9 +4,9 @@
  * name's publisher, or runs `weave dns-remove`. The state is saved in `state.json`.
  *
  *   target-record-trust.ts   names from `weave dns-add`, which apply while their publisher is
- * offline
+ *                            offline
  *   local-name-tracker.ts    the names of this host, its workloads and its VMs
- *   source-name-owners.ts   the holders of the names that rules grant access to
+ *   source-name-owners.ts    the holders of the names that rules grant access to
  *
  * Each host also publishes the parts of this state that other hosts need (rule-name-notices.ts).
  */
@@ -30,7 +30,7 @@ import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
-import { LocalNames, type LocalSubjects } from './local-name-tracker.js';
+import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
 import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
 import {
   type DnsRecordTrustPolicy,
@@ -44,7 +44,7 @@ import {
   NAME_NOTICES_PER_RECORD,
   type RuleNameNotice,
 } from './rule-name-notices.js';
-import { SourceNames } from './source-name-owners.js';
+import { SourceNameOwners } from './source-name-owners.js';
 import {
   type AllowRulesState,
   EMPTY_RULE_NAMES,
@@ -89,14 +89,14 @@ export interface RuleNamesNetwork {
   readonly onChange: () => void;
 }
 
-export class RuleNames {
+export class RuleNameTracker {
   readonly #deps: RuleNamesDeps;
   /**
    * Access to the DNS table and the mesh, or null until `connect` is called. Until then, names in
    * rules are resolved only from the DNS records saved on disk.
    */
   #network: RuleNamesNetwork | null = null;
-  #loaded: ReturnType<typeof load> | null = null;
+  #loadedState: ReturnType<typeof load> | null = null;
   /** The saved DNS records, deletions and warnings published by each remote host, by peer name. */
   readonly #notices = new Map<PeerName, readonly RuleNameNotice[]>();
   #publishedRecords: readonly string[] = [];
@@ -111,11 +111,11 @@ export class RuleNames {
    * this object is created.
    */
   get #state(): ReturnType<typeof load> {
-    this.#loaded ??= load(this.#deps.store.state.ruleNames);
-    return this.#loaded;
+    this.#loadedState ??= load(this.#deps.store.state.ruleNames);
+    return this.#loadedState;
   }
 
-  get local(): LocalNames {
+  get localNames(): LocalNameTracker {
     return this.#state.local;
   }
 
@@ -151,7 +151,7 @@ export class RuleNames {
    * Resolves the names in the rules again, saves the result, and updates the health warnings and
    * the notices that this host publishes to its peers.
    */
-  update(rules: readonly AllowRule[], subjects: LocalSubjects): void {
+  update(rules: readonly AllowRule[], subjects: LocalNameHolders): void {
     if (this.#network === null) return;
     const { names, publishers, nicknameOf } = this.#network;
     const { local, sources } = this.#state;
@@ -204,7 +204,7 @@ export class RuleNames {
    * Deletes all saved names, warnings and notices. Call this when the last rule has been removed.
    */
   clear(): void {
-    this.#loaded = load(EMPTY_RULE_NAMES);
+    this.#loadedState = load(EMPTY_RULE_NAMES);
     this.#setWarnings([]);
     this.#publish([]);
     this.#save();
@@ -269,7 +269,7 @@ export class RuleNames {
       .list()
       .filter((record) => ends(record) && !isOutranked(record))
       .filter((record) =>
-        records.named(record.name).every((copy) => copy.data !== record.data || ends(copy)),
+        records.findByName(record.name).every((copy) => copy.data !== record.data || ends(copy)),
       )
       .map(
         (record) =>
@@ -291,7 +291,7 @@ export class RuleNames {
   #describePinnedVms(removed: ReadonlySet<PeerName>): string[] {
     if (this.#network === null) return [];
     const { publishers, nicknameOf, names } = this.#network;
-    const own: readonly RuleNameNotice[] = this.local.warnings.map((warning) => ({ warning }));
+    const own: readonly RuleNameNotice[] = this.localNames.warnings.map((warning) => ({ warning }));
     return [[publishers.self, own] as const, ...this.#notices]
       .filter(([host]) => !removed.has(host))
       .flatMap(([host, notices]) =>
@@ -310,7 +310,7 @@ export class RuleNames {
     if (this.#network === null) return [];
     const { self } = this.#network.publishers;
     return [
-      ...this.local.formerNames.map((former) => ({ ...former, origin: self })),
+      ...this.localNames.formerNames.map((former) => ({ ...former, origin: self })),
       ...[...this.#notices].flatMap(([origin, notices]) =>
         notices.flatMap(({ former }) => (former === undefined ? [] : { ...former, origin })),
       ),
@@ -338,7 +338,7 @@ export class RuleNames {
       },
       savedRecordsOf: (name) =>
         this.#state.records
-          .named(name)
+          .findByName(name)
           .map((record) => ({ ...toNameEntry(record, names.domain), isSavedCopy: true })),
       sourceRecordsOf: (name) => this.#state.sources.recordsOf(name, names),
     };
@@ -519,8 +519,8 @@ const NO_NAMES = { table: new DnsNameTable(), domain: 'invalid.' };
 const load = (saved: RuleNamesState) => ({
   records: new SavedRecords(saved.records),
   deletions: saved.deletions,
-  local: new LocalNames(saved),
-  sources: new SourceNames(saved.sourceOwners),
+  local: new LocalNameTracker(saved),
+  sources: new SourceNameOwners(saved.sourceOwners),
 });
 
 /**

@@ -32,7 +32,7 @@ const holdersOf = (name: string, { table, domain }: DnsNameLookup): DnsNameEntry
     (entry) => isAddressRecord(entry) && !isDnsNameChosenByVm(entry),
   );
 
-export class SourceNames {
+export class SourceNameOwners {
   warnings: Problem[] = [];
   #owners: ReadonlyMap<string, PeerName | null>;
 

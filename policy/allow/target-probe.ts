@@ -169,7 +169,7 @@ export function planTargetProbes(
 export async function runTargetProbes(
   probes: readonly TargetProbe[],
   bridgeName: string,
-  { ip, nft, netns, packets }: HostDeps,
+  { ip, nft, netns, packetTracer }: HostDeps,
   nowMs: () => number,
 ): Promise<RuleTargetProbeResult[]> {
   if (probes.length === 0) return [];
@@ -190,7 +190,9 @@ export async function runTargetProbes(
       buildFirewallProbePacket({ ...flow, protocol: 'tcp' }, PROBE_PACKET_IP_IDS.ruleTarget),
     );
     const isOver = (steps: readonly NftTraceEvent[]) => readOutcome(steps) !== 'unknown';
-    return readOutcome(await packets.trace(netns.host, { bytes, device: device.name }, isOver));
+    return readOutcome(
+      await packetTracer.trace(netns.host, { bytes, device: device.name }, isOver),
+    );
   };
   try {
     await nft.apply(netns.host, renderProbeTables(probes));

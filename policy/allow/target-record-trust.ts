@@ -128,7 +128,7 @@ export class SavedRecords {
     return this.#all;
   }
 
-  named(name: string): readonly SavedRecord[] {
+  findByName(name: string): readonly SavedRecord[] {
     return (this.#positionsByName.get(name) ?? []).flatMap((at) => this.#all[at] ?? []);
   }
 

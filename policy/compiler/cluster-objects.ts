@@ -49,9 +49,9 @@ export interface Pod {
   readonly addresses: readonly Ip[];
   readonly hostNetwork: boolean;
   /** Whether the pod has succeeded or failed, in which case its address may have been reused. */
-  readonly finished: boolean;
+  readonly isFinished: boolean;
   /** The name of the pod's node. Empty until the pod is scheduled. */
-  readonly node: string;
+  readonly nodeName: string;
   /** The pod's named container ports. */
   readonly ports: readonly ContainerPort[];
   /**
@@ -80,7 +80,7 @@ export interface Node {
    * The addresses of the node's Weave Net bridge. The node uses them as source addresses for
    * traffic to pods on other nodes. Empty until the node publishes them.
    */
-  readonly bridges: readonly Ip[];
+  readonly bridgeAddresses: readonly Ip[];
 }
 
 export interface LabelRequirement {
@@ -188,7 +188,7 @@ function meetsRequirement(
  * on the host network.
  */
 export function isSubjectToPolicies(pod: Pod): boolean {
-  return !pod.hostNetwork && !pod.finished && pod.addresses.length > 0;
+  return !pod.hostNetwork && !pod.isFinished && pod.addresses.length > 0;
 }
 
 /**

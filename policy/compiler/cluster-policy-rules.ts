@@ -30,7 +30,7 @@ import {
 export interface PolicySelection {
   readonly policies: readonly CompiledPolicy[];
   /** Maps each pod address to a space-separated list of the names of its policy chains. */
-  readonly chainsOf: ReadonlyMap<Ip, string>;
+  readonly chainsByAddress: ReadonlyMap<Ip, string>;
 }
 
 /** Returns the identifier of a cluster policy in chain names and in the kernel's drop log. */
@@ -44,7 +44,7 @@ export function selectClusterPolicies(
   direction: Direction,
 ): PolicySelection {
   const policies: CompiledPolicy[] = [];
-  const chainsOf = new Map<Ip, string>();
+  const chainsByAddress = new Map<Ip, string>();
   for (const policy of all) {
     if (policy[direction].length === 0 || !selectorMatches(policy.namespaces, labels)) continue;
     const subjects = pods.filter((pod) => selectorMatches(policy.pods, pod.labels));
@@ -52,11 +52,14 @@ export function selectClusterPolicies(
     const compiled = compileClusterPolicy(policy, direction);
     policies.push(compiled);
     for (const address of subjects.flatMap(isolationAddresses)) {
-      const others = chainsOf.get(address);
-      chainsOf.set(address, others === undefined ? compiled.name : `${others} ${compiled.name}`);
+      const others = chainsByAddress.get(address);
+      chainsByAddress.set(
+        address,
+        others === undefined ? compiled.name : `${others} ${compiled.name}`,
+      );
     }
   }
-  return { policies, chainsOf };
+  return { policies, chainsByAddress };
 }
 
 /** A cache of compiled policies. Policy objects are immutable, so entries never become stale. */

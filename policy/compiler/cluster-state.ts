@@ -34,7 +34,7 @@ export interface ClusterObjectTypes {
 
 export type ClusterObjectKind = keyof ClusterObjectTypes;
 
-interface Named {
+interface ObjectIdentity {
   readonly namespace?: string;
   readonly name: string;
   readonly uid: string;
@@ -52,7 +52,8 @@ interface Named {
  */
 const MAX_GONE_POLICIES = 1000;
 
-const key = ({ namespace = '', name }: Named): string => namespacedName({ namespace, name });
+const key = ({ namespace = '', name }: ObjectIdentity): string =>
+  namespacedName({ namespace, name });
 
 /** The pods and policies in one namespace. */
 export interface NamespacePodsAndPolicies {
@@ -70,7 +71,7 @@ export class ClusterState {
     policies: new Map(),
     clusternetworkpolicies: new Map(),
   };
-  readonly #contents = new Map<
+  readonly #contentsByNamespace = new Map<
     string,
     { pods: Map<string, Pod>; policies: Map<string, Policy>; revision: number }
   >();
@@ -88,8 +89,8 @@ export class ClusterState {
   /** Recently deleted network policies, each with the resource version of its deletion. */
   readonly #recentlyDeletedPolicies = new LRUCache<Policy, number>({ max: MAX_GONE_POLICIES });
   #ports: PortIndex | null = null;
-  /** The names of the ports in `portsOpenBefore`. */
-  #openBefore: Set<string> | null = null;
+  /** The names of the ports in `previouslyOpenPorts`. */
+  #previouslyOpenPorts: Set<string> | null = null;
   #namespacesRevision = 0;
   #nodesRevision = 0;
   #clusterPoliciesRevision = 0;
@@ -127,8 +128,8 @@ export class ClusterState {
    * Pods and policies by namespace name. This includes namespaces whose Namespace object has not
    * been received.
    */
-  get contents(): ReadonlyMap<string, NamespacePodsAndPolicies> {
-    return this.#contents;
+  get contentsByNamespace(): ReadonlyMap<string, NamespacePodsAndPolicies> {
+    return this.#contentsByNamespace;
   }
 
   /** A counter that increases whenever a Namespace object changes. */
@@ -153,8 +154,8 @@ export class ClusterState {
    * The pod bridge ports that were already passing traffic when this process started, because an
    * earlier router process had unblocked them, or before a pod without a UID was deleted.
    */
-  get portsOpenBefore(): readonly PodPort[] {
-    return this.ports?.filter(({ name }) => this.#openBefore?.has(name)) ?? [];
+  get previouslyOpenPorts(): readonly PodPort[] {
+    return this.ports?.filter(({ name }) => this.#previouslyOpenPorts?.has(name)) ?? [];
   }
 
   /**
@@ -168,9 +169,9 @@ export class ClusterState {
     const names = open.map(({ name }) => name);
     // On the first call, remember which ports are already unblocked. On later calls, only remove
     // names from that set, because a port that reappears with the same name belongs to a new pod.
-    if (this.#openBefore !== null || ports !== null) {
-      const before = this.#openBefore;
-      this.#openBefore = new Set(names.filter((name) => before?.has(name) !== false));
+    if (this.#previouslyOpenPorts !== null || ports !== null) {
+      const before = this.#previouslyOpenPorts;
+      this.#previouslyOpenPorts = new Set(names.filter((name) => before?.has(name) !== false));
     }
     for (const pod of this.#apiPods.values()) {
       if (this.#deletedPods.has(key(pod)) && !this.#hasPort(pod)) {
@@ -205,7 +206,7 @@ export class ClusterState {
    * their status frequently.
    */
   set<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): boolean {
-    const known: Named | undefined = this.#objects[kind].get(key(object));
+    const known: ObjectIdentity | undefined = this.#objects[kind].get(key(object));
     if (kind === 'nodes' && isDeepStrictEqual(known, object)) return false;
     const before = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
     this.#put(kind, object);
@@ -239,7 +240,7 @@ export class ClusterState {
     // A port that is known only by its pod's name cannot be told from that of a new pod with the
     // same name. The compiler blocks it unless such a pod runs on this node.
     const namedPorts = this.#ports?.byPod.get(namespacedName(pod)) ?? [];
-    for (const { name } of namedPorts) this.#openBefore?.add(name);
+    for (const { name } of namedPorts) this.#previouslyOpenPorts?.add(name);
     if (!this.#hasPort(pod)) return;
     const wasKept = pod.name.includes(' ');
     const kept = wasKept ? pod : { ...pod, name: `${pod.name} (deleted, uid ${pod.uid})` };
@@ -298,8 +299,8 @@ export class ClusterState {
     if (this.#ports === null || apiPod.hostNetwork) return apiPod;
     const { byPod, byAddress } = this.#ports;
     const named = byPod.get(apiPod.runtimeUid) ?? byPod.get(namespacedName(apiPod));
-    if (apiPod.finished && named === undefined) return apiPod;
-    const pod = apiPod.finished ? { ...apiPod, finished: false } : apiPod;
+    if (apiPod.isFinished && named === undefined) return apiPod;
+    const pod = apiPod.isFinished ? { ...apiPod, isFinished: false } : apiPod;
     const ownerOf = (address: Ip): PodPort | undefined => byAddress.get(address);
     const unnamed = pod.addresses.flatMap((address) => ownerOf(address) ?? []);
     const interfaces = named ?? unnamed.filter((port) => port.pod === '');
@@ -325,8 +326,8 @@ export class ClusterState {
    * Deletes an object. Returns false if the object is unknown, or has been replaced by an object
    * with a different UID.
    */
-  delete(kind: ClusterObjectKind, object: Named): boolean {
-    const all: Map<string, Named> = this.#objects[kind];
+  delete(kind: ClusterObjectKind, object: ObjectIdentity): boolean {
+    const all: Map<string, ObjectIdentity> = this.#objects[kind];
     const known = all.get(key(object));
     if (known === undefined) return false;
     if (object.uid !== '' && known.uid !== '' && object.uid !== known.uid) return false;
@@ -338,21 +339,25 @@ export class ClusterState {
     return true;
   }
 
-  #remove(kind: ClusterObjectKind, object: Named): void {
+  #remove(kind: ClusterObjectKind, object: ObjectIdentity): void {
     this.#objects[kind].delete(key(object));
     if (kind === 'pods') this.#apiPods.delete(key(object));
     if (kind === 'pods') this.#deletedPods.delete(key(object));
     this.#contentFor(kind, object)?.delete(key(object));
     const { namespace = '' } = object;
-    const content = this.#contents.get(namespace);
-    if (content?.pods.size === 0 && content.policies.size === 0) this.#contents.delete(namespace);
+    const content = this.#contentsByNamespace.get(namespace);
+    if (content?.pods.size === 0 && content.policies.size === 0)
+      this.#contentsByNamespace.delete(namespace);
   }
 
   /**
    * Increments the revision counter for an object that is about to change. Returns the
    * per-namespace map that holds the object, or null if the object is cluster-scoped.
    */
-  #contentFor(kind: ClusterObjectKind, { namespace = '' }: Named): Map<string, Named> | null {
+  #contentFor(
+    kind: ClusterObjectKind,
+    { namespace = '' }: ObjectIdentity,
+  ): Map<string, ObjectIdentity> | null {
     this.#lastRevision += 1;
     if (kind === 'namespaces') {
       this.#namespacesRevision = this.#lastRevision;
@@ -366,13 +371,13 @@ export class ClusterState {
       this.#clusterPoliciesRevision = this.#lastRevision;
       return null;
     }
-    let content = this.#contents.get(namespace);
+    let content = this.#contentsByNamespace.get(namespace);
     if (content === undefined) {
       content = { pods: new Map(), policies: new Map(), revision: 0 };
-      this.#contents.set(namespace, content);
+      this.#contentsByNamespace.set(namespace, content);
     }
     content.revision = this.#lastRevision;
-    return content[kind] as Map<string, Named>;
+    return content[kind] as Map<string, ObjectIdentity>;
   }
 }
 

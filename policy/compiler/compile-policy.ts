@@ -177,8 +177,8 @@ function selectedNodes(selector: LabelSelector): NftSetDefinition {
     podsKey: `nodes ${hash}`,
     nameOf: (family) => `${NODE_SET_NAME_PREFIX}${family}-${hash}`,
     elementsOf: () => [],
-    elementsOfNode: ({ labels, addresses, bridges }, family) =>
-      selectorMatches(selector, labels) ? ofFamily([...addresses, ...bridges], family) : [],
+    elementsOfNode: ({ labels, addresses, bridgeAddresses }, family) =>
+      selectorMatches(selector, labels) ? ofFamily([...addresses, ...bridgeAddresses], family) : [],
   };
 }
 
@@ -199,9 +199,9 @@ function selectedPods(
   };
 }
 
-type Block = PolicyPeer & { readonly kind: 'block' };
+type IpBlockPeer = PolicyPeer & { readonly kind: 'block' };
 
-const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
+const wholeBlock = (cidr: Cidr): IpBlockPeer => ({ kind: 'block', cidr, except: [] });
 
 /**
  * Returns additional matches so that an ipBlock that contains a node's IP address also matches that
@@ -214,7 +214,8 @@ function matchNodes(
 ): PeerMatch[] {
   return FAMILIES.flatMap((family) => {
     const blocks = peers.filter(
-      (peer): peer is Block => peer.kind === 'block' && ipFamily(peer.cidr.address) === family,
+      (peer): peer is IpBlockPeer =>
+        peer.kind === 'block' && ipFamily(peer.cidr.address) === family,
     );
     if (blocks.length === 0) return [];
     return [{ family, peer: { kind: 'set', set: nodeSet(family, blocks, sources) } }];
@@ -228,7 +229,7 @@ function matchNodes(
  */
 function nodeSet(
   family: Family,
-  blocks: readonly Block[],
+  blocks: readonly IpBlockPeer[],
   sources: Map<string, NftSetDefinition>,
 ): string {
   const hash = hashForNftName(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
@@ -252,9 +253,9 @@ function nodeSet(
     podsKey: `nodes ${hash}`,
     nameOf: (setFamily) => `${NODE_SET_NAME_PREFIX}${setFamily}-${hash}`,
     elementsOf: () => [],
-    elementsOfNode: ({ addresses, bridges }, setFamily) =>
+    elementsOfNode: ({ addresses, bridgeAddresses }, setFamily) =>
       setFamily === family && ofFamily(addresses, family).some(isIn)
-        ? ofFamily(bridges, family)
+        ? ofFamily(bridgeAddresses, family)
         : [],
   };
   sources.set(hash, source);

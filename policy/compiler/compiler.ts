@@ -69,16 +69,19 @@ const perFamily = <T>(make: (family: Family) => T): PerFamily<T> => ({ 4: make(4
  * namespace's revision counter equals `revision`. The results have no size limit, and grow with the
  * number of pods and policies in the namespace.
  */
-interface NamespaceResult {
+interface CompiledNamespace {
   readonly revision: number;
   /** The pods to which policies can apply. */
   readonly pods: ReadonlyMap<string, Pod>;
   /** The subset of `pods` that runs on this node. */
-  readonly local: readonly Pod[];
+  readonly localPods: readonly Pod[];
   /** The addresses of the local pods that each policy selects. */
-  readonly selected: ReadonlyMap<Policy, readonly Ip[]>;
+  readonly selectedAddresses: ReadonlyMap<Policy, readonly Ip[]>;
   /** The policies that select at least one local pod, with those pods' addresses. */
-  readonly active: readonly { readonly policy: Policy; readonly addresses: readonly Ip[] }[];
+  readonly activePolicies: readonly {
+    readonly policy: Policy;
+    readonly addresses: readonly Ip[];
+  }[];
   /**
    * A cache of the nftables set elements (such as IP addresses) that come from this namespace's
    * pods. The key is the set's `NftSetDefinition.podsKey`.
@@ -89,9 +92,9 @@ interface NamespaceResult {
   >;
   /**
    * For ingress and for egress, a map from each isolated pod address to the names of its policy
-   * chains. Each map is null until `#isolated` has computed it.
+   * chains. Each map is null until `#isolatedAddresses` has computed it.
    */
-  readonly isolated: { [D in Direction]: ReadonlyMap<Ip, string> | null };
+  readonly isolatedAddresses: { [D in Direction]: ReadonlyMap<Ip, string> | null };
   /** The cluster policies that select the local pods, or null until they have been computed. */
   clusterPolicies: ClusterPolicyResult | null;
 }
@@ -120,7 +123,7 @@ const denyAllChainName = (direction: Direction): string => `${direction}-unknown
 
 export class PolicyCompiler {
   readonly #cluster: ClusterState;
-  readonly #node: string;
+  readonly #nodeName: string;
   readonly #options: CompileOptions;
   readonly #broadcastSet: NamedSet;
   readonly #compiledPolicies = new WeakMap<
@@ -131,7 +134,7 @@ export class PolicyCompiler {
    * The cached compilation results for each namespace, keyed by namespace name. Like the other
    * caches in this class, it keeps only the entries that the last compilation used.
    */
-  #results = new Map<string, NamespaceResult>();
+  #compiledNamespaces = new Map<string, CompiledNamespace>();
   #sets = new Map<string, CachedSet>();
   /** The cache keys (`NftSetDefinition.podsKey`) of all sets that the last compilation used. */
   #podsKeys: ReadonlySet<string> = new Set();
@@ -159,7 +162,7 @@ export class PolicyCompiler {
 
   constructor(cluster: ClusterState, node: string, options: CompileOptions) {
     this.#cluster = cluster;
-    this.#node = node;
+    this.#nodeName = node;
     this.#options = options;
     this.#broadcastSet = buildBroadcastSet(options.podSubnet);
   }
@@ -173,11 +176,11 @@ export class PolicyCompiler {
     const orphanedPorts = this.#orphanedPorts();
     const ingressPolicies = this.#collectPolicies('ingress', orphanedPorts, chains, sources);
     const egressPolicies = this.#collectPolicies('egress', orphanedPorts, chains, sources);
-    const ingress = this.#group('ingress', ingressPolicies, chains, groups);
-    const egress = this.#group('egress', egressPolicies, chains, groups);
+    const ingress = this.#groupChain('ingress', ingressPolicies, chains, groups);
+    const egress = this.#groupChain('egress', egressPolicies, chains, groups);
     const hasClusterPolicies = this.#cluster.clusterPolicies.size > 0;
     const toNodePolicies = hasClusterPolicies ? policiesTowardsNode(egress, groups) : new Map();
-    const toNode = this.#group('egress', toNodePolicies, chains, groups);
+    const toNode = this.#groupChain('egress', toNodePolicies, chains, groups);
     for (const [name, chain] of groups) chains.set(name, chain);
     this.#groups = groups;
     this.#groupsByKey = this.#newGroups;
@@ -191,16 +194,16 @@ export class PolicyCompiler {
       this.#cluster.ports === null
         ? null
         : this.#portRules(subjects, [...interfaces, ...orphanedPorts]);
-    const toOpen = interfaces.filter(({ isClosed }) => isClosed);
+    const portsToOpen = interfaces.filter(({ isClosed }) => isClosed);
     return {
       allowMulticast,
-      ownPackets: null,
+      localTrafficMatch: null,
       closedBridge: null,
       ...subjects,
       toNode,
       sets,
       ports,
-      toOpen,
+      portsToOpen,
     };
   }
 
@@ -217,35 +220,35 @@ export class PolicyCompiler {
     // Collect the policies for each IP address rather than for each pod. Two pods can briefly
     // appear to have the same address, and the policies of both pods then apply to it.
     const policiesOf = new Map<Ip, string>();
-    const add = ({ policies, chainsOf }: PolicySelection): void => {
+    const add = ({ policies, chainsByAddress }: PolicySelection): void => {
       for (const part of policies) {
         if (chains.has(part.name)) continue;
         chains.set(part.name, part.chain);
         for (const source of part.sources) sources.set(source.hash, source);
       }
-      for (const [address, names] of chainsOf) {
+      for (const [address, names] of chainsByAddress) {
         const others = policiesOf.get(address);
         policiesOf.set(address, others === undefined ? names : `${others} ${names}`);
       }
     };
     const unknown = orphanedPorts.flatMap(addressesOfPort);
-    for (const [name, result] of this.#results) {
-      if (result.local.length === 0) continue;
+    for (const [name, result] of this.#compiledNamespaces) {
+      if (result.localPods.length === 0) continue;
       if (this.#cluster.clusterPolicies.size > 0) {
         const namespace = this.#cluster.namespaces.get(`/${name}`);
         // A pod can be reported before its namespace, or outlive it. Without the namespace's
         // labels, it is impossible to tell which cluster policies select the pod.
         if (namespace === undefined) {
-          unknown.push(...result.local.flatMap(isolationAddresses));
+          unknown.push(...result.localPods.flatMap(isolationAddresses));
           continue;
         }
         add(this.#clusterPolicies(result, namespace)[direction]);
       }
       add({
-        policies: result.active.flatMap(
+        policies: result.activePolicies.flatMap(
           ({ policy }) => this.#compiledPolicy(policy)[direction] ?? [],
         ),
-        chainsOf: this.#isolated(result, direction),
+        chainsByAddress: this.#isolatedAddresses(result, direction),
       });
     }
     for (const address of unknown) {
@@ -256,7 +259,7 @@ export class PolicyCompiler {
     return policiesOf;
   }
 
-  #clusterPolicies(result: NamespaceResult, namespace: Namespace): ClusterPolicyResult {
+  #clusterPolicies(result: CompiledNamespace, namespace: Namespace): ClusterPolicyResult {
     const { clusterPolicies, clusterPoliciesRevision } = this.#cluster;
     const known = result.clusterPolicies;
     if (
@@ -266,7 +269,7 @@ export class PolicyCompiler {
       return known;
     }
     const select = (direction: Direction): PolicySelection =>
-      selectClusterPolicies(clusterPolicies.values(), namespace, result.local, direction);
+      selectClusterPolicies(clusterPolicies.values(), namespace, result.localPods, direction);
     const ingress = select('ingress');
     const egress = select('egress');
     result.clusterPolicies = { namespace, clusterPoliciesRevision, ingress, egress };
@@ -279,7 +282,7 @@ export class PolicyCompiler {
    * all of their new connections are blocked.
    */
   #orphanedPorts(): readonly PodPort[] {
-    const before = this.#cluster.portsOpenBefore;
+    const before = this.#cluster.previouslyOpenPorts;
     if (before.length === 0) return [];
     const known = new Set(this.#interfaces().map(({ name }) => name));
     return before.filter(({ name }) => !known.has(name));
@@ -287,8 +290,8 @@ export class PolicyCompiler {
 
   /** Returns the bridge ports of all local pods. */
   #interfaces(): readonly PodPort[] {
-    return [...this.#results.values()].flatMap(({ local }) =>
-      local.flatMap(({ interfaces }) => interfaces),
+    return [...this.#compiledNamespaces.values()].flatMap(({ localPods }) =>
+      localPods.flatMap(({ interfaces }) => interfaces),
     );
   }
 
@@ -315,13 +318,13 @@ export class PolicyCompiler {
   }
 
   #refreshNamespaces(): void {
-    const results = new Map<string, NamespaceResult>();
-    for (const [namespace, content] of this.#cluster.contents) {
-      const cached = this.#results.get(namespace);
+    const results = new Map<string, CompiledNamespace>();
+    for (const [namespace, content] of this.#cluster.contentsByNamespace) {
+      const cached = this.#compiledNamespaces.get(namespace);
       const isSame = cached?.revision === content.revision;
       results.set(namespace, isSame ? cached : this.#compileNamespace(content, cached));
     }
-    this.#results = results;
+    this.#compiledNamespaces = results;
     if (this.#namespacesRevision === this.#cluster.namespacesRevision) return;
     this.#namespacesRevision = this.#cluster.namespacesRevision;
     this.#namespacesBySelector = new Map();
@@ -334,8 +337,8 @@ export class PolicyCompiler {
    */
   #compileNamespace(
     { pods, policies, revision }: NamespacePodsAndPolicies,
-    before?: NamespaceResult,
-  ): NamespaceResult {
+    before?: CompiledNamespace,
+  ): CompiledNamespace {
     const subjects = new Map([...pods].filter(([, pod]) => isSubjectToPolicies(pod)));
     const changes = diffPods(before?.pods ?? new Map(), subjects);
     // Don't reuse the previous results if more than half of the pods have changed. This happens
@@ -348,18 +351,21 @@ export class PolicyCompiler {
         );
         return old === now;
       });
-    const local = [...subjects.values()].filter(({ node }) => node === this.#node);
-    const selected = new Map<Policy, readonly Ip[]>();
+    const localPods = [...subjects.values()].filter(({ nodeName }) => nodeName === this.#nodeName);
+    const selectedAddresses = new Map<Policy, readonly Ip[]>();
     for (const policy of policies.values()) {
       const contribution = (pod: Pod): readonly Ip[] =>
-        pod.node === this.#node && selectorMatches(policy.pods, pod.labels)
+        pod.nodeName === this.#nodeName && selectorMatches(policy.pods, pod.labels)
           ? isolationAddresses(pod)
           : [];
-      const known = cached?.selected.get(policy);
+      const known = cached?.selectedAddresses.get(policy);
       const isKnown = known !== undefined && isSame(contribution);
-      selected.set(policy, isKnown ? known : [...new Set(local.flatMap(contribution))]);
+      selectedAddresses.set(
+        policy,
+        isKnown ? known : [...new Set(localPods.flatMap(contribution))],
+      );
     }
-    const active = [...selected].flatMap(([policy, addresses]) =>
+    const activePolicies = [...selectedAddresses].flatMap(([policy, addresses]) =>
       addresses.length === 0 ? [] : [{ policy, addresses }],
     );
     const elements = [...(cached?.elements ?? [])].filter(
@@ -370,11 +376,11 @@ export class PolicyCompiler {
     return {
       revision,
       pods: subjects,
-      local,
-      selected,
-      active,
+      localPods,
+      selectedAddresses,
+      activePolicies,
       elements: new Map(elements),
-      isolated: { ingress: null, egress: null },
+      isolatedAddresses: { ingress: null, egress: null },
       clusterPolicies: null,
     };
   }
@@ -392,11 +398,11 @@ export class PolicyCompiler {
    * Returns a map from the address of each isolated local pod in a namespace to the policies that
    * apply to it. Each value is a space-separated list of nftables chain names, one for each policy.
    */
-  #isolated(result: NamespaceResult, direction: Direction): ReadonlyMap<Ip, string> {
-    const known = result.isolated[direction];
+  #isolatedAddresses(result: CompiledNamespace, direction: Direction): ReadonlyMap<Ip, string> {
+    const known = result.isolatedAddresses[direction];
     if (known !== null) return known;
     const chainsOf = new Map<Ip, string[]>();
-    for (const { policy, addresses } of result.active) {
+    for (const { policy, addresses } of result.activePolicies) {
       const part = this.#compiledPolicy(policy)[direction];
       if (part === null) continue;
       for (const address of addresses) {
@@ -406,11 +412,11 @@ export class PolicyCompiler {
       }
     }
     const isolated = new Map([...chainsOf].map(([address, names]) => [address, names.join(' ')]));
-    result.isolated[direction] = isolated;
+    result.isolatedAddresses[direction] = isolated;
     return isolated;
   }
 
-  #group(
+  #groupChain(
     direction: Direction,
     policiesOf: ReadonlyMap<Ip, string>,
     chains: ReadonlyMap<string, Chain>,
@@ -422,7 +428,7 @@ export class PolicyCompiler {
       // unsorted list of policies, which is nearly always in the same order. The list only has to
       // be sorted and hashed on a cache miss.
       const known = this.#newGroups.get(policies) ?? this.#groupsByKey.get(policies);
-      const group = known ?? this.#newGroup(direction, policies.split(' '), chains);
+      const group = known ?? this.#newGroupChain(direction, policies.split(' '), chains);
       this.#newGroups.set(policies, group);
       groups.set(...group);
       map.set(address, group[0]);
@@ -430,7 +436,7 @@ export class PolicyCompiler {
     return map;
   }
 
-  #newGroup(
+  #newGroupChain(
     direction: Direction,
     names: readonly string[],
     chains: ReadonlyMap<string, Chain>,
@@ -485,7 +491,9 @@ export class PolicyCompiler {
 
   #namespacesOf({ namespaces }: NftSetDefinition): readonly string[] {
     if (typeof namespaces === 'string') return [namespaces];
-    return namespaces === null ? [...this.#results.keys()] : this.#namespaceNames(namespaces);
+    return namespaces === null
+      ? [...this.#compiledNamespaces.keys()]
+      : this.#namespaceNames(namespaces);
   }
 
   /** Returns the names of the known namespaces that match a selector. */
@@ -500,7 +508,7 @@ export class PolicyCompiler {
   }
 
   #elements(namespace: string, source: NftSetDefinition): Elements {
-    const result = this.#results.get(namespace);
+    const result = this.#compiledNamespaces.get(namespace);
     if (result === undefined) return NOTHING;
     const known = result.elements.get(source.podsKey)?.elements;
     if (known !== undefined) return known;

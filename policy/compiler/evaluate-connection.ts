@@ -27,7 +27,7 @@ export type EvaluationStep =
     };
 
 export interface Evaluation {
-  readonly allowed: boolean;
+  readonly isAllowed: boolean;
   readonly steps: readonly EvaluationStep[];
 }
 
@@ -36,7 +36,7 @@ export const isConnectionAllowed = (
   ruleset: Ruleset,
   checkpoint: Checkpoint,
   attempt: ConnectionAttempt,
-): boolean => evaluateConnection(ruleset, checkpoint, attempt).allowed;
+): boolean => evaluateConnection(ruleset, checkpoint, attempt).isAllowed;
 
 /** Evaluates the Admin, NetworkPolicy and Baseline tiers in order, until one of them decides. */
 export function evaluateConnection(
@@ -47,7 +47,7 @@ export function evaluateConnection(
   const subject = checkpoint === 'ingress' ? attempt.to : attempt.from;
   const group = ruleset.chains.get(ruleset[checkpoint].get(subject) ?? '');
   const steps: EvaluationStep[] = [];
-  if (group?.kind !== 'group') return { allowed: true, steps };
+  if (group?.kind !== 'group') return { isAllowed: true, steps };
   const matches = (rule: Rule): boolean => ruleMatches(ruleset, rule, group.direction, attempt);
   const evaluateTier = (names: readonly string[]): RuleAction => {
     for (const name of names) {
@@ -60,18 +60,18 @@ export function evaluateConnection(
     return 'Pass';
   };
   const action = evaluateTier(group.admin);
-  if (action !== 'Pass') return { allowed: action === 'Accept', steps };
+  if (action !== 'Pass') return { isAllowed: action === 'Accept', steps };
   if (group.policies.length === 0)
-    return { allowed: evaluateTier(group.baseline) !== 'Deny', steps };
-  let allowed = false;
+    return { isAllowed: evaluateTier(group.baseline) !== 'Deny', steps };
+  let isAllowed = false;
   for (const name of group.policies) {
     const chain = ruleset.chains.get(name);
     if (chain?.kind !== 'policy') continue;
     const rule = chain.rules.find(matches);
     steps.push({ kind: 'policy', policy: chain.policy, rule });
-    allowed ||= rule !== undefined;
+    isAllowed ||= rule !== undefined;
   }
-  return { allowed, steps };
+  return { isAllowed, steps };
 }
 
 /** Reports whether a single rule matches a connection. */

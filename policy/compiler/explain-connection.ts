@@ -54,18 +54,19 @@ export function explainConnection(
       );
       return true;
     }
-    const node = cluster.nodes.get(`/${pod.node}`);
+    const node = cluster.nodes.get(`/${pod.nodeName}`);
     const isToNode =
-      direction === 'egress' && (node?.addresses.includes(to) || node?.bridges.includes(to));
+      direction === 'egress' &&
+      (node?.addresses.includes(to) || node?.bridgeAddresses.includes(to));
     if (isToNode) {
       lines.push("egress: NetworkPolicy does not restrict connections to the pod's own node");
     }
-    const ruleset = compileNodeRuleset(cluster, pod.node, { allowMulticast: true });
+    const ruleset = compileNodeRuleset(cluster, pod.nodeName, { allowMulticast: true });
     const evaluation = evaluateConnection(ruleset, isToNode ? 'toNode' : direction, attempt);
     if (!isToNode || evaluation.steps.length > 0) {
       lines.push(...describeEvaluation(direction, evaluation));
     }
-    return evaluation.allowed;
+    return evaluation.isAllowed;
   };
   const passesOut = evaluate('egress', source);
   const passesIn = evaluate('ingress', target);
@@ -74,9 +75,9 @@ export function explainConnection(
   return { allowed, lines };
 }
 
-function describeEvaluation(direction: Direction, { allowed, steps }: Evaluation): string[] {
+function describeEvaluation(direction: Direction, { isAllowed, steps }: Evaluation): string[] {
   if (steps.length === 0) return [`${direction}: allowed, because no policy isolates the pod`];
-  const lines = [...steps.flatMap(describeStep), allowed ? 'passes' : 'dropped'];
+  const lines = [...steps.flatMap(describeStep), isAllowed ? 'passes' : 'dropped'];
   return lines.map((line) => `${direction}: ${line}`);
 }
 

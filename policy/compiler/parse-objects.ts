@@ -164,7 +164,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectP
       uid: meta.uid ?? '',
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: reported.flatMap(({ address }) => parseIpOrNull(address) ?? []),
-      bridges: derivedIpv6.withDerived(bridges).map(({ address }) => address),
+      bridgeAddresses: derivedIpv6.withDerived(bridges).map(({ address }) => address),
     };
   });
 }
@@ -221,8 +221,8 @@ function parsePodWith(
       addresses: [...addresses],
       interfaces: [],
       hostNetwork: spec?.hostNetwork ?? false,
-      finished: status?.phase === 'Succeeded' || status?.phase === 'Failed',
-      node: spec?.nodeName ?? '',
+      isFinished: status?.phase === 'Succeeded' || status?.phase === 'Failed',
+      nodeName: spec?.nodeName ?? '',
       ports,
     };
   });

@@ -193,8 +193,8 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     forward: [known, ...filterRules],
     input: [known, ...exemptions, ...checkSource('to-node')],
   };
-  if (ruleset.ownPackets === null) return chains;
-  return { ...chains, output: [known, OWN_PACKETS[ruleset.ownPackets], ...filterRules] };
+  if (ruleset.localTrafficMatch === null) return chains;
+  return { ...chains, output: [known, OWN_PACKETS[ruleset.localTrafficMatch], ...filterRules] };
 }
 
 const OWN_PACKETS: { readonly [O in LocalTrafficMatchMethod]: string } = {

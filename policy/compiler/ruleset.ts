@@ -141,7 +141,7 @@ export interface Ruleset {
    * instead of the forward hook. `PolicyCompiler` always returns null here, and `PolicyService`
    * fills in the value.
    */
-  readonly ownPackets: LocalTrafficMatchMethod | null;
+  readonly localTrafficMatch: LocalTrafficMatchMethod | null;
   /**
    * The name of the bridge on which all new connections to pods are dropped. This is set only
    * during startup, while the policies are not known yet. It is null once they have been loaded
@@ -170,7 +170,7 @@ export interface Ruleset {
    * The bridge ports that are still blocked and belong to new pods whose policies are included in
    * this ruleset. The caller should unblock these ports after applying the ruleset.
    */
-  readonly toOpen: readonly PodPort[];
+  readonly portsToOpen: readonly PodPort[];
 }
 
 /**
@@ -181,7 +181,7 @@ export interface Ruleset {
 export function buildStartupRuleset(options: {
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly ownPackets?: LocalTrafficMatchMethod | null;
+  readonly localTrafficMatch?: LocalTrafficMatchMethod | null;
 }): Ruleset {
   return {
     sets: new Map(),
@@ -190,9 +190,9 @@ export function buildStartupRuleset(options: {
     egress: new Map(),
     toNode: new Map(),
     allowMulticast: options.allowMulticast,
-    ownPackets: options.ownPackets ?? null,
+    localTrafficMatch: options.localTrafficMatch ?? null,
     closedBridge: options.bridge,
     ports: null,
-    toOpen: [],
+    portsToOpen: [],
   };
 }

@@ -44,7 +44,7 @@ const MAX_PROBLEMS = 1000;
  */
 const MAX_LINES = 50;
 
-interface Problem extends InvalidKubernetesObjectReport {
+interface ObjectProblem extends InvalidKubernetesObjectReport {
   /** The warning for the user, or null if the object is not a policy. */
   readonly warning: PolicyWarning | null;
 }
@@ -55,8 +55,8 @@ export class ClusterObjectLoader {
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
    * Holds at most MAX_PROBLEMS entries.
    */
-  readonly #problems = new Map<string, Problem>();
-  readonly #failing = new Map<ClusterObjectKind, string>();
+  readonly #problems = new Map<string, ObjectProblem>();
+  readonly #watchFailures = new Map<ClusterObjectKind, string>();
 
   constructor(deps: ClusterObjectLoaderDeps) {
     this.#deps = deps;
@@ -71,8 +71,8 @@ export class ClusterObjectLoader {
     return [...this.#problems.values()].flatMap(({ warning }) => warning ?? []);
   }
 
-  failing(): readonly { readonly kind: string; readonly reason: string }[] {
-    return [...this.#failing].map(([kind, reason]) => ({ kind, reason }));
+  watchFailures(): readonly { readonly kind: string; readonly reason: string }[] {
+    return [...this.#watchFailures].map(([kind, reason]) => ({ kind, reason }));
   }
 
   sink<K extends ClusterObjectKind>(kind: K): ReflectorSink {
@@ -82,19 +82,19 @@ export class ClusterObjectLoader {
       replaceAll: (objects) => this.#replaceAll(kind, objects),
       set: (object) => this.#set(kind, object),
       remove: (object) => this.#remove(kind, object),
-      failing: (reason) => this.#setFailing(kind, reason),
+      setFailure: (reason) => this.#setWatchFailure(kind, reason),
     };
   }
 
   #replaceAll<K extends ClusterObjectKind>(kind: K, raws: readonly unknown[]): void {
     const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
-    const { parse, concerns = () => true } = sources[kind];
+    const { parse, isRelevant = () => true } = sources[kind];
     for (const [key, problem] of this.#problems) {
       if (problem.kind === kind) this.#problems.delete(key);
     }
     const objects: ClusterObjectTypes[K][] = [];
     let lines = 0;
-    for (const raw of raws.filter(concerns)) {
+    for (const raw of raws.filter(isRelevant)) {
       const parsed = parse(raw, ipv6Mapping);
       if (parsed.ok) objects.push(parsed.value);
       if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
@@ -105,8 +105,8 @@ export class ClusterObjectLoader {
 
   #set<K extends ClusterObjectKind>(kind: K, raw: unknown): void {
     const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
-    const { parse, concerns } = sources[kind];
-    if (concerns?.(raw) === false) {
+    const { parse, isRelevant } = sources[kind];
+    if (isRelevant?.(raw) === false) {
       this.#remove(kind, raw);
       return;
     }
@@ -153,7 +153,7 @@ export class ClusterObjectLoader {
       return false;
     }
     const reason = truncateText(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300);
-    const problem: Problem = {
+    const problem: ObjectProblem = {
       kind,
       name,
       skipped: !parsed.ok,
@@ -195,13 +195,13 @@ export class ClusterObjectLoader {
     };
   }
 
-  #setFailing(kind: ClusterObjectKind, reason: string | null): void {
-    if (reason === null) this.#failing.delete(kind);
+  #setWatchFailure(kind: ClusterObjectKind, reason: string | null): void {
+    if (reason === null) this.#watchFailures.delete(kind);
     else {
       this.#deps.counters.apiFailures += 1;
-      this.#failing.set(kind, reason);
+      this.#watchFailures.set(kind, reason);
     }
-    const problems = this.failing().map((watch) =>
+    const problems = this.watchFailures().map((watch) =>
       createWarning(
         'watch-failed',
         `policies/${watch.kind}`,

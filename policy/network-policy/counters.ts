@@ -24,18 +24,18 @@ export class NetworkPolicyCounters {
    */
   readonly #failures = new Map<string, number>();
 
-  addApply(full: boolean): void {
+  countApply(full: boolean): void {
     if (full) this.fullApplies += 1;
     else this.changeApplies += 1;
   }
 
   /** Counts an NFLOG queue overflow or a malformed NFLOG message. */
-  addLost(what: 'packets' | 'malformed'): void {
+  countLost(what: 'packets' | 'malformed'): void {
     if (what === 'packets') this.lostPackets += 1;
     else this.malformedMessages += 1;
   }
 
-  addFailure(code: string): void {
+  countFailure(code: string): void {
     const known = this.#failures.has(code) || this.#failures.size < MAX_CODES;
     const key = known ? code : OTHER_CODE;
     this.#failures.set(key, (this.#failures.get(key) ?? 0) + 1);

@@ -64,7 +64,7 @@ const isLinkLocalIcmpv6 = ({ protocol, destination }: PacketFlow): boolean =>
 
 export class DropLog {
   readonly #deps: DropLogDeps;
-  readonly #bucket: TokenBucket;
+  readonly #logTokenBucket: TokenBucket;
   /**
    * For each flow, the earliest time at which it may be logged again, and the number of drops since
    * it was last logged.
@@ -76,37 +76,40 @@ export class DropLog {
    * The number of blocked connections for each protocol and port. Holds at most MAX_SERIES entries,
    * plus one `other` entry per protocol.
    */
-  readonly #blocked = new Map<string, { protocol: string; port: string; count: number }>();
-  #suppressed = 0;
-  #malformed = 0;
+  readonly #blockedCounts = new Map<string, { protocol: string; port: string; count: number }>();
+  #suppressedLineCount = 0;
+  #malformedPacketCount = 0;
 
   constructor(deps: DropLogDeps, nowMs: number) {
     this.#deps = deps;
-    this.#bucket = new TokenBucket({ capacity: BURST, refillMs: REFILL_INTERVAL_MS }, nowMs);
+    this.#logTokenBucket = new TokenBucket(
+      { capacity: BURST, refillMs: REFILL_INTERVAL_MS },
+      nowMs,
+    );
   }
 
   /** The number of log lines that rate limiting has suppressed. */
-  get suppressed(): number {
-    return this.#suppressed;
+  get suppressedLineCount(): number {
+    return this.#suppressedLineCount;
   }
 
   /** The number of logged packets whose IP header was truncated or invalid. */
-  get malformed(): number {
-    return this.#malformed;
+  get malformedPacketCount(): number {
+    return this.#malformedPacketCount;
   }
 
-  blocked(): readonly BlockedConnectionCount[] {
-    return [...this.#blocked.values()];
+  blockedCounts(): readonly BlockedConnectionCount[] {
+    return [...this.#blockedCounts.values()];
   }
 
   /** Counts and logs a dropped packet. `payload` starts at the IP header. */
   handlePacket(payload: Uint8Array, prefix: string, nowMs: number): void {
     const flow = parseFlow(payload);
     if (flow === null) {
-      this.#malformed += 1;
+      this.#malformedPacketCount += 1;
       return;
     }
-    if (!flow.opens || isLinkLocalIcmpv6(flow)) return;
+    if (!flow.opensConnection || isLinkLocalIcmpv6(flow)) return;
     this.#count(flow);
     const suppressed = this.#rateLimit(flow, nowMs);
     if (suppressed !== null) this.#logDrop(flow, prefix, suppressed);
@@ -115,11 +118,12 @@ export class DropLog {
   #count({ protocol, destinationPort }: PacketFlow): void {
     const name = protocol.toLowerCase();
     const seriesKey = `${name}/${destinationPort}`;
-    const isNew = !this.#blocked.has(seriesKey);
-    const port = isNew && this.#blocked.size >= MAX_SERIES ? OTHER_PORTS : `${destinationPort}`;
+    const isNew = !this.#blockedCounts.has(seriesKey);
+    const port =
+      isNew && this.#blockedCounts.size >= MAX_SERIES ? OTHER_PORTS : `${destinationPort}`;
     const key = `${name}/${port}`;
-    const entry = this.#blocked.get(key);
-    if (entry === undefined) this.#blocked.set(key, { protocol: name, port, count: 1 });
+    const entry = this.#blockedCounts.get(key);
+    if (entry === undefined) this.#blockedCounts.set(key, { protocol: name, port, count: 1 });
     else entry.count += 1;
   }
 
@@ -133,9 +137,9 @@ export class DropLog {
     const key = `${protocol} ${source} ${destination} ${destinationPort}`;
     const flowState = this.#flows.get(key);
     const isRepeated = flowState !== undefined && flowState.nextMs > nowMs;
-    if (isRepeated || !this.#bucket.tryTake(nowMs)) {
+    if (isRepeated || !this.#logTokenBucket.tryTake(nowMs)) {
       if (flowState !== undefined) flowState.suppressed += 1;
-      this.#suppressed += 1;
+      this.#suppressedLineCount += 1;
       return null;
     }
     this.#flows.set(key, { nextMs: nowMs + REPEAT_MS, suppressed: 0 });

@@ -78,11 +78,13 @@ function explainAddressPair(
   );
   const node = nodeAt(cluster, pair.source);
   const target = podAt(cluster, pair.target);
-  if (node !== null && target?.node === node.name) {
+  if (node !== null && target?.nodeName === node.name) {
     const line = `${namespacedName(target)} runs on ${node.name}, and a node can always reach its own pods`;
     return { allowed: true, lines: [line, ...notes] };
   }
-  const bridge = node?.bridges.find((address) => ipFamily(address) === ipFamily(pair.source));
+  const bridge = node?.bridgeAddresses.find(
+    (address) => ipFamily(address) === ipFamily(pair.source),
+  );
   if (bridge !== undefined && target !== null) {
     notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
   }
@@ -133,7 +135,7 @@ function endpoint(cluster: ClusterState, text: string): Endpoint {
   if (pod === undefined) {
     throw new RequestError('pod-unknown', `there is no pod "${text.slice(0, 300)}" in the cluster`);
   }
-  if (pod.finished) {
+  if (pod.isFinished) {
     throw new RequestError(
       'pod-without-address',
       `the pod ${text} has finished, so it has no address`,
@@ -190,7 +192,7 @@ export function explainDrop(
 /** Returns the node that has the given node address or bridge address, or null if there is none. */
 function nodeAt(cluster: ClusterState, address: Ip): Node | null {
   for (const node of cluster.nodes.values()) {
-    if (node.bridges.includes(address) || node.addresses.includes(address)) return node;
+    if (node.bridgeAddresses.includes(address) || node.addresses.includes(address)) return node;
   }
   return null;
 }

@@ -13,7 +13,7 @@ import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
 
 /** The part of `PolicyService` that the routes call. */
 export interface NetworkPolicyOperations {
-  page(): string;
+  statusText(): string;
   report(): unknown;
   metrics(): Promise<string>;
   explain(from: string, to: string, port: string): Promise<PolicyExplanationReply>;
@@ -34,7 +34,7 @@ export function createPolicyRoutes(
     {
       method: 'GET',
       path: ApiPath.policies,
-      handle: async (_request, reply) => sendText(reply, 200, policies.page()),
+      handle: async (_request, reply) => sendText(reply, 200, policies.statusText()),
     },
     createGetRoute(PolicyEndpoints.report, () => policies.report()),
     createGetRoute(PolicyEndpoints.explain, async ({ from = '', to = '', port = '' }) => {

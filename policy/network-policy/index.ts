@@ -22,7 +22,7 @@ export interface NetworkPolicyFeatureConfig {
   readonly bridge: string;
   readonly nickname: string;
   readonly ipam: { readonly defaultSubnet: Cidr } | null;
-  readonly kubernetes: { readonly isSecond: boolean } | null;
+  readonly kubernetes: { readonly isSecondNetwork: boolean } | null;
 }
 
 export interface NetworkPolicyFeatureDeps {
@@ -41,7 +41,7 @@ export interface NetworkPolicyFeatureDeps {
  */
 export interface NetworkPolicyFeature
   extends RouterFeature,
-    Pick<PolicyService, 'kinds' | 'fault' | 'podAddresses'> {
+    Pick<PolicyService, 'watchedResources' | 'fault' | 'podAddresses'> {
   /**
    * Starts enforcing network policies. Call this before any pod can be added. The caller must
    * already be watching the resources listed in `kinds`, and passes that watch as `source`.
@@ -65,24 +65,29 @@ export async function createNetworkPolicyFeature(
   }
   const { PolicyService } = await import('./policy-service.js');
   const nodeName = processEnv['HOSTNAME'] || nickname;
-  const isSecond = kubernetes?.isSecond ?? false;
+  const isSecondNetwork = kubernetes?.isSecondNetwork ?? false;
   const { ipv6Mapping } = hostDeps;
   const podSubnet = ipam?.defaultSubnet;
   const service = new PolicyService(
-    { version, nodeName, bridge, allowMulticast, isSecond, ipv6Mapping, podSubnet },
+    { version, nodeName, bridge, allowMulticast, isSecondNetwork, ipv6Mapping, podSubnet },
     { env },
   );
   return {
     routes: createPolicyRoutes(service, findEndpoint),
     registerMetrics: (registry) => service.registerMetrics(registry),
-    kinds: service.kinds,
+    watchedResources: service.watchedResources,
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),
     start: async (source) => {
       await service.start({ network: host, hostDeps }, source);
       env.scheduler.every(1000, 'network policies', () => service.check());
       env.scheduler.every(1000, 'network policy warnings', () => service.reportWarnings());
-      env.scheduler.every(SCAN_INTERVAL_MS, 'unenforced policy kinds', () => service.scan(), true);
+      env.scheduler.every(
+        SCAN_INTERVAL_MS,
+        'unenforced policy kinds',
+        () => service.scanUnenforcedPolicies(),
+        true,
+      );
     },
     stop: () => service.stop(),
   };

@@ -84,25 +84,25 @@ export interface PolicyOptions {
    * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
    * objects instead of NetworkPolicy objects.
    */
-  readonly isSecond: boolean;
+  readonly isSecondNetwork: boolean;
 }
 
 /** The host services that are needed to enforce policies. */
 export interface PolicyHostServices {
-  readonly network: Pick<HostNetwork, 'filter' | 'portSecurity' | 'policyProblem'>;
+  readonly network: Pick<HostNetwork, 'nftTables' | 'portSecurity' | 'policyProblem'>;
   readonly hostDeps: Pick<HostDeps, 'sysctl' | 'netns'>;
 }
 
 /** The API server watch that supplies the cluster's objects. */
 export interface PolicyClusterWatch {
-  readonly client: Pick<KubernetesClient, 'server' | 'json'>;
+  readonly client: Pick<KubernetesClient, 'server' | 'requestJson'>;
   /** Reports whether every watched resource kind has been listed. */
   readonly isSynced: () => boolean;
 }
 
 export class PolicyService {
   /** The resource kinds to watch for the lifetime of the process. */
-  readonly kinds: readonly WatchedResource[];
+  readonly watchedResources: readonly WatchedResource[];
   /**
    * Returns only the policy metrics, for the port that Weave Net 2's policy controller used. The
    * result is cached for up to a second.
@@ -116,20 +116,20 @@ export class PolicyService {
   readonly #loader: ClusterObjectLoader;
   readonly #warnings: PolicyWarningReporter;
   /** The policies of unsupported kinds that the last successful scan found. */
-  #unenforced: readonly PolicyWarning[] = [];
-  readonly #drops: DropLog;
+  #unenforcedPolicies: readonly PolicyWarning[] = [];
+  readonly #dropLog: DropLog;
   readonly #dropReader: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
   /** The host's networking services, or null until `start` is called. */
   #host: PolicyHostServices | null = null;
-  #source: PolicyClusterWatch | null = null;
+  #clusterWatch: PolicyClusterWatch | null = null;
   #managedTables: ManagedNftTables<Ruleset> | null = null;
   /**
    * Maps each pod bridge port, as reported by the port security module, to the equivalent object
    * that is passed to the policy compiler.
    */
   #ports: ReadonlyMap<PodBridgePort, PolicyPort> = new Map();
-  #ownPackets: LocalTrafficMatchMethod | null = null;
+  #localTrafficMatch: LocalTrafficMatchMethod | null = null;
   /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
   /** Whether the watch was synced when the rules were last scheduled for compilation. */
@@ -140,7 +140,9 @@ export class PolicyService {
     const { log, clock } = env;
     this.#options = options;
     this.#env = env;
-    const sources = options.isSecond ? SECONDARY_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
+    const sources = options.isSecondNetwork
+      ? SECONDARY_NETWORK_RESOURCES
+      : PRIMARY_NETWORK_RESOURCES;
     this.#loader = new ClusterObjectLoader({
       sources,
       cluster: this.#cluster,
@@ -149,17 +151,17 @@ export class PolicyService {
       env,
       onChange: () => this.#handleChange(),
     });
-    this.kinds = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
+    this.watchedResources = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
       const { path, isOptional = false } = sources[kind];
       return path === null ? [] : { path, isOptional, sink: this.#loader.sink(kind) };
     });
     this.#warnings = new PolicyWarningReporter(options.nodeName, env);
     const explain = explainDrop.bind(null, this.#cluster);
-    this.#drops = new DropLog({ log, explain }, clock.nowMs());
+    this.#dropLog = new DropLog({ log, explain }, clock.nowMs());
     this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
-      onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
-      onLost: (what) => this.#counters.addLost(what),
+      onPacket: ({ payload, prefix }) => this.#dropLog.handlePacket(payload, prefix, clock.nowMs()),
+      onLost: (what) => this.#counters.countLost(what),
     });
     this.#conntrackFlusher = new ConntrackFlusher(env);
     const registry = new Registry();
@@ -181,42 +183,47 @@ export class PolicyService {
     const { log } = this.#env;
     const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast, podSubnet });
     this.#host = host;
-    this.#source = source;
+    this.#clusterWatch = source;
     await this.#checkIpvs();
-    this.#managedTables = host.network.filter.keep<Ruleset>({
+    this.#managedTables = host.network.nftTables.manage<Ruleset>({
       tables: NETWORK_POLICY_TABLES,
       rules: {
-        start: () => buildStartupRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
-        compile: () => ({ ...compiler.compile(), ownPackets: this.#ownPackets }),
+        start: () =>
+          buildStartupRuleset({
+            bridge,
+            allowMulticast,
+            localTrafficMatch: this.#localTrafficMatch,
+          }),
+        compile: () => ({ ...compiler.compile(), localTrafficMatch: this.#localTrafficMatch }),
         renderAll: renderRuleset,
         renderChange: (before, after) => renderRulesetChange(before, after) || null,
       },
       observer: {
-        applied: ({ state, full, waitedMs }) => {
+        onApplied: ({ state, full, waitedMs }) => {
           if (full !== null) {
-            this.#counters.addApply(full);
+            this.#counters.countApply(full);
             this.#enforcementDelays.observe(waitedMs / 1000);
           }
           this.#setLastError(null);
           this.#handleApplied(state);
         },
-        failed: ({ code, error }) => {
-          this.#counters.addFailure(code);
+        onFailed: ({ code, error }) => {
+          this.#counters.countFailure(code);
           this.#setLastError(error);
         },
-        repaired: ({ sinceMs }) => {
+        onRepaired: ({ sinceMs }) => {
           this.#counters.repairs += 1;
           log.warn('restored network policy rules that another program had changed', { sinceMs });
         },
       },
     });
-    host.network.portSecurity.onPorts = () => this.#updatePorts();
+    host.network.portSecurity.onPortsChanged = () => this.#updatePorts();
     this.#updatePorts();
     if (this.#cluster.ports === null) {
       // The router isn't tracking pod bridge ports, so delete any nftables bridge table that an
       // earlier router process left. The port names in that table may now belong to other pods.
       // Ignore errors, because some kernels don't support bridge tables.
-      await host.network.filter.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
+      await host.network.nftTables.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
     }
     this.#managedTables.start();
     this.#handleChange();
@@ -235,20 +242,22 @@ export class PolicyService {
   }
 
   /** Looks for policies of kinds that Weave Net does not enforce. Call this periodically. */
-  async scan(): Promise<void> {
-    const client = this.#source?.client;
+  async scanUnenforcedPolicies(): Promise<void> {
+    const client = this.#clusterWatch?.client;
     // Those kinds apply to the primary network, so they are not a secondary network's concern.
-    if (client === undefined || this.#options.isSecond) return;
-    const json = (call: KubernetesApiRequest) =>
-      client.json({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
+    if (client === undefined || this.#options.isSecondNetwork) return;
+    const requestJson = (call: KubernetesApiRequest) =>
+      client.requestJson({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
     // During an API server outage, keep the last result. The watches report the outage.
-    this.#unenforced = await findUnenforcedPolicies({ json }).catch(() => this.#unenforced);
+    this.#unenforcedPolicies = await findUnenforcedPolicies({ requestJson }).catch(
+      () => this.#unenforcedPolicies,
+    );
   }
 
   /** Reports the policies that are not enforced as written. Call this every second. */
   async reportWarnings(): Promise<void> {
-    if (this.#source !== null)
-      await this.#warnings.report(this.#policyWarnings(), this.#source.client);
+    if (this.#clusterWatch !== null)
+      await this.#warnings.report(this.#policyWarnings(), this.#clusterWatch.client);
   }
 
   /**
@@ -259,7 +268,7 @@ export class PolicyService {
     await this.#managedTables?.stop();
     this.#managedTables = null;
     this.#isEnforcing = false;
-    if (this.#host !== null) this.#host.network.portSecurity.onPorts = () => {};
+    if (this.#host !== null) this.#host.network.portSecurity.onPortsChanged = () => {};
     this.#dropReader.close();
     this.#conntrackFlusher.close();
   }
@@ -269,7 +278,7 @@ export class PolicyService {
    * message that explains why not.
    */
   fault(): string | null {
-    const [failure] = this.#loader.failing();
+    const [failure] = this.#loader.watchFailures();
     return explainWhyNotEnforcing(
       { ...this.#state(), lastError: this.#lastError },
       failure?.reason,
@@ -277,7 +286,7 @@ export class PolicyService {
   }
 
   /** Returns the output of `weave status npc`. */
-  page(): string {
+  statusText(): string {
     return formatNetworkPolicyReport(this.report());
   }
 
@@ -292,7 +301,7 @@ export class PolicyService {
    * @throws {RequestError} If a pod is unknown or the port is invalid.
    */
   async explain(from: string, to: string, port: string): Promise<PolicyExplanationReply> {
-    await this.scan();
+    await this.scanUnenforcedPolicies();
     const gaps = this.#policyWarnings().flatMap(({ isIgnored, message }) =>
       isIgnored ? message : [],
     );
@@ -304,7 +313,7 @@ export class PolicyService {
   }
 
   #policyWarnings(): PolicyWarning[] {
-    return [...this.#unenforced, ...this.#loader.policyWarnings()];
+    return [...this.#unenforcedPolicies, ...this.#loader.policyWarnings()];
   }
 
   /**
@@ -312,7 +321,7 @@ export class PolicyService {
    * router is not allowed to list.
    */
   get #isSynced(): boolean {
-    return this.#source?.isSynced() === true;
+    return this.#clusterWatch?.isSynced() === true;
   }
 
   /** Schedules a recompilation of the rules after the cluster state has changed. */
@@ -322,7 +331,7 @@ export class PolicyService {
     this.#managedTables?.handleChange();
   }
 
-  #handleApplied({ closedBridge, toOpen }: Ruleset): void {
+  #handleApplied({ closedBridge, portsToOpen }: Ruleset): void {
     // If this was only the temporary ruleset that is used during startup, the cluster's policies
     // are not in effect yet. The bridge ports of new pods must then stay blocked, as they must
     // while some policies are unknown.
@@ -331,7 +340,7 @@ export class PolicyService {
       this.#env.log.info('cluster state synced; enforcing network policies');
     }
     this.#isEnforcing = true;
-    this.#openPorts(toOpen);
+    this.#openPorts(portsToOpen);
   }
 
   #updatePorts(): void {
@@ -348,7 +357,7 @@ export class PolicyService {
     );
     if (ports.length === 0) return;
     this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
-    this.#host?.network.portSecurity.open(ports);
+    this.#host?.network.portSecurity.openPorts(ports);
   }
 
   /**
@@ -360,11 +369,11 @@ export class PolicyService {
     if (this.#host === null) return false;
     const { network, hostDeps } = this.#host;
     const hasIpvs = hostDeps.sysctl.read(hostDeps.netns.host, IPVS_SYSCTL) !== null;
-    if (hasIpvs === (this.#ownPackets !== null)) return false;
-    if (!hasIpvs) this.#ownPackets = null;
+    if (hasIpvs === (this.#localTrafficMatch !== null)) return false;
+    if (!hasIpvs) this.#localTrafficMatch = null;
     else {
-      const test = network.filter.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
-      this.#ownPackets = await test.then(
+      const test = network.nftTables.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
+      this.#localTrafficMatch = await test.then(
         () => 'addresses',
         () => 'sockets',
       );
@@ -406,13 +415,13 @@ export class PolicyService {
       closedPorts: (this.#cluster.ports ?? []).filter(({ isClosed }) => isClosed).length,
       objects: {
         pods: pods.size,
-        localPods: [...pods.values()].filter(({ node }) => node === nodeName).length,
+        localPods: [...pods.values()].filter(({ nodeName: node }) => node === nodeName).length,
         namespaces: namespaces.size,
         policies: policies.size,
       },
       api: {
-        server: this.#source?.client.server ?? '',
-        failing: this.#loader.failing(),
+        server: this.#clusterWatch?.client.server ?? '',
+        failing: this.#loader.watchFailures(),
         failures: counters.apiFailures,
       },
       rules: {
@@ -423,13 +432,13 @@ export class PolicyService {
         lastError: this.#lastError,
       },
       problems: this.#loader.problems(),
-      unenforced: this.#unenforced.map(({ message }) => message),
+      unenforced: this.#unenforcedPolicies.map(({ message }) => message),
       problemsSinceStart: counters.objectProblems,
-      blocked: this.#drops.blocked(),
-      linesSuppressed: this.#drops.suppressed,
+      blocked: this.#dropLog.blockedCounts(),
+      linesSuppressed: this.#dropLog.suppressedLineCount,
       lost: {
         packets: counters.lostPackets,
-        malformed: counters.malformedMessages + this.#drops.malformed,
+        malformed: counters.malformedMessages + this.#dropLog.malformedPacketCount,
       },
     };
   }

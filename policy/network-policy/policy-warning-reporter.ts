@@ -34,7 +34,7 @@ export class PolicyWarningReporter {
   readonly #nodeName: string;
   readonly #env: Env;
   /** When each current warning's event was last sent, keyed by `warningKey`. */
-  readonly #sentMs = new Map<string, number>();
+  readonly #sentAtMs = new Map<string, number>();
   #retryAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(nodeName: string, env: Env) {
@@ -45,7 +45,7 @@ export class PolicyWarningReporter {
   /** Replaces the health warnings, and sends at most one event. Call this every second. */
   async report(
     warnings: readonly PolicyWarning[],
-    client: Pick<KubernetesClient, 'json'>,
+    client: Pick<KubernetesClient, 'requestJson'>,
   ): Promise<void> {
     const { health, clock, log } = this.#env;
     const shown = warnings
@@ -66,17 +66,17 @@ export class PolicyWarningReporter {
 
     const nowMs = clock.nowMs();
     const current = new Set(warnings.map(warningKey));
-    for (const [key, sentMs] of this.#sentMs) {
-      if (!current.has(key) || nowMs - sentMs >= REPEAT_MS) this.#sentMs.delete(key);
+    for (const [key, sentMs] of this.#sentAtMs) {
+      if (!current.has(key) || nowMs - sentMs >= REPEAT_MS) this.#sentAtMs.delete(key);
     }
     const unsent = warnings.find(
-      (warning) => warning.object !== null && !this.#sentMs.has(warningKey(warning)),
+      (warning) => warning.object !== null && !this.#sentAtMs.has(warningKey(warning)),
     );
     if (unsent?.object == null || nowMs < this.#retryAtMs) return;
     const key = warningKey(unsent);
     // Mark the event as sent before the request, so that an event that keeps failing cannot block
     // the others.
-    this.#sentMs.set(key, nowMs);
+    this.#sentAtMs.set(key, nowMs);
     try {
       await createEvent(client, {
         name: `weave-net.${createHash('sha256').update(key).digest('hex').slice(0, 32)}`,

@@ -10,7 +10,7 @@ import { KubernetesApiError, type KubernetesClient } from '../../kubernetes/clie
 import type { PolicyWarning } from './policy-warning-reporter.js';
 import { CLUSTER_POLICY_API } from './watched-resources.js';
 
-type Client = Pick<KubernetesClient, 'json'>;
+type Client = Pick<KubernetesClient, 'requestJson'>;
 
 /** Maximum number of objects of one kind that are reported. */
 const MAX_OBJECTS = 100;
@@ -65,7 +65,7 @@ async function listObjects(
   { apiVersion, kind, resource }: ServedKind,
 ): Promise<PolicyWarning[]> {
   try {
-    const list = await client.json({
+    const list = await client.requestJson({
       method: 'GET',
       path: `/apis/${apiVersion}/${resource}`,
       // Resource version 0 lets the API server answer from its cache instead of from etcd.

@@ -40,7 +40,7 @@ interface ObjectSource<T> extends Pick<WatchedResource, 'isOptional'> {
    * Reports whether a Kubernetes object is relevant to Weave Net. Other objects are ignored. If
    * this function is omitted, all objects are relevant.
    */
-  readonly concerns?: (raw: unknown) => boolean;
+  readonly isRelevant?: (raw: unknown) => boolean;
   /** The API type, if the objects are policies. Problems with policies are reported as events. */
   readonly policyType?: { readonly apiVersion: string; readonly kind: string };
 }
@@ -75,7 +75,7 @@ export const SECONDARY_NETWORK_RESOURCES: WatchedClusterResources = {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,
     parse: parseMultiNetworkPolicy,
-    concerns: isPolicyForSecondNetwork,
+    isRelevant: isPolicyForSecondNetwork,
     policyType: { apiVersion: 'k8s.cni.cncf.io/v1beta1', kind: 'MultiNetworkPolicy' },
   },
 };

@@ -59,8 +59,8 @@ class Account {
     writeFileSync(join(folder, 'token'), token);
     writeFileSync(join(folder, 'ca.crt'), ca);
     this.client = new KubernetesClient({ KUBE_API: server, KUBE_CREDENTIALS: folder });
-    const json = this.client.json.bind(this.client);
-    this.client.json = async (call: KubernetesApiRequest): Promise<unknown> => {
+    const json = this.client.requestJson.bind(this.client);
+    this.client.requestJson = async (call: KubernetesApiRequest): Promise<unknown> => {
       const value = await json(call);
       const [verb = '', resource = ''] = call.permission.split(' ');
       this.written.add(`${verb} ${resource.replace(/^(secrets|configmaps)\/.*/, '$1')}`);
@@ -182,7 +182,7 @@ async function rolloutSteps(cluster: Cluster, { client }: Account) {
   const unrelated = await read('unrelated');
   const api = new RolloutApi(client, namespace);
   const relabel = (): Promise<unknown> =>
-    client.json({
+    client.requestJson({
       method: 'PATCH',
       path: `${podsPath(namespace)}/${own.name}/status`,
       permission: 'patch pods/status',
@@ -193,17 +193,17 @@ async function rolloutSteps(cluster: Cluster, { client }: Account) {
     });
   let trials = 0;
   const trial = (host: typeof own, source: typeof own) => () =>
-    api.startTrial(`trial-${++trials}`, host, source);
+    api.startTrialContainer(`trial-${++trials}`, host, source);
   return {
     refused: [
       () => api.retire(foreign.name),
-      () => api.setExclusive('next-node-2', true),
+      () => api.setAntiAffinityLabel('next-node-2', true),
       ...[trial(foreign, next), trial(unrelated, next), trial(own, unrelated), relabel],
     ],
     writes: [
       () => api.nominate(next.name, 'node-1'),
-      () => api.setExclusive(next.name, true),
-      () => api.setExclusive(next.name, false),
+      () => api.setAntiAffinityLabel(next.name, true),
+      () => api.setAntiAffinityLabel(next.name, false),
       trial(own, next),
       () => api.retire(own.name),
     ],
@@ -231,10 +231,10 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const api = new ClusterApi(own.client);
     const rollout = await rolloutSteps(cluster, own);
     await check('base/weave-net.yaml', own, {
-      refused: [() => api.networkAvailable('node-2', BRIDGE), ...rollout.refused],
+      refused: [() => api.markNetworkAvailable('node-2', BRIDGE), ...rollout.refused],
       writes: [
         ...rollout.writes,
-        () => api.networkAvailable('node-1', BRIDGE),
+        () => api.markNetworkAvailable('node-1', BRIDGE),
         () =>
           createEvent(own.client, {
             object: { apiVersion: 'v1', kind: 'Pod', namespace: 'default', name: 'a', uid: 'u' },
@@ -243,7 +243,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
             message: 'a test',
             nodeName: 'node-1',
           }),
-        () => api.networkAvailable('node-1', '10.32.0.2'),
+        () => api.markNetworkAvailable('node-1', '10.32.0.2'),
         () => api.readRecord(),
         () => api.writeRecord({ 'weave.works/test': 'created' }),
         () => api.writeRecord({ 'weave.works/test': 'changed' }),
@@ -270,7 +270,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const listed = JSON.parse(await cluster.kubectlOk('get', 'pods', '-o', 'json')) as {
       items: unknown[];
     };
-    const pods = new LocalPodCache({ changed: () => {}, failing: () => {} });
+    const pods = new LocalPodCache({ onChange: () => {}, onFailure: () => {} });
     pods.replaceAll(listed.items);
     const find = (wanted: string) => {
       const found = pods.all.find(({ name }) => name === wanted);
@@ -281,8 +281,8 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       pod: find(name),
       interfaces: [{ interface: 'weave0', mac: '02:00:00:00:00:01', ips }],
     });
-    const service = { namespace: 'default', name: 'db', uid: 'u', labels: [] };
-    const services = [{ ...service, areAllReady: true }];
+    const service = { namespace: 'default', name: 'db', uid: 'u', selectorLabels: [] };
+    const services = [{ ...service, publishesNotReadyAddresses: true }];
 
     const conditions = new PodApi(own.client, 'node-1');
     const writer = new EndpointSliceWriter(own.client, 'node-1');
@@ -303,7 +303,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
       const query = new URLSearchParams({ fieldManager: 'weave-net', force: 'true' });
       const body = { type: 'application/apply-patch+yaml', value };
-      return own.client.json({
+      return own.client.requestJson({
         method: 'PATCH',
         path,
         query,
@@ -313,7 +313,11 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     };
     const remove = (name: string): Promise<unknown> => {
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
-      return own.client.json({ method: 'DELETE', path, permission: 'delete endpointslices' });
+      return own.client.requestJson({
+        method: 'DELETE',
+        path,
+        permission: 'delete endpointslices',
+      });
     };
     const foreignName = foreign[0]?.metadata.name ?? '';
     const labels = { ...slice.metadata.labels, 'endpointslice.kubernetes.io/managed-by': 'x' };

@@ -66,7 +66,7 @@ function fuzzPeerList(input: Uint8Array): void {
         throw new Error('an unrelated annotation was removed');
       stored = action.annotations;
     }
-    if (action.kind === 'look-up') membership.handleNode(false, 60_000);
+    if (action.kind === 'look-up') membership.handleNodeLookup(false, 60_000);
     else if (action.kind === 'remove') membership.handleRemoved();
     else if (action.kind === 'clear') membership.handleCleared();
     else {

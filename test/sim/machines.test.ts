@@ -41,9 +41,9 @@ class Fixture {
     this.world = new IpamWorld(options, random);
     for (const host of this.world.hosts) {
       const server = new DhcpServer({
-        ownAddress: () => ownAddress(host),
-        held: (clientMac) => this.#held(host, clientMac),
-        isLost: () => false,
+        serverAddress: () => ownAddress(host),
+        allocatedAddresses: (clientMac) => this.#held(host, clientMac),
+        isAddressLost: () => false,
       });
       this.#servers.set(host, server);
     }
@@ -57,7 +57,7 @@ class Fixture {
 
   /** Boots a VM, which broadcasts DHCPDISCOVER until it has an address. */
   boot(machine: Machine): void {
-    this.#ask(machine, { type: DhcpMessageType.discover, wanted: machine.address });
+    this.#ask(machine, { type: DhcpMessageType.discover, requestedAddress: machine.address });
     this.world.after(5 * SECOND, () => {
       if (machine.address === null && !machine.host.dead) this.boot(machine);
     });
@@ -68,13 +68,13 @@ class Fixture {
     const message = {
       type: 0,
       isReply: false,
-      transaction: 1,
+      transactionId: 1,
       clientMac,
-      current: null,
-      wanted: null,
-      server: null,
+      clientAddress: null,
+      requestedAddress: null,
+      serverId: null,
       hostName: '',
-      client: new Uint8Array(),
+      clientId: new Uint8Array(),
       ...rest,
     };
     for (const host of this.world.up) {
@@ -111,7 +111,7 @@ class Fixture {
     }
     if (action.type !== 'answer' || action.address === null) return;
     if (action.message.type === DhcpMessageType.discover) {
-      const requested = { wanted: action.address, server: ownAddress(host) };
+      const requested = { requestedAddress: action.address, serverId: ownAddress(host) };
       this.#ask(machine, { type: DhcpMessageType.request, ...requested });
       return;
     }

@@ -13,7 +13,7 @@ import {
 } from '../../gateway/cluster-services/service-record.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { parseRule } from '../../policy/allow/rule.js';
-import { RuleNames } from '../../policy/allow/rule-name-tracker.js';
+import { RuleNameTracker } from '../../policy/allow/rule-name-tracker.js';
 import { EMPTY_RULE_NAMES } from '../../policy/allow/state.js';
 import { createPublisherCheck, toNameEntry } from '../../policy/allow/target-record-trust.js';
 import { MemoryState } from '../support/policy-authority.js';
@@ -38,7 +38,7 @@ function start() {
     const domain = 'weave.local.';
     const rules = [parseRule('web', 'db')];
     if (origin) table.merge([toNameEntry({ name: 'db', data: ADDRESS, origin }, domain)], true);
-    const names = new RuleNames({
+    const names = new RuleNameTracker({
       store,
       health: { set: () => {} },
       ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
@@ -99,7 +99,7 @@ test('a Service table and its saved settings end as soon as their publisher is r
   const directory = new ServiceDirectory({
     records: mesh.records,
     store,
-    range: parseCidr('10.32.0.0/12'),
+    allocationRange: parseCidr('10.32.0.0/12'),
     isTrusted: (peer) => members.hasAdminCertificate(peer),
     nowMs: () => 0,
     canReach: (peer) => mesh.canReach(peer),

@@ -194,7 +194,7 @@ class World {
     container.port ??= `p${++this.#ports}`;
     this.held.set(container.id, cidr);
     this.names.add(container.id);
-    this.#drive((registry) => registry.expect(container.id, container.port));
+    this.#drive((registry) => registry.expectWorkload(container.id, container.port));
     return cidr;
   }
 

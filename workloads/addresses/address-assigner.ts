@@ -32,15 +32,15 @@ export interface AddressAssignerDeps {
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: Pick<AddressService, 'defaultSubnet' | 'client'> | null;
   readonly host: HostNetwork;
-  readonly weaveAttach: WorkloadInterfaceManager;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'identify'>;
-  readonly probes: Pick<ArpAddressProber, 'expectUnused'>;
+  readonly interfaceManager: WorkloadInterfaceManager;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expectWorkload' | 'identify'>;
+  readonly arpProber: Pick<ArpAddressProber, 'expectUnused'>;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
 }
 
 interface AddressOwner {
   readonly ident: string;
-  readonly watched: boolean;
+  readonly isWatched: boolean;
   /** The addresses that the owner already has. */
   readonly addresses: readonly Cidr[];
   /** Reads the owner's addresses again. */
@@ -88,7 +88,7 @@ export class AddressAssigner {
     args: readonly string[],
     options: AttachOptions & ObtainOptions,
   ): Promise<WorkloadAddressChange> {
-    const { host, weaveAttach, workloads } = this.#deps;
+    const { host, interfaceManager, workloads } = this.#deps;
     const { log } = this.#deps.env;
     const wanted = this.#parse(args);
     const { id, portName, addresses } = await workloads.identify(target);
@@ -97,13 +97,13 @@ export class AddressAssigner {
       const found = await workloads.identify(target).catch(() => null);
       return found?.id === id ? found.addresses : [];
     };
-    const owner = { ident: id, watched: true, addresses, readAddresses };
-    workloads.expect(id, addresses.length === 0 ? null : portName);
+    const owner = { ident: id, isWatched: true, addresses, readAddresses };
+    workloads.expectWorkload(id, addresses.length === 0 ? null : portName);
     const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       await this.#identifyAgain(target, id, portName);
-      const attached = await weaveAttach.attach(target, cidrs, options);
-      workloads.expect(id, portName);
-      for (const clash of host.routes.conflicts(attached)) {
+      const attached = await interfaceManager.attach(target, cidrs, options);
+      workloads.expectWorkload(id, portName);
+      for (const clash of host.routes.describeConflicts(attached)) {
         log.warn('attached address conflicts with a host route', { target, clash });
       }
       return attached;
@@ -117,7 +117,7 @@ export class AddressAssigner {
    *   owner's address.
    */
   async detach(target: string, args: readonly string[]): Promise<WorkloadAddressChange> {
-    const { weaveAttach, workloads } = this.#deps;
+    const { interfaceManager, workloads } = this.#deps;
     const wanted = this.#parse(args);
     const { id, portName } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
@@ -126,12 +126,14 @@ export class AddressAssigner {
       const { addresses, isHalfAttached } = await this.#identifyAgain(target, id, portName);
       for (const argument of wanted)
         if (argument.kind === 'exact') this.#assertNoOtherOwner(id, argument.cidr);
-      const chosen = this.#choose(wanted, addresses);
-      const left = this.#leftOver(wanted, id, chosen);
+      const chosen = this.#chooseAddresses(wanted, addresses);
+      const left = this.#remainingAddresses(wanted, id, chosen);
       // Skip the detach if no address matched, because an empty list would remove all addresses and
       // the interface.
       const isPresent = chosen.length > 0 || isHalfAttached;
-      const removed = isPresent ? await weaveAttach.detach(target, chosen.map(formatCidr)) : [];
+      const removed = isPresent
+        ? await interfaceManager.detach(target, chosen.map(formatCidr))
+        : [];
       if (removed.length === 0 && left.length === 0 && !isHalfAttached) {
         throw new RequestError(
           'link-not-found',
@@ -157,7 +159,7 @@ export class AddressAssigner {
     const wanted = this.#parse(args);
     const owner = {
       ident: EXPOSED_HOST_OWNER_ID,
-      watched: false,
+      isWatched: false,
       addresses: this.#exposedAddresses(),
       readAddresses: async () => this.#exposedAddresses(),
     };
@@ -177,11 +179,11 @@ export class AddressAssigner {
     const wanted = this.#parse(args);
     return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
       const present = this.#exposedAddresses();
-      const chosen = this.#choose(wanted, present);
+      const chosen = this.#chooseAddresses(wanted, present);
       for (const cidr of chosen) {
         if (!present.includes(cidr)) this.#assertNoOtherOwner(EXPOSED_HOST_OWNER_ID, cidr);
       }
-      const left = this.#leftOver(wanted, EXPOSED_HOST_OWNER_ID, chosen);
+      const left = this.#remainingAddresses(wanted, EXPOSED_HOST_OWNER_ID, chosen);
       for (const cidr of chosen) await host.hide(formatCidr(cidr));
       await this.#release(EXPOSED_HOST_OWNER_ID, [...chosen, ...left], present);
       return [...chosen, ...left].map(formatCidr);
@@ -236,7 +238,7 @@ export class AddressAssigner {
     try {
       const cidrs: Cidr[] = [];
       for (const argument of wanted) {
-        const got = await this.#obtain(argument, owner, options);
+        const got = await this.#obtainAddress(argument, owner, options);
         if (got.fresh) fresh.push(got.cidr);
         if (!cidrs.some(({ address }) => address === got.cidr.address)) cidrs.push(got.cidr);
       }
@@ -257,7 +259,7 @@ export class AddressAssigner {
   async #rollBack(owner: AddressOwner, fresh: readonly Cidr[]): Promise<void> {
     const configured = await owner.readAddresses();
     for (const cidr of fresh) {
-      if (configured.some(({ address }) => this.#isSame(address, cidr.address))) continue;
+      if (configured.some(({ address }) => this.#isSameAllocation(address, cidr.address))) continue;
       this.#deps.ipam?.client.rollBack(owner.ident, cidr);
     }
   }
@@ -288,26 +290,30 @@ export class AddressAssigner {
     throw new RequestError('address-not-owned', text, 409);
   }
 
-  async #obtain(argument: AddressArgument, owner: AddressOwner, options: ObtainOptions) {
-    const { ipam, probes } = this.#deps;
-    const { ident, watched, addresses } = owner;
+  async #obtainAddress(argument: AddressArgument, owner: AddressOwner, options: ObtainOptions) {
+    const { ipam, arpProber } = this.#deps;
+    const { ident, isWatched, addresses } = owner;
     if (argument.kind === 'any') {
       const { subnet } = argument;
       // `ipam` is not null here, because `#parse` rejects subnet arguments if IPAM is disabled.
-      return await (ipam as AddressService).client.allocate({ ident, subnet, watched }, options);
+      return await (ipam as AddressService).client.allocate(
+        { ident, subnet, watched: isWatched },
+        options,
+      );
     }
     const { cidr } = argument;
     const anycast =
       options.anycast === true || options.anycastCidrs?.includes(formatCidr(cidr)) === true;
     const isUnused =
-      !anycast && !addresses.some((existing) => this.#isSame(existing.address, cidr.address));
+      !anycast &&
+      !addresses.some((existing) => this.#isSameAllocation(existing.address, cidr.address));
     if (ipam === null) {
-      if (isUnused) await probes.expectUnused(cidr);
+      if (isUnused) await arpProber.expectUnused(cidr);
       return { cidr, fresh: false };
     }
     // A new address needs the approval of the peer that owns its range, because that peer may be
     // using it. An address that is already on the interface only has to be recorded.
-    const request = { ident, cidr, watched, optimistic: !isUnused, anycast };
+    const request = { ident, cidr, watched: isWatched, optimistic: !isUnused, anycast };
     return { cidr, fresh: await ipam.client.claim(request, { ...options, isUnused }) };
   }
 
@@ -315,7 +321,7 @@ export class AddressAssigner {
    * Returns whether two addresses refer to the same allocation. An IPv4 address and the IPv6
    * address derived from it count as the same.
    */
-  #isSame(a: Ip, b: Ip): boolean {
+  #isSameAllocation(a: Ip, b: Ip): boolean {
     const { ipv6Mapping } = this.#deps;
     return ipv6Mapping.toIpv4(a) === ipv6Mapping.toIpv4(b);
   }
@@ -325,7 +331,7 @@ export class AddressAssigner {
    * allocated addresses in `present` that lie in that subnet. An explicit address is always
    * selected, even if it is not in `present`.
    */
-  #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
+  #chooseAddresses(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
     const { ipam, ipv6Mapping } = this.#deps;
     const chosen = new Map<string, Cidr>();
     // A workload can configure an IPv6 prefix length that has no IPv4 form.
@@ -357,7 +363,11 @@ export class AddressAssigner {
    * Returns the addresses in the requested subnets that are allocated to `ident` but are not in
    * `chosen`. The caller must release these too, although they are not on the interface.
    */
-  #leftOver(wanted: readonly AddressArgument[], ident: string, chosen: readonly Cidr[]): Cidr[] {
+  #remainingAddresses(
+    wanted: readonly AddressArgument[],
+    ident: string,
+    chosen: readonly Cidr[],
+  ): Cidr[] {
     const { ipam, ipv6Mapping } = this.#deps;
     if (ipam === null) return [];
     const allocated = wanted.flatMap((argument) =>
@@ -382,7 +392,7 @@ export class AddressAssigner {
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {
-      const isKept = left.some((cidr) => this.#isSame(cidr.address, address));
+      const isKept = left.some((cidr) => this.#isSameAllocation(cidr.address, address));
       if (!isKept) await client?.freeIfOwnedBy(ident, address);
     }
   }

@@ -71,9 +71,9 @@ export interface AddressServiceDeps {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: Pick<WorkloadStore, 'leasedAddresses'>;
   readonly store: StoredState<StoredIpamRangeState>;
-  readonly probes: ArpAddressProber;
+  readonly arpProber: ArpAddressProber;
   /** Returns the number of configured peers, including those whose names have not resolved yet. */
-  readonly targetCount: () => number;
+  readonly dialTargetCount: () => number;
 }
 
 export class AddressService implements IpamOperations {
@@ -87,14 +87,14 @@ export class AddressService implements IpamOperations {
   readonly #store: IpamFileStore;
   readonly #localPeer: PeerName;
   readonly #config: IpamConfig;
-  #endChecks: () => void = () => {};
+  #stopChecks: () => void = () => {};
   #lastUnmanagedCheckMs = 0;
   /**
    * The addresses of local workloads that turned out to be in a range owned by another peer. These
    * workloads are waiting to be given new addresses.
    */
-  #stranded: readonly AddressInPeerRangeStatus[] = [];
-  #renumbering: WorkloadRenumberer | null = null;
+  #strandedAddresses: readonly AddressInPeerRangeStatus[] = [];
+  #renumberer: WorkloadRenumberer | null = null;
   #isRenumbering = false;
   /**
    * Whether connections from outside the overlay to local workloads keep their original source IP
@@ -118,7 +118,7 @@ export class AddressService implements IpamOperations {
       displayName: (peer, announced) => mesh.displayName(peer, announced),
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
       isReachable: (peer) => mesh.canReach(peer),
-      targetCount: deps.targetCount,
+      targetCount: deps.dialTargetCount,
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
       admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
@@ -147,16 +147,16 @@ export class AddressService implements IpamOperations {
       allocator,
       runner: this.runner,
       clock,
-      prober: deps.probes,
+      prober: deps.arpProber,
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
     });
     this.runner.onConflictCheckDone = (stranded) => {
-      this.#stranded = stranded;
+      this.#strandedAddresses = stranded;
       if (stranded.length === 0) mesh.onPending();
       else void this.#renumber();
     };
-    mesh.dataHoldReason = () => this.#dataHold();
-    deps.probes.onLateReply = (answer) => this.client.recordUnmanaged(answer);
+    mesh.dataHoldReason = () => this.#trafficHoldReason();
+    deps.arpProber.onLateReply = (answer) => this.client.recordUnmanaged(answer);
     this.workloads = workloads;
   }
 
@@ -180,7 +180,7 @@ export class AddressService implements IpamOperations {
       workloads.registry.ports(),
     );
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
-    workloads.use({ addresses: this.client });
+    workloads.setActionHandlers({ addresses: this.client });
     const watched = this.client.list().filter((holder) => holder.watched);
     await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
     // Defer the call, because the mesh invokes this callback while it is still updating its state.
@@ -194,7 +194,7 @@ export class AddressService implements IpamOperations {
         this.runner.handlePeersChanged();
       });
     });
-    this.#endChecks = scheduler.every(5000, 'address check', () => this.#check());
+    this.#stopChecks = scheduler.every(5000, 'address check', () => this.#check());
   }
 
   /**
@@ -213,7 +213,7 @@ export class AddressService implements IpamOperations {
     if (!workloads.registry.mayRun(ident) && !(await isRunning())) {
       throw new RequestError('ipam-cancelled', `${ident} is not running`);
     }
-    workloads.expect(ident);
+    workloads.expectWorkload(ident);
   }
 
   /**
@@ -221,8 +221,8 @@ export class AddressService implements IpamOperations {
    * another peer. Workloads that are already waiting are renumbered immediately. Call this once the
    * router is ready to reconfigure workloads.
    */
-  async renumberWith(renumbering: WorkloadRenumberer): Promise<void> {
-    this.#renumbering = renumbering;
+  async setRenumberer(renumbering: WorkloadRenumberer): Promise<void> {
+    this.#renumberer = renumbering;
     await this.#renumber();
   }
 
@@ -230,7 +230,7 @@ export class AddressService implements IpamOperations {
     const { range } = this.#deps.hostDeps.ipv6Mapping;
     return {
       ipv6Range: range && formatCidr(range),
-      renumbered: (this.#renumbering?.recent ?? []).map(formatRenumberedWorkload),
+      renumbered: (this.#renumberer?.recentlyRenumbered ?? []).map(formatRenumberedWorkload),
       status: this.client.status(),
       problems: this.client.listProblems(),
       store: this.runner.storeStatus(),
@@ -239,31 +239,31 @@ export class AddressService implements IpamOperations {
   }
 
   async stop(): Promise<void> {
-    this.#endChecks();
+    this.#stopChecks();
     this.#saveRange();
     await this.runner.stop();
     await this.#store.close();
   }
 
-  #dataHold(): string | null {
-    // Pause overlay traffic while any workload needs a new address. `#stranded` alone is not
-    // enough, because a new conflict check can empty it while renumbering is still in progress.
-    const isBusy = this.#isRenumbering || this.#stranded.length > 0;
+  #trafficHoldReason(): string | null {
+    // Pause overlay traffic while any workload needs a new address. `#strandedAddresses` alone is
+    // not enough, because a new conflict check can empty it while renumbering is still in progress.
+    const isBusy = this.#isRenumbering || this.#strandedAddresses.length > 0;
     if (isBusy) return 'local workloads are being renumbered';
     return this.runner.isCheckingConflicts ? 'the address conflict check is in progress' : null;
   }
 
   async #renumber(): Promise<void> {
-    if (this.#renumbering === null || this.#isRenumbering) return;
+    if (this.#renumberer === null || this.#isRenumbering) return;
     this.#isRenumbering = true;
     // Repeat until no conflicting addresses remain. New conflicts can appear during renumbering if
     // this host connects to another Weave network.
-    while (this.#stranded.length > 0) {
-      const stranded = this.#stranded;
+    while (this.#strandedAddresses.length > 0) {
+      const stranded = this.#strandedAddresses;
       const { duplicates } = this.client.localConflicts();
       const taken = new Set(duplicates.map(({ cidr }) => formatIpv4(cidr.address)));
-      await this.#renumbering.replace(stranded, taken);
-      if (this.#stranded === stranded) this.#stranded = [];
+      await this.#renumberer.replaceAddresses(stranded, taken);
+      if (this.#strandedAddresses === stranded) this.#strandedAddresses = [];
     }
     this.#isRenumbering = false;
     this.#deps.mesh.onPending();
@@ -274,7 +274,7 @@ export class AddressService implements IpamOperations {
    * addresses, such as VRRP addresses. The router may have claimed such an address at startup,
    * before the address moved to another host.
    */
-  async #releaseMoved(): Promise<void> {
+  async #releaseMovedAddresses(): Promise<void> {
     const { duplicates } = this.client.localConflicts();
     if (duplicates.length === 0) return;
     const { host, hostDeps } = this.#deps;
@@ -291,13 +291,13 @@ export class AddressService implements IpamOperations {
     }
   }
 
-  async #checkUnmanaged(): Promise<void> {
-    const { probes } = this.#deps;
+  async #checkUnmanagedAddresses(): Promise<void> {
+    const { arpProber } = this.#deps;
     const { clock } = this.#deps.env;
-    probes.collect();
+    arpProber.collectReplies();
     if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
     this.#lastUnmanagedCheckMs = clock.nowMs();
-    await this.client.reprobeUnmanaged((address) => probes.findAllOwners(address));
+    await this.client.reprobeUnmanaged((address) => arpProber.findAllOwners(address));
   }
 
   #saveRange(): void {
@@ -312,8 +312,8 @@ export class AddressService implements IpamOperations {
 
   async #check(): Promise<void> {
     this.#saveRange();
-    await this.#releaseMoved();
-    await this.#checkUnmanaged();
+    await this.#releaseMovedAddresses();
+    await this.#checkUnmanagedAddresses();
     if (!this.keepsSources) return;
     const localRanges = this.client.status().entries.filter(({ peer }) => peer === this.#localPeer);
     // Convert each locally owned IPAM range to its first and last address. The last address cannot
@@ -326,7 +326,7 @@ export class AddressService implements IpamOperations {
       const ipv6Mapping = ends.flatMap((end) => hostDeps.ipv6Mapping.toIpv6(end) ?? []);
       return [ends, ipv6Mapping].filter(({ length }) => length > 0).map(rangeText);
     });
-    await host.keepSourcesTo(ranges);
+    await host.setUnmasqueradedRanges(ranges);
   }
 }
 

@@ -60,13 +60,13 @@ export interface ArpAddressProberDeps {
   readonly env: Env;
   readonly host: { readonly routes: Pick<HostRouteManager, 'describeUnderlayOwner'> };
   /** Overrides the probe socket in tests. */
-  readonly open?: () => ArpProbeTransport;
+  readonly openTransport?: () => ArpProbeTransport;
   readonly sleep?: (ms: number) => Promise<void>;
 }
 
 export class ArpAddressProber {
   readonly #deps: ArpAddressProberDeps;
-  readonly #open: () => ArpProbeTransport;
+  readonly #openTransport: () => ArpProbeTransport;
   readonly #sleep: (ms: number) => Promise<void>;
   /** Yields to the event loop. */
   readonly #yield: () => Promise<void>;
@@ -74,15 +74,15 @@ export class ArpAddressProber {
   /**
    * The time at which each address was last probed, oldest first. Holds at most MAX_PROBED entries.
    */
-  readonly #probedMs = new Map<Ip, number>();
+  readonly #probedAtMs = new Map<Ip, number>();
   /** The MAC addresses that replied for each probed address. */
   readonly #replies = new Map<Ip, Set<Mac>>();
   /**
    * The addresses for which a caller is awaiting a reply. The size is limited by the number of
    * concurrent calls.
    */
-  readonly #awaited = new Set<Ip>();
-  #lookahead = MIN_AHEAD;
+  readonly #awaitedAddresses = new Set<Ip>();
+  #lookaheadCount = MIN_AHEAD;
   /** The number of lookups that were answered from the cache since the last ARP probe was sent. */
   #cacheHits = 0;
   /**
@@ -93,7 +93,7 @@ export class ArpAddressProber {
 
   constructor(bridge: string, deps: ArpAddressProberDeps) {
     this.#deps = deps;
-    this.#open = deps.open ?? (() => new ArpProbeSocket(bridge));
+    this.#openTransport = deps.openTransport ?? (() => new ArpProbeSocket(bridge));
     this.#sleep = deps.sleep ?? ((ms) => delay(ms));
     this.#yield = deps.sleep ? () => this.#sleep(1) : () => nextRound();
   }
@@ -108,36 +108,37 @@ export class ArpAddressProber {
     next: (count: number) => readonly Ip[] = () => [],
     waitMs = WAIT_MS,
   ): Promise<Mac | null> {
-    this.collect();
+    this.collectReplies();
     const { clock } = this.#deps.env;
     if (!this.#isKnown(address)) {
-      const last = [...this.#probedMs.keys()].at(-1);
-      if (last === undefined || !this.#isKnown(last)) this.#lookahead = MIN_AHEAD;
-      this.#probe([address, ...next(this.#lookahead)]);
-    } else if (++this.#cacheHits >= this.#lookahead / 4) {
+      const last = [...this.#probedAtMs.keys()].at(-1);
+      if (last === undefined || !this.#isKnown(last)) this.#lookaheadCount = MIN_AHEAD;
+      this.#probe([address, ...next(this.#lookaheadCount)]);
+    } else if (++this.#cacheHits >= this.#lookaheadCount / 4) {
       // Probe more candidates before the cached results run out, so that later allocations do not
       // wait.
-      this.#probe(next(this.#lookahead).filter((candidate) => !this.#isKnown(candidate)));
+      this.#probe(next(this.#lookaheadCount).filter((candidate) => !this.#isKnown(candidate)));
     }
-    const untilMs = (this.#probedMs.get(address) ?? Number.NEGATIVE_INFINITY) + waitMs;
-    if (clock.nowMs() < untilMs) this.#lookahead = Math.min(2 * this.#lookahead, MAX_AHEAD);
-    this.#awaited.add(address);
+    const untilMs = (this.#probedAtMs.get(address) ?? Number.NEGATIVE_INFINITY) + waitMs;
+    if (clock.nowMs() < untilMs)
+      this.#lookaheadCount = Math.min(2 * this.#lookaheadCount, MAX_AHEAD);
+    this.#awaitedAddresses.add(address);
     while (!this.#replies.has(address) && clock.nowMs() < untilMs) {
       await this.#sleep(POLL_MS);
-      this.collect();
+      this.collectReplies();
     }
-    this.#awaited.delete(address);
+    this.#awaitedAddresses.delete(address);
     const [user] = this.#replies.get(address) ?? [];
     return user ?? null;
   }
 
   /** Probes an address, and returns every MAC address that replies. */
   async findAllOwners(address: Ip): Promise<readonly Mac[]> {
-    this.#awaited.add(address);
+    this.#awaitedAddresses.add(address);
     this.#probe([address]);
     await this.#sleep(WAIT_MS);
-    this.collect();
-    this.#awaited.delete(address);
+    this.collectReplies();
+    this.#awaitedAddresses.delete(address);
     const users = this.#replies.get(address) ?? [];
     this.forget(address);
     return [...users];
@@ -179,38 +180,38 @@ export class ArpAddressProber {
   async ping(address: Ip): Promise<{ readonly mac: Mac; readonly milliseconds: number } | null> {
     const { clock } = this.#deps.env;
     const startMs = clock.nowMs();
-    this.#awaited.add(address);
+    this.#awaitedAddresses.add(address);
     this.#probe([address]);
     let nowMs = startMs;
     for (; nowMs - startMs < PING_WAIT_MS; nowMs = clock.nowMs()) {
-      this.collect();
+      this.collectReplies();
       const [mac] = this.#replies.get(address) ?? [];
       if (mac !== undefined) {
-        this.#awaited.delete(address);
+        this.#awaitedAddresses.delete(address);
         return { mac, milliseconds: clock.nowMs() - startMs };
       }
       // Busy-poll at first. Most replies arrive within a millisecond, so waiting on a timer would
       // inflate the measured RTT.
       await (nowMs - startMs < PING_SPIN_MS ? this.#yield() : this.#sleep(1));
     }
-    this.#awaited.delete(address);
+    this.#awaitedAddresses.delete(address);
     return null;
   }
 
   /** Discards the cached probe result for an address. */
   forget(address: Ip): void {
-    this.#probedMs.delete(address);
+    this.#probedAtMs.delete(address);
     this.#replies.delete(address);
   }
 
   /** Reads and records all pending ARP replies. */
-  collect(): void {
+  collectReplies(): void {
     const replies = this.#withSocket((socket) => socket.receive()) ?? [];
     for (const reply of replies) {
-      if (!this.#probedMs.has(reply.address)) continue;
+      if (!this.#probedAtMs.has(reply.address)) continue;
       const users = this.#replies.get(reply.address) ?? new Set();
       if (users.size < MAX_OWNERS) this.#replies.set(reply.address, users.add(reply.mac));
-      if (!this.#awaited.has(reply.address)) this.onLateReply(reply);
+      if (!this.#awaitedAddresses.has(reply.address)) this.onLateReply(reply);
     }
   }
 
@@ -220,7 +221,7 @@ export class ArpAddressProber {
   }
 
   #isKnown(address: Ip): boolean {
-    const probedMs = this.#probedMs.get(address);
+    const probedMs = this.#probedAtMs.get(address);
     return probedMs !== undefined && this.#deps.env.clock.nowMs() - probedMs < VALID_MS;
   }
 
@@ -234,10 +235,10 @@ export class ArpAddressProber {
         return true;
       });
       if (isSent === null) return;
-      this.#probedMs.set(address, nowMs);
+      this.#probedAtMs.set(address, nowMs);
     }
-    for (const address of this.#probedMs.keys()) {
-      if (this.#probedMs.size <= MAX_PROBED) break;
+    for (const address of this.#probedAtMs.keys()) {
+      if (this.#probedAtMs.size <= MAX_PROBED) break;
       this.forget(address);
     }
   }
@@ -250,7 +251,7 @@ export class ArpAddressProber {
     const { health } = this.#deps.env;
     for (let attempt = 1; ; attempt++) {
       try {
-        this.#socket ??= this.#open();
+        this.#socket ??= this.#openTransport();
         const result = use(this.#socket);
         health.set(WARNING_KEY, null);
         return result;

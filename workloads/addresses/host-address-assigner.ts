@@ -29,9 +29,9 @@ const IDLE_CHECK_RATIO = 10;
 
 export interface MeshPeerCounts {
   /** The number of peers that this router is configured to connect to. */
-  readonly targets: number;
+  readonly dialTargetCount: number;
   /** The number of hosts in the mesh, including this one. */
-  readonly hosts: number;
+  readonly hostCount: number;
   /**
    * Whether any directly connected peer runs Weave Net 2. If so, this host does not get an address
    * automatically, which matches the behaviour of Weave Net 2.
@@ -51,12 +51,12 @@ export type HostAddressAssignmentStep =
 export function decideHostAddressAssignment(
   exposures: readonly ExposedAddressRecord[] | null,
   { universe, defaultSubnet }: Pick<IpamStatus, 'universe' | 'defaultSubnet'>,
-  { targets, hosts, hasLegacyPeers }: MeshPeerCounts,
+  { dialTargetCount, hostCount, hasLegacyPeers }: MeshPeerCounts,
 ): HostAddressAssignmentStep {
   const size = Math.min(cidrSize(universe), cidrSize(defaultSubnet));
-  const isCrowded = hosts > size * MAX_HOST_FRACTION;
+  const isCrowded = hostCount > size * MAX_HOST_FRACTION;
   if (exposures !== null || hasLegacyPeers || isCrowded) return { kind: 'rest' };
-  return { kind: targets > 0 && hosts === 1 ? 'wait' : 'take' };
+  return { kind: dialTargetCount > 0 && hostCount === 1 ? 'wait' : 'take' };
 }
 
 export interface HostAddressDeps {
@@ -69,14 +69,14 @@ export interface HostAddressDeps {
     options: ExposeOptions & { readonly signal: AbortSignal },
   ) => Promise<readonly string[]>;
   /** Returns the remote addresses that this host currently communicates with. */
-  readonly correspondents: () => readonly Ip[];
+  readonly activeRemoteAddresses: () => readonly Ip[];
   /** Permanently disables automatic address assignment on this host. */
   readonly disable: () => void;
 }
 
 export class HostAddressAssigner {
   readonly #deps: HostAddressDeps;
-  readonly #end = new AbortController();
+  readonly #aborter = new AbortController();
   #step: HostAddressAssignmentStep = { kind: 'wait' };
   #idleChecks = 0;
   #warning: string | null = null;
@@ -104,16 +104,16 @@ export class HostAddressAssigner {
   }
 
   stop(): void {
-    this.#end.abort();
+    this.#aborter.abort();
   }
 
   async check(): Promise<void> {
     const { exposures, ipam, mesh, expose } = this.#deps;
-    if (this.#end.signal.aborted) return;
+    if (this.#aborter.signal.aborted) return;
     if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
     this.#step = decideHostAddressAssignment(exposures(), ipam(), mesh());
-    if (this.#step.kind !== 'take' || this.#findsConflict(ipam())) return;
-    const options = { masquerade: false, automatic: true, signal: this.#end.signal };
+    if (this.#step.kind !== 'take' || this.#hasConflict(ipam())) return;
+    const options = { masquerade: false, automatic: true, signal: this.#aborter.signal };
     try {
       await expose([], options);
     } catch (error) {
@@ -130,10 +130,10 @@ export class HostAddressAssigner {
    * subnet. If it is, disables automatic address assignment and returns true. Adding an overlay
    * address would divert that traffic to the bridge, which could disconnect an administrator.
    */
-  #findsConflict(status: IpamStatus): boolean {
+  #hasConflict(status: IpamStatus): boolean {
     const defaultSubnet = fromNumericIpv4Cidr(status.defaultSubnet);
-    const { correspondents } = this.#deps;
-    const lost = correspondents().find((address) => cidrContains(defaultSubnet, address));
+    const { activeRemoteAddresses } = this.#deps;
+    const lost = activeRemoteAddresses().find((address) => cidrContains(defaultSubnet, address));
     if (lost === undefined) return false;
     const network = formatCidr(defaultSubnet);
     this.#giveUp(

@@ -47,7 +47,7 @@ const changeSchema = z.object({
   updated: z.array(allocationSchema).optional(),
   deleted: z.array(z.string()).optional(),
 });
-interface Change {
+interface JournalEntry {
   snapshotHeader?: IpamSnapshotHeader;
   updated?: readonly ParsedAllocation[];
   deleted?: readonly string[];
@@ -56,13 +56,13 @@ interface Change {
 export interface JournalReplayResult {
   /** The snapshot with all complete changes applied. */
   readonly snapshot: IpamSnapshot;
-  readonly changes: number;
+  readonly changeCount: number;
   /**
    * The reason why the journal could not be read to its end, or null if there was no error. `torn`
    * means that the last write was interrupted, and `damaged` means any other corruption.
    */
   readonly error: 'torn' | 'damaged' | null;
-  readonly why: string;
+  readonly errorDetail: string;
 }
 
 /**
@@ -85,12 +85,15 @@ export function replayIpamJournal(
   const owned = new Map(snapshot.owned.map((allocation) => [allocation.ident, allocation]));
   let head: IpamSnapshotHeader = snapshotHead(snapshot);
   let sum = '';
-  let changes = 0;
-  const result = (fault: JournalReplayResult['error'], why: string): JournalReplayResult => ({
+  let changeCount = 0;
+  const result = (
+    fault: JournalReplayResult['error'],
+    errorDetail: string,
+  ): JournalReplayResult => ({
     snapshot: { ...head, owned: [...owned.values()] },
-    changes,
+    changeCount,
     error: fault,
-    why,
+    errorDetail,
   });
   for (const [index, line] of lines.entries()) {
     const json = line.slice(SUM_LENGTH + 1);
@@ -109,7 +112,7 @@ export function replayIpamJournal(
       head = change.snapshotHeader ?? head;
       for (const allocation of change.updated ?? []) owned.set(allocation.ident, allocation);
       for (const ident of change.deleted ?? []) owned.delete(ident);
-      changes += 1;
+      changeCount += 1;
     } catch (error) {
       return result('damaged', `line ${index + 1}: ${errorText(error).replaceAll('\n', ' ')}`);
     }
@@ -123,8 +126,8 @@ export function replayIpamJournal(
  */
 export class IpamJournal {
   readonly #file: FileHandle;
-  #sum = '';
-  #bytes = 0;
+  #lastChecksum = '';
+  #sizeBytes = 0;
 
   private constructor(file: FileHandle) {
     this.#file = file;
@@ -152,8 +155,8 @@ export class IpamJournal {
     }
   }
 
-  get bytes(): number {
-    return this.#bytes;
+  get sizeBytes(): number {
+    return this.#sizeBytes;
   }
 
   /** Appends a change, and resolves once it is on disk. */
@@ -164,7 +167,7 @@ export class IpamJournal {
       if (allocation === null) deleted.push(ident);
       else updated.push(allocation);
     }
-    const change: Change = {};
+    const change: JournalEntry = {};
     if (stateWithoutAllocations !== null) change.snapshotHeader = stateWithoutAllocations;
     if (updated.length > 0) change.updated = updated;
     if (deleted.length > 0) change.deleted = deleted;
@@ -177,12 +180,12 @@ export class IpamJournal {
 
   async #append(value: object): Promise<void> {
     const json = JSON.stringify(value);
-    const sum = chainedChecksum(this.#sum, json);
+    const sum = chainedChecksum(this.#lastChecksum, json);
     const line = Buffer.from(`${sum} ${json}\n`);
     const { bytesWritten } = await this.#file.write(line);
     if (bytesWritten !== line.length) throw new Error('incomplete write to the IPAM journal');
-    this.#sum = sum;
-    this.#bytes += line.length;
+    this.#lastChecksum = sum;
+    this.#sizeBytes += line.length;
   }
 }
 

@@ -35,10 +35,10 @@ export class IpamFileStore implements IpamStore {
    * The state that was loaded at startup by applying the journal to the snapshot. It is null if the
    * journal contained no changes.
    */
-  #merged: IpamSnapshot | null = null;
-  #limitBytes = MIN_LIMIT_BYTES;
+  #loadedSnapshot: IpamSnapshot | null = null;
+  #maxJournalBytes = MIN_LIMIT_BYTES;
   /** The ID of the current snapshot. */
-  #id: string | null = null;
+  #snapshotId: string | null = null;
   readonly #previousFile: DurableFile<StoredSnapshot>;
 
   /**
@@ -68,30 +68,30 @@ export class IpamFileStore implements IpamStore {
       // The journal cannot be applied without its snapshot. Rename it instead of deleting it, so
       // that an administrator can still inspect it.
       if (existsSync(this.#journalPath)) renameToBackup(this.#journalPath, 'without-snapshot');
-      this.#merged = recovered;
+      this.#loadedSnapshot = recovered;
       return recovered;
     }
     const { id, ...snapshot } = stored;
-    this.#id = id;
+    this.#snapshotId = id;
     const text = readText(this.#journalPath);
     if (text === null) return snapshot;
     const reading = replayIpamJournal(text, id, snapshot);
-    const { error: fault, why, changes } = reading;
+    const { error: fault, errorDetail, changeCount } = reading;
     if (fault === 'torn') {
       // An incomplete last entry is harmless, because a change only takes effect once it has been
       // written completely.
-      this.#log.warn('ignoring incomplete last entry in the IPAM journal', { error: why });
+      this.#log.warn('ignoring incomplete last entry in the IPAM journal', { error: errorDetail });
     } else if (fault === 'damaged') {
       this.#log.error('IPAM journal is corrupt; using only the entries before the corruption', {
         code: 'state-damaged',
         file: this.#journalPath,
         // The journal stays in place, because it has the only copy of its valid entries.
         kept: createBackupHardLink(this.#journalPath, 'damaged'),
-        changes,
-        error: why,
+        changes: changeCount,
+        error: errorDetail,
       });
     }
-    this.#merged = changes > 0 ? reading.snapshot : null;
+    this.#loadedSnapshot = changeCount > 0 ? reading.snapshot : null;
     return reading.snapshot;
   }
 
@@ -101,8 +101,8 @@ export class IpamFileStore implements IpamStore {
    */
   async save(change: IpamStateDelta): Promise<void> {
     const journal = this.#journal;
-    if (journal === null || journal.bytes > this.#limitBytes) {
-      return await this.#replace(change);
+    if (journal === null || journal.sizeBytes > this.#maxJournalBytes) {
+      return await this.#replaceSnapshot(change);
     }
     try {
       await journal.append(change);
@@ -117,7 +117,8 @@ export class IpamFileStore implements IpamStore {
   setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void {
     // Before moving the state aside as a backup, merge the journal into the snapshot. A single file
     // is easier for an administrator to restore.
-    if (this.#merged !== null) this.#file.replaceSync({ ...this.#merged, id: randomUUID() });
+    if (this.#loadedSnapshot !== null)
+      this.#file.replaceSync({ ...this.#loadedSnapshot, id: randomUUID() });
     rmSync(this.#journalPath, { force: true });
     this.#removePrevious();
     const fields = { reason, file: this.#file.path, kept: this.#file.moveAside(reason) };
@@ -138,14 +139,14 @@ export class IpamFileStore implements IpamStore {
     await journal?.close().catch(() => {});
   }
 
-  async #replace(change: IpamStateDelta): Promise<void> {
+  async #replaceSnapshot(change: IpamStateDelta): Promise<void> {
     await this.close();
     const id = randomUUID();
-    const previousId = this.#id;
+    const previousId = this.#snapshotId;
     this.#backUpSnapshot();
     await this.#file.replace({ ...change.snapshot(), id });
-    this.#id = id;
-    this.#limitBytes = Math.max(MIN_LIMIT_BYTES, statSync(this.#file.path).size);
+    this.#snapshotId = id;
+    this.#maxJournalBytes = Math.max(MIN_LIMIT_BYTES, statSync(this.#file.path).size);
     try {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
@@ -183,22 +184,22 @@ export class IpamFileStore implements IpamStore {
     const stored = this.#previousFile.load();
     if (stored === null) return null;
     const { id, ...snapshot } = stored;
-    let reading = { snapshot, changes: 0 };
+    let reading = { snapshot, changeCount: 0 };
     const older = readText(previous(this.#journalPath));
     if (older !== null) reading = replayIpamJournal(older, id, snapshot);
     const newer = readText(this.#journalPath);
     if (newer !== null) {
-      const { snapshot: last, changes } = replayIpamJournal(
+      const { snapshot: last, changeCount } = replayIpamJournal(
         newer,
         id,
         reading.snapshot,
         'previousSnapshotId',
       );
-      reading = { snapshot: last, changes: reading.changes + changes };
+      reading = { snapshot: last, changeCount: reading.changeCount + changeCount };
     }
     this.#log.warn('recovered IPAM state from the previous snapshot and journals', {
       file: this.#previousFile.path,
-      changes: reading.changes,
+      changes: reading.changeCount,
       holders: reading.snapshot.owned.length,
     });
     return reading.snapshot;
@@ -209,7 +210,7 @@ export class IpamFileStore implements IpamStore {
     const id = randomUUID();
     try {
       this.#file.replaceSync({ ...snapshot, id });
-      this.#id = id;
+      this.#snapshotId = id;
     } catch (error) {
       // The router can still run, and the next change will be written as a snapshot.
       this.#log.warn('failed to save the recovered IPAM state', { error: errorText(error) });

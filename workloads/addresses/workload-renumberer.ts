@@ -51,7 +51,7 @@ export interface RenumberedWorkload {
 
 export interface WorkloadRenumbererDeps {
   readonly env: Env;
-  readonly control: Pick<AttachOperations, 'attach' | 'detach' | 'expose' | 'hide'>;
+  readonly attachOperations: Pick<AttachOperations, 'attach' | 'detach' | 'expose' | 'hide'>;
   readonly host: {
     attachments(): Promise<readonly AttachedWorkload[]>;
     exposures(): readonly ExposedAddressRecord[];
@@ -73,7 +73,7 @@ export interface WorkloadRenumbererDeps {
     /** Registers the address `after` under every DNS name that resolves to the address `before`. */
     copyNames(before: string, after: string): void;
   } | null;
-  readonly cni: { discard(ident: string): Promise<void> };
+  readonly cni: { discardAttachment(ident: string): Promise<void> };
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
 }
 
@@ -81,14 +81,14 @@ export class WorkloadRenumberer {
   readonly #deps: WorkloadRenumbererDeps;
   /** The most recent renumberings. Holds at most MAX_SHOWN entries. */
   #history: RenumberedWorkload[] = [];
-  #limitMs = LIMIT_MS;
+  #timeoutMs = LIMIT_MS;
 
   constructor(deps: WorkloadRenumbererDeps) {
     this.#deps = deps;
   }
 
   /** The workloads that were renumbered in the last ten minutes. */
-  get recent(): readonly RenumberedWorkload[] {
+  get recentlyRenumbered(): readonly RenumberedWorkload[] {
     return this.#history.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
   }
 
@@ -97,19 +97,19 @@ export class WorkloadRenumberer {
    * thrown. An address that could not be replaced stays allocated, so its conflict is reported.
    * @param taken The addresses that are known to be in use on another host.
    */
-  async replace(
+  async replaceAddresses(
     stranded: readonly AddressInPeerRangeStatus[],
     taken: ReadonlySet<Ip>,
   ): Promise<void> {
     const { log } = this.#deps.env;
-    this.#limitMs = LIMIT_MS;
+    this.#timeoutMs = LIMIT_MS;
     // Renumber the host first, because it is the workloads' gateway.
     const order = (conflict: AddressInPeerRangeStatus): number =>
       conflict.ident === EXPOSED_HOST_OWNER_ID ? 0 : 1;
     for (const conflict of [...stranded].sort((a, b) => order(a) - order(b))) {
       const address = formatIpv4(conflict.cidr.address);
       try {
-        await this.#replaceOne(conflict, taken.has(address));
+        await this.#replaceAddress(conflict, taken.has(address));
       } catch (error) {
         const fields = { address, holder: conflict.ident, code: errorCode(error) };
         log.error('failed to replace an address that conflicts with another host', {
@@ -120,7 +120,7 @@ export class WorkloadRenumberer {
     }
   }
 
-  async #replaceOne(conflict: AddressInPeerRangeStatus, isTaken: boolean) {
+  async #replaceAddress(conflict: AddressInPeerRangeStatus, isTaken: boolean) {
     const { host, docker, ipv6Mapping } = this.#deps;
     const address = formatIpv4(conflict.cidr.address);
     const { prefixLength } = conflict.cidr;
@@ -154,13 +154,13 @@ export class WorkloadRenumberer {
     conflict: AddressInPeerRangeStatus,
     { cidr, ...options }: ExposedAddressRecord,
   ) {
-    const { control, names } = this.#deps;
+    const { attachOperations, names } = this.#deps;
     await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
-      return await control.expose([subnetArgument(cidr)], { ...options, signal });
+      return await attachOperations.expose([subnetArgument(cidr)], { ...options, signal });
     });
     if (after !== null) names?.copyNames(cidr, after);
-    await control.hide([cidr]);
+    await attachOperations.hide([cidr]);
     return after;
   }
 
@@ -169,7 +169,7 @@ export class WorkloadRenumberer {
     attachment: AttachedWorkload,
     cidr: string,
   ) {
-    const { control, engines, registry, names } = this.#deps;
+    const { attachOperations, engines, registry, names } = this.#deps;
     // The name by which a container was attached may since have passed to another container.
     const id = registry.ports().get(attachment.portName) ?? attachment.ident;
     const isContainer = id === conflict.ident && (await engines.listNames()).has(id);
@@ -181,10 +181,10 @@ export class WorkloadRenumberer {
     };
     await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
-      return await control.attach(target, [subnetArgument(cidr)], { ...options, signal });
+      return await attachOperations.attach(target, [subnetArgument(cidr)], { ...options, signal });
     });
     if (after !== null) names?.copyNames(cidr, after);
-    await control.detach(target, [cidr]);
+    await attachOperations.detach(target, [cidr]);
     return after;
   }
 
@@ -193,11 +193,11 @@ export class WorkloadRenumberer {
     before: string,
     ask: (signal: AbortSignal) => Promise<readonly string[]>,
   ): Promise<string | null> {
-    const signal = AbortSignal.timeout(this.#limitMs);
+    const signal = AbortSignal.timeout(this.#timeoutMs);
     try {
       return (await ask(signal))[0] ?? null;
     } catch (error) {
-      if (signal.aborted) this.#limitMs = NEXT_LIMIT_MS;
+      if (signal.aborted) this.#timeoutMs = NEXT_LIMIT_MS;
       const fields = { before, code: errorCode(error), error: errorText(error) };
       this.#deps.env.log.error(
         'failed to allocate a replacement for a conflicting workload address',
@@ -208,7 +208,7 @@ export class WorkloadRenumberer {
   }
 
   async #discardPod(ident: string, cidr: string): Promise<void> {
-    await this.#deps.cni.discard(ident);
+    await this.#deps.cni.discardAttachment(ident);
     this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 

@@ -44,7 +44,10 @@ export class HostDnsNameRegistrar {
    * The cached result of `list()`. The cache is valid while the DNS table's revision number equals
    * `revision`.
    */
-  #listed: { readonly revision: number; readonly hosts: readonly HostDnsNameEntry[] } | null = null;
+  #cachedHostList: {
+    readonly revision: number;
+    readonly hosts: readonly HostDnsNameEntry[];
+  } | null = null;
 
   constructor(localPeer: PeerName, deps: HostDnsNameRegistrarDeps) {
     this.#localPeer = localPeer;
@@ -61,7 +64,7 @@ export class HostDnsNameRegistrar {
     const { names, addresses: find, isSynced: knowsOthers, log } = this.#deps;
     const addresses = find();
     const present = [...names.table.entriesOfContainer(HOST_DNS_PSEUDO_CONTAINER_ID)];
-    const hostname = addresses.length === 0 ? null : this.#choose(present[0]?.hostname ?? null);
+    const hostname = addresses.length === 0 ? null : this.#chooseName(present[0]?.hostname ?? null);
     const isCertified =
       hostname !== null && names.table.guard?.ownerOf(hostname) === this.#localPeer;
     if (present.length === 0 && !isCertified && !knowsOthers()) return;
@@ -85,7 +88,7 @@ export class HostDnsNameRegistrar {
   list(): readonly HostDnsNameEntry[] {
     const { names } = this.#deps;
     const { revision } = names.table;
-    if (this.#listed?.revision === revision) return this.#listed.hosts;
+    if (this.#cachedHostList?.revision === revision) return this.#cachedHostList.hosts;
     const hosts = new Map<PeerName, HostDnsNameEntry>();
     for (const {
       hostname,
@@ -103,7 +106,7 @@ export class HostDnsNameRegistrar {
       hosts.set(origin, { peer: origin, hostname, address: data });
     }
     const sorted = [...hosts.values()].sort((a, b) => (a.hostname < b.hostname ? -1 : 1));
-    this.#listed = { revision, hosts: sorted };
+    this.#cachedHostList = { revision, hosts: sorted };
     return sorted;
   }
 
@@ -112,7 +115,7 @@ export class HostDnsNameRegistrar {
    * peer name is appended. The host then keeps that suffix, even after a restart.
    * @param present This host's current DNS name, or null if it has none.
    */
-  #choose(present: string | null): string | null {
+  #chooseName(present: string | null): string | null {
     const localPeer = this.#localPeer;
     const { names, nickname } = this.#deps;
     const label = toDnsLabel(nickname());
@@ -133,9 +136,9 @@ export class HostDnsNameRegistrar {
     const former = this.#previousName === plain ? null : this.#previousName;
     return chooseUniqueDnsName(names, {
       label,
-      present: present ?? former,
+      currentName: present ?? former,
       suffix: end,
-      isOther: ({ origin, containerId }) =>
+      isOtherOwner: ({ origin, containerId }) =>
         origin !== localPeer || containerId !== HOST_DNS_PSEUDO_CONTAINER_ID,
       hasPriority: ({ origin, containerId }) =>
         containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || origin < localPeer,
@@ -151,10 +154,10 @@ export interface UniqueDnsNameRequest {
   /** The desired name without the domain, for example `web` for `web.weave.local`. */
   readonly label: string;
   /** The DNS name that the requesting host or VM already has, or null if it has none. */
-  readonly present: string | null;
+  readonly currentName: string | null;
   /** The suffix to append if the name is already taken. */
   readonly suffix: string;
-  readonly isOther: (entry: DnsNameEntry) => boolean;
+  readonly isOtherOwner: (entry: DnsNameEntry) => boolean;
   /**
    * Breaks the tie when the requester and another owner have both registered the same name, for
    * example after two networks merge. Returns true if the other owner's `entry` keeps the name.
@@ -167,11 +170,11 @@ export interface UniqueDnsNameRequest {
  */
 export function chooseUniqueDnsName(
   names: DnsNameRegistry,
-  { label, present, suffix: end, isOther, hasPriority }: UniqueDnsNameRequest,
+  { label, currentName, suffix: end, isOtherOwner, hasPriority }: UniqueDnsNameRequest,
 ): string {
   const plain = `${label}.${names.domain}`;
   const unique = `${label}-${end}.${names.domain}`;
-  if (present === unique || isReservedForHost(names, plain)) return unique;
-  const others = [...names.table.lookUp(canonicalizeDomainName(plain))].filter(isOther);
-  return others.some((entry) => present !== plain || hasPriority(entry)) ? unique : plain;
+  if (currentName === unique || isReservedForHost(names, plain)) return unique;
+  const others = [...names.table.lookUp(canonicalizeDomainName(plain))].filter(isOtherOwner);
+  return others.some((entry) => currentName !== plain || hasPriority(entry)) ? unique : plain;
 }

@@ -39,7 +39,7 @@ export class HostsFile {
    * The file's metadata and the overlay's entries at the time of the last write. The next write is
    * skipped if neither has changed.
    */
-  #written = '';
+  #lastWriteKey = '';
 
   constructor(root: string, health: HealthTracker) {
     this.#root = root;
@@ -54,12 +54,12 @@ export class HostsFile {
     try {
       const path = resolveHostPath(this.#root, HOSTS_FILE);
       const state = (): string => [versionOf(path), ...lines].join('\n');
-      if (state() !== this.#written) {
+      if (state() !== this.#lastWriteKey) {
         editFile(path, (text) => replaceManagedHostsLines(text, lines), {
           createIfMissing: lines.length > 0,
           encoding: 'latin1',
         });
-        this.#written = state();
+        this.#lastWriteKey = state();
       }
       this.#health.set(HOSTS_FILE, null);
     } catch (error) {

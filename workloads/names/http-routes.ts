@@ -27,7 +27,7 @@ import {
 } from '../../dns/record-data.js';
 import type { DnsNameOperations } from './dns-name-operations.js';
 
-interface Path {
+interface NamePathParams {
   readonly container?: string;
   readonly ip?: string;
 }
@@ -74,7 +74,7 @@ export function createDnsNameRoutes(names: DnsNameOperations): Route[] {
 }
 
 async function addName(names: DnsNameOperations, request: HttpRequest, reply: HttpResponse) {
-  const { container = '' } = request.params as Path;
+  const { container = '' } = request.params as NamePathParams;
   const record = recordOf(request);
   if (record === undefined) {
     throw new RequestError(
@@ -119,7 +119,7 @@ const viewOf = (entry: DnsNameEntry) => ({
  * read from both the query string and the form body.
  */
 function filterOf(request: HttpRequest): DnsEntryFilter {
-  const { container } = request.params as Path;
+  const { container } = request.params as NamePathParams;
   const hostname = nameOf(request);
   const record = recordOf(request);
   return {
@@ -135,7 +135,7 @@ function nameOf(request: HttpRequest): string | undefined {
 }
 
 function recordOf(request: HttpRequest): DnsRecordData | undefined {
-  const { ip } = request.params as Path;
+  const { ip } = request.params as NamePathParams;
   if (ip !== undefined) {
     return checked(
       () => parseAddressRecord(ip),

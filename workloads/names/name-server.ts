@@ -24,7 +24,7 @@ export interface NameServerOptions {
   /** The names of Docker's bridges (`--docker-bridge`). */
   readonly dockerBridges: readonly string[];
   /** The allocation range, or null if IPAM is disabled. */
-  readonly range: Cidr | null;
+  readonly allocationRange: Cidr | null;
 }
 
 export interface NameServerDeps {
@@ -185,11 +185,13 @@ export class NameServer {
     const before = this.#networks;
     const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
     const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
-    const { range } = this.#options;
+    const { allocationRange } = this.#options;
     // Keep any subnets that were added during the `await` above. They belong to newly attached
     // workloads, which may be missing from `workloads`.
     const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(range === null ? [] : [range]);
+    const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(
+      allocationRange === null ? [] : [allocationRange],
+    );
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];
   }
 
@@ -211,7 +213,7 @@ export class NameServer {
     const { host } = this.#deps;
     const { log } = this.#deps.env;
     try {
-      await host.setNameServer({ addresses, port: this.#server.port, clientPort });
+      await host.setDnsRedirect({ addresses, port: this.#server.port, clientPort });
     } catch (error) {
       log.error('failed to redirect DNS queries to the DNS server', {
         code: errorCode(error),

@@ -57,7 +57,7 @@ export interface NameServiceOptions extends NameServerOptions, HostResolverOptio
   readonly config: DnsConfig;
   readonly engineSockets: readonly string[];
   /** Whether to register this host's nickname as a DNS name. */
-  readonly namesHost: boolean;
+  readonly registersHostName: boolean;
 }
 
 export interface NameServiceDeps extends NameServerDeps {
@@ -67,7 +67,7 @@ export interface NameServiceDeps extends NameServerDeps {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /** Returns the number of peers that this router is configured to connect to. */
-  readonly targetCount: () => number;
+  readonly dialTargetCount: () => number;
 }
 
 export class NameService implements DnsNameOperations {
@@ -85,14 +85,14 @@ export class NameService implements DnsNameOperations {
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
   readonly #names: DnsNameRegistry;
-  readonly #workloads: WorkloadDnsNameRegistrar;
-  readonly #hosts: HostDnsNameRegistrar | null;
+  readonly #workloadRegistrar: WorkloadDnsNameRegistrar;
+  readonly #hostRegistrar: HostDnsNameRegistrar | null;
   #stopTableTimer: () => void = () => {};
   #stopHostsTimer: () => void = () => {};
   readonly #startedMs: number;
 
   constructor(options: NameServiceOptions, deps: NameServiceDeps) {
-    const { config, localPeer, engineSockets, namesHost } = options;
+    const { config, localPeer, engineSockets, registersHostName } = options;
     const { mesh, members, workloads, workloadStore } = deps;
     const { clock, log } = deps.env;
     this.#options = options;
@@ -111,9 +111,9 @@ export class NameService implements DnsNameOperations {
       },
     );
     members?.subscribe(() => this.table.handleHostNamesChanged());
-    this.#names.onLocalEntriesChanged = () => workloadStore.touch();
+    this.#names.onLocalEntriesChanged = () => workloadStore.markDirty();
     this.server = new NameServer(this.#names, options, deps);
-    this.#workloads = new WorkloadDnsNameRegistrar(config.naming, {
+    this.#workloadRegistrar = new WorkloadDnsNameRegistrar(config.naming, {
       names: this.#names,
       inspect: (target) => inspectContainer(engineSockets, target),
       registry: workloads.registry,
@@ -126,13 +126,13 @@ export class NameService implements DnsNameOperations {
       addresses: () => this.#ownAddresses(),
       isSynced: () => this.#hasPeerNames(),
     };
-    this.#hosts = namesHost
+    this.#hostRegistrar = registersHostName
       ? new HostDnsNameRegistrar(localPeer, { names: this.#names, log, ...others })
       : null;
     this.hostResolver = new HostResolver(options, {
       ...deps,
       server: this.server,
-      hostNames: this.#hosts,
+      hostNames: this.#hostRegistrar,
     });
   }
 
@@ -159,8 +159,8 @@ export class NameService implements DnsNameOperations {
     await this.server.reloadNetworks();
     this.#restore();
     await this.#nameWorkloads(false);
-    workloadStore.keep('names', () => this.#storedNames());
-    workloads.use({ names });
+    workloadStore.registerProvider('names', () => this.#storedNames());
+    workloads.setActionHandlers({ names });
     registerDnsReplication(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
     this.#stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
@@ -168,7 +168,7 @@ export class NameService implements DnsNameOperations {
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
     this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
-      this.#hosts?.check(),
+      this.#hostRegistrar?.check(),
     );
     this.hostResolver.start();
     workloads.subscribe({
@@ -179,7 +179,7 @@ export class NameService implements DnsNameOperations {
 
   /** The hosts that have a DNS name on the overlay, including this one. */
   get hosts(): readonly HostDnsNameEntry[] {
-    return this.#hosts?.list() ?? [];
+    return this.#hostRegistrar?.list() ?? [];
   }
 
   /**
@@ -188,10 +188,10 @@ export class NameService implements DnsNameOperations {
    * reach it.
    */
   #ownAddresses(): readonly string[] {
-    const { range } = this.#options;
+    const { allocationRange } = this.#options;
     const exposed = this.#deps.host.exposures().map(({ cidr }) => cidr);
     const isShared = (cidr: string): boolean =>
-      range !== null && cidrContains(range, parseCidr(cidr).address);
+      allocationRange !== null && cidrContains(allocationRange, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
     if (chosen === undefined) return [];
     const all = this.#deps.host.hasLostIpv6 ? [chosen] : this.#withDerivedIpv6([chosen]);
@@ -199,9 +199,9 @@ export class NameService implements DnsNameOperations {
   }
 
   #hasPeerNames(): boolean {
-    const { mesh, targetCount } = this.#deps;
+    const { mesh, dialTargetCount } = this.#deps;
     const { clock } = this.#deps.env;
-    if (targetCount() === 0 || mesh.topology.peers.size > 1) return true;
+    if (dialTargetCount() === 0 || mesh.topology.peers.size > 1) return true;
     return clock.nowMs() - this.#startedMs > PEER_SYNC_TIMEOUT_MS;
   }
 
@@ -266,7 +266,8 @@ export class NameService implements DnsNameOperations {
   ): Promise<void> {
     const { workloads, workloadStore } = this.#deps;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
-    const hostname = name ?? (checkAlive ? await this.#workloads.nameOf(containerId) : null);
+    const hostname =
+      name ?? (checkAlive ? await this.#workloadRegistrar.nameOf(containerId) : null);
     if (hostname === null)
       throw new RequestError(
         'name-missing',
@@ -295,8 +296,8 @@ export class NameService implements DnsNameOperations {
         409,
       );
     }
-    if (checkAlive && workloads.registry.mayRun(id)) workloads.expect(id);
-    const saveError = await workloadStore.saved();
+    if (checkAlive && workloads.registry.mayRun(id)) workloads.expectWorkload(id);
+    const saveError = await workloadStore.waitUntilSaved();
     if (saveError === null) return;
     const text = `${shown} was added but could not be saved, so it will be lost when the router restarts: ${saveError}`;
     throw new RequestError('names-unsaved', text, 503);
@@ -322,20 +323,20 @@ export class NameService implements DnsNameOperations {
   }
 
   /** Registers the DNS names of a newly attached workload. */
-  async workloadAttached(
+  async handleWorkloadAttached(
     id: string,
     cidrs: readonly string[],
     names: readonly string[],
     former: PreviousContainerNames | null = null,
   ): Promise<void> {
-    await this.#workloads.attached(id, cidrs, names, former);
+    await this.#workloadRegistrar.handleAttached(id, cidrs, names, former);
     this.server.addNetworks(cidrs);
     await this.onNamed(id);
   }
 
   /** Removes the DNS records for addresses that were detached from a workload. */
-  workloadDetached(id: string, cidrs: readonly string[]): void {
-    this.#workloads.detached(id, cidrs);
+  handleWorkloadDetached(id: string, cidrs: readonly string[]): void {
+    this.#workloadRegistrar.handleDetached(id, cidrs);
   }
 
   /**
@@ -357,7 +358,7 @@ export class NameService implements DnsNameOperations {
    * Updates the DNS server after the host's overlay addresses have changed.
    * @param hidden The addresses that were removed.
    */
-  async exposureChanged(hidden: readonly string[]): Promise<void> {
+  async handleExposureChanged(hidden: readonly string[]): Promise<void> {
     for (const cidr of this.#withDerivedIpv6(hidden)) {
       const record = parseAddressRecord(stripPrefixLength(cidr));
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
@@ -419,7 +420,7 @@ export class NameService implements DnsNameOperations {
     );
     for (const stored of workloadStore.loaded.names) {
       const { hostname, containerId, attached, isDerivedIpv6, isAutomatic, ...record } = stored;
-      if (containerId === HOST_DNS_PSEUDO_CONTAINER_ID) this.#hosts?.restore(hostname);
+      if (containerId === HOST_DNS_PSEUDO_CONTAINER_ID) this.#hostRegistrar?.restore(hostname);
       const isPresent =
         containerId === EXPOSED_HOST_OWNER_ID
           ? exposed.includes(record.data)
@@ -440,7 +441,7 @@ export class NameService implements DnsNameOperations {
       }
       // Track the container, so that its names are removed if its engine reports that it has
       // exited.
-      if (isContainerId(containerId)) workloads.expect(containerId);
+      if (isContainerId(containerId)) workloads.expectWorkload(containerId);
     }
   }
 
@@ -464,7 +465,7 @@ export class NameService implements DnsNameOperations {
       // be floating IPs, for example from keepalived.
       const requested = spec?.cidrs.filter((cidr) => cidrs.includes(cidr));
       const assignedCidrs = requested === undefined ? cidrs : this.#withDerivedIpv6(requested);
-      await this.#workloads.attached(id, assignedCidrs, spec?.names ?? []);
+      await this.#workloadRegistrar.handleAttached(id, assignedCidrs, spec?.names ?? []);
     }
   }
 }

@@ -31,7 +31,7 @@ export interface SystemResolver {
    * Returns a string that changes when systemd-resolved restarts or the bridge is recreated.
    * Returns null if systemd-resolved is not running or the bridge does not exist.
    */
-  instance(bridge: string): string | null;
+  instanceId(bridge: string): string | null;
   /** Runs `resolvectl`, and throws if it fails. */
   resolvectl(args: readonly string[]): Promise<void>;
   /** Returns whether the host's name servers have a zone for the domain. */
@@ -39,7 +39,7 @@ export interface SystemResolver {
 }
 
 export const systemdResolved: SystemResolver = {
-  instance(bridge) {
+  instanceId(bridge) {
     try {
       return `${readlinkSync(INVOCATION_LINK)} ${readFileSync(`/sys/class/net/${bridge}/ifindex`)}`;
     } catch {
@@ -61,13 +61,13 @@ export const systemdResolved: SystemResolver = {
 export class SplitDns {
   readonly #bridge: string;
   readonly #domain: string;
-  readonly #system: SystemResolver;
+  readonly #systemResolver: SystemResolver;
   readonly #env: Pick<Env, 'clock' | 'health' | 'log'>;
   /** Identifies the instance of systemd-resolved and the DNS server that were last configured. */
-  #applied: string | null = null;
+  #appliedConfigKey: string | null = null;
   #retryAtMs = 0;
-  #pending: Promise<void> | null = null;
-  #withdrawn: Promise<void> | null = null;
+  #pendingUpdate: Promise<void> | null = null;
+  #withdrawal: Promise<void> | null = null;
 
   constructor(
     { bridge, domain }: { readonly bridge: string; readonly domain: string },
@@ -76,7 +76,7 @@ export class SplitDns {
   ) {
     this.#bridge = bridge;
     this.#domain = domain.replace(/\.$/, '');
-    this.#system = system;
+    this.#systemResolver = system;
     this.#env = env;
   }
 
@@ -88,16 +88,16 @@ export class SplitDns {
    */
   async check(server: string, clusterDomains: readonly string[] = []): Promise<void> {
     const { clock, health } = this.#env;
-    if (this.#pending !== null || this.#withdrawn !== null) return;
-    const instance = this.#system.instance(this.#bridge);
+    if (this.#pendingUpdate !== null || this.#withdrawal !== null) return;
+    const instance = this.#systemResolver.instanceId(this.#bridge);
     if (instance === null) return health.set(HEALTH_KEY, null);
     const wanted = `${instance} ${server} ${clusterDomains}`;
-    if (wanted === this.#applied || clock.nowMs() < this.#retryAtMs) return;
+    if (wanted === this.#appliedConfigKey || clock.nowMs() < this.#retryAtMs) return;
     // An attempt that fails halfway leaves neither the old nor the new settings.
-    this.#applied = null;
-    this.#pending = this.#apply(server, clusterDomains).then(
+    this.#appliedConfigKey = null;
+    this.#pendingUpdate = this.#apply(server, clusterDomains).then(
       () => {
-        this.#applied = wanted;
+        this.#appliedConfigKey = wanted;
       },
       (error: unknown) => {
         this.#retryAtMs = clock.nowMs() + RETRY_INTERVAL_MS;
@@ -112,19 +112,19 @@ export class SplitDns {
         );
       },
     );
-    await this.#pending;
-    this.#pending = null;
+    await this.#pendingUpdate;
+    this.#pendingUpdate = null;
   }
 
   /** Removes the settings from systemd-resolved, and stops maintaining them. Never throws. */
   withdraw(): Promise<void> {
-    this.#withdrawn ??= this.#revert();
-    return this.#withdrawn;
+    this.#withdrawal ??= this.#revert();
+    return this.#withdrawal;
   }
 
   /** Waits until any pending change to the systemd-resolved configuration has finished. */
   async settled(): Promise<void> {
-    await (this.#withdrawn ?? this.#pending);
+    await (this.#withdrawal ?? this.#pendingUpdate);
   }
 
   async #apply(server: string, clusterDomains: readonly string[]): Promise<void> {
@@ -155,7 +155,7 @@ export class SplitDns {
       ['dns', server],
     ] as const;
     for (const [name, ...values] of settings) {
-      await this.#system.resolvectl([name, bridge, ...values]);
+      await this.#systemResolver.resolvectl([name, bridge, ...values]);
     }
     health.set(HEALTH_KEY, null);
     log.info('configured split DNS in systemd-resolved', { domain, server });
@@ -166,14 +166,14 @@ export class SplitDns {
     // Unicast DNS has no zones under `local` (RFC 6762).
     if (/(^|\.)local$/.test(this.#domain)) return false;
     // Remove any earlier settings first, or the router's own DNS server would answer the query.
-    await this.#system.resolvectl(['revert', this.#bridge]);
-    return await this.#system.hasZone(this.#domain);
+    await this.#systemResolver.resolvectl(['revert', this.#bridge]);
+    return await this.#systemResolver.hasZone(this.#domain);
   }
 
   async #revert(): Promise<void> {
-    await this.#pending;
-    if (this.#system.instance(this.#bridge) === null) return;
-    await this.#system.resolvectl(['revert', this.#bridge]).catch((error: unknown) => {
+    await this.#pendingUpdate;
+    if (this.#systemResolver.instanceId(this.#bridge) === null) return;
+    await this.#systemResolver.resolvectl(['revert', this.#bridge]).catch((error: unknown) => {
       const fields = { error: errorText(error) };
       this.#env.log.warn('failed to remove the split DNS settings from systemd-resolved', fields);
     });

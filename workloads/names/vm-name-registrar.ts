@@ -139,9 +139,9 @@ export class VmDnsNameRegistrar {
         ? longName
         : chooseUniqueDnsName(this.#names, {
             label,
-            present: former,
+            currentName: former,
             suffix: nameSuffixOf(id),
-            isOther: (entry) => !isOwn(entry),
+            isOtherOwner: (entry) => !isOwn(entry),
             hasPriority: ({ containerId }) =>
               !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
           });

@@ -20,7 +20,7 @@ import type { ContainerNamingRules } from './options.js';
 export interface PreviousContainerNames {
   readonly container: string;
   /** The extra DNS names that were registered for the container under its old name. */
-  readonly given: readonly string[];
+  readonly givenNames: readonly string[];
 }
 
 export interface WorkloadDnsNameRegistrarDeps {
@@ -51,7 +51,7 @@ export class WorkloadDnsNameRegistrar {
    * @param former The container's names before it was renamed. Those that no longer apply are
    *   removed.
    */
-  async attached(
+  async handleAttached(
     id: string,
     cidrs: readonly string[],
     given: readonly string[],
@@ -80,14 +80,14 @@ export class WorkloadDnsNameRegistrar {
     if (former === null || container === null) return;
     const kept = new Set([...own, ...chosen].map(canonicalizeDomainName));
     const before = this.#ownNames({ ...container, name: former.container });
-    for (const hostname of [...before, ...former.given.map(complete)]) {
+    for (const hostname of [...before, ...former.givenNames.map(complete)]) {
       if (!kept.has(canonicalizeDomainName(hostname)))
         this.#remove({ hostname, containerId: id }, cidrs);
     }
   }
 
   /** Removes a workload's records for the given addresses and their derived IPv6 addresses. */
-  detached(id: string, cidrs: readonly string[]): void {
+  handleDetached(id: string, cidrs: readonly string[]): void {
     this.#remove({ containerId: id }, this.#deps.ipv6Mapping.withDerivedStrings(cidrs));
   }
 

@@ -37,7 +37,7 @@ export interface ContainerWatchHandlers {
 }
 
 export class ContainerEngineWatcher {
-  readonly #engines: readonly Engine[];
+  readonly #engines: readonly WatchedEngine[];
 
   /**
    * Creates a watcher for each engine.
@@ -51,7 +51,7 @@ export class ContainerEngineWatcher {
     log: Logger,
     isUp = isContainerEngineReady,
   ) {
-    this.#engines = sockets.map((socketPath) => new Engine(socketPath, handlers, log, isUp));
+    this.#engines = sockets.map((socketPath) => new WatchedEngine(socketPath, handlers, log, isUp));
   }
 
   start(): void {
@@ -68,26 +68,33 @@ export class ContainerEngineWatcher {
    * @param engine The socket of the engine that last had the container, or null if unknown.
    */
   stateOf(id: string, engine: string | null = null): ContainerState | null {
-    const known = this.#engines.find(({ isRunning }) => isRunning?.has(id));
-    if (known !== undefined) return known.isRunning?.get(id) === true ? 'running' : 'stopped';
+    const known = this.#engines.find(({ isRunningByContainer }) => isRunningByContainer?.has(id));
+    if (known !== undefined)
+      return known.isRunningByContainer?.get(id) === true ? 'running' : 'stopped';
     const asked = this.#engines.filter((candidate) =>
       engine === null ? candidate.isPresent() : candidate.socketPath === engine,
     );
-    return asked.length === 0 || asked.some(({ isRunning }) => isRunning === null) ? null : 'gone';
+    return asked.length === 0 ||
+      asked.some(({ isRunningByContainer }) => isRunningByContainer === null)
+      ? null
+      : 'gone';
   }
 
   /** Returns the socket of the engine that has the container, or null if there is none. */
   engineOf(id: string): string | null {
-    return this.#engines.find(({ isRunning }) => isRunning?.has(id))?.socketPath ?? null;
+    return (
+      this.#engines.find(({ isRunningByContainer }) => isRunningByContainer?.has(id))?.socketPath ??
+      null
+    );
   }
 }
 
-class Engine {
+class WatchedEngine {
   /**
    * Whether each container is running, by full ID. Null while disconnected from the engine. The
    * size is limited by the number of containers on this host.
    */
-  isRunning: Map<string, boolean> | null = null;
+  isRunningByContainer: Map<string, boolean> | null = null;
   readonly socketPath: string;
   readonly #handlers: ContainerWatchHandlers;
   readonly #log: Logger;
@@ -96,13 +103,13 @@ class Engine {
    * A counter that is incremented whenever the watcher starts or stops. An asynchronous connection
    * attempt is abandoned if the counter has changed since the attempt began.
    */
-  #run = 0;
+  #connectionGeneration = 0;
   /**
    * Events received while the container list was being read. They accumulate for at most 5 s, which
    * is the timeout of that request.
    */
-  #early: ContainerEvent[] = [];
-  #delayMs = RETRY_BACKOFF.firstMs;
+  #bufferedEvents: ContainerEvent[] = [];
+  #retryDelayMs = RETRY_BACKOFF.firstMs;
   #timer: NodeJS.Timeout | null = null;
   #endStream: (() => void) | null = null;
   #wasConnected = false;
@@ -130,8 +137,8 @@ class Engine {
 
   start(): void {
     this.#timer = null;
-    this.#run++;
-    if (existsSync(this.socketPath)) void this.#connect(this.#run);
+    this.#connectionGeneration++;
+    if (existsSync(this.socketPath)) void this.#connect(this.#connectionGeneration);
     else this.#startLater(RETRY_BACKOFF.maxMs);
   }
 
@@ -139,7 +146,7 @@ class Engine {
     // `#isUp` can fail if the host has run out of file descriptors or processes. In that case,
     // treat the engine as down and retry later.
     const isUp = await this.#isUp(this.socketPath).catch(() => false);
-    if (run !== this.#run) return;
+    if (run !== this.#connectionGeneration) return;
     if (!isUp) {
       // Retry with increasing delays. Each check scans /proc for the engine's process, which is
       // slow on a busy host.
@@ -154,12 +161,12 @@ class Engine {
   }
 
   stop(): void {
-    this.#run++;
+    this.#connectionGeneration++;
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
     this.#endStream?.();
     this.#endStream = null;
-    this.isRunning = null;
+    this.isRunningByContainer = null;
   }
 
   /**
@@ -172,49 +179,49 @@ class Engine {
       const response = await getContainerEngineJson(this.socketPath, '/containers/json?all=true');
       if (this.#endStream !== stream || stream === null) return;
       const list = containers.parse(response);
-      this.isRunning = new Map(list.map(({ Id, State }) => [Id, !STOPPED.has(State)]));
+      this.isRunningByContainer = new Map(list.map(({ Id, State }) => [Id, !STOPPED.has(State)]));
       this.#wasConnected = true;
-      for (const event of this.#early.splice(0)) this.#applyEvent(event);
+      for (const event of this.#bufferedEvents.splice(0)) this.#applyEvent(event);
     } catch (error) {
       if (this.#endStream === stream) this.#handleEnd(errorText(error));
       return;
     }
-    this.#delayMs = RETRY_BACKOFF.firstMs;
+    this.#retryDelayMs = RETRY_BACKOFF.firstMs;
     this.#log.info('watching container engine events', {
       socket: this.socketPath,
-      containers: this.isRunning.size,
+      containers: this.isRunningByContainer.size,
     });
     this.#handlers.onListed();
   }
 
   #handleEvent(event: ContainerEvent): void {
-    if (this.isRunning === null) this.#early.push(event);
+    if (this.isRunningByContainer === null) this.#bufferedEvents.push(event);
     else this.#applyEvent(event);
     this.#handlers.onEvent(event);
   }
 
   #applyEvent({ kind, id }: ContainerEvent): void {
-    if (kind === 'destroyed') this.isRunning?.delete(id);
-    else if (kind !== 'renamed') this.isRunning?.set(id, kind === 'started');
+    if (kind === 'destroyed') this.isRunningByContainer?.delete(id);
+    else if (kind !== 'renamed') this.isRunningByContainer?.set(id, kind === 'started');
   }
 
   #handleEnd(reason: string): void {
     this.#endStream?.();
     this.#endStream = null;
-    if (this.isRunning !== null) {
+    if (this.isRunningByContainer !== null) {
       this.#log.warn('lost the container engine event stream; reconnecting', {
         socket: this.socketPath,
         error: reason,
       });
     }
-    this.isRunning = null;
-    this.#early = [];
+    this.isRunningByContainer = null;
+    this.#bufferedEvents = [];
     this.#tryLater();
   }
 
   #tryLater(maxMs = RETRY_BACKOFF.maxMs): void {
-    this.#startLater(this.#delayMs);
-    this.#delayMs = nextBackoffMs({ ...RETRY_BACKOFF, maxMs }, this.#delayMs);
+    this.#startLater(this.#retryDelayMs);
+    this.#retryDelayMs = nextBackoffMs({ ...RETRY_BACKOFF, maxMs }, this.#retryDelayMs);
   }
 
   #startLater(delayMs: number): void {

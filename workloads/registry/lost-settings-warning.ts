@@ -12,10 +12,10 @@ import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
  * one that has not been attached again. Call this at startup, when no attach is in progress.
  */
 export function trackLostSettings(
-  registry: Pick<WorkloadRegistry, 'attached' | 'isAttached' | 'getSpec'>,
+  registry: Pick<WorkloadRegistry, 'attachedWorkloads' | 'isAttached' | 'getSpec'>,
 ): () => Problem[] {
   let ids = registry
-    .attached()
+    .attachedWorkloads()
     .flatMap((workload) => (hasLostSettings(workload) ? workload.id : []));
   return () => {
     ids = ids.filter((id) => registry.isAttached(id) && registry.getSpec(id) === null);

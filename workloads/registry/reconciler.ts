@@ -55,7 +55,7 @@ export interface ReconcilerDeps {
    * The IPAM allocation range, or null if IPAM is disabled. The warning about a missing gateway is
    * only raised for workloads in this range.
    */
-  readonly range: Cidr | null;
+  readonly allocationRange: Cidr | null;
   /**
    * Returns the resolv.conf settings for a workload that uses the given gateway, or null if the
    * workload cannot use this host's DNS server.
@@ -86,13 +86,13 @@ export class WorkloadReconciler {
    * The configuration that was last applied to each workload, serialised as JSON and keyed by
    * workload ID. The size is limited by the number of workloads.
    */
-  #done = new Map<string, string>();
+  #appliedKeys = new Map<string, string>();
 
   /**
    * The workloads that could not be configured during the last reconciliation. The size is limited
    * by the number of workloads.
    */
-  #failed: ReadonlySet<string> = new Set();
+  #failedWorkloads: ReadonlySet<string> = new Set();
 
   constructor(deps: ReconcilerDeps) {
     this.#deps = deps;
@@ -112,11 +112,13 @@ export class WorkloadReconciler {
    * has no address in the workload's subnet.
    */
   gatewayOf(id: string): string | null {
-    const entry = this.#deps.workloads.registry.attached().find((workload) => workload.id === id);
+    const entry = this.#deps.workloads.registry
+      .attachedWorkloads()
+      .find((workload) => workload.id === id);
     if (entry === undefined) return null;
     const { routes } = this.#desiredState(
       { ...entry, routes: DEFAULT_ROUTES },
-      this.#state(),
+      this.#hostGatewayState(),
     ).wanted;
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
   }
@@ -125,8 +127,12 @@ export class WorkloadReconciler {
    * Returns the gateway and DNS settings to offer to a VM with this address. A host that does not
    * forward is not offered as a gateway, because that route could displace one on another NIC.
    */
-  async configurationOf(cidr: Cidr): Promise<WorkloadNetworkConfig> {
-    const wanted = computeDesiredNetworkConfig({ routes: DEFAULT_ROUTES }, [cidr], this.#state());
+  async leaseSettingsFor(cidr: Cidr): Promise<WorkloadNetworkConfig> {
+    const wanted = computeDesiredNetworkConfig(
+      { routes: DEFAULT_ROUTES },
+      [cidr],
+      this.#hostGatewayState(),
+    );
     if (!this.#deps.host.forwardsIpv4) return { ...wanted, routes: [] };
     await this.#promoteGateways([{ wanted }]);
     return wanted;
@@ -135,10 +141,12 @@ export class WorkloadReconciler {
   async #check(): Promise<Problem | null> {
     const { workloads, host } = this.#deps;
     const { health } = this.#deps.env;
-    const state = this.#state();
-    const all = workloads.registry.attached().map((entry) => this.#desiredState(entry, state));
-    const due = all.filter(({ entry, key }) => this.#done.get(entry.id) !== key);
-    this.#done = new Map(
+    const state = this.#hostGatewayState();
+    const all = workloads.registry
+      .attachedWorkloads()
+      .map((entry) => this.#desiredState(entry, state));
+    const due = all.filter(({ entry, key }) => this.#appliedKeys.get(entry.id) !== key);
+    this.#appliedKeys = new Map(
       all.filter((desired) => !due.includes(desired)).map(({ entry, key }) => [entry.id, key]),
     );
     await this.#promoteGateways(all);
@@ -149,7 +157,7 @@ export class WorkloadReconciler {
       try {
         if (!isNamespace(entry)) attachments ??= await host.attachments();
         await this.#apply(desired, attachments ?? []);
-        this.#done.set(entry.id, key);
+        this.#appliedKeys.set(entry.id, key);
         if (entry.routes.length > 0) workloads.setRoutes(entry.id, wanted.routes);
       } catch (error) {
         errors.set(
@@ -165,9 +173,9 @@ export class WorkloadReconciler {
     // Only report a workload that fails twice in a row. A single failure may just mean that the
     // workload is exiting.
     const lasting = [...errors]
-      .filter(([id]) => this.#failed.has(id))
+      .filter(([id]) => this.#failedWorkloads.has(id))
       .map(([, problem]) => problem);
-    this.#failed = new Set(errors.keys());
+    this.#failedWorkloads = new Set(errors.keys());
     health.set('workload configuration', lasting);
     const missing = this.#findMissingGateway(all);
     health.set('workload gateway', missing);
@@ -189,7 +197,7 @@ export class WorkloadReconciler {
     };
   }
 
-  #state(): HostGatewayState {
+  #hostGatewayState(): HostGatewayState {
     const { host, ipv6Mapping, resolverForGateway } = this.#deps;
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
@@ -258,9 +266,11 @@ export class WorkloadReconciler {
   }
 
   #findMissingGateway(all: readonly DesiredState[]): Problem | null {
-    const { range } = this.#deps;
+    const { allocationRange } = this.#deps;
     const isInRange = ({ spec }: StoredWorkload): boolean =>
-      (spec?.cidrs ?? []).some((cidr) => range && cidrContains(range, parseCidr(cidr).address));
+      (spec?.cidrs ?? []).some(
+        (cidr) => allocationRange && cidrContains(allocationRange, parseCidr(cidr).address),
+      );
     const cut = all.filter(
       ({ entry, wanted: { routes } }) =>
         isInRange(entry) && routes.length > 0 && routes.every(({ gateway }) => gateway === null),

@@ -51,7 +51,7 @@ export interface WorkloadListener {
 
 /**
  * The services that release addresses, remove DNS names and reattach containers on behalf of the
- * workload registry. Each service is registered through `use` when it starts.
+ * workload registry. Each service is registered through `setActionHandlers` when it starts.
  */
 export interface RegistryActionHandlers {
   readonly addresses: Pick<IpamClient, 'cancelRequestsFor' | 'findOwner' | 'handleWorkloadRemoved'>;
@@ -72,33 +72,33 @@ export interface WorkloadRegistryRunnerOptions {
 
 export interface WorkloadRegistryRunnerDeps {
   readonly env: Env;
-  readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch'>;
+  readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'registerProvider' | 'markDirty'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
-  readonly weaveAttach: Pick<WorkloadInterfaceManager, 'identify'>;
+  readonly interfaceManager: Pick<WorkloadInterfaceManager, 'identify'>;
   /** Returns whether a namespace name, path or PID refers to an existing network namespace. */
   readonly namespaceExists: (target: string) => boolean;
   /**
    * Returns the sorted names of the bridge's ports, or null if there is no bridge. Defaults to
    * reading sysfs.
    */
-  readonly ports?: (bridge: string) => readonly string[] | null;
+  readonly bridgePortNames?: (bridge: string) => readonly string[] | null;
 }
 
 export class WorkloadRegistryRunner {
   readonly #bridge: string;
   readonly #deps: WorkloadRegistryRunnerDeps;
   readonly #registry: WorkloadRegistry;
-  readonly #containers: ContainerEngineWatcher;
-  #endChecks: () => void = () => {};
-  #executors: Partial<RegistryActionHandlers> = {};
+  readonly #engineWatcher: ContainerEngineWatcher;
+  #stopChecks: () => void = () => {};
+  #actionHandlers: Partial<RegistryActionHandlers> = {};
   /** The registered listeners. The size is limited by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
   /**
    * The reattachments in progress, by container ID. The size is limited by the number of containers
    * that start at the same time.
    */
-  readonly #attaching = new Map<string, Promise<void>>();
-  #ports: string;
+  readonly #pendingAttaches = new Map<string, Promise<void>>();
+  #lastPortsKey: string;
   #lastCheckMs = 0;
 
   /**
@@ -113,8 +113,8 @@ export class WorkloadRegistryRunner {
     const { log } = deps.env;
     this.#bridge = bridge;
     this.#deps = deps;
-    this.#ports = this.#readPorts() ?? '';
-    this.#containers = new ContainerEngineWatcher(
+    this.#lastPortsKey = this.#readPorts() ?? '';
+    this.#engineWatcher = new ContainerEngineWatcher(
       engineSockets,
       {
         onEvent: (event) => this.#handleContainer(event),
@@ -124,23 +124,29 @@ export class WorkloadRegistryRunner {
     );
     this.#registry = new WorkloadRegistry(workloadStore.loaded.workloads, {
       containerState: (id, engine) => this.containerState(id, engine),
-      engineOf: (id) => this.#containers.engineOf(id),
+      engineOf: (id) => this.#engineWatcher.engineOf(id),
       namespaceExists,
     });
-    workloadStore.keep('workloads', () => [...this.#registry.list()]);
+    workloadStore.registerProvider('workloads', () => [...this.#registry.list()]);
   }
 
   /** A read-only view of the registry. All changes must go through this class. */
   get registry(): Omit<
     WorkloadRegistry,
-    'pollAction' | 'expect' | 'addSpec' | 'setRoutes' | 'detach' | 'begin' | `handle${string}`
+    | 'pollAction'
+    | 'expectWorkload'
+    | 'addSpec'
+    | 'setRoutes'
+    | 'detach'
+    | 'begin'
+    | `handle${string}`
   > {
     return this.#registry;
   }
 
   /** Registers services that perform the registry's actions. */
-  use(executors: Partial<RegistryActionHandlers>): void {
-    this.#executors = { ...this.#executors, ...executors };
+  setActionHandlers(executors: Partial<RegistryActionHandlers>): void {
+    this.#actionHandlers = { ...this.#actionHandlers, ...executors };
   }
 
   subscribe(listener: WorkloadListener): void {
@@ -161,14 +167,14 @@ export class WorkloadRegistryRunner {
   /** Starts watching ports and engines. Call this after all listeners have subscribed. */
   start(): void {
     const { scheduler } = this.#deps.env;
-    this.#endChecks = scheduler.every(1000, 'workload check', () => this.check());
-    this.#containers.start();
+    this.#stopChecks = scheduler.every(1000, 'workload check', () => this.check());
+    this.#engineWatcher.start();
   }
 
   /** Stops watching ports and engines. Idempotent. */
   stop(): void {
-    this.#endChecks();
-    this.#containers.stop();
+    this.#stopChecks();
+    this.#engineWatcher.stop();
   }
 
   /**
@@ -176,7 +182,7 @@ export class WorkloadRegistryRunner {
    * unreachable.
    */
   containerState(id: string, engine: string | null = null): ContainerState | null {
-    return this.#containers.stateOf(id, engine);
+    return this.#engineWatcher.stateOf(id, engine);
   }
 
   /**
@@ -186,8 +192,8 @@ export class WorkloadRegistryRunner {
    * @throws {RequestError} If the target is not a workload, or if its ID belongs to another one.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
-    const found = await this.#deps.weaveAttach.identify(target);
-    const { addresses } = this.#executors;
+    const found = await this.#deps.interfaceManager.identify(target);
+    const { addresses } = this.#actionHandlers;
     // An address alone proves nothing, because a workload can put any address on its interface. A
     // port name alone is not enough either, because the kernel reuses namespace inode numbers.
     const id = this.#registry.ports().get(found.portName);
@@ -212,7 +218,7 @@ export class WorkloadRegistryRunner {
     );
     if (former === undefined) return;
     // The port may belong to another interface of the same namespace.
-    const other = await this.#deps.weaveAttach.identify(former.netnsPath).catch(() => null);
+    const other = await this.#deps.interfaceManager.identify(former.netnsPath).catch(() => null);
     if (other === null || other.portName === portName) return;
     const text = `the name "${ident}" belongs to an earlier network namespace that is still attached; stop its processes, or run "weave detach ${former.netnsPath}"`;
     throw new RequestError('name-in-use', text, 409);
@@ -222,8 +228,8 @@ export class WorkloadRegistryRunner {
    * Marks a workload as running, so that its addresses are released when it exits. `port` is the
    * name of its bridge port, if known.
    */
-  expect(id: string, port?: string | null): void {
-    this.#drive(() => this.#registry.expect(id, port));
+  expectWorkload(id: string, port?: string | null): void {
+    this.#drive(() => this.#registry.expectWorkload(id, port));
   }
 
   /** Merges `spec` into the workload's stored attachment settings. */
@@ -245,14 +251,14 @@ export class WorkloadRegistryRunner {
    * Handles a container start. Resolves once the container has been reattached or the attempt has
    * failed.
    */
-  async restarted(id: string): Promise<void> {
+  async handleRestarted(id: string): Promise<void> {
     this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
     // Wait until no attach is in progress for this container. A failed attach can immediately start
     // a second attempt with different addresses.
     for (
-      let pending = this.#attaching.get(id);
+      let pending = this.#pendingAttaches.get(id);
       pending !== undefined;
-      pending = this.#attaching.get(id)
+      pending = this.#pendingAttaches.get(id)
     ) {
       await pending;
     }
@@ -261,8 +267,8 @@ export class WorkloadRegistryRunner {
   /** Checks the bridge's ports for changes. Called every second. */
   async check(): Promise<void> {
     // If the bridge is missing, keep using the last known ports.
-    const ports = this.#readPorts() ?? this.#ports;
-    const isChanged = ports !== this.#ports;
+    const ports = this.#readPorts() ?? this.#lastPortsKey;
+    const isChanged = ports !== this.#lastPortsKey;
     const { clock } = this.#deps.env;
     if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
     const interfaces = await this.#deps.host.interfaceNames();
@@ -270,12 +276,12 @@ export class WorkloadRegistryRunner {
     this.#drive((nowMs) => this.#registry.handleInterfaces(interfaces, nowMs));
     if (!isChanged) return;
     for (const listener of this.#listeners) await listener.handlePortsChanged?.();
-    this.#ports = ports;
+    this.#lastPortsKey = ports;
   }
 
   #readPorts(): string | null {
-    const { ports = listBridgePortNames } = this.#deps;
-    return ports(this.#bridge)?.join(' ') ?? null;
+    const { bridgePortNames = listBridgePortNames } = this.#deps;
+    return bridgePortNames(this.#bridge)?.join(' ') ?? null;
   }
 
   #handleContainer(event: ContainerEvent): void {
@@ -323,7 +329,7 @@ export class WorkloadRegistryRunner {
   }
 
   #perform(action: WorkloadRegistryAction): void {
-    const { addresses, names } = this.#executors;
+    const { addresses, names } = this.#actionHandlers;
     switch (action.type) {
       case 'ended':
         names?.remove({ containerId: action.id });
@@ -337,14 +343,14 @@ export class WorkloadRegistryRunner {
         addresses?.handleWorkloadRemoved(action.id);
         return;
       case 'save':
-        this.#deps.workloadStore.touch();
+        this.#deps.workloadStore.markDirty();
         return;
       case 'attach': {
         const { id } = action;
         const done = this.#attach(action).then(() => {
-          if (this.#attaching.get(id) === done) this.#attaching.delete(id);
+          if (this.#pendingAttaches.get(id) === done) this.#pendingAttaches.delete(id);
         });
-        this.#attaching.set(id, done);
+        this.#pendingAttaches.set(id, done);
       }
     }
   }
@@ -357,7 +363,7 @@ export class WorkloadRegistryRunner {
     const { log } = this.#deps.env;
     const fields = { container: id.slice(0, 12), before: spec.cidrs.join(' ') };
     try {
-      const { attach } = this.#executors;
+      const { attach } = this.#actionHandlers;
       if (attach === undefined) throw new WeaveError('router-starting', 'the router is starting');
       const cidrs = await attach(id, addresses, spec);
       const now = { ...fields, addresses: cidrs.join(' ') };

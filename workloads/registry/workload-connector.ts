@@ -150,8 +150,8 @@ export class WorkloadConnector {
     const { netns, interfaceName, alias, routes } = plan;
     const before = this.find(netns, interfaceName, alias);
     const present = before?.link.addresses ?? [];
-    const missing = this.#missing(present, plan.addresses);
-    const port = before?.port ?? (await this.#addPair(plan));
+    const missing = this.#missingAddresses(present, plan.addresses);
+    const port = before?.port ?? (await this.#addVethPair(plan));
     try {
       const link = before?.link ?? this.#createdLink(plan);
       const addresses = [...present, ...missing];
@@ -314,7 +314,7 @@ export class WorkloadConnector {
    * Returns the wanted addresses that are not yet present. An address that is present with a
    * different prefix length is left unchanged.
    */
-  #missing(present: readonly Cidr[], wanted: readonly Cidr[]): readonly Cidr[] {
+  #missingAddresses(present: readonly Cidr[], wanted: readonly Cidr[]): readonly Cidr[] {
     const missing: Cidr[] = [];
     for (const cidr of wanted) {
       if (!cidrListIncludesAddress(present, cidr) && !cidrListIncludesAddress(missing, cidr))
@@ -332,12 +332,12 @@ export class WorkloadConnector {
     return port.peerNetnsId !== null && port.peerNetnsId === namespaces.idOf(netns);
   }
 
-  async #addPair(plan: WorkloadInterfaceSpec): Promise<Port> {
+  async #addVethPair(plan: WorkloadInterfaceSpec): Promise<Port> {
     const { ip, netns: namespaces } = this.#deps;
     const { netns, interfaceName, mac, mtu, alias } = plan;
     const name = plan.portName ?? portNameFor(alias, netns);
     const pair = {
-      port: name,
+      portName: name,
       bridge: this.#bridge,
       name: interfaceName,
       netns,
@@ -415,7 +415,7 @@ export class WorkloadConnector {
     const added = missing.map((cidr) => ({ addAddress: cidr, dev }));
     ip.change(netns, [...added, { setLink: dev, up: true }]);
     try {
-      await namespaces.announce(netns, dev);
+      await namespaces.announceAddresses(netns, dev);
     } catch (error) {
       // A failed gratuitous ARP is not fatal, because neighbours eventually refresh their ARP
       // entries anyway.

@@ -78,7 +78,7 @@ export class WorkloadInterfaceManager {
     if (addresses.length === 0) {
       throw new RequestError('address-missing', 'expected at least one address like 10.2.1.5/24');
     }
-    return await this.#inside(target, async (netns) => {
+    return await this.#withTargetNetns(target, async (netns) => {
       const { link, routedElsewhere } = await this.#connector.attach({
         netns,
         interfaceName: WORKLOAD_INTERFACE_NAME,
@@ -114,7 +114,7 @@ export class WorkloadInterfaceManager {
    */
   async detach(target: string, cidrs: readonly string[]): Promise<string[]> {
     const wanted = cidrs.map(parseInterfaceCidr);
-    return await this.#inside(target, async (netns) => {
+    return await this.#withTargetNetns(target, async (netns) => {
       const found = this.#connector.find(netns, WORKLOAD_INTERFACE_NAME, '');
       if (found === null) {
         const text = `Link not found: "${target}" has no interface "${WORKLOAD_INTERFACE_NAME}"`;
@@ -144,17 +144,17 @@ export class WorkloadInterfaceManager {
    */
   async markReady(target: string): Promise<void> {
     const change = { setLink: WORKLOAD_INTERFACE_NAME, flags: WORKLOAD_READY_FLAG };
-    await this.#inside(target, async (netns) => this.#deps.ip.change(netns, [change]));
+    await this.#withTargetNetns(target, async (netns) => this.#deps.ip.change(netns, [change]));
   }
 
   async isReady(target: string): Promise<boolean> {
-    return await this.#inside(target, async (netns) => {
+    return await this.#withTargetNetns(target, async (netns) => {
       const flags = this.#deps.ip.link(netns, WORKLOAD_INTERFACE_NAME)?.flags ?? 0;
       return (flags & WORKLOAD_READY_FLAG) !== 0;
     });
   }
 
-  async #inside<T>(target: string, work: (netns: NetnsHandle) => Promise<T>): Promise<T> {
+  async #withTargetNetns<T>(target: string, work: (netns: NetnsHandle) => Promise<T>): Promise<T> {
     const netns = await openTargetNetns(target, this.#deps);
     try {
       return await work(netns);

@@ -118,7 +118,7 @@ export interface WorkloadRegistryHostState {
   namespaceExists(target: string): boolean;
 }
 
-interface Entry {
+interface WorkloadEntry {
   readonly id: string;
   port: string | null;
   engine: string | null;
@@ -134,7 +134,7 @@ interface Entry {
    */
   portCountsAtMs: number;
   /** Whether the workload appeared to have exited at the last check. */
-  isDoubtful: boolean;
+  mayHaveExited: boolean;
   /**
    * Whether `weave detach` has removed all of the workload's addresses and the workload has not
    * restarted since.
@@ -142,14 +142,14 @@ interface Entry {
   isDetached: boolean;
   attaching: 'no' | 'as-before' | 'with-new-addresses';
   /** The addresses that were requested when the current attach operation began. */
-  requested: readonly string[];
+  requestedAddresses: readonly string[];
   /** Whether the container restarted again during the current attach. */
   needsReattach: boolean;
   /**
    * The error message from the last attempt to reattach the restarted container, or null if there
    * was no error.
    */
-  fault: string | null;
+  attachError: string | null;
   retryAtMs: number;
 }
 
@@ -176,13 +176,13 @@ const ADDRESS_TAKEN_ERRORS = new Set([
 ]);
 
 export class WorkloadRegistry {
-  readonly #view: WorkloadRegistryHostState;
+  readonly #hostState: WorkloadRegistryHostState;
   /** The entries by workload ID. The size is limited by the number of workloads on this host. */
-  readonly #entries = new Map<string, Entry>();
+  readonly #entries = new Map<string, WorkloadEntry>();
   #actions: WorkloadRegistryAction[] = [];
 
   constructor(stored: readonly StoredWorkload[], view: WorkloadRegistryHostState) {
-    this.#view = view;
+    this.#hostState = view;
     for (const { id, port, engine, spec, routes } of stored) {
       Object.assign(this.#getOrCreate(id), { port, engine, spec, routes });
     }
@@ -196,7 +196,7 @@ export class WorkloadRegistry {
   }
 
   /** Returns the running workloads that have an interface on the bridge. */
-  attached(): readonly StoredWorkload[] {
+  attachedWorkloads(): readonly StoredWorkload[] {
     return this.list().filter(({ id }) => this.isAttached(id));
   }
 
@@ -232,7 +232,7 @@ export class WorkloadRegistry {
    */
   getAttachError(id: string): string | null {
     const entry = this.#entries.get(id);
-    return entry?.attaching === 'no' ? entry.fault : null;
+    return entry?.attaching === 'no' ? entry.attachError : null;
   }
 
   isDetached(id: string): boolean {
@@ -244,19 +244,19 @@ export class WorkloadRegistry {
    * unreachable, because its state is unknown.
    */
   mayRun(id: string): boolean {
-    if (!isContainerId(id)) return this.#view.namespaceExists(id);
+    if (!isContainerId(id)) return this.#hostState.namespaceExists(id);
     return ['running', null].includes(this.#containerState(id));
   }
 
   /** Returns a warning for each container that is running without its addresses. */
   warnings(): readonly Problem[] {
     return [...this.#entries.values()]
-      .filter(({ fault }) => fault !== null)
-      .map(({ id, fault }) =>
+      .filter(({ attachError }) => attachError !== null)
+      .map(({ id, attachError }) =>
         createWarning(
           'reattach-failed',
           `workloads/${id}`,
-          `failed to reattach restarted container ${id.slice(0, 12)} (will retry): ${fault}`,
+          `failed to reattach restarted container ${id.slice(0, 12)} (will retry): ${attachError}`,
         ),
       );
   }
@@ -273,7 +273,7 @@ export class WorkloadRegistry {
     interfaces: ReadonlySet<string>,
     nowMs: number,
   ): void {
-    for (const [id, port] of addressOwners) this.expect(id, port ?? undefined);
+    for (const [id, port] of addressOwners) this.expectWorkload(id, port ?? undefined);
     for (const entry of [...this.#entries.values()]) {
       const hasPort = entry.port !== null && interfaces.has(entry.port);
       // Forget a bridge port that no longer exists. A missing port does not prove that the workload
@@ -291,7 +291,7 @@ export class WorkloadRegistry {
    * @param port The name of the workload's bridge port, or null if it has none. If omitted, the
    *   recorded name is unchanged.
    */
-  expect(id: string, port?: string | null | undefined): void {
+  expectWorkload(id: string, port?: string | null | undefined): void {
     const entry = this.#getOrCreate(id);
     if (port !== undefined && port !== entry.port) {
       // Another workload's entry may still have the same bridge port name, so clear it there. Port
@@ -301,7 +301,7 @@ export class WorkloadRegistry {
       this.#actions.push({ type: 'save' });
     }
     entry.state = 'running';
-    entry.isDoubtful = false;
+    entry.mayHaveExited = false;
   }
 
   /** Merges newly attached addresses and names into the workload's attach spec. */
@@ -345,7 +345,7 @@ export class WorkloadRegistry {
     const left = isLast ? [] : entry.spec.cidrs.filter((cidr) => !cidrs.includes(cidr));
     entry.isDetached = left.length === 0;
     entry.spec = entry.isDetached ? null : { ...entry.spec, cidrs: left };
-    if (entry.isDetached) entry.fault = null;
+    if (entry.isDetached) entry.attachError = null;
   }
 
   /** Handles a container event from an engine. */
@@ -354,7 +354,7 @@ export class WorkloadRegistry {
     const entry = this.#entries.get(id);
     if (kind !== 'started') this.#actions.push({ type: 'ended', id });
     if (entry === undefined) return;
-    entry.fault = null;
+    entry.attachError = null;
     if (kind === 'died') {
       entry.state = 'resting';
       entry.endedAtMs = nowMs;
@@ -398,7 +398,7 @@ export class WorkloadRegistry {
       const { id, spec } = entry;
       if (!isContainerId(id)) continue;
       if (entry.engine === null) this.#actions.push({ type: 'save' });
-      entry.engine ??= this.#view.engineOf(id);
+      entry.engine ??= this.#hostState.engineOf(id);
       const state = this.#containerState(id);
       const presentCidrs = present.get(entry.port ?? '');
       // No reachable engine lists this container, but its bridge port still exists. Keep the entry,
@@ -425,16 +425,18 @@ export class WorkloadRegistry {
     const entry = this.#entries.get(id);
     if (entry === undefined) return;
     if (entry.spec !== null) {
-      const { requested } = entry;
+      const { requestedAddresses } = entry;
       const { cidrsWithoutDns: unnamed, anycastCidrs } = entry.spec;
       const toArguments = (list: readonly string[]): readonly string[] =>
         entry.attaching === 'with-new-addresses' ? networksOf(list, anycastCidrs) : list;
-      const args = toArguments(requested);
-      const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
+      const args = toArguments(requestedAddresses);
+      const named = new Set(
+        toArguments(requestedAddresses.filter((cidr) => !unnamed.includes(cidr))),
+      );
       const cidrsWithoutDns = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
       // Keep any addresses that the user added with `weave attach` while the container was being
       // reattached.
-      const added = entry.spec.cidrs.filter((cidr) => !requested.includes(cidr));
+      const added = entry.spec.cidrs.filter((cidr) => !requestedAddresses.includes(cidr));
       entry.spec = {
         ...entry.spec,
         cidrs: union(cidrs, added),
@@ -445,7 +447,7 @@ export class WorkloadRegistry {
       };
       this.#actions.push({ type: 'save' });
     }
-    entry.fault = null;
+    entry.attachError = null;
     this.#endAttach(entry, nowMs);
   }
 
@@ -468,7 +470,7 @@ export class WorkloadRegistry {
     // Only record the error if the workload still needs its addresses. It may have exited or been
     // detached while the attach was in progress.
     const isWanted = entry.spec !== null && entry.state === 'running';
-    entry.fault = isWanted && !SILENT_ERRORS.has(code) ? text : null;
+    entry.attachError = isWanted && !SILENT_ERRORS.has(code) ? text : null;
     this.#endAttach(entry, nowMs);
   }
 
@@ -478,46 +480,46 @@ export class WorkloadRegistry {
   }
 
   #containerState(id: string): ContainerState | null {
-    return this.#view.containerState(id, this.#entries.get(id)?.engine ?? null);
+    return this.#hostState.containerState(id, this.#entries.get(id)?.engine ?? null);
   }
 
   /**
    * Returns whether the router knows which container engine runs this container. Without a known
    * engine, the router receives no events when the container restarts or is removed.
    */
-  #hasEngine(entry: Entry): boolean {
-    entry.engine ??= this.#view.engineOf(entry.id);
+  #hasEngine(entry: WorkloadEntry): boolean {
+    entry.engine ??= this.#hostState.engineOf(entry.id);
     return entry.engine !== null;
   }
 
-  #getOrCreate(id: string): Entry {
+  #getOrCreate(id: string): WorkloadEntry {
     const known = this.#entries.get(id);
     if (known !== undefined) {
-      known.engine ??= this.#view.engineOf(id);
+      known.engine ??= this.#hostState.engineOf(id);
       return known;
     }
-    const entry: Entry = {
+    const entry: WorkloadEntry = {
       id,
       port: null,
-      engine: this.#view.engineOf(id),
+      engine: this.#hostState.engineOf(id),
       spec: null,
       state: 'running',
       routes: [],
       endedAtMs: 0,
       portCountsAtMs: 0,
-      isDoubtful: false,
+      mayHaveExited: false,
       isDetached: false,
       attaching: 'no',
       needsReattach: false,
-      requested: [],
-      fault: null,
+      requestedAddresses: [],
+      attachError: null,
       retryAtMs: 0,
     };
     this.#entries.set(id, entry);
     return entry;
   }
 
-  #isRunning(entry: Entry, interfaces: ReadonlySet<string>): boolean {
+  #isRunning(entry: WorkloadEntry, interfaces: ReadonlySet<string>): boolean {
     const { id, port } = entry;
     if (port === null) return this.mayRun(id);
     if (interfaces.has(port)) return true;
@@ -531,9 +533,9 @@ export class WorkloadRegistry {
     return true;
   }
 
-  #updateLiveness(entry: Entry, isRunning: boolean, nowMs: number): void {
-    const wasDoubtful = entry.isDoubtful;
-    entry.isDoubtful = !isRunning;
+  #updateLiveness(entry: WorkloadEntry, isRunning: boolean, nowMs: number): void {
+    const wasDoubtful = entry.mayHaveExited;
+    entry.mayHaveExited = !isRunning;
     if (isRunning) entry.state = 'running';
     if (isRunning || entry.state === 'resting') return;
     // If the workload has no bridge port, wait for a second check before treating it as exited,
@@ -544,7 +546,7 @@ export class WorkloadRegistry {
     this.#actions.push({ type: 'ended', id: entry.id });
   }
 
-  #release(entry: Entry): void {
+  #release(entry: WorkloadEntry): void {
     const { id, isDetached } = entry;
     // Keep the attach settings only for containers, which can be restarted. If a network namespace
     // is later created with the same name, it is a different workload.
@@ -552,12 +554,12 @@ export class WorkloadRegistry {
     entry.state = 'stopped';
     entry.port = null;
     entry.routes = [];
-    entry.fault = null;
+    entry.attachError = null;
     if (spec === null && !isDetached) this.#entries.delete(id);
     this.#actions.push({ type: 'release-addresses', id }, { type: 'save' });
   }
 
-  #attach(entry: Entry): void {
+  #attach(entry: WorkloadEntry): void {
     if (entry.spec === null) return;
     entry.needsReattach = entry.attaching !== 'no';
     if (entry.needsReattach) return;
@@ -565,16 +567,16 @@ export class WorkloadRegistry {
     this.#requestAttach(entry);
   }
 
-  #requestAttach(entry: Entry): void {
+  #requestAttach(entry: WorkloadEntry): void {
     const { id, spec, attaching } = entry;
     if (spec === null) return;
-    entry.requested = spec.cidrs;
+    entry.requestedAddresses = spec.cidrs;
     const addresses =
       attaching === 'with-new-addresses' ? networksOf(spec.cidrs, spec.anycastCidrs) : spec.cidrs;
     this.#actions.push({ type: 'attach', id, addresses, spec });
   }
 
-  #endAttach(entry: Entry, nowMs: number): void {
+  #endAttach(entry: WorkloadEntry, nowMs: number): void {
     entry.attaching = 'no';
     entry.retryAtMs = nowMs + RETRY_MS;
     if (entry.needsReattach) this.#attach(entry);
@@ -582,7 +584,8 @@ export class WorkloadRegistry {
 
   #retryMissing(nowMs: number): void {
     for (const entry of this.#entries.values()) {
-      const isDue = entry.fault !== null && entry.attaching === 'no' && nowMs >= entry.retryAtMs;
+      const isDue =
+        entry.attachError !== null && entry.attaching === 'no' && nowMs >= entry.retryAtMs;
       if (isDue) this.#attach(entry);
     }
   }

@@ -88,14 +88,17 @@ export interface WorkloadStoreSectionSpec<State extends object = object> {
 
 /** Gives a feature access to its section of `workloads.json`. */
 export interface WorkloadStoreSectionAccessor<State>
-  extends Pick<WorkloadStore, 'touch' | 'saved' | 'flush'> {
+  extends Pick<WorkloadStore, 'markDirty' | 'waitUntilSaved' | 'flush'> {
   /** The content of the section when the router started. */
   readonly loaded: ReadonlyParts<State>;
   /**
    * Registers a callback that supplies the value of one top-level key of `workloads.json`. The
    * store calls it whenever it writes the file.
    */
-  keep<Part extends keyof State>(part: Part, current: () => Readonly<State[Part]>): void;
+  registerProvider<Part extends keyof State>(
+    part: Part,
+    current: () => Readonly<State[Part]>,
+  ): void;
 }
 
 export interface WorkloadStoreOptions {
@@ -148,14 +151,17 @@ export class WorkloadStore {
     const text = 'stored DNS names belong to a different peer name; discarding them';
     log.warn(text, { file: path, kept: createBackupHardLink(path, 'other-peer') });
     this.loaded = { ...stored, names: [] };
-    this.touch();
+    this.markDirty();
   }
 
   /**
    * Registers a callback that supplies the value of one top-level key of `workloads.json`. The
    * store calls it whenever it writes the file.
    */
-  keep<Part extends keyof StoredWorkloads>(part: Part, current: () => StoredWorkloads[Part]): void {
+  registerProvider<Part extends keyof StoredWorkloads>(
+    part: Part,
+    current: () => StoredWorkloads[Part],
+  ): void {
     this.#providers.set(part, current);
   }
 
@@ -173,9 +179,9 @@ export class WorkloadStore {
       // The cast is safe, because the file was validated against this section's schema when it was
       // loaded.
       loaded: this.loaded as unknown as State,
-      keep: (part, current) => void this.#providers.set(part, current),
-      touch: () => this.touch(),
-      saved: () => this.saved(),
+      registerProvider: (part, current) => void this.#providers.set(part, current),
+      markDirty: () => this.markDirty(),
+      waitUntilSaved: () => this.waitUntilSaved(),
       flush: () => this.flush(),
     };
   }
@@ -189,7 +195,7 @@ export class WorkloadStore {
   }
 
   /** Schedules a write of `workloads.json`. Call this whenever any of the stored data changes. */
-  touch(): void {
+  markDirty(): void {
     this.#save.markChanged();
   }
 
@@ -197,7 +203,7 @@ export class WorkloadStore {
    * Waits for pending changes to be written. Returns an error message if the write failed, or null
    * on success.
    */
-  saved(): Promise<string | null> {
+  waitUntilSaved(): Promise<string | null> {
     return this.#save.saveNow();
   }
 

@@ -20,7 +20,7 @@ export interface WorkloadTargetDeps {
 }
 
 /** The namespace that a target resolves to. */
-interface Found {
+interface ResolvedTarget {
   readonly path: string;
   /** The full container ID, or null if the target is not a container. */
   readonly container: string | null;
@@ -85,7 +85,7 @@ export function targetNetnsExists(target: string, netns: NetnsManager): boolean 
   }
 }
 
-function openFound(target: string, found: Found, deps: WorkloadTargetDeps): NetnsHandle {
+function openFound(target: string, found: ResolvedTarget, deps: WorkloadTargetDeps): NetnsHandle {
   const handle = deps.netns.open(found.path);
   if (handle.inode === deps.netns.host.inode) {
     handle.close();
@@ -97,9 +97,12 @@ function openFound(target: string, found: Found, deps: WorkloadTargetDeps): Netn
   return handle;
 }
 
-async function find(target: string, { netns, engines }: WorkloadTargetDeps): Promise<Found> {
+async function find(
+  target: string,
+  { netns, engines }: WorkloadTargetDeps,
+): Promise<ResolvedTarget> {
   assertCanEnterNamespaces();
-  const plain = (path: string): Found => ({ path, container: null });
+  const plain = (path: string): ResolvedTarget => ({ path, container: null });
   if (target === '' || target.length > MAX_TARGET_LENGTH || target.includes('\0')) {
     throw new RequestError(
       'target-invalid',

@@ -33,9 +33,9 @@ export function answerOversizedPackets({ env, host, hostDeps }: OversizedPacketD
     const { externalPorts, mtu } = host.portSecurity.bridge;
     if (externalPorts.length === 0) return;
     let sent = 0;
-    for (const { port, frame } of reader.receive()) {
+    for (const { portIndex, frame } of reader.receive()) {
       const bytes = buildIcmpTooBig(error, parseFrame(new Frame(), frame, 0, frame.length), mtu);
-      const link = bytes === 0 ? null : hostDeps.ip.link(hostDeps.netns.host, port);
+      const link = bytes === 0 ? null : hostDeps.ip.link(hostDeps.netns.host, portIndex);
       if (link === null || !link.carrier || !isVmBridgePort(link)) continue;
       sendFrame(link.name, error.subarray(0, bytes));
       if (++sent === MAX_ERRORS) return;

@@ -24,7 +24,7 @@ export interface BridgeLoopListener {
 export interface BridgeLoopWatchDeps {
   readonly env: Env;
   readonly host: Pick<HostNetwork, 'portSecurity'>;
-  readonly facts: BridgeLoopListener;
+  readonly listener: BridgeLoopListener;
 }
 
 const TICK_MS = 1000;
@@ -37,14 +37,17 @@ const VM_PROBE_INTERVAL_MS = 60_000;
 const ETHER_TYPE = 0x88b6;
 const MIN_PAYLOAD_BYTES = 46;
 
-export function watchForBridgeLoops(name: string, { host, facts, env }: BridgeLoopWatchDeps): void {
+export function watchForBridgeLoops(
+  name: string,
+  { host, listener, env }: BridgeLoopWatchDeps,
+): void {
   const { clock, scheduler } = env;
   let known = '';
   let nextMs = 0;
   scheduler.every(TICK_MS, 'loops', () => {
-    const { externalPorts, hasNetworks, mac } = host.portSecurity.bridge;
+    const { externalPorts, hasPhysicalNetworks, mac } = host.portSecurity.bridge;
     const looped = externalPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
-    facts.publish(looped);
+    listener.publish(looped);
     const state = `${externalPorts} ${looped}`;
     // If the bridge ports have changed, send a loop detection probe on the next tick. It is not
     // sent immediately, because the nftables rules for a new port may not be installed yet.
@@ -54,7 +57,7 @@ export function watchForBridgeLoops(name: string, { host, facts, env }: BridgeLo
     if (!isDue) return;
     nextMs =
       clock.nowMs() +
-      (hasNetworks || looped.length > 0 ? BRIDGE_LOOP_PROBE.everyMs : VM_PROBE_INTERVAL_MS);
+      (hasPhysicalNetworks || looped.length > 0 ? BRIDGE_LOOP_PROBE.everyMs : VM_PROBE_INTERVAL_MS);
     const head = new ByteWriter().u48be(parseMac(BRIDGE_LOOP_PROBE.to)).u48be(parseMac(mac));
     sendFrame(name, head.u16be(ETHER_TYPE).bytes(new Uint8Array(MIN_PAYLOAD_BYTES)).finish());
   });

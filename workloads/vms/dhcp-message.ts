@@ -83,19 +83,19 @@ export interface DhcpMessage {
   /** The message type, as a `DhcpMessageType` value. */
   readonly type: number;
   readonly isReply: boolean;
-  readonly transaction: number;
+  readonly transactionId: number;
   /** The client's hardware address (`chaddr`). */
   readonly clientMac: Mac;
   /** The client's current address (`ciaddr`), or null if it has none. */
-  readonly current: Ip | null;
+  readonly clientAddress: Ip | null;
   /** The requested IP address (option 50), or null. */
-  readonly wanted: Ip | null;
+  readonly requestedAddress: Ip | null;
   /** The server identifier (option 54), or null if the message is for all servers. */
-  readonly server: Ip | null;
+  readonly serverId: Ip | null;
   /** The client's hostname (option 81, or else option 12), or an empty string. */
   readonly hostName: string;
   /** The client identifier (option 61), which replies must echo (RFC 6842). Empty if absent. */
-  readonly client: Uint8Array;
+  readonly clientId: Uint8Array;
 }
 
 /** The network settings that are sent to a client along with its address. */
@@ -121,9 +121,9 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
   const isReply = reader.u8() === 2;
   // Skip `htype`, `hlen` and `hops`.
   reader.bytes(3);
-  const transaction = reader.u32be();
+  const transactionId = reader.u32be();
   reader.bytes(4);
-  const current = unlessZero(reader.bytes(4));
+  const clientAddress = unlessZero(reader.bytes(4));
   reader.bytes(12);
   const clientMac = reader.u48be() as Mac;
   reader.bytes(10 + UNUSED_BYTES);
@@ -136,17 +136,17 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
   };
   return {
     isReply,
-    transaction,
+    transactionId,
     clientMac,
-    current,
+    clientAddress,
     type: options.get(Option.type)?.[0] ?? 0,
-    wanted: address(Option.wanted),
-    server: address(Option.server),
+    requestedAddress: address(Option.wanted),
+    serverId: address(Option.server),
     hostName: toSafeNickname(
       readFqdn(options.get(Option.fqdn)) ||
         decodeUtf8(options.get(Option.hostName) ?? new Uint8Array()),
     ),
-    client: options.get(Option.client) ?? new Uint8Array(),
+    clientId: options.get(Option.client) ?? new Uint8Array(),
   };
 }
 
@@ -195,7 +195,7 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
  * address or lease time (RFC 2131 section 4.3.5).
  */
 export function buildDhcpReply(
-  { type, transaction, clientMac, current, client }: DhcpMessage,
+  { type, transactionId, clientMac, clientAddress, clientId }: DhcpMessage,
   from: DhcpSender,
   address: Ip | null,
   settings: DhcpLeaseSettings,
@@ -206,7 +206,7 @@ export function buildDhcpReply(
   const options: Options = [
     [Option.type, Uint8Array.of(address === null ? DhcpMessageType.nak : granted)],
     [Option.server, ipBytes(from.address)],
-    [Option.client, client.length > 0 ? client : null],
+    [Option.client, clientId.length > 0 ? clientId : null],
   ];
   const isInform = type === DhcpMessageType.inform;
   const lease: Options = [
@@ -224,14 +224,14 @@ export function buildDhcpReply(
   ];
   const head = {
     isReply: true,
-    transaction,
+    transactionId,
     clientMac,
-    given: isInform ? null : address,
-    current: address && current,
+    yourAddress: isInform ? null : address,
+    clientAddress: address && clientAddress,
   };
   const granting = isInform ? network : [...lease, ...network];
   const message = bootp(head, address === null ? options : [...options, ...granting]);
-  const to = (address && current) ?? BROADCAST_IP;
+  const to = (address && clientAddress) ?? BROADCAST_IP;
   return toFrame(message, { from, to, mac: clientMac, ports: [SERVER_PORT, CLIENT_PORT] });
 }
 
@@ -246,13 +246,13 @@ export const buildDhcpServerProbe = (mac: Mac, transaction: number): Uint8Array 
 export const buildDhcpPortProbe = (bridgeMac: Mac, transaction: number): Uint8Array =>
   buildProbe(PORT_PROBE_MAC, bridgeMac, transaction);
 
-function buildProbe(mac: Mac, toMac: Mac, transaction: number): Uint8Array {
+function buildProbe(mac: Mac, toMac: Mac, transactionId: number): Uint8Array {
   const head = {
     isReply: false,
-    transaction,
+    transactionId,
     clientMac: DHCP_PROBE_MAC,
-    current: null,
-    given: null,
+    clientAddress: null,
+    yourAddress: null,
   };
   const message = bootp(head, [
     [Option.type, Uint8Array.of(DhcpMessageType.discover)],
@@ -267,19 +267,20 @@ const seconds = (value: number): Uint8Array => new ByteWriter(4).u32be(value).fi
 
 type Options = readonly (readonly [option: number, value: Uint8Array | null])[];
 
-interface Head extends Pick<DhcpMessage, 'isReply' | 'transaction' | 'clientMac' | 'current'> {
-  readonly given: Ip | null;
+interface BootpHeader
+  extends Pick<DhcpMessage, 'isReply' | 'transactionId' | 'clientMac' | 'clientAddress'> {
+  readonly yourAddress: Ip | null;
 }
 
 /** Encodes a BOOTP message. Options whose value is null are omitted. */
-function bootp(head: Head, options: Options): Uint8Array {
-  const { isReply, transaction, clientMac, current, given } = head;
+function bootp(head: BootpHeader, options: Options): Uint8Array {
+  const { isReply, transactionId, clientMac, clientAddress, yourAddress } = head;
   const writer = new ByteWriter(512)
     .bytes(Uint8Array.of(isReply ? 2 : 1, 1, 6, 0))
-    .u32be(transaction)
-    .u32be(given === null && current === null ? BROADCAST_FLAG : 0)
-    .bytes(ipBytes(current ?? ANY))
-    .bytes(ipBytes(given ?? ANY))
+    .u32be(transactionId)
+    .u32be(yourAddress === null && clientAddress === null ? BROADCAST_FLAG : 0)
+    .bytes(ipBytes(clientAddress ?? ANY))
+    .bytes(ipBytes(yourAddress ?? ANY))
     .u64be(0n)
     .u48be(clientMac)
     .bytes(new Uint8Array(10 + UNUSED_BYTES))
@@ -290,7 +291,7 @@ function bootp(head: Head, options: Options): Uint8Array {
   return writer.u8(Option.end).finish();
 }
 
-interface Endpoints {
+interface DhcpFrameEndpoints {
   readonly from: DhcpSender;
   readonly to: Ip;
   readonly mac: Mac;
@@ -301,7 +302,7 @@ interface Endpoints {
  * Wraps a message in UDP, IPv4 and Ethernet headers. The UDP checksum is optional in IPv4, and is
  * omitted.
  */
-function toFrame(message: Uint8Array, { from, to, mac, ports }: Endpoints): Uint8Array {
+function toFrame(message: Uint8Array, { from, to, mac, ports }: DhcpFrameEndpoints): Uint8Array {
   const padding = new Uint8Array(Math.max(0, MIN_BOOTP_BYTES - message.length));
   const bytes = UDP_BYTES + message.length + padding.length;
   const frame = new ByteWriter(1024)

@@ -21,14 +21,14 @@ import { type DhcpMessage, DhcpMessageType } from './dhcp-message.js';
 /** The host state that the DHCP server can query at any time. */
 export interface DhcpServerHostState {
   /** Returns this host's overlay address, or null if it has none. */
-  readonly ownAddress: () => Ip | null;
+  readonly serverAddress: () => Ip | null;
   /** Returns the addresses allocated to the MAC address on this host. */
-  readonly held: (clientMac: Mac) => readonly Ip[];
+  readonly allocatedAddresses: (clientMac: Mac) => readonly Ip[];
   /**
    * Returns whether a VM on this host must give up its address. This is the case if the address is
    * in another host's IPAM range and that host has also allocated it.
    */
-  readonly isLost: (address: Ip) => boolean;
+  readonly isAddressLost: (address: Ip) => boolean;
 }
 
 export type DhcpAction =
@@ -48,15 +48,18 @@ const REPLY_DELAY_MS = 500;
 const MAX_WAITING = 1000;
 
 export class DhcpServer {
-  readonly #view: DhcpServerHostState;
+  readonly #hostState: DhcpServerHostState;
   /**
    * The pending requests by client MAC address, oldest first. Holds at most MAX_WAITING entries.
    */
-  readonly #waiting = new Map<Mac, { readonly message: DhcpMessage; readonly atMs: number }>();
+  readonly #pendingRequests = new Map<
+    Mac,
+    { readonly message: DhcpMessage; readonly atMs: number }
+  >();
   readonly #actions: DhcpAction[] = [];
 
   constructor(view: DhcpServerHostState) {
-    this.#view = view;
+    this.#hostState = view;
   }
 
   /**
@@ -65,10 +68,10 @@ export class DhcpServer {
    *   belongs to.
    */
   handleMessage(message: DhcpMessage, isLocal: boolean, nowMs: number): void {
-    const { type, clientMac, server, current } = message;
-    const serverAddress = this.#view.ownAddress();
+    const { type, clientMac, serverId, clientAddress } = message;
+    const serverAddress = this.#hostState.serverAddress();
     if (serverAddress === null) return;
-    const isForOtherServer = server !== null && server !== serverAddress;
+    const isForOtherServer = serverId !== null && serverId !== serverAddress;
     if (!isLocal) {
       const address = isForOtherServer ? undefined : this.#findLease(message);
       if (address !== undefined) this.#actions.push({ type: 'answer', message, address });
@@ -76,47 +79,54 @@ export class DhcpServer {
     }
     // Ignore the server identifier, because a migrated VM still names its previous host in it.
     if (type === DhcpMessageType.release) {
-      if (current === null || !this.#view.held(clientMac).includes(current)) return;
-      this.#actions.push({ type: 'released', clientMac, address: current });
-    } else if (isForOtherServer) this.#waiting.delete(clientMac);
+      if (
+        clientAddress === null ||
+        !this.#hostState.allocatedAddresses(clientMac).includes(clientAddress)
+      )
+        return;
+      this.#actions.push({ type: 'released', clientMac, address: clientAddress });
+    } else if (isForOtherServer) this.#pendingRequests.delete(clientMac);
     else this.#handleLocal(message, nowMs);
   }
 
   #handleLocal(message: DhcpMessage, nowMs: number): void {
-    const { type, clientMac, server, current, wanted } = message;
-    const requested = wanted ?? current;
-    const held = this.#view.held(clientMac);
+    const { type, clientMac, serverId, clientAddress, requestedAddress } = message;
+    const requested = requestedAddress ?? clientAddress;
+    const held = this.#hostState.allocatedAddresses(clientMac);
     const lease = this.#findLease(message);
     if (lease !== undefined) this.#reply(message, lease);
     else if (type === DhcpMessageType.discover) this.#wait(message, nowMs);
-    else if (type === DhcpMessageType.inform && current !== null) this.#reply(message, current);
+    else if (type === DhcpMessageType.inform && clientAddress !== null)
+      this.#reply(message, clientAddress);
     else if (type === DhcpMessageType.decline && requested !== null && held.includes(requested)) {
       this.#actions.push({ type: 'declined', clientMac, address: requested });
     } else if (type === DhcpMessageType.request && requested !== null) {
-      if (held.length > 0 || server !== null) this.#reply(message, null);
+      if (held.length > 0 || serverId !== null) this.#reply(message, null);
       else this.#wait(message, nowMs);
     }
   }
 
   /** Returns the already allocated address that satisfies a DHCPDISCOVER or DHCPREQUEST, if any. */
-  #findLease({ type, clientMac, wanted, current }: DhcpMessage): Ip | undefined {
-    const usable = this.#view.held(clientMac).filter((address) => !this.#view.isLost(address));
-    const requested = usable.find((address) => address === (wanted ?? current));
+  #findLease({ type, clientMac, requestedAddress, clientAddress }: DhcpMessage): Ip | undefined {
+    const usable = this.#hostState
+      .allocatedAddresses(clientMac)
+      .filter((address) => !this.#hostState.isAddressLost(address));
+    const requested = usable.find((address) => address === (requestedAddress ?? clientAddress));
     if (type === DhcpMessageType.discover) return requested ?? usable[0];
     return type === DhcpMessageType.request ? requested : undefined;
   }
 
   handleTimeout(nowMs: number): void {
-    for (const [clientMac, { message, atMs }] of this.#waiting) {
+    for (const [clientMac, { message, atMs }] of this.#pendingRequests) {
       if (nowMs < atMs) return;
-      this.#waiting.delete(clientMac);
-      const { wanted, current } = message;
-      this.#actions.push({ type: 'obtain', message, wanted: wanted ?? current });
+      this.#pendingRequests.delete(clientMac);
+      const { requestedAddress, clientAddress } = message;
+      this.#actions.push({ type: 'obtain', message, wanted: requestedAddress ?? clientAddress });
     }
   }
 
   nextTimeout(): TimerDeadline | null {
-    const [first] = this.#waiting.values();
+    const [first] = this.#pendingRequests.values();
     return first === undefined ? null : { atMs: first.atMs, reason: 'pending DHCP request' };
   }
 
@@ -125,12 +135,13 @@ export class DhcpServer {
   }
 
   #reply(message: DhcpMessage, address: Ip | null): void {
-    this.#waiting.delete(message.clientMac);
+    this.#pendingRequests.delete(message.clientMac);
     this.#actions.push({ type: 'answer', message, address });
   }
 
   #wait(message: DhcpMessage, nowMs: number): void {
-    const atMs = this.#waiting.get(message.clientMac)?.atMs ?? nowMs + REPLY_DELAY_MS;
-    if (this.#waiting.size < MAX_WAITING) this.#waiting.set(message.clientMac, { message, atMs });
+    const atMs = this.#pendingRequests.get(message.clientMac)?.atMs ?? nowMs + REPLY_DELAY_MS;
+    if (this.#pendingRequests.size < MAX_WAITING)
+      this.#pendingRequests.set(message.clientMac, { message, atMs });
   }
 }

@@ -47,20 +47,20 @@ import type { VmService } from './vm-service.js';
 export interface DhcpServiceOptions {
   readonly bridge: string;
   /** The allocation range. */
-  readonly range: Cidr;
+  readonly allocationRange: Cidr;
 }
 
 export interface DhcpServiceDeps {
   readonly env: Env;
   readonly vms: VmService;
   /** Applies a VM's access rules. This is called before the VM receives its address. */
-  readonly protect: (id: string) => Promise<void>;
+  readonly applyAllowRules: (id: string) => Promise<void>;
   readonly ipam: IpamClient;
   readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
   /** Returns the gateway and DNS settings for a workload with this address. */
-  readonly configurationOf: (cidr: Cidr) => Promise<WorkloadNetworkConfig>;
+  readonly leaseSettingsFor: (cidr: Cidr) => Promise<WorkloadNetworkConfig>;
 }
 
 const READ_MS = 200;
@@ -103,16 +103,16 @@ export class DhcpService {
   readonly #deps: DhcpServiceDeps;
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
-  #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '' };
+  #serverProbe = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '' };
   /**
    * The other DHCP server that was detected, or null if there is none. `search` is the transaction
    * ID of the last probe that it answered.
    */
-  #other: { readonly address: Ip; readonly search: number } | null = null;
+  #otherServer: { readonly address: Ip; readonly search: number } | null = null;
   /** The number of consecutive probes that no other DHCP server has answered. */
-  #unanswered = 0;
+  #unansweredProbeCount = 0;
   readonly #startedMs: number;
-  readonly #requests = new PortFrameReader(DHCP_NFLOG_GROUP);
+  readonly #requestReader = new PortFrameReader(DHCP_NFLOG_GROUP);
   /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
   readonly #failedRequests = new LRUCache<Mac, number>({ max: MAX_REMEMBERED });
   /** The MAC address that was most recently rejected on each bridge port, keyed by port index. */
@@ -120,42 +120,43 @@ export class DhcpService {
   /** The transaction IDs of the port probes that have not arrived yet. */
   readonly #portProbes = new Set<number>();
   #isUsed = false;
-  #malformed = 0;
+  #malformedCount = 0;
 
   constructor(options: DhcpServiceOptions, deps: DhcpServiceDeps) {
     this.#options = options;
     this.#deps = deps;
     this.#startedMs = deps.env.clock.nowMs();
     this.#server = new DhcpServer({
-      ownAddress: () => this.#ownAddress(),
-      held: (clientMac) => this.#held(vmIdForMac(clientMac)).map(({ address }) => address),
-      isLost: (address) => this.#isLost(address),
+      serverAddress: () => this.#serverAddress(),
+      allocatedAddresses: (clientMac) =>
+        this.#allocatedAddresses(vmIdForMac(clientMac)).map(({ address }) => address),
+      isAddressLost: (address) => this.#isAddressLost(address),
     });
     deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
   }
 
   /** The DHCP server's state as shown by `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
-    const isBroken = this.#requests.error !== null && this.#deps.vms.isNeeded;
+    const isBroken = this.#requestReader.error !== null && this.#deps.vms.isNeeded;
     if (!this.#isUsed && !isBroken) return null;
-    if (this.#requests.error !== null)
-      return `off: cannot receive requests: ${this.#requests.error}`;
-    return this.#ownAddress() === null
+    if (this.#requestReader.error !== null)
+      return `off: cannot receive requests: ${this.#requestReader.error}`;
+    return this.#serverAddress() === null
       ? "off: this host has no address; run 'weave expose --closed'"
       : 'on';
   }
 
   get counters(): Readonly<Record<string, number>> {
-    return { 'dhcp-malformed': this.#malformed };
+    return { 'dhcp-malformed': this.#malformedCount };
   }
 
   get hasAddress(): boolean {
-    return this.#ownAddress() !== null;
+    return this.#serverAddress() !== null;
   }
 
   /** The reason why requests cannot be received, or null. */
   get receiveError(): string | null {
-    return this.#requests.error;
+    return this.#requestReader.error;
   }
 
   /** Returns the MAC address of another VM that a bridge port last tried to use, or null. */
@@ -178,7 +179,7 @@ export class DhcpService {
   }
 
   close(): void {
-    this.#requests.close();
+    this.#requestReader.close();
     this.#closeSocket();
   }
 
@@ -211,28 +212,29 @@ export class DhcpService {
   /** Probes for other DHCP servers while this host has VMs, and warns if one answers. */
   #watchOtherServers(nowMs: number): void {
     const { vms, env } = this.#deps;
-    if (!vms.isNeeded) this.#other = null;
+    if (!vms.isNeeded) this.#otherServer = null;
     env.health.set(
       'other DHCP server',
-      this.#other &&
+      this.#otherServer &&
         createWarning(
           'other-dhcp-server',
           'DHCP',
-          `another DHCP server answers at ${this.#other.address}, so VMs may get their settings from either server`,
+          `another DHCP server answers at ${this.#otherServer.address}, so VMs may get their settings from either server`,
           "stop that server, or set 'no-dhcp: true' on this host",
         ),
     );
-    const { atMs, number, ports } = this.#search;
+    const { atMs, number, ports } = this.#serverProbe;
     if (!vms.isNeeded || nowMs - atMs < PROBE_TIMEOUT_MS) return;
-    this.#unanswered = this.#other?.search === number ? 0 : this.#unanswered + 1;
-    if (this.#other !== null && this.#unanswered > 0) {
+    this.#unansweredProbeCount =
+      this.#otherServer?.search === number ? 0 : this.#unansweredProbeCount + 1;
+    if (this.#otherServer !== null && this.#unansweredProbeCount > 0) {
       // The other DHCP server did not answer. Probe again, because it may just have been busy.
-      if (this.#unanswered >= MAX_UNANSWERED) this.#other = null;
+      if (this.#unansweredProbeCount >= MAX_UNANSWERED) this.#otherServer = null;
       this.#probeForServers(nowMs);
       return;
     }
-    const isDue = nowMs - atMs >= (this.#other === null ? SEARCH_MS : RECHECK_MS);
-    const isNew = nowMs - this.#startedMs < SETTLING_MS && this.#other === null;
+    const isDue = nowMs - atMs >= (this.#otherServer === null ? SEARCH_MS : RECHECK_MS);
+    const isNew = nowMs - this.#startedMs < SETTLING_MS && this.#otherServer === null;
     if (isDue || isNew || ports !== vms.externalPortNames) this.#probeForServers(nowMs);
   }
 
@@ -251,23 +253,25 @@ export class DhcpService {
     // A local VM's request arrives through both sockets. Read the bridge first and handle its
     // frames last, so that the VM is known to be running here when the second copy is handled.
     const bridgeFrames = this.#receive();
-    const portFrames = this.#requests.receive();
+    const portFrames = this.#requestReader.receive();
     if (bridgeFrames.length + portFrames.length === 0) return;
     const ports = [...this.#deps.vms.refreshPorts().values()];
     const vmPorts = new Set(ports.flatMap(({ index, isVm }) => (isVm ? index : [])));
     const vmFrames = portFrames.filter(
-      ({ port, frame }) => vmPorts.has(port) && frame[ETHERNET_HEADER_BYTES] === PLAIN_IPV4,
+      ({ portIndex, frame }) =>
+        vmPorts.has(portIndex) && frame[ETHERNET_HEADER_BYTES] === PLAIN_IPV4,
     );
     const bridgeMac = vmFrames.length === 0 ? null : parseMac(this.#bridge().mac);
-    for (const { frame, port } of vmFrames) {
+    for (const { frame, portIndex } of vmFrames) {
       const message = this.#parse(frame);
       if (message === null || message.isReply) continue;
       const { from, to } = readFrameMacs(frame);
       // Leave unicast renewals to the server that they are addressed to.
       const isForThisHost =
         to === BROADCAST_MAC || to === bridgeMac || message.type === DhcpMessageType.release;
-      if (message.clientMac === DHCP_PROBE_MAC) this.#portProbes.delete(message.transaction);
-      else if (from === message.clientMac && isForThisHost) this.#handleLocal(message, port, nowMs);
+      if (message.clientMac === DHCP_PROBE_MAC) this.#portProbes.delete(message.transactionId);
+      else if (from === message.clientMac && isForThisHost)
+        this.#handleLocal(message, portIndex, nowMs);
     }
     for (const frame of bridgeFrames) {
       const message = this.#parse(frame);
@@ -279,7 +283,7 @@ export class DhcpService {
     try {
       return parseDhcp(frame);
     } catch {
-      this.#malformed += 1;
+      this.#malformedCount += 1;
       return null;
     }
   }
@@ -299,9 +303,9 @@ export class DhcpService {
 
   /** Handles a message whose ingress port is unknown, so that any workload may have sent it. */
   #handleUnverified(message: DhcpMessage, sourceMac: Mac, nowMs: number): void {
-    const { isReply, server, clientMac, transaction } = message;
-    if (isReply && server !== null && transaction === this.#search.number) {
-      this.#other = { address: server, search: this.#search.number };
+    const { isReply, serverId, clientMac, transactionId } = message;
+    if (isReply && serverId !== null && transactionId === this.#serverProbe.number) {
+      this.#otherServer = { address: serverId, search: this.#serverProbe.number };
     }
     if (clientMac === DHCP_PROBE_MAC || isReply || sourceMac !== clientMac) return;
     if (this.#deps.vms.isRunning(clientMac)) return;
@@ -324,7 +328,7 @@ export class DhcpService {
 
   #probeForServers(nowMs: number): void {
     const number = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
-    this.#search = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames };
+    this.#serverProbe = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames };
     sendFrame(this.#options.bridge, buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
@@ -344,7 +348,7 @@ export class DhcpService {
     if (address === 'no reply') return;
     if (address !== null && vms.isRunning(clientMac)) {
       if (type !== DhcpMessageType.inform) vms.handleLeased(clientMac);
-      await this.#deps.protect(vmIdForMac(clientMac));
+      await this.#deps.applyAllowRules(vmIdForMac(clientMac));
     }
     await this.#reply(message, address);
   }
@@ -358,9 +362,9 @@ export class DhcpService {
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
     if (!vms.isRunning(clientMac)) return 'no reply';
-    for (const { address } of this.#held(ident)) {
+    for (const { address } of this.#allocatedAddresses(ident)) {
       // The VM may have started to use an address from its previous host during the delay.
-      if (address === wanted && !this.#isLost(address)) return address;
+      if (address === wanted && !this.#isAddressLost(address)) return address;
       await ipam.free(ident, address);
     }
     const signal = AbortSignal.timeout(OBTAIN_MS);
@@ -380,11 +384,11 @@ export class DhcpService {
    * may belong to another host, that host may just have acknowledged the request of a migrated VM.
    * In that case, the NAK is only sent if the client repeats its request.
    */
-  #shouldNak({ clientMac, transaction }: DhcpMessage, address: Ip): boolean {
-    if (!cidrContains(this.#options.range, address)) return true;
+  #shouldNak({ clientMac, transactionId }: DhcpMessage, address: Ip): boolean {
+    if (!cidrContains(this.#options.allocationRange, address)) return true;
     if (this.#deps.ipam.findOwner(address) !== null) return true;
-    const isRepeated = this.#failedRequests.get(clientMac) === transaction;
-    this.#failedRequests.set(clientMac, transaction);
+    const isRepeated = this.#failedRequests.get(clientMac) === transactionId;
+    this.#failedRequests.set(clientMac, transactionId);
     return isRepeated;
   }
 
@@ -393,8 +397,8 @@ export class DhcpService {
    * No ARP probe is sent, because the client would mistake the probe for an address conflict.
    */
   async #claim(ident: string, address: Ip, signal: AbortSignal): Promise<boolean> {
-    const { range } = this.#options;
-    if (!cidrContains(range, address)) return false;
+    const { allocationRange } = this.#options;
+    if (!cidrContains(allocationRange, address)) return false;
     const cidr = this.#deps.vms.cidrOf(address);
     // The claim is optimistic so that a VM keeps its address when it is restarted here after its
     // previous host has failed.
@@ -406,16 +410,20 @@ export class DhcpService {
   }
 
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
-    const { configurationOf } = this.#deps;
-    const hostAddress = this.#ownAddress();
-    const { range } = this.#options;
-    const held = this.#held(vmIdForMac(message.clientMac)).find((cidr) => cidr.address === address);
+    const { leaseSettingsFor } = this.#deps;
+    const hostAddress = this.#serverAddress();
+    const { allocationRange } = this.#options;
+    const held = this.#allocatedAddresses(vmIdForMac(message.clientMac)).find(
+      (cidr) => cidr.address === address,
+    );
     // A client that sends DHCPINFORM has a static address, which may not have been reserved yet.
     const isStatic =
-      message.type === DhcpMessageType.inform && address !== null && cidrContains(range, address);
+      message.type === DhcpMessageType.inform &&
+      address !== null &&
+      cidrContains(allocationRange, address);
     const cidr = held ?? (isStatic ? this.#deps.vms.cidrOf(address) : undefined);
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
-    const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
+    const { routes, resolver } = cidr ? await leaseSettingsFor(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();
     const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
@@ -427,21 +435,21 @@ export class DhcpService {
     sendFrame(this.#options.bridge, frame);
   }
 
-  #held(ident: string): readonly Cidr[] {
-    return this.#deps.ipam.lookup(ident, this.#options.range);
+  #allocatedAddresses(ident: string): readonly Cidr[] {
+    return this.#deps.ipam.lookup(ident, this.#options.allocationRange);
   }
 
   /** Returns whether the address is in another host's range and that host has allocated it too. */
-  #isLost(address: Ip): boolean {
+  #isAddressLost(address: Ip): boolean {
     const { stranded, duplicates } = this.#deps.ipam.localConflicts();
     const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
       formatIpv4(cidr.address as Ipv4) === address;
     return stranded.some(isIt) && duplicates.some(isIt);
   }
 
-  #ownAddress(): Ip | null {
+  #serverAddress(): Ip | null {
     const exposed = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
-    return exposed.find((address) => cidrContains(this.#options.range, address)) ?? null;
+    return exposed.find((address) => cidrContains(this.#options.allocationRange, address)) ?? null;
   }
 
   #bridge() {

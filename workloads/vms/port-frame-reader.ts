@@ -8,7 +8,7 @@ import { NflogReader } from '../../sys/netlink/nflog-reader.js';
 
 export interface PortFrame {
   /** The interface index of the ingress port, which may belong to any bridge on this host. */
-  readonly port: number;
+  readonly portIndex: number;
   readonly frame: Uint8Array;
 }
 
@@ -17,14 +17,14 @@ const MAX_PACKET_BYTES = 1500;
 const MAX_READS = 256;
 
 export class PortFrameReader {
-  readonly #group: number;
+  readonly #nflogGroup: number;
   #reader: NflogReader | null = null;
   /** The error from the last attempt to receive frames, or null if the attempt succeeded. */
   error: string | null = null;
 
   /** @param group The NFLOG group to read. */
   constructor(group: number) {
-    this.#group = group;
+    this.#nflogGroup = group;
   }
 
   /**
@@ -34,7 +34,7 @@ export class PortFrameReader {
   receive(): PortFrame[] {
     const frames: PortFrame[] = [];
     try {
-      this.#reader ??= new NflogReader(this.#group, MAX_PACKET_BYTES);
+      this.#reader ??= new NflogReader(this.#nflogGroup, MAX_PACKET_BYTES);
       for (let reads = 0; reads < MAX_READS; reads++) {
         const packets = this.#reader.readPackets();
         if (packets === null) break;
@@ -42,7 +42,7 @@ export class PortFrameReader {
         for (const { ingress, payload } of packets) {
           if (ingress === undefined) continue;
           const frame = Buffer.concat([ingress.linkHeader, payload]);
-          frames.push({ port: ingress.interfaceIndex, frame });
+          frames.push({ portIndex: ingress.interfaceIndex, frame });
         }
       }
       this.error = null;

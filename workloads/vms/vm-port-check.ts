@@ -24,7 +24,7 @@ export interface VmPortCheckDeps {
   readonly vms: VmService;
   /** The DHCP server, or null if it is disabled. */
   readonly dhcp: DhcpService | null;
-  readonly probes: Pick<ArpAddressProber, 'ping'>;
+  readonly arpProber: Pick<ArpAddressProber, 'ping'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
 }
 
@@ -92,15 +92,15 @@ async function checkPort(
   deps: VmPortCheckDeps,
 ): Promise<Problem> {
   const { name, index } = link;
-  const { vms, dhcp, probes } = deps;
+  const { vms, dhcp, arpProber } = deps;
   const subject = subjectOfPort(name);
   const misconfigured = checkPortSettings(link, bridgeMtu);
   if (misconfigured !== null) return misconfigured;
-  const macs = vms.runningOn(index);
+  const macs = vms.runningVmsOnPort(index);
   const addresses = macs.flatMap((mac) => vms.addressesOf(mac)).slice(-MAX_PROBED_ADDRESSES);
   const [delivery, ...replies] = await Promise.all([
     dhcp?.probePort(name).catch((error: unknown) => errorText(error)),
-    ...addresses.map((address) => probes.ping(address)),
+    ...addresses.map((address) => arpProber.ping(address)),
   ]);
   const answered = addresses.filter((_, at) => macs.some((mac) => mac === replies[at]?.mac));
   if (addresses.length > 0 && answered.length === 0) {

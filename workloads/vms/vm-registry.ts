@@ -39,14 +39,14 @@ export interface StoredVm {
 
 type Mutable<T> = { -readonly [Key in keyof T]: T[Key] };
 
-interface Entry extends Mutable<Omit<StoredVm, 'id'>> {
+interface VmEntry extends Mutable<Omit<StoredVm, 'id'>> {
   /**
    * The interface index of the bridge port on which the VM was last seen, or null if the VM has not
    * been seen since the router started.
    */
-  port: number | null;
+  portIndex: number | null;
   /** Whether the VM is running on this host. */
-  isOn: boolean;
+  isRunning: boolean;
   /** The wall-clock time at which the VM first appeared on `port`. */
   boundMs: number;
   /**
@@ -62,7 +62,7 @@ export interface ExternalBridgePort {
   /** An ID for the port that survives router restarts. Unlike an ifindex, it is never reused. */
   readonly key: string;
   /** Whether the port has carrier. */
-  readonly isOn: boolean;
+  readonly hasCarrier: boolean;
   /**
    * Whether the bridge port leads to a VM. If false, it leads to a physical network through a NIC,
    * VLAN or bond.
@@ -101,7 +101,12 @@ const MAX_ASSUMED_ABSENCE_MS = 3600 * 1000;
  * reporting an address for 10 s after its last use.
  */
 const RELEASE_SETTLE_MS = 11_000;
-const UNBOUND = { port: null, isOn: false, boundMs: Number.NEGATIVE_INFINITY, released: null };
+const UNBOUND = {
+  portIndex: null,
+  isRunning: false,
+  boundMs: Number.NEGATIVE_INFINITY,
+  released: null,
+};
 const UNKNOWN_VM = { label: null, dnsLabel: null, portKey: null, usesDhcp: false };
 /** The maximum number of VMs that one host tracks and reserves addresses for. */
 export const MAX_VMS = 1000;
@@ -123,7 +128,7 @@ export const isVmId = (id: string): boolean => id.startsWith(VM_OWNER_ID_PREFIX)
 
 export class VmRegistry {
   /** The VMs by ID. Holds at most MAX_VMS entries. */
-  readonly #entries = new Map<string, Entry>();
+  readonly #entries = new Map<string, VmEntry>();
   readonly #range: Cidr;
   readonly #allocations: VmAllocationView;
 
@@ -171,8 +176,8 @@ export class VmRegistry {
     return this.#entries.get(id)?.label ?? null;
   }
 
-  isOn(id: string): boolean {
-    return this.#entries.get(id)?.isOn === true;
+  isRunning(id: string): boolean {
+    return this.#entries.get(id)?.isRunning === true;
   }
 
   /**
@@ -180,7 +185,7 @@ export class VmRegistry {
    * not been seen.
    */
   portOf(id: string): number | null {
-    return this.#entries.get(id)?.port ?? null;
+    return this.#entries.get(id)?.portIndex ?? null;
   }
 
   /**
@@ -192,9 +197,9 @@ export class VmRegistry {
   }
 
   /** Returns the IDs of the VMs that are running behind a bridge port. */
-  runningOn(port: number): string[] {
+  runningVmsOnPort(port: number): string[] {
     return [...this.#entries].flatMap(([id, entry]) =>
-      entry.isOn && entry.port === port ? id : [],
+      entry.isRunning && entry.portIndex === port ? id : [],
     );
   }
 
@@ -211,10 +216,10 @@ export class VmRegistry {
    */
   mayUsePort(id: string, port: number): boolean {
     const entry = this.#entries.get(id);
-    if (entry === undefined || entry.port === port) return true;
-    const isOlderNic = (other: Entry): boolean =>
-      other.isOn && other.port === port && other.boundMs < entry.lastSeenMs;
-    return !entry.isOn && ![...this.#entries.values()].some(isOlderNic);
+    if (entry === undefined || entry.portIndex === port) return true;
+    const isOlderNic = (other: VmEntry): boolean =>
+      other.isRunning && other.portIndex === port && other.boundMs < entry.lastSeenMs;
+    return !entry.isRunning && ![...this.#entries.values()].some(isOlderNic);
   }
 
   /**
@@ -224,7 +229,8 @@ export class VmRegistry {
    */
   admit(id: string, port: number, wallMs: number): VmAction[] {
     const actions: VmAction[] = [];
-    const hasRoom = this.#entries.has(id) || this.#makeRoom(id, port, this.#usage(), actions);
+    const hasRoom =
+      this.#entries.has(id) || this.#makeRoomForAddress(id, port, this.#usage(), actions);
     if (hasRoom) this.#place(id, port, wallMs);
     else actions.push({ type: 'refuse', port });
     return actions;
@@ -234,28 +240,35 @@ export class VmRegistry {
    * Returns whether the VM may get another address, evicting other VMs if necessary. Evictions are
    * subtracted from `usage` and appended to `actions`.
    */
-  #makeRoom(id: string, port: number, usage: Map<number | null, number>, actions: VmAction[]) {
+  #makeRoomForAddress(
+    id: string,
+    port: number,
+    usage: Map<number | null, number>,
+    actions: VmAction[],
+  ) {
     // Apply the address limit to the VM's MAC address as well as to its bridge port, because the
     // VM keeps its addresses when it moves to a new port.
     if (this.#allocations.countOf(id) >= MAX_ADDRESSES_PER_PORT) return false;
-    const evict = (isCandidate: (entry: Entry, id: string) => boolean): boolean => {
+    const evict = (isCandidate: (entry: VmEntry, id: string) => boolean): boolean => {
       const [victim] = [...this.#entries]
         .filter(([other, entry]) => other !== id && isCandidate(entry, other))
         .sort(([, a], [, b]) => evictionRank(a) - evictionRank(b) || a.lastSeenMs - b.lastSeenMs);
       if (victim === undefined) return false;
-      const [victimId, { port: victimPort }] = victim;
+      const [victimId, { portIndex: victimPort }] = victim;
       usage.set(victimPort, (usage.get(victimPort) ?? 0) - this.#addressCount(victimId));
       actions.push(this.release(victimId));
       return true;
     };
     // If the port is at its address limit, evict DHCP clients that no longer use it. Some
     // hypervisors reuse one TAP device for many short-lived VMs.
-    const hasLeftPort = (entry: Entry, other: string): boolean =>
-      entry.port === port &&
+    const hasLeftPort = (entry: VmEntry, other: string): boolean =>
+      entry.portIndex === port &&
       entry.usesDhcp &&
-      (!entry.isOn || (entry.released !== null && this.#allocations.countOf(other) === 0));
+      (!entry.isRunning || (entry.released !== null && this.#allocations.countOf(other) === 0));
     while ((usage.get(port) ?? 0) >= MAX_ADDRESSES_PER_PORT) if (!evict(hasLeftPort)) return false;
-    return this.#entries.has(id) || this.#entries.size < MAX_VMS || evict(({ isOn }) => !isOn);
+    return (
+      this.#entries.has(id) || this.#entries.size < MAX_VMS || evict(({ isRunning }) => !isRunning)
+    );
   }
 
   #addressCount(id: string): number {
@@ -268,22 +281,22 @@ export class VmRegistry {
    */
   #usage(): Map<number | null, number> {
     const usage = new Map<number | null, number>();
-    for (const [id, { port }] of this.#entries) {
-      usage.set(port, (usage.get(port) ?? 0) + this.#addressCount(id));
+    for (const [id, { portIndex }] of this.#entries) {
+      usage.set(portIndex, (usage.get(portIndex) ?? 0) + this.#addressCount(id));
     }
     return usage;
   }
 
-  #place(id: string, port: number, wallMs: number): void {
+  #place(id: string, portIndex: number, wallMs: number): void {
     const entry = { ...UNKNOWN_VM, ...UNBOUND, ...this.#entries.get(id) };
-    const boundMs = entry.isOn && entry.port === port ? entry.boundMs : wallMs;
-    this.#entries.set(id, { ...entry, lastSeenMs: wallMs, port, isOn: true, boundMs });
+    const boundMs = entry.isRunning && entry.portIndex === portIndex ? entry.boundMs : wallMs;
+    this.#entries.set(id, { ...entry, lastSeenMs: wallMs, portIndex, isRunning: true, boundMs });
   }
 
   /** Changes the given fields of a VM. Does nothing if the VM is unknown. */
-  amend(
+  updateEntry(
     id: string,
-    fields: Partial<Pick<Entry, 'label' | 'dnsLabel' | 'usesDhcp' | 'released'>>,
+    fields: Partial<Pick<VmEntry, 'label' | 'dnsLabel' | 'usesDhcp' | 'released'>>,
   ): void {
     const entry = this.#entries.get(id);
     if (entry !== undefined) Object.assign(entry, fields);
@@ -295,16 +308,16 @@ export class VmRegistry {
    * address first.
    */
   updatePorts(ports: ReadonlyMap<string, ExternalBridgePort>, wallMs: number): void {
-    const up = [...ports.values()].filter(({ isOn }) => isOn);
+    const up = [...ports.values()].filter(({ hasCarrier }) => hasCarrier);
     const keys = new Map<number | null, string>(up.map(({ index, key }) => [index, key]));
     for (const entry of this.#entries.values()) {
-      if (entry.port === null && entry.portKey !== null) {
-        entry.port = up.find(({ key }) => key === entry.portKey)?.index ?? null;
-        entry.isOn = entry.port !== null;
+      if (entry.portIndex === null && entry.portKey !== null) {
+        entry.portIndex = up.find(({ key }) => key === entry.portKey)?.index ?? null;
+        entry.isRunning = entry.portIndex !== null;
       }
-      entry.portKey = entry.isOn ? (keys.get(entry.port) ?? null) : null;
-      entry.isOn = entry.portKey !== null;
-      if (entry.isOn) entry.lastSeenMs = wallMs;
+      entry.portKey = entry.isRunning ? (keys.get(entry.portIndex) ?? null) : null;
+      entry.isRunning = entry.portKey !== null;
+      if (entry.isRunning) entry.lastSeenMs = wallMs;
     }
   }
 
@@ -324,16 +337,21 @@ export class VmRegistry {
     this.updatePorts(ports, wallMs);
     // Record the ports of known VMs first, so that their existing addresses count towards the
     // per-port limit.
-    for (const { port, mac } of nics) {
+    for (const { portIndex, mac } of nics) {
       const id = vmIdForMac(mac);
-      const portInfo = portsByIndex.get(port);
-      if (portInfo?.isVm && portInfo.isOn && this.has(id) && this.mayUsePort(id, portInfo.index)) {
+      const portInfo = portsByIndex.get(portIndex);
+      if (
+        portInfo?.isVm &&
+        portInfo.hasCarrier &&
+        this.has(id) &&
+        this.mayUsePort(id, portInfo.index)
+      ) {
         this.#place(id, portInfo.index, wallMs);
       }
     }
     const usage = this.#usage();
-    for (const { port, mac, address } of nics) {
-      const portInfo = portsByIndex.get(port);
+    for (const { portIndex, mac, address } of nics) {
+      const portInfo = portsByIndex.get(portIndex);
       if (portInfo === undefined || !cidrContains(this.#range, address)) continue;
       const id = vmIdForMac(mac);
       const owner = this.#allocations.findOwner(address);
@@ -341,12 +359,12 @@ export class VmRegistry {
       if (owner !== null || !portInfo.isVm || !this.mayUsePort(id, portInfo.index)) continue;
       const released = this.#entries.get(id)?.released;
       if (released?.address === address && wallMs - released.atMs < RELEASE_SETTLE_MS) continue;
-      if (!this.#makeRoom(id, portInfo.index, usage, actions)) {
+      if (!this.#makeRoomForAddress(id, portInfo.index, usage, actions)) {
         actions.push({ type: 'refuse', port: portInfo.index });
         continue;
       }
       usage.set(portInfo.index, (usage.get(portInfo.index) ?? 0) + 1);
-      this.amend(id, { released: null });
+      this.updateEntry(id, { released: null });
       this.#place(id, portInfo.index, wallMs);
       actions.push({ type: 'hold', id, address });
     }
@@ -368,7 +386,7 @@ export class VmRegistry {
  * lease go first, followed by other DHCP clients. VMs with a static address go last, because they
  * would use the same address again at their next start.
  */
-function evictionRank({ released, usesDhcp }: Entry): number {
+function evictionRank({ released, usesDhcp }: VmEntry): number {
   if (released !== null) return 0;
   return usesDhcp ? 1 : 2;
 }

@@ -35,19 +35,22 @@ import {
 export interface VmServiceOptions {
   readonly bridge: string;
   /** The allocation range. */
-  readonly range: Cidr;
+  readonly allocationRange: Cidr;
   readonly subnet: Cidr;
 }
 
 export interface VmServiceDeps {
   readonly env: Env;
   readonly ipam: IpamClient;
-  readonly probes: Pick<ArpAddressProber, 'findAllOwners'>;
+  readonly arpProber: Pick<ArpAddressProber, 'findAllOwners'>;
   readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
   /** Registers the VMs' hostnames in DNS. It is null if DNS is disabled. */
   readonly names: VmDnsNameRegistrar | null;
-  readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
+  readonly workloadStore: Pick<
+    WorkloadStore,
+    'loaded' | 'registerProvider' | 'markDirty' | 'flush'
+  >;
 }
 
 /**
@@ -85,7 +88,7 @@ export class VmService {
    * must be saved to disk.
    */
   #storedState = '[]';
-  #isFirst = true;
+  #isFirstPoll = true;
   /** The MAC addresses that were also active on another host at the last check. */
   #duplicateMacs: readonly Mac[] = [];
   /**
@@ -94,7 +97,7 @@ export class VmService {
    */
   externalPortNames = '';
   /** The interface indexes of the bridge ports that have exceeded an address limit. */
-  #refused = new Set<number>();
+  #refusedPorts = new Set<number>();
 
   /** Creates the service. The allocator must already be running. */
   constructor(options: VmServiceOptions, deps: VmServiceDeps) {
@@ -104,14 +107,17 @@ export class VmService {
     const { clock, scheduler } = deps.env;
     this.#startedMs = clock.nowMs();
     this.#registry = new VmRegistry(
-      options.range,
+      options.allocationRange,
       workloadStore.loaded.vms,
       ipam.list().map(({ ident }) => ident),
-      { findOwner: (address) => ipam.findOwner(address), countOf: (id) => this.#held(id).length },
+      {
+        findOwner: (address) => ipam.findOwner(address),
+        countOf: (id) => this.#allocatedAddresses(id).length,
+      },
       clock.wallMs(),
     );
     this.refreshPorts();
-    workloadStore.keep('vms', () => [...this.#registry.list()]);
+    workloadStore.registerProvider('vms', () => [...this.#registry.list()]);
     scheduler.every(1000, 'VM poll', () => this.#poll());
     scheduler.every(CONFLICT_CHECK_INTERVAL_MS, 'VM address conflict check', () =>
       this.#checkConflicts(),
@@ -137,8 +143,8 @@ export class VmService {
 
   #describe(id: string, label: string | null): WorkloadAttachmentInfo {
     const mac = formatMac(macFromVmId(id));
-    const isOff = !this.#registry.isOn(id);
-    const cidrs = this.#held(id).map(formatCidr);
+    const isOff = !this.#registry.isRunning(id);
+    const cidrs = this.#allocatedAddresses(id).map(formatCidr);
     return { target: label ?? mac, container: null, mac, cidrs, ...(isOff && { isOff }) };
   }
 
@@ -175,12 +181,12 @@ export class VmService {
   }
 
   isRunning(nicMac: Mac): boolean {
-    return this.#registry.isOn(vmIdForMac(nicMac));
+    return this.#registry.isRunning(vmIdForMac(nicMac));
   }
 
   /** Returns the MAC addresses of the VMs that are running behind a bridge port. */
-  runningOn(port: number): readonly Mac[] {
-    return this.#registry.runningOn(port).map(macFromVmId);
+  runningVmsOnPort(port: number): readonly Mac[] {
+    return this.#registry.runningVmsOnPort(port).map(macFromVmId);
   }
 
   /**
@@ -192,7 +198,7 @@ export class VmService {
     if (this.#registry.has(id)) return this.#registry.mayUsePort(id, port);
     // A VM that migrates here gets a new bridge port. If the MAC address of a VM on another host
     // appears on a port that a local VM is already using, treat it as spoofed.
-    const isPortInUse = this.#registry.runningOn(port).length > 0;
+    const isPortInUse = this.#registry.runningVmsOnPort(port).length > 0;
     return !isPortInUse || this.#deps.names?.isRegistered(id) !== true;
   }
 
@@ -205,13 +211,13 @@ export class VmService {
     const id = vmIdForMac(nicMac);
     const actions = this.#registry.admit(id, port, this.#deps.env.clock.wallMs());
     for (const action of actions) this.#perform(action);
-    if (label !== null) this.#registry.amend(id, { label });
+    if (label !== null) this.#registry.updateEntry(id, { label });
     return this.#registry.has(id);
   }
 
   /** Records that a VM has been given an address by DHCP. */
   handleLeased(nicMac: Mac): void {
-    this.#registry.amend(vmIdForMac(nicMac), { usesDhcp: true, released: null });
+    this.#registry.updateEntry(vmIdForMac(nicMac), { usesDhcp: true, released: null });
   }
 
   /**
@@ -224,7 +230,7 @@ export class VmService {
     // point to another workload if the address were reused.
     if (this.#deps.names?.isPinned(id)) return;
     const released = { address, atMs: this.#deps.env.clock.wallMs() };
-    this.#registry.amend(id, { usesDhcp: true, released });
+    this.#registry.updateEntry(id, { usesDhcp: true, released });
     await this.#deps.ipam.free(id, address);
   }
 
@@ -235,14 +241,14 @@ export class VmService {
 
   /** Adds the prefix length to an address that a VM has chosen from the allocation range. */
   cidrOf(address: Ip): Cidr {
-    const { subnet, range } = this.#options;
-    const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
+    const { subnet, allocationRange } = this.#options;
+    const { prefixLength } = cidrContains(subnet, address) ? subnet : allocationRange;
     return { address, prefixLength };
   }
 
   /** Returns the IPv4 addresses that are allocated to a VM. */
   addressesOf(nicMac: Mac): readonly Ip[] {
-    return this.#held(vmIdForMac(nicMac)).map(({ address }) => address);
+    return this.#allocatedAddresses(vmIdForMac(nicMac)).map(({ address }) => address);
   }
 
   /** Whether this host has any known VMs, or any bridge ports that Weave Net did not create. */
@@ -265,7 +271,9 @@ export class VmService {
   #localVmPorts(): ReadonlyMap<Mac, number> {
     const indexes = [...this.#ports().values()].flatMap(({ isVm, index }) => (isVm ? index : []));
     const nics = indexes.length === 0 ? [] : this.#deps.host.portSecurity.observedNics();
-    return new Map(nics.flatMap(({ port, mac }) => (indexes.includes(port) ? [[mac, port]] : [])));
+    return new Map(
+      nics.flatMap(({ portIndex, mac }) => (indexes.includes(portIndex) ? [[mac, portIndex]] : [])),
+    );
   }
 
   async #poll(): Promise<void> {
@@ -281,7 +289,7 @@ export class VmService {
     const nics = present === '' ? [] : host.portSecurity.observedNics();
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
-    this.#reportRefused(ports);
+    this.#reportRefusedPorts(ports);
     this.#restoreLabels();
     for (const vm of this.#registry.list()) {
       const isNew = this.#registry.uptimeMsOf(vm.id, clock.wallMs()) < NAME_HANDOVER_MS;
@@ -289,7 +297,7 @@ export class VmService {
       this.#updateName(vm, isNew && names?.isPinned(vm.id) === false);
     }
     const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, lastSeenMs: 0 })));
-    if (state !== this.#storedState) this.#deps.workloadStore.touch();
+    if (state !== this.#storedState) this.#deps.workloadStore.markDirty();
     this.#storedState = state;
     await this.#detectMigrations();
   }
@@ -302,25 +310,27 @@ export class VmService {
     const { names, env } = this.#deps;
     if (names === null || env.clock.nowMs() - this.#startedMs < NAME_SYNC_MS) return;
     for (const { id, label } of this.#registry.list())
-      if (label === null) this.#registry.amend(id, { label: names.pinnedLabelOf(id) });
+      if (label === null) this.#registry.updateEntry(id, { label: names.pinnedLabelOf(id) });
   }
 
   #updateName({ id, label, dnsLabel, lastSeenMs }: StoredVm, mayDropSuffix: boolean): void {
     const { names, env } = this.#deps;
     if (names === null) return;
-    const isThere = this.#registry.isOn(id) || env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
-    const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
+    const isThere = this.#registry.isRunning(id) || env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
+    const addresses = isThere ? this.#allocatedAddresses(id).map(({ address }) => address) : [];
     const registered = names.set(id, label, addresses, dnsLabel, mayDropSuffix);
-    this.#registry.amend(id, { dnsLabel: registered });
+    this.#registry.updateEntry(id, { dnsLabel: registered });
   }
 
   /**
    * Raises a health warning for VM bridge ports that have exceeded an address limit. The warning
    * remains until the port goes down, because the VM may still be using an unreserved address.
    */
-  #reportRefused(ports: ReadonlyMap<string, ExternalBridgePort>): void {
-    const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
-    this.#refused = new Set(refused.map(([, { index }]) => index));
+  #reportRefusedPorts(ports: ReadonlyMap<string, ExternalBridgePort>): void {
+    const refused = [...ports].filter(
+      ([, { index, hasCarrier }]) => hasCarrier && this.#refusedPorts.has(index),
+    );
+    this.#refusedPorts = new Set(refused.map(([, { index }]) => index));
     const problem = createWarning(
       'vm-address-limit',
       'VMs',
@@ -343,7 +353,7 @@ export class VmService {
         .map((link) => {
           const { name, index, carrier, mac } = link;
           const key = `${this.#bootId}/${index}/${mac}`;
-          return [name, { index, key, isOn: carrier, isVm: isVmBridgePort(link) }];
+          return [name, { index, key, hasCarrier: carrier, isVm: isVmBridgePort(link) }];
         }),
     );
   }
@@ -356,7 +366,7 @@ export class VmService {
         ipam.adopt(id, this.cidrOf(address));
         // Reuse the VM's existing name, in case it has migrated from another host.
         if (this.#registry.labelOf(id) === null) {
-          this.#registry.amend(id, { label: names?.labelOf(id) ?? null });
+          this.#registry.updateEntry(id, { label: names?.labelOf(id) ?? null });
         }
         return;
       }
@@ -364,7 +374,7 @@ export class VmService {
         ipam.recordUnmanaged(action);
         return;
       case 'refuse':
-        this.#refused.add(action.port);
+        this.#refusedPorts.add(action.port);
         return;
       case 'release':
         names?.set(action.id, null, []);
@@ -378,23 +388,23 @@ export class VmService {
    * happened, this host releases the address.
    */
   async #detectMigrations(): Promise<void> {
-    const { ipam, probes } = this.#deps;
+    const { ipam, arpProber } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, lastSeenMs }: StoredVm): boolean =>
-      !this.#registry.isOn(id) &&
+      !this.#registry.isRunning(id) &&
       this.#registry.releasedAddressOf(id) === null &&
-      (this.#isFirst || nowMs - lastSeenMs < MIGRATION_WINDOW_MS);
+      (this.#isFirstPoll || nowMs - lastSeenMs < MIGRATION_WINDOW_MS);
     const gone = this.#registry.list().filter(isWanted);
-    this.#isFirst = false;
+    this.#isFirstPoll = false;
     const releaseIfMigrated = async ({ id }: StoredVm): Promise<void> => {
-      const [first] = this.#held(id);
-      const users = first === undefined ? [] : await probes.findAllOwners(first.address);
+      const [first] = this.#allocatedAddresses(id);
+      const users = first === undefined ? [] : await arpProber.findAllOwners(first.address);
       const isElsewhere =
         users.includes(macFromVmId(id)) && !this.#localVmPorts().has(macFromVmId(id));
       const isLeft = first === undefined || (isElsewhere && isShared(ipam, first.address));
       // The VM may have started again while the probe was in progress.
-      if (isLeft && !this.#registry.isOn(id)) this.#perform(this.#registry.release(id));
+      if (isLeft && !this.#registry.isRunning(id)) this.#perform(this.#registry.release(id));
     };
     await Promise.all(gone.map(releaseIfMigrated));
   }
@@ -404,13 +414,13 @@ export class VmService {
    * local VM no longer uses it. A health warning is raised if two running VMs share a MAC address.
    */
   async #checkConflicts(): Promise<void> {
-    const { ipam, probes } = this.#deps;
+    const { ipam, arpProber } = this.#deps;
     const { health } = this.#deps.env;
     const { moved, duplicates } = ipam.localConflicts();
-    const left = moved.filter(({ ident }) => !this.#registry.isOn(ident));
+    const left = moved.filter(({ ident }) => !this.#registry.isRunning(ident));
     for (const { ident, cidr } of left) await ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
     const duplicateMacs = moved.flatMap(({ ident }) =>
-      this.#registry.isOn(ident) ? macFromVmId(ident) : [],
+      this.#registry.isRunning(ident) ? macFromVmId(ident) : [],
     );
     // Only report duplicates that persist, because a migrating VM briefly appears on both hosts.
     const lasting = duplicateMacs.filter((mac) => this.#duplicateMacs.includes(mac));
@@ -427,18 +437,18 @@ export class VmService {
       ),
     );
     for (const { ident, cidr } of duplicates.filter((duplicate) =>
-      this.#registry.isOn(duplicate.ident),
+      this.#registry.isRunning(duplicate.ident),
     )) {
       const address = formatIpv4(cidr.address);
       // Check whether the VM still uses the duplicate address, because it may since have obtained a
       // different address over DHCP.
-      const isUsed = (await probes.findAllOwners(address)).includes(macFromVmId(ident));
+      const isUsed = (await arpProber.findAllOwners(address)).includes(macFromVmId(ident));
       if (!isUsed) await ipam.freeIfOwnedBy(ident, address);
     }
   }
 
-  #held(id: string): readonly Cidr[] {
-    return this.#deps.ipam.lookup(id, this.#options.range);
+  #allocatedAddresses(id: string): readonly Cidr[] {
+    return this.#deps.ipam.lookup(id, this.#options.allocationRange);
   }
 }
 

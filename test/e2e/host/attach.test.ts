@@ -35,8 +35,10 @@ test('attached workloads are reachable and have the documented MTU, routes and s
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
   const network = await rig.up();
-  assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN), ['10.2.1.1/24']);
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN), [
+    '10.2.1.1/24',
+  ]);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.equal(await rig.pings(a, '10.2.1.2'), true);
   assert.match(await run('ip', '-n', a, 'link', 'show', 'ethwe'), /mtu 1376 .*state UP/);
   assert.match(await run('ip', '-n', a, 'route'), /224\.0\.0\.0\/4 dev ethwe scope link/);
@@ -54,7 +56,7 @@ test('a bridge inside a workload learns MAC addresses on the correct ports', asy
   const outer = await rig.addNetns('outer');
   const inner = await rig.addNetns('inner');
   const network = await rig.up();
-  await network.weaveAttach.attach(outer, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(outer, ['10.2.1.1/24'], PLAIN);
   const commands = [
     `-n ${outer} link add br0 type bridge`,
     `-n ${outer} link set br0 up`,
@@ -83,10 +85,10 @@ test('attaching and detaching a workload spawns no child processes', async (t) =
     started.mock.restore();
     syncBuiltinESMExports();
   });
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(a, ['10.2.1.2/24'], PLAIN);
-  await network.weaveAttach.detach(a, ['10.2.1.1/24']);
-  await network.weaveAttach.detach(a, []);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.detach(a, ['10.2.1.1/24']);
+  await network.interfaceManager.detach(a, []);
   assert.equal(started.mock.callCount(), 0);
   // Check that the mock works: host rules are applied by spawning `nft`.
   await network.expose('10.2.1.9/24', { masquerade: true });
@@ -99,12 +101,12 @@ test('attaching a workload sends a gratuitous ARP, even if its bridge port is sl
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await rig.inside(a, 'nft', 'add table arp seen');
   const chain = 'add chain arp seen in { type filter hook input priority 0; }';
   await rig.inside(a, 'nft', chain);
   await rig.inside(a, 'nft', 'add rule arp seen in arp saddr ip 10.2.1.2 counter');
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.2 counter packets [1-9]/);
 
   // A dormant port simulates a busy kernel that has not yet processed the carrier change.
@@ -112,7 +114,7 @@ test('attaching a workload sends a gratuitous ARP, even if its bridge port is sl
   await rig.ip('link', 'set', port, 'mode', 'dormant', 'state', 'dormant');
   await rig.inside(a, 'nft', 'add rule arp seen in arp saddr ip 10.2.1.3 counter');
   await Promise.all([
-    network.weaveAttach.attach(b, ['10.2.1.3/24'], PLAIN),
+    network.interfaceManager.attach(b, ['10.2.1.3/24'], PLAIN),
     holdFor(100).then(() => rig.ip('link', 'set', port, 'state', 'up')),
   ]);
   assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.3 counter packets [1-9]/);
@@ -124,15 +126,17 @@ test('attaching a workload again adds any new addresses and keeps the existing o
   const a = await rig.addNetns('a');
   const network = await rig.up();
   const none = { multicastRoute: false };
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], none);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], none);
   const before = await run('ip', '-n', a, 'link', 'show', 'ethwe');
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], none);
-  await network.weaveAttach.attach(a, ['10.3.1.1/24', '10.2.1.1/24', '10.4.1.1/32'], none);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], none);
+  await network.interfaceManager.attach(a, ['10.3.1.1/24', '10.2.1.1/24', '10.4.1.1/32'], none);
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.1/24', '10.3.1.1/24', '10.4.1.1/32']);
   assert.equal(await run('ip', '-n', a, 'link', 'show', 'ethwe'), before);
   assert.doesNotMatch(await run('ip', '-n', a, 'route'), /224\.0\.0\.0/);
   // Addresses are compared without their prefix length, and the existing CIDR is returned.
-  assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/16'], none), ['10.2.1.1/24']);
+  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/16'], none), [
+    '10.2.1.1/24',
+  ]);
 });
 
 test('an attach request with an invalid address or target changes no interface', async (t) => {
@@ -143,7 +147,7 @@ test('an attach request with an invalid address or target changes no interface',
   const ports = await rig.ip('link', 'show');
   const refuse = (target: string, cidrs: string[], code: string): Promise<void> =>
     assert.rejects(
-      network.weaveAttach.attach(target, cidrs, PLAIN),
+      network.interfaceManager.attach(target, cidrs, PLAIN),
       hasErrorCode(code),
       `${target} ${cidrs}`,
     );
@@ -178,19 +182,19 @@ test('an attach that fails partway through is rolled back', async (t) => {
   await rig.inside(a, 'nft', `add chain ip weave input-ethwe { ${hook} }`);
   const before = await rig.ip('-o', 'link', 'show');
   await assert.rejects(
-    network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN),
+    network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN),
     hasErrorCode('nft-failed'),
   );
   assert.equal((await rig.ip('-o', 'link', 'show')).split('\n').length, before.split('\n').length);
   await assert.rejects(rig.addresses(a, 'ethwe'), /does not exist/);
   await rig.inside(a, 'nft', 'flush ruleset');
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   // On an existing interface, rollback removes only the new address.
   await rig.inside(a, 'nft', 'flush ruleset');
   await rig.inside(a, 'nft', 'add table ip weave');
   await rig.inside(a, 'nft', `add chain ip weave input-ethwe { ${hook} }`);
   await assert.rejects(
-    network.weaveAttach.attach(a, ['10.3.1.1/24'], PLAIN),
+    network.interfaceManager.attach(a, ['10.3.1.1/24'], PLAIN),
     hasErrorCode('nft-failed'),
   );
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.1/24']);
@@ -207,14 +211,14 @@ test('attach and detach do not touch an interface that Weave Net did not create'
   await rig.ip('link', 'add', ...pair);
   await run('ip', '-n', a, 'tuntap', 'add', 'dev', 'ethwe', 'mode', 'tun');
   await assert.rejects(
-    network.weaveAttach.attach(b, ['10.2.1.1/24'], PLAIN),
+    network.interfaceManager.attach(b, ['10.2.1.1/24'], PLAIN),
     hasErrorCode('interface-foreign'),
   );
   await assert.rejects(
-    network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN),
+    network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN),
     hasErrorCode('interface-foreign'),
   );
-  await assert.rejects(network.weaveAttach.detach(a, []), hasErrorCode('link-not-found'));
+  await assert.rejects(network.interfaceManager.detach(a, []), hasErrorCode('link-not-found'));
   await run('ip', '-n', a, 'link', 'show', 'ethwe');
 });
 
@@ -254,15 +258,15 @@ test('an attach that was interrupted by a router crash completes when it is retr
     const dying = rig.network({}, [], (deps) => crashAfterSteps(deps, steps));
     await dying.setUpBridge();
     steps.left = count;
-    isKilled = await dying.weaveAttach.attach(netns, ['10.2.1.1/24'], PLAIN).then(
+    isKilled = await dying.interfaceManager.attach(netns, ['10.2.1.1/24'], PLAIN).then(
       () => false,
       () => true,
     );
-    if ((await network.weaveAttach.identify(netns)).isHalfAttached) halfAttached += 1;
-    await network.weaveAttach.attach(netns, ['10.2.1.1/24'], PLAIN);
+    if ((await network.interfaceManager.identify(netns)).isHalfAttached) halfAttached += 1;
+    await network.interfaceManager.attach(netns, ['10.2.1.1/24'], PLAIN);
     if (whole === '') whole = await snapshot(netns);
     assert.equal(await snapshot(netns), whole, `after ${count} steps`);
-    await network.weaveAttach.detach(netns, []);
+    await network.interfaceManager.detach(netns, []);
   }
   assert.match(whole, /10\.2\.1\.1\/24.*224\.0\.0\.0\/4/s);
   assert.ok(halfAttached > 2);
@@ -285,7 +289,7 @@ test('retrying CNI ADD finishes attaching a pod, even if the alias of its bridge
   await rig.ip('link', 'set', port, 'alias', 'uplink of c1');
   await attach();
   assert.deepEqual(await rig.addresses(a, 'eth0'), ['10.2.1.1/24']);
-  assert.deepEqual(pods.idents('cni:'), [ident]);
+  assert.deepEqual(pods.attachmentIdents('cni:'), [ident]);
   await rig.ip('link', 'set', port, 'alias', 'uplink of c1');
   await pods.remove(ident);
   assert.doesNotMatch(await rig.ip('link', 'show'), /vethwepl/);
@@ -296,18 +300,18 @@ test("detaching a workload's last address deletes its interface", async (t) => {
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
-  await assert.rejects(network.weaveAttach.detach(a, []), hasErrorCode('link-not-found'));
-  await network.weaveAttach.attach(a, ['10.2.1.1/24', '10.2.1.2/24', '10.3.1.1/24'], PLAIN);
+  await assert.rejects(network.interfaceManager.detach(a, []), hasErrorCode('link-not-found'));
+  await network.interfaceManager.attach(a, ['10.2.1.1/24', '10.2.1.2/24', '10.3.1.1/24'], PLAIN);
   await assert.rejects(
-    network.weaveAttach.detach(a, ['10.2.1.1/16']),
+    network.interfaceManager.detach(a, ['10.2.1.1/16']),
     hasErrorCode('address-not-attached'),
   );
   // By default, the kernel deletes secondary addresses along with the subnet's primary address.
-  assert.deepEqual(await network.weaveAttach.detach(a, ['10.2.1.1/24']), ['10.2.1.1/24']);
+  assert.deepEqual(await network.interfaceManager.detach(a, ['10.2.1.1/24']), ['10.2.1.1/24']);
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.3.1.1/24', '10.2.1.2/24']);
-  assert.deepEqual(await network.weaveAttach.detach(a, ['10.2.1.2/24']), ['10.2.1.2/24']);
+  assert.deepEqual(await network.interfaceManager.detach(a, ['10.2.1.2/24']), ['10.2.1.2/24']);
   assert.doesNotMatch(await rig.rules(a), /10\.2\.1\.0/);
-  assert.deepEqual(await network.weaveAttach.detach(a, ['10.3.1.1/24']), ['10.3.1.1/24']);
+  assert.deepEqual(await network.interfaceManager.detach(a, ['10.3.1.1/24']), ['10.3.1.1/24']);
   await assert.rejects(rig.addresses(a, 'ethwe'), /does not exist/);
   assert.equal(await rig.rules(a), '');
   assert.doesNotMatch(await rig.ip('link', 'show'), /vethwepl/);
@@ -324,15 +328,15 @@ test('attach resolves a path, symlink or PID to the same network namespace', asy
   await mkdir(odd);
   await symlink(`/run/netns/${a}`, join(odd, 'ns'));
   const child = await processIn(t, a);
-  await network.weaveAttach.attach(join(odd, 'ns'), ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(String(child.pid), ['10.2.1.1/24', '10.2.1.2/24'], PLAIN);
-  await network.weaveAttach.attach(`/proc/${child.pid}/ns/net`, ['10.2.1.3/24'], PLAIN);
+  await network.interfaceManager.attach(join(odd, 'ns'), ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(String(child.pid), ['10.2.1.1/24', '10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(`/proc/${child.pid}/ns/net`, ['10.2.1.3/24'], PLAIN);
   const list = await network.attachments();
   assert.equal(list.length, 1);
   assert.equal(list[0]?.target, a);
   assert.deepEqual(list[0]?.cidrs, ['10.2.1.1/24', '10.2.1.2/24', '10.2.1.3/24']);
   await writeFile(join(odd, 'file'), '');
-  const wrong = network.weaveAttach.attach(join(odd, 'file'), ['10.2.1.4/24'], PLAIN);
+  const wrong = network.interfaceManager.attach(join(odd, 'file'), ['10.2.1.4/24'], PLAIN);
   await assert.rejects(wrong, hasErrorCode('netns-invalid'));
 });
 
@@ -346,14 +350,14 @@ test('concurrent attach requests do not interfere, even for namespaces with simi
   const cidr = (n: number): string => `10.2.1.${n + 1}/24`;
   await Promise.all(
     names.flatMap((name, n) => [
-      network.weaveAttach.attach(name, [cidr(n)], PLAIN),
-      network.weaveAttach.attach(name, [cidr(n)], PLAIN),
+      network.interfaceManager.attach(name, [cidr(n)], PLAIN),
+      network.interfaceManager.attach(name, [cidr(n)], PLAIN),
     ]),
   );
   const list = await network.attachments();
   assert.deepEqual(list.map((entry) => entry.target).sort(), [...names].sort());
   assert.equal(await rig.pings(names[0] as string, '10.2.1.6'), true);
-  await Promise.all(names.map((name) => network.weaveAttach.detach(name, [])));
+  await Promise.all(names.map((name) => network.interfaceManager.detach(name, [])));
   assert.deepEqual(await network.attachments(), []);
 });
 
@@ -362,9 +366,9 @@ test('a workload accepts multicast only from its own subnets', async (t) => {
   const rig = await HostFixture.create(t);
   const [a, b, c] = await Promise.all(['a', 'b', 'c'].map((label) => rig.addNetns(label)));
   const network = await rig.up();
-  await network.weaveAttach.attach(a as string, ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(b as string, ['10.2.1.2/24'], PLAIN);
-  await network.weaveAttach.attach(c as string, ['10.3.1.3/24'], PLAIN);
+  await network.interfaceManager.attach(a as string, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(b as string, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(c as string, ['10.3.1.3/24'], PLAIN);
   for (const netns of [b, c] as string[]) {
     await rig.inside(netns, 'sysctl', '-q', 'net.ipv4.icmp_echo_ignore_broadcasts=0');
   }
@@ -393,9 +397,9 @@ test("attaching a container through the container engine's API requires the cont
   const engineSockets = [join(dir, 'absent.sock'), join(dir, 'engine.sock')];
   const network = rig.network({}, engineSockets);
   await network.setUp();
-  await network.weaveAttach.attach('c1', ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach('c1', ['10.2.1.1/24'], PLAIN);
   const attach = (id: string): Promise<string[]> =>
-    network.weaveAttach.attach(id, ['10.2.1.2/24'], PLAIN);
+    network.interfaceManager.attach(id, ['10.2.1.2/24'], PLAIN);
   await assert.rejects(attach('ended'), hasErrorCode('container-not-running'));
   await assert.rejects(attach('gone'), /Container gone died/);
   await assert.rejects(attach('other'), hasErrorCode('target-not-found'));

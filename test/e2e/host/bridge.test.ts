@@ -110,7 +110,7 @@ test('the TAP device delivers frames with valid checksums and can be opened by o
   await network.attachTap();
   await assert.rejects(rig.up(), hasErrorCode('router-running'));
   await network.setUp();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   const neighbour = ['10.2.1.9', 'lladdr', '02:00:00:00:00:09', 'dev', 'ethwe'];
   await run('ip', '-n', a, 'neigh', 'add', ...neighbour);
   const memory = new NativeMemory(65536);
@@ -167,8 +167,8 @@ test("a pod's veth is added back to the bridge, with its firewall rules, if it i
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
   const network = await rig.up({ portSecurity: { checksPods: true, expectNpc: false } });
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   const [pod] = await network.attachments();
   assert.ok(pod !== undefined);
   const port = pod.portName;
@@ -230,10 +230,10 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
     list.map(({ target, portName, cidrs }) => [target, portName, cidrs]),
     [[a, 'vethwepl4711', ['10.2.1.1/24']]],
   );
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.equal(await rig.pings(b, '10.2.1.1'), true);
-  await network.weaveAttach.attach(a, ['10.2.1.3/24'], PLAIN);
-  assert.deepEqual(await network.weaveAttach.detach(a, []), ['10.2.1.1/24', '10.2.1.3/24']);
+  await network.interfaceManager.attach(a, ['10.2.1.3/24'], PLAIN);
+  assert.deepEqual(await network.interfaceManager.detach(a, []), ['10.2.1.1/24', '10.2.1.3/24']);
 });
 
 test('bridge setup fails without changes while a Weave Net 2 router is running', async (t) => {
@@ -267,8 +267,8 @@ test('a deleted bridge is recreated with its workloads, addresses and rules', as
   const network = await rig.up();
   await rig.ip('tuntap', 'add', 'dev', 'vethwe-tap', 'mode', 'tap');
   await network.attachTap();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   await network.expose('10.2.1.100/24', { masquerade: true });
   await rig.ip('link', 'del', 'weave');
   assert.equal(await rig.pings(a, '10.2.1.2'), false);
@@ -289,7 +289,7 @@ test('weave reset removes interfaces and firewall rules from the host and its wo
   const network = await rig.up();
   await rig.ip('tuntap', 'add', 'dev', 'vethwe-tap', 'mode', 'tap');
   await network.attachTap();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.expose('10.2.1.100/24', { masquerade: true });
   // Simulate a veth pair left by a Weave Net 2 router that ran in the meantime.
   await rig.ip('link', 'add', 'vethwe-bridge', 'type', 'veth', 'peer', 'name', 'vethwe-pcap');
@@ -321,7 +321,7 @@ test("a workload's port that is set down is a problem until its fix is run", asy
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
-  await network.weaveAttach.attach(await rig.addNetns('a'), ['10.2.1.1/24'], {
+  await network.interfaceManager.attach(await rig.addNetns('a'), ['10.2.1.1/24'], {
     multicastRoute: true,
   });
   const findProblem = async () => {

@@ -56,16 +56,16 @@ async function createFixture(t: TestContext) {
   const startRouter = async () => {
     await rig.end();
     let deps!: HostDeps;
-    const { filter } = rig.network({}, [], (given) => {
+    const { nftTables } = rig.network({}, [], (given) => {
       deps = given;
       return given;
     });
-    const proxy = new ServiceProxy('weave', filter, deps);
+    const proxy = new ServiceProxy('weave', nftTables, deps);
     // ServiceCIDRs may overlap.
     return async (ports: ServicePort[] | null, ranges = ['10.96.0.0/12', '10.96.0.0/16']) => {
-      const overlay = [parseCidr(`${HOST}/16`)];
-      const input = { overlay, clients: overlay, bridges: ['weave'], ports };
-      await proxy.apply({ ...input, ranges: ranges.map(parseCidr) }, true);
+      const overlayCidrs = [parseCidr(`${HOST}/16`)];
+      const input = { overlayCidrs, clientNetworks: overlayCidrs, bridges: ['weave'], ports };
+      await proxy.apply({ ...input, serviceRanges: ranges.map(parseCidr) }, true);
       assert.doesNotMatch(problemLines(rig.health).join(), /failed/);
     };
   };

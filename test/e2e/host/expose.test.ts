@@ -53,7 +53,7 @@ test('the host can reach workloads only while it has an exposed overlay address'
   // New namespaces inherit ip_forward from the test machine.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=0');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), false);
   await network.expose(EXPOSED, { masquerade: true });
   await network.expose(EXPOSED, { masquerade: true });
@@ -127,8 +127,8 @@ test('traffic between workloads through a service IP keeps its source address', 
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
   const policies = { portSecurity: { checksPods: false, expectNpc: true } };
   const network = await rig.up(policies);
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(b, ['10.2.1.130/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.130/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', '10.96.0.1', 'via', '10.2.1.100');
   await network.expose(EXPOSED, { masquerade: true });
   // Simulate kube-proxy with a mismatched cluster CIDR or with --masquerade-all.
@@ -149,16 +149,16 @@ test('traffic between workloads through a service IP keeps its source address', 
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 0);
   // Destinations on this host are still masqueraded, because a workload may reach itself through
   // the service.
-  await network.keepSourcesTo(['10.2.1.0-10.2.1.255']);
+  await network.setUnmasqueradedRanges(['10.2.1.0-10.2.1.255']);
   await rig.pings(a, '10.96.0.1');
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 0);
-  await network.keepSourcesTo(['10.2.1.0-10.2.1.127']);
+  await network.setUnmasqueradedRanges(['10.2.1.0-10.2.1.127']);
   await rig.pings(a, '10.96.0.1');
   assert.ok((await packetsFrom(rig, b, '10.2.1.1')) > 0);
   // A client on another host must be masqueraded, or the reply would bypass this host's reverse
   // NAT.
   const far = await rig.addNetns('far');
-  await network.weaveAttach.attach(far, ['10.2.1.200/24'], PLAIN);
+  await network.interfaceManager.attach(far, ['10.2.1.200/24'], PLAIN);
   // The client is masqueraded even if it has just contacted the backend directly.
   await rig.pings(far, '10.2.1.130');
   const direct = await packetsFrom(rig, b, '10.2.1.200');
@@ -169,7 +169,7 @@ test('traffic between workloads through a service IP keeps its source address', 
   const listing = ['nft', 'list', 'table', 'ip', 'weave'];
   assert.match(await rig.inside(rig.host, ...listing), /mark set/);
   const plain = await rig.up();
-  await plain.keepSourcesTo(['10.2.1.0-10.2.1.127']);
+  await plain.setUnmasqueradedRanges(['10.2.1.0-10.2.1.127']);
   assert.doesNotMatch(await rig.inside(rig.host, ...listing), /mark set/);
 });
 
@@ -179,7 +179,7 @@ test('external clients keep their source address when connecting to local worklo
   const a = await rig.addNetns('a');
   const external = await addExternalNetwork(rig);
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', 'default', 'via', '10.2.1.100');
   await network.expose(EXPOSED, { masquerade: true, open: true });
   await rig.inside(a, 'nft', 'add table ip seen');
@@ -188,10 +188,10 @@ test('external clients keep their source address when connecting to local worklo
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.equal(await packetsFrom(rig, a, '192.0.2.2'), 0);
   // Traffic to addresses outside this host's ranges is still masqueraded.
-  await network.keepSourcesTo(['10.2.1.64-10.2.1.127']);
+  await network.setUnmasqueradedRanges(['10.2.1.64-10.2.1.127']);
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.equal(await packetsFrom(rig, a, '192.0.2.2'), 0);
-  await network.keepSourcesTo(['10.2.1.0-10.2.1.63']);
+  await network.setUnmasqueradedRanges(['10.2.1.0-10.2.1.63']);
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.ok((await packetsFrom(rig, a, '192.0.2.2')) > 0);
   // Outbound connections from workloads are still masqueraded.
@@ -215,7 +215,7 @@ test('the iptables rules for exporting and importing services in the Weave Net 2
   // The external network has no route to the overlay.
   await run('ip', '-n', external, 'route', 'del', '10.2.1.0/24');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.expose(EXPOSED, { masquerade: true });
   serve(t, a, 4422, 'workload');
   serve(t, external, 2211, 'world');
@@ -242,7 +242,7 @@ test("outbound workload traffic uses the host's address only if masquerading is 
   const a = await rig.addNetns('a');
   const external = await addExternalNetwork(rig);
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', 'default', 'via', '10.2.1.100');
   await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.equal(await rig.pings(a, '192.0.2.2'), true);
@@ -264,8 +264,8 @@ test('traffic between workloads is not masqueraded when the host exposes an addr
   await addExternalNetwork(rig);
   await rig.ip('route', 'add', 'default', 'via', '192.0.2.2');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/16'], PLAIN);
-  await network.weaveAttach.attach(b, ['10.2.2.2/16'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/16'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.2.2/16'], PLAIN);
   await rig.inside(b, 'nft', 'add table ip seen');
   await rig.inside(b, 'nft', 'add chain ip seen arrived { type filter hook input priority 0; }');
   await rig.inside(b, 'nft', 'add rule ip seen arrived ip saddr 10.2.1.1 counter');
@@ -284,8 +284,8 @@ test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic betwe
   await rig.inside(rig.host, 'nft', `add chain ip user ${chain}`);
   await rig.inside(rig.host, 'nft', 'add rule ip user out ip saddr 10.0.0.0/8 masquerade');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   await network.reconcile();
   await rig.inside(b, 'nft', 'add table ip seen');
   await rig.inside(b, 'nft', 'add chain ip seen arrived { type filter hook input priority 0; }');
@@ -416,10 +416,10 @@ test('repeating a firewall setting fails for as long as the kernel rejects the r
   await network.expose(EXPOSED, { masquerade: true });
   const ranges = ['10.2.1.0-10.2.1.63'];
   suffix = 'delete table ip missing\n';
-  await assert.rejects(network.keepSourcesTo(ranges), { code: 'nft-failed' });
-  await assert.rejects(network.keepSourcesTo(ranges), { code: 'nft-failed' });
+  await assert.rejects(network.setUnmasqueradedRanges(ranges), { code: 'nft-failed' });
+  await assert.rejects(network.setUnmasqueradedRanges(ranges), { code: 'nft-failed' });
   suffix = '';
-  await network.keepSourcesTo(ranges);
+  await network.setUnmasqueradedRanges(ranges);
   assert.match(await rig.rules(), /ip daddr .*10\.2\.1\.0(\/26|-10\.2\.1\.63).* return/);
 });
 
@@ -439,7 +439,7 @@ test('an address that overlaps an existing route is reported with the conflictin
   const rig = await HostFixture.create(t);
   await addExternalNetwork(rig);
   const network = await rig.up();
-  assert.deepEqual(network.routes.conflicts(['192.0.2.7/24', '10.2.1.1/24']), [
+  assert.deepEqual(network.routes.describeConflicts(['192.0.2.7/24', '10.2.1.1/24']), [
     'address 192.0.2.7/24 is in 192.0.2.0/24, which this host reaches over "up0"',
   ]);
 });
@@ -520,7 +520,7 @@ test('an underlay client whose address is in the overlay range can still reach t
   await rig.ip('rule', 'add', 'from', '198.51.100.1', 'to', '203.0.113.0/24', 'table', 'main');
   const calls = (): Promise<boolean> => rig.pings(admin as string, '192.0.2.2');
   const network = await rig.up();
-  await network.weaveAttach.attach(a as string, ['10.40.0.8/12'], PLAIN);
+  await network.interfaceManager.attach(a as string, ['10.40.0.8/12'], PLAIN);
   await network.expose('10.32.0.5/12', { masquerade: false, automatic: true });
   assert.equal(await calls(), true);
   assert.equal(await rig.pings(rig.host, '10.40.0.8'), true);
@@ -569,7 +569,7 @@ test('on a kernel without NAT, setup succeeds with a warning that workloads cann
   await network.setUpBridge();
   const server = { addresses: ['10.32.0.1'], port: 6787, clientPort: 53 };
   // On a restart, the DNS server is configured before the rules are applied.
-  await network.setNameServer(server);
+  await network.setDnsRedirect(server);
   await network.setUpRules();
   await network.expose('10.32.0.1/12', { masquerade: false });
   assert.match(problemLines(rig.health).join(), /workloads cannot resolve DNS names .*no NAT/);

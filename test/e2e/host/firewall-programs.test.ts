@@ -78,7 +78,7 @@ for (const [name, tools, startFirewall] of [
     await startFirewall(t, rig);
     start(t, rig, ['dnsmasq', '-k', '-C', '/dev/null', '--no-resolv', '--address=/web/10.2.1.9']);
     const network = await rig.up();
-    await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
+    await network.interfaceManager.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
     await network.expose(`${HOST_ADDRESS}/24`, { masquerade: true });
     for (const transport of ['+notcp', '+tcp']) {
       const ask = ['dig', '+short', '+tries=1', '+time=2', transport, `@${HOST_ADDRESS}`, 'web'];
@@ -90,7 +90,7 @@ for (const [name, tools, startFirewall] of [
     assert.equal(await rig.pings(workload, HOST_ADDRESS), true);
     // IPv6 between workloads must work although the host has no route to their prefix.
     const other = await rig.addNetns('b');
-    await network.weaveAttach.attach(other, ['10.2.1.2/24'], { multicastRoute: true });
+    await network.interfaceManager.attach(other, ['10.2.1.2/24'], { multicastRoute: true });
     for (const [number, netns] of [workload, other].entries()) {
       const address = `fd00::${number + 1}/64`;
       await rig.inside(netns, 'ip', 'address', 'add', address, 'dev', 'ethwe', 'nodad');

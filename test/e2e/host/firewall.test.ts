@@ -53,7 +53,7 @@ async function build(t: TestContext): Promise<Site> {
 
 async function attach({ rig, workload }: Site) {
   const network = await rig.up();
-  await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
+  await network.interfaceManager.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
   await run('ip', '-n', workload, 'route', 'add', 'default', 'via', '10.2.1.100');
   return network;
 }
@@ -510,7 +510,7 @@ test('a third-party firewall chain that cannot be modified causes one warning an
     'add table inet owned; add chain inet owned f { type filter hook forward priority 0; policy drop; }',
   );
   await network.setUp();
-  await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
+  await network.interfaceManager.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await network.reconcile(), false);
   const warnings = rig.logged.filter((line) => line.includes('inet owned f'));
@@ -616,11 +616,11 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
   }
   await legacy('-A', 'INPUT', '-p', 'udp', '--dport', '6783:6784', '-j', 'ACCEPT');
   const network = await rig.up({ dnsPort: 6787 });
-  await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
+  await network.interfaceManager.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true });
   // Redirect port 53 to 6787, as when another DNS server is using port 53.
   const [server = ''] = EXPOSED.split('/');
-  await network.setNameServer({ addresses: [server], port: 6787, clientPort: 53 });
+  await network.setDnsRedirect({ addresses: [server], port: 6787, clientPort: 53 });
   const passes = async (): Promise<boolean> => {
     const question = { from: '10.2.1.1', fromPort: 4444, to: server, toPort: 53 } as const;
     const [verdict] = await network.probeFirewall([{ ...question, protocol: 'udp' }]);
@@ -689,7 +689,7 @@ test('leftover Weave Net 2 policy rules are removed once the new policy table is
   await iptables('-A', 'FORWARD', '-i', 'up1', '-o', 'weave', '-j', 'DROP');
   for (const rule of LEGACY_POLICY_RULES) await iptables(...rule.split(' '));
   const network = await rig.up({ portSecurity: { checksPods: false, expectNpc: true } });
-  await network.weaveAttach.attach(site.workload, ['10.2.1.1/24'], { multicastRoute: true });
+  await network.interfaceManager.attach(site.workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.equal(await rig.pings(site.external, '10.2.1.1'), false);
   await rig.inside(rig.host, 'nft', 'add table inet weave-npc; add chain inet weave-npc forward');

@@ -107,7 +107,9 @@ test('the bridge forwards IPv4 multicast only to group members, and floods IPv6 
   t.after(() => tap.close());
   await network.attachTap();
   for (const [index, netns] of workloads.entries()) {
-    await network.weaveAttach.attach(netns, [`10.2.1.${index + 1}/24`], { multicastRoute: true });
+    await network.interfaceManager.attach(netns, [`10.2.1.${index + 1}/24`], {
+      multicastRoute: true,
+    });
   }
   const join = ['addr', 'add', `${GROUP.ip}/32`, 'dev', 'ethwe', 'autojoin'];
   await run('ip', '-n', workloads[0], ...join);

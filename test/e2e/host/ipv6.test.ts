@@ -25,14 +25,16 @@ test('workloads get IPv4 and IPv6 addresses, even if the container engine has di
     await rig.inside(a, 'sysctl', '-q', `net.ipv6.conf.${key}.disable_ipv6=1`);
   }
   const network = await rig.up();
-  assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN), ['10.2.1.1/24']);
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN), [
+    '10.2.1.1/24',
+  ]);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   // The address is usable immediately, because duplicate address detection is skipped.
   await rig.inside(a, 'ping', '-n', '-c1', '-W1', 'fd00:1:2::a02:102');
   assert.equal(await rig.pings(b, '10.2.1.1'), true);
   const [found] = await network.attachments();
   assert.deepEqual(found?.cidrs, ['10.2.1.1/24', 'fd00:1:2::a02:101/120']);
-  assert.deepEqual(await network.weaveAttach.detach(a, ['10.2.1.1/24']), ['10.2.1.1/24']);
+  assert.deepEqual(await network.interfaceManager.detach(a, ['10.2.1.1/24']), ['10.2.1.1/24']);
   assert.doesNotMatch(await run('ip', '-n', a, 'link'), /ethwe/);
 });
 
@@ -40,15 +42,15 @@ test('an existing IPv4-only workload gets its IPv6 address when it is attached a
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
-  await (await rig.up()).weaveAttach.attach(a, ['10.2.1.1/24', '10.2.1.2/24'], PLAIN);
+  await (await rig.up()).interfaceManager.attach(a, ['10.2.1.1/24', '10.2.1.2/24'], PLAIN);
   rig.ipv6Range = RANGE;
   const network = await rig.up();
   await network.reconcile();
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), ['fd00:1:2::a02:101/120']);
   // Detaching an IPv4 address also removes its derived IPv6 address, but no others.
-  await network.weaveAttach.detach(a, ['10.2.1.1/24']);
+  await network.interfaceManager.detach(a, ['10.2.1.1/24']);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.2/24']);
 });
@@ -60,13 +62,13 @@ test('a workload can be attached with only an IPv6 address', async (t) => {
   const b = await rig.addNetns('b');
   const network = await rig.up();
   const alone = 'fd00:1:2::a02:101/120';
-  assert.deepEqual(await network.weaveAttach.attach(a, [alone], PLAIN), [alone]);
+  assert.deepEqual(await network.interfaceManager.attach(a, [alone], PLAIN), [alone]);
   assert.deepEqual(await rig.addresses(a, 'ethwe'), []);
-  await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
+  await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.equal(await rig.pings(b, 'fd00:1:2::a02:101'), true);
-  const { addresses } = await network.weaveAttach.identify(a);
+  const { addresses } = await network.interfaceManager.identify(a);
   assert.deepEqual(addresses, [parseCidr(alone)]);
-  assert.deepEqual(await network.weaveAttach.detach(a, []), [alone]);
+  assert.deepEqual(await network.interfaceManager.detach(a, []), [alone]);
   assert.doesNotMatch(await run('ip', '-n', a, 'link'), /ethwe/);
 });
 
@@ -75,7 +77,7 @@ test('the host masquerades IPv6 traffic only if its exposed IPv6 address is a un
   const rig = await createRig(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.expose('10.2.1.100/24', { masquerade: true });
   assert.equal(await rig.pings(rig.host, 'fd00:1:2::a02:101'), true);
   const rules = /ip6 saddr fd00:1:2::a02:100\/120 ip6 daddr != fd00:1:2::a02:100\/120 masquerade/;
@@ -97,7 +99,7 @@ test('workloads get only IPv4 addresses when the MTU is below 1280', async (t) =
   const a = await rig.addNetns('a');
   await rig.up({ mtu: 1200 });
   rig.ipv6Range = RANGE;
-  await (await rig.up()).weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await (await rig.up()).interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
   assert.match(rig.logged.join('\n'), /not assigning IPv6 addresses .*: the MTU is below 1280/);
 });
@@ -108,7 +110,7 @@ test('a host with IPv6 disabled logs one warning and attaches workloads with IPv
   const a = await rig.addNetns('a');
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv6.conf.all.disable_ipv6=1');
   const network = await rig.up();
-  await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
+  await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
   assert.equal(
     rig.logged.filter((line) => line.includes('not assigning IPv6 addresses')).length,

@@ -38,13 +38,13 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
   );
   const writer = new NftTableManager(deps);
   const observer: NftRuleObserver<readonly string[]> = {
-    repaired: () => {
+    onRepaired: () => {
       kept.repairs += 1;
     },
   };
   const element = (verb: string, addresses: readonly string[]): string =>
     addresses.length === 0 ? '' : `${verb} element inet kept some { ${addresses.join()} }\n`;
-  const rules = writer.keep<readonly string[]>({
+  const rules = writer.manage<readonly string[]>({
     tables: [{ family: 'inet', name: 'kept' }],
     observer,
     rules: {

@@ -32,7 +32,7 @@ let rigs = 0;
 
 /** A HostNetwork with the components that attach workloads, wired together as in the router. */
 export class FixtureNetwork extends HostNetwork {
-  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly interfaceManager: WorkloadInterfaceManager;
   readonly pods: PodNetwork;
 
   constructor(options: HostNetworkOptions, deps: HostDeps) {
@@ -40,7 +40,7 @@ export class FixtureNetwork extends HostNetwork {
     const { portSecurity } = this;
     const { bridge } = options;
     const connector = new WorkloadConnector(bridge, { ...deps, portSecurity });
-    this.weaveAttach = new WorkloadInterfaceManager(connector, deps);
+    this.interfaceManager = new WorkloadInterfaceManager(connector, deps);
     this.pods = new PodNetwork({ bridge, procPath: '/proc' }, { ...deps, connector });
   }
 }
@@ -111,7 +111,7 @@ export class HostFixture {
       meshPort: 6783,
       dnsPort: 53,
       portSecurity: { checksPods: false, expectNpc: false },
-      filtersBridge: false,
+      needsBridgeNetfilter: false,
       exposureStore: memoryExposureStore(null),
       externalPortStore: { read: () => [], write: () => {} },
     };
@@ -130,7 +130,7 @@ export class HostFixture {
 
   /** Stops all networks, leaving their interfaces and rules in place. */
   async end(): Promise<void> {
-    for (const { filter } of this.#networks) await filter.stop();
+    for (const { nftTables } of this.#networks) await nftTables.stop();
   }
 
   #logAt(level: string) {

@@ -38,7 +38,7 @@ async function ask(vm: VirtualMachine, fields: Omit<DhcpRequestFields, 'mac'>) {
     return socket
       .receive()
       .map((frame) => ({ ...parseDhcp(frame), given: frame.subarray(58, 62).join('.') }))
-      .find((reply) => reply.isReply && reply.transaction === transaction);
+      .find((reply) => reply.isReply && reply.transactionId === transaction);
   };
   return await waitFor('a DHCP reply', 20_000, poll, 100).finally(() => socket.close());
 }

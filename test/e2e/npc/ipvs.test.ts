@@ -80,11 +80,11 @@ test('network policies apply to packets that IPVS forwards to local pods', async
 
     // Without `fib` support, the node's own packets are identified by having a socket, which the
     // test's packets also have.
-    const bySockets = { ...plain, ownPackets: 'sockets' } as const;
+    const bySockets = { ...plain, localTrafficMatch: 'sockets' } as const;
     bridges.nft(0, renderRulesetChange(plain, bySockets));
     await waitFor('a datagram from the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
 
-    const withIpvs = { ...plain, ownPackets: 'addresses' } as const;
+    const withIpvs = { ...plain, localTrafficMatch: 'addresses' } as const;
     bridges.nft(0, `${NFT_FIB_SUPPORT_TEST_SCRIPT}${renderRulesetChange(bySockets, withIpvs)}`);
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.guest));
     assert.equal(await arrives(PODS.free, PODS.shut), false, 'ingress');

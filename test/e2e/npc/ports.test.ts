@@ -45,10 +45,10 @@ const NODE = 'node1';
 const NO_PORTS: PortSecurityRuleState = {
   ports: [],
   bridge: EMPTY_BRIDGE_SNAPSHOT,
-  hasClosed: false,
+  hasClosedPorts: false,
   isForPods: false,
   isOldNft: false,
-  allowsRouters: false,
+  allowsIpv6Routers: false,
 };
 const DESTINATION_OPTIONS = 60;
 
@@ -422,7 +422,7 @@ e2e(
       'frames from another host',
     );
     assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
-    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
+    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsIpv6Routers: true }));
     assert.deepEqual(await arrivals(mallory), [true, true, true, true]);
   },
 );
@@ -444,7 +444,7 @@ e2e('a router advertisement with a VLAN 0 tag is dropped', [], async (lab) => {
   assert.deepEqual(await arrivals(near.mac, 134), [false, false, false, true, true]);
   const { stdout } = await lab.exec(near.netns, ['ip', '-6', 'route', 'show', 'default']);
   assert.equal(stdout, '');
-  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
+  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsIpv6Routers: true }));
   assert.deepEqual(await arrivals(near.mac, 134), [true, true, true, true, true]);
 });
 
@@ -466,7 +466,7 @@ e2e(
       return fixture.arrivals(overlay, near, [{ mark, frames }]);
     };
     assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);
-    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
+    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsIpv6Routers: true }));
     assert.deepEqual(await arrivals([0]), [true]);
   },
 );

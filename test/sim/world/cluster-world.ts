@@ -62,7 +62,7 @@ export class ClusterWorld {
    * Returns whether the host is in the peer list, which it must be before it allocates addresses.
    */
   isListed(host: IpamHost): boolean {
-    return (this.#agents.get(host)?.membership.listedIn ?? null) !== null;
+    return (this.#agents.get(host)?.membership.listedInClusterUid ?? null) !== null;
   }
 
   addNode(node: string, host: IpamHost): void {
@@ -168,7 +168,7 @@ export class ClusterWorld {
     const now = (): number => this.world.nowMs;
     if (action.kind === 'look-up') {
       const exists = this.nodes.has(action.node);
-      return (membership) => membership.handleNode(exists, now());
+      return (membership) => membership.handleNodeLookup(exists, now());
     }
     if (action.kind === 'write') {
       if ((this.#record?.resourceVersion ?? null) !== action.resourceVersion) {

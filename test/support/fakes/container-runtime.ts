@@ -88,12 +88,12 @@ export class ContainerRuntime {
 
   #callPlugin(method: string, payload: Uint8Array): Promise<Uint8Array> {
     this.#call += 2;
-    const call = this.#call;
+    const callId = this.#call;
     const data = encodeProtobuf(RequestSchema, { service: PLUGIN_SERVICE, method, payload });
     this.#plugin?.write(
-      encodeTtrpc({ stream: TO_PLUGIN, call, type: TtrpcMessageType.request, data }),
+      encodeTtrpc({ streamId: TO_PLUGIN, callId, type: TtrpcMessageType.request, data }),
     );
-    return new Promise((resolve) => this.#answers.set(call, resolve));
+    return new Promise((resolve) => this.#answers.set(callId, resolve));
   }
 
   async #listenForPlugins(path: string): Promise<void> {
@@ -106,9 +106,9 @@ export class ContainerRuntime {
         if (this.#plugin === socket) this.#plugin = null;
       });
       socket.on('data', (bytes: Buffer) => {
-        for (const { stream, call, data } of reader.read(bytes)) {
-          if (stream === TO_PLUGIN) this.#answers.get(call)?.(data);
-          else void this.#register(socket, call);
+        for (const { streamId, callId, data } of reader.read(bytes)) {
+          if (streamId === TO_PLUGIN) this.#answers.get(callId)?.(data);
+          else void this.#register(socket, callId);
         }
       });
     });
@@ -116,9 +116,11 @@ export class ContainerRuntime {
     this.#close.push(() => server.close());
   }
 
-  async #register(socket: Socket, call: number): Promise<void> {
+  async #register(socket: Socket, callId: number): Promise<void> {
     const data = encodeProtobuf(ResponseSchema, {});
-    socket.write(encodeTtrpc({ stream: TO_RUNTIME, call, type: TtrpcMessageType.response, data }));
+    socket.write(
+      encodeTtrpc({ streamId: TO_RUNTIME, callId, type: TtrpcMessageType.response, data }),
+    );
     const settings = { runtimeName: 'fake', runtimeVersion: '1.0', requestTimeoutMs: 2000n };
     await this.#callPlugin('Configure', encodeProtobuf(nri.ConfigureRequestSchema, settings));
     const pods = [...this.sandboxes.values()].map(podOf);

@@ -115,7 +115,7 @@ test('every command rejects unusable argument values without side effects', asyn
   const { control, host, weave, startRouter } = await fixture(t, false);
   control.names = new FakeNames();
   control.policies = {
-    page: () => '',
+    statusText: () => '',
     report: () => null,
     metrics: async () => '',
     podAddresses: () => [],

@@ -260,7 +260,7 @@ test("all commands accept a workload's name, ID, DNS name or address", async (t)
   control.names = new FakeNames();
   const explained: string[] = [];
   control.policies = {
-    page: () => '',
+    statusText: () => '',
     report: () => null,
     metrics: async () => '',
     podAddresses: (name) => (name === 'iso/i1' ? ['fd00::a20:9', '10.32.0.9'] : []),
@@ -306,7 +306,7 @@ test("all commands accept a workload's name, ID, DNS name or address", async (t)
 test('weave trace explains the policies between IPv6-only pods, and reports no false fault', async (t) => {
   const { control, weave, startRouter } = await mesh(t, false);
   control.policies = {
-    page: () => '',
+    statusText: () => '',
     report: () => null,
     metrics: async () => '',
     podAddresses: (name) => [name === 'six/a' ? 'fd00::a20:8' : 'fd00::a20:9'],

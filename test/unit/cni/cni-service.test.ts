@@ -31,8 +31,8 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
       { log: silentLogger, health },
     );
   const earlier = open();
-  earlier.section(cniStoreSection).keep('bootId', () => 'an earlier one');
-  earlier.touch();
+  earlier.section(cniStoreSection).registerProvider('bootId', () => 'an earlier one');
+  earlier.markDirty();
   await earlier.flush();
   // This pod's interface is created by another CNI plugin.
   const released: string[] = [];
@@ -48,7 +48,7 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
       workloadStore: open(),
       env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
     } as unknown as CniServiceDeps);
-    await service.start({ ready: () => true, expose: async () => [] });
+    await service.start({ isReady: () => true, expose: async () => [] });
   };
   await start();
   assert.deepEqual(released, [pod]);
@@ -82,7 +82,7 @@ test('a spooled DEL that fails is reported and retried, unless it can never succ
   const every = (_ms: number, _name: string, task: () => Promise<void>): void => {
     poll = task;
   };
-  const section = { loaded: { bootId: '' }, keep() {}, touch() {}, flush() {} };
+  const section = { loaded: { bootId: '' }, registerProvider() {}, markDirty() {}, flush() {} };
   const service = new CniService(
     { bridge: 'weave', procPath: '/proc', dbPrefix: join(folder, 'db-') },
     {
@@ -93,7 +93,7 @@ test('a spooled DEL that fails is reported and retried, unless it can never succ
       env: { ...testEnv({ health }), scheduler: { every } },
     } as unknown as CniServiceDeps,
   );
-  await service.start({ ready: () => true, expose: async () => [] });
+  await service.start({ isReady: () => true, expose: async () => [] });
   assert.match(problems(), /the disk is full/);
   assert.equal(listSpooledRequests(spool).length, 1);
   isDiskFull = false;

@@ -28,10 +28,10 @@ class FakeHost implements PodNetworkOperations {
     const plan = this.pods.get(ident);
     return plan === undefined ? null : plan.addresses.map(formatCidr);
   };
-  missing = (idents: readonly string[]): string[] =>
-    idents.filter((ident) => !this.idents(ident).includes(ident));
+  findMissingIdents = (idents: readonly string[]): string[] =>
+    idents.filter((ident) => !this.attachmentIdents(ident).includes(ident));
   remove = async (ident: string): Promise<void> => void this.pods.delete(ident);
-  idents = (prefix: string): string[] =>
+  attachmentIdents = (prefix: string): string[] =>
     [...this.pods.keys(), ...this.held.keys()].filter((ident) => ident.startsWith(prefix));
 
   async attach(plan: PodInterfaceSpec) {
@@ -60,8 +60,8 @@ class FakeHost implements PodNetworkOperations {
       network: this,
       onConnected: () => {},
       ipv6Mapping: this.ipv6Mapping,
-      families: () => this.families,
-      addresses: {
+      podIpFamilies: () => this.families,
+      allocator: {
         defaultSubnet: parseCidr('10.32.0.0/12'),
         universe: parseCidr('10.32.0.0/11'),
         client: {
@@ -94,8 +94,8 @@ class FakeHost implements PodNetworkOperations {
         const cidrs = this.ipv6Mapping.withDerived([parseCidr('10.32.0.77/12')]);
         this.bridgeCidrs.push(...cidrs.map(formatCidr));
       },
-      ready: () => true,
-      onIgnored: (field) => this.ignored.push(field),
+      isReady: () => true,
+      onIgnoredField: (field) => this.ignored.push(field),
     });
   }
 
@@ -241,7 +241,7 @@ test('cleanup after a reboot keeps the address of a pod whose ADD is in progress
   const host = new FakeHost();
   // The pod has an address but no interface yet.
   const adding = host.call('ADD');
-  await host.verbs.forgetLost();
+  await host.verbs.removeLostAttachments();
   assert.equal(codeOf(await adding), 0);
   assert.deepEqual([...host.pods.keys()], ['cni:net:c1:eth0']);
 });
@@ -252,8 +252,9 @@ test('cleanup after a reboot releases the addresses of pods that have no interfa
   await host.call('ADD', { name: 'other' });
   host.held.set('weave:expose', parseCidr('10.32.0.1/12'));
   for (const lost of ['cni:net:a:eth0', 'cni:other:c1:eth0']) host.pods.delete(lost);
-  host.idents = (prefix) => [...host.pods.keys()].filter((ident) => ident.startsWith(prefix));
-  await host.verbs.forgetLost();
+  host.attachmentIdents = (prefix) =>
+    [...host.pods.keys()].filter((ident) => ident.startsWith(prefix));
+  await host.verbs.removeLostAttachments();
   assert.deepEqual([...host.held.keys()], ['cni:net:b:eth0', 'weave:expose']);
 });
 

@@ -26,7 +26,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
       aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
-    links: { complete: async () => {} },
+    veths: { finishSetup: async () => {} },
     host: {
       attachments: async () => [
         {
@@ -38,11 +38,11 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
     },
     workloads: {
       containerState: () => 'running',
-      expect: (id, port) => void ports.set(port ?? '', id),
+      expectWorkload: (id, port) => void ports.set(port ?? '', id),
       registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
     },
     names: {
-      workloadAttached: async (_id, cidrs, names) => void named.push(`${names} ${cidrs}`),
+      handleWorkloadAttached: async (_id, cidrs, names) => void named.push(`${names} ${cidrs}`),
     },
   });
   for (const digit of ['1', '2']) {
@@ -88,14 +88,14 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
       aliases: async () => new Map([[NETWORK, aliases(leases)]]),
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    links: { complete: async () => {} },
+    veths: { finishSetup: async () => {} },
     host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
     workloads: {
       containerState: () => 'running',
-      expect: () => {},
+      expectWorkload: () => {},
       registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
     },
-    names: { workloadAttached: async (_id, _cidrs, names) => void named.push(...names) },
+    names: { handleWorkloadAttached: async (_id, _cidrs, names) => void named.push(...names) },
   }).setUpPending();
   return named;
 }

@@ -10,7 +10,7 @@ import {
 } from '../../../docker/container-rewrite.js';
 
 const RULES: ContainerRewriteOptions = {
-  waitSource: '/state',
+  waitMountSource: '/state',
   dns: {
     address: '172.17.0.1',
     domain: 'weave.local',

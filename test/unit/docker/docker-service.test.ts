@@ -50,9 +50,9 @@ function makeService({
       workloadStore: {
         section: () => ({
           loaded: { leases: stored, networks: [], reconnections: [] },
-          keep: (part: string, list: () => unknown) => void kept.set(part, list),
-          touch: () => {},
-          saved: async () => null,
+          registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
+          markDirty: () => {},
+          waitUntilSaved: async () => null,
         }),
       },
       hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },

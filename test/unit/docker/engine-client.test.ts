@@ -37,7 +37,7 @@ test('an unresponsive Docker engine is treated as still starting, even if Podman
     else response.writeHead(404).end('{"message":"no such container"}');
   });
   const engines = new DockerEngineClient([docker, podman]);
-  assert.equal(await engines.findStarting([CONTAINER]), null);
+  assert.equal(await engines.findStartingContainers([CONTAINER]), null);
 });
 
 test('an engine that does not answer is an error, but the socket of a stopped engine is not', async (t) => {

@@ -74,11 +74,11 @@ class PluginRig {
     const clock = { nowMs: () => this.nowMs, wallMs: () => this.nowMs };
     this.leases = new DockerLeases([], clock, () => {});
     this.ipam = new IpamDriver({
-      addresses: this.addresses,
+      allocator: this.addresses,
       leases: this.leases,
-      findStarting: async () => this.starting,
-      isPresent: (address) => this.isPresent(address),
-      after: (ms) => {
+      findStartingContainers: async () => this.starting,
+      isAddressPresent: (address) => this.isPresent(address),
+      timeoutSignal: (ms) => {
         const controller = new AbortController();
         setTimeout(() => controller.abort(), ms / 1000);
         return controller.signal;
@@ -91,7 +91,7 @@ class PluginRig {
     const network = new NetworkDriver({
       leases: this.leases,
       ipam,
-      links: {
+      veths: {
         create: async (endpoint, mac, mtu) => {
           this.mtu = mtu;
           this.links.set(endpoint, mac ?? '0e:00:00:00:00:01');
@@ -208,7 +208,7 @@ test("a stopped container's address is reserved for its restart rather than give
   await rig.stop('10.36.0.3/16', 4);
   rig.starting = null;
   assert.equal(await rig.start('c', 6), '10.36.0.3/16');
-  assert.equal(rig.leases.at(parseCidr('10.36.0.3/16').address)?.container?.id, c);
+  assert.equal(rig.leases.findByAddress(parseCidr('10.36.0.3/16').address)?.container?.id, c);
 });
 
 test('the Docker IPAM driver does not reserve an address for a container that never ran', async () => {
@@ -260,7 +260,7 @@ test('an address stays allocated if it is reassigned while its release is in pro
     await freeIfOwnedBy(ident, address);
     await isStored;
   };
-  const forgotten = rig.ipam.forget(container('a').id);
+  const forgotten = rig.ipam.forgetContainer(container('a').id);
   assert.equal(await rig.start('b', 3, POOL, '10.36.4.5'), '10.36.4.5/16');
   store();
   await forgotten;
@@ -268,7 +268,7 @@ test('an address stays allocated if it is reassigned while its release is in pro
   // A late release arrives while the driver is checking whether the address is still in use.
   rig.nowMs += 120_000;
   rig.isPresent = async (address) => {
-    await rig.ipam.drop(address);
+    await rig.ipam.dropLease(address);
     return false;
   };
   assert.equal(await rig.start('c', 4, POOL, '10.36.4.5'), '10.36.4.5/16');
@@ -368,7 +368,7 @@ test('a stale lease neither frees nor reuses an address that now belongs to anot
   assert.match(String(await rig.start('aa', 2, POOL, address)), /already in use .* by db/);
   rig.starting = null;
   assert.equal(await rig.start('aa', 2), '10.36.0.2/16');
-  await rig.ipam.forget(container('aa').id);
+  await rig.ipam.forgetContainer(container('aa').id);
   assert.equal(rig.addresses.held.get(address), 'db');
 });
 
@@ -377,7 +377,7 @@ test("a late ReleaseAddress request does not release a running container's addre
   const { address } = parseCidr(String(await rig.start('aa', 1)));
   rig.isPresent = async () => true;
   await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: address });
-  assert.equal(rig.leases.at(address)?.isReleased, false);
+  assert.equal(rig.leases.findByAddress(address)?.isReleased, false);
 });
 
 test('two concurrent requests never receive the same reserved address', async () => {

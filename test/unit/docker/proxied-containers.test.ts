@@ -39,10 +39,10 @@ async function addressesAfterListing(variable: string, saved: string) {
   const container: DockerContainerConfig = {
     id: ID,
     name: 'web',
-    program: '/w/w',
+    entryPoint: '/w/w',
     env: [`WEAVE_CIDR=${variable}`],
-    mode: '',
-    restarts: false,
+    networkMode: '',
+    hasRestartPolicy: false,
     isRunning: false,
     mounts: new Map([['/w', { hostPath: '/wait', isReadOnly: true }]]),
     hasOwnHostsEntry: false,

@@ -8,8 +8,12 @@ import { EXIT_GRACE_MS, ExitSelector } from '../../../gateway/exit-node/exit-sel
 import { askInTurn } from '../../../gateway/exit-node/uplink-dns-lookup.js';
 
 const VIA = parseIp('10.32.0.2');
-const PRESENT = { isSameHost: true, offered: [VIA], overlay: [parseCidr('10.32.0.1/12')] };
-const ABSENT = { ...PRESENT, offered: null };
+const PRESENT = {
+  isSameHost: true,
+  offeredAddresses: [VIA],
+  overlayCidrs: [parseCidr('10.32.0.1/12')],
+};
+const ABSENT = { ...PRESENT, offeredAddresses: null };
 
 test('the route through an unreachable exit node is kept only until the grace period expires', () => {
   const selector = new ExitSelector(null, 0);
@@ -21,7 +25,11 @@ test('the route through an unreachable exit node is kept only until the grace pe
 
 test('traffic is blocked immediately if the exit node changes its key, is withdrawn or has no usable address', () => {
   const unusable = ['192.168.1.1', '10.32.0.1'].map(parseIp);
-  for (const change of [{ isSameHost: false }, { offered: [] }, { offered: unusable }]) {
+  for (const change of [
+    { isSameHost: false },
+    { offeredAddresses: [] },
+    { offeredAddresses: unusable },
+  ]) {
     const selector = new ExitSelector(VIA, 0);
     assert.equal(selector.decide(ABSENT, 1).via, VIA);
     assert.equal(selector.decide({ ...PRESENT, ...change }, 2).via, null);

@@ -41,12 +41,12 @@ function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []
       exposureStore: { read: () => stored, write: () => {} },
       externalPortStore: { read: () => [], write: () => {} },
       portSecurity: { checksPods: false, expectNpc: false },
-      filtersBridge: false,
+      needsBridgeNetfilter: false,
     },
     deps,
   );
   t.after(async () => {
-    await network.filter.stop();
+    await network.nftTables.stop();
     real.netns.host.close();
   });
   return { netns, health, real, deps, network };
@@ -86,7 +86,7 @@ test('the DNS redirect is given up only if the kernel refuses it', async (t) => 
   const { real, deps, health, network } = createHost(t);
   await network.setUp();
   const redirect = (port: number) =>
-    network.setNameServer({ addresses: ['10.2.1.100'], port, clientPort: 53 });
+    network.setDnsRedirect({ addresses: ['10.2.1.100'], port, clientPort: 53 });
   const hasRedirect = (): boolean =>
     real.nft.listChains(real.netns.host).some(({ name }) => name === 'names-output');
 
@@ -117,7 +117,7 @@ test('tables that are started again while they are stopping are still watched', 
     return async () => void watches.delete(watch);
   };
   const rules = { start: () => 0, compile: () => 0, renderAll: () => '', renderChange: () => null };
-  const tables = network.filter.keep({ tables: [], rules });
+  const tables = network.nftTables.manage({ tables: [], rules });
   tables.start();
   const [first = {}] = watches;
   const stopped = tables.stop();

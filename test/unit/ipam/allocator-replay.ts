@@ -157,7 +157,7 @@ export class AllocatorReplay {
     const restores = step['data'] !== 'empty';
     const snapshot = restores ? (this.#stored.get(text(step['data'], step.peer)) ?? null) : null;
     const outcome = allocator.start(snapshot, [], this.#nowMs);
-    for (const { ident, watched } of allocator.list()) if (watched) book.expect(ident);
+    for (const { ident, watched } of allocator.list()) if (watched) book.expectWorkload(ident);
     assert.equal(outcome === 'restored', step['loaded_persisted']);
   }
 
@@ -183,7 +183,7 @@ export class AllocatorReplay {
         if (step['client_gone'] === true) return undefined;
         const subnet = parseIpv4Cidr(text('subnet'));
         const watched = step['is_container'] as boolean;
-        if (watched) host.book.expect(ident);
+        if (watched) host.book.expectWorkload(ident);
         const id = allocator.allocate({ ident, subnet, watched }, now);
         ops.set(id, `allocate ${ident}`);
         return undefined;
@@ -193,7 +193,7 @@ export class AllocatorReplay {
         const watched = step['is_container'] as boolean;
         const optimistic = step['no_error_on_unknown'] as boolean;
         const op = `claim ${ident} ${text('cidr')}`;
-        if (watched) host.book.expect(ident);
+        if (watched) host.book.expectWorkload(ident);
         ops.set(allocator.claim({ ident, cidr, watched, optimistic }, now), op);
         return undefined;
       }

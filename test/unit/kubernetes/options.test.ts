@@ -44,7 +44,7 @@ test('the Kubernetes defaults match those of Weave Net 2', () => {
     hairpin: true,
     passwordSecret: null,
     connectsToNodes: true,
-    isSecond: false,
+    isSecondNetwork: false,
   });
   assert.equal(config.nickname, 'node-a');
   assert.equal(config.dbPrefix, '/weavedb/weave-net');
@@ -64,7 +64,7 @@ test('the Kubernetes defaults match those of Weave Net 2', () => {
 
 test('SECOND_NETWORK selects a separate address range and a loopback DNS listener', () => {
   const { config } = load({ ...NODE, SECOND_NETWORK: '1' });
-  assert.equal(config.kubernetes?.isSecond, true);
+  assert.equal(config.kubernetes?.isSecondNetwork, true);
   assert.equal(config.ipam && formatCidr(config.ipam.universe), '198.18.0.0/16');
   assert.deepEqual(config.dns?.listen, { host: '127.0.0.1', port: 6787, clientPort: 6787 });
   const own = load({ ...NODE, SECOND_NETWORK: 'true', IPALLOC_RANGE: '10.50.0.0/16' });
@@ -110,7 +110,7 @@ test('EXTRA_ARGS overrides the router options that other manifest variables set'
     exposeCidr: '10.40.0.1/16',
     hairpin: false,
     connectsToNodes: false,
-    isSecond: false,
+    isSecondNetwork: false,
     passwordSecret: { namespace: 'kube-system', name: 'weave-password', key: 'password' },
   });
   assert.equal(Buffer.from(password ?? []).toString(), 'secret-4711');

@@ -39,8 +39,8 @@ async function call({
   const delegated: string[] = [];
   const deps: CniPluginDeps = {
     env: { ...ENV, ...env },
-    stdin: async () => stdin ?? JSON.stringify(config),
-    ask: async (request) => {
+    readStdin: async () => stdin ?? JSON.stringify(config),
+    sendToRouter: async (request) => {
       asked.push(request);
       return asked.length > earlier.length ? reply : (earlier[asked.length - 1] ?? null);
     },
@@ -48,8 +48,8 @@ async function call({
     sleep: async (ms) => {
       waitedMs += ms;
     },
-    spool: async (key) => void left.push(key),
-    delegate: async (type, command) => {
+    spoolRequest: async (key) => void left.push(key),
+    runDelegatedPlugin: async (type, command) => {
       delegated.push(`${command} ${type}`);
       return command === 'ADD' ? '{"ips":[{"address":"10.1.1.1/24"}]}' : '';
     },

@@ -62,7 +62,7 @@ function createFixture(clusterServices: SavedServices | null = null) {
       },
     },
     store,
-    range: parseCidr('10.32.0.0/12'),
+    allocationRange: parseCidr('10.32.0.0/12'),
     isTrusted: (peer) => !workers.has(peer),
     nowMs: () => clock.nowMs,
     canReach: (peer) => !down.has(peer),
@@ -84,10 +84,10 @@ test('Kubernetes Services and DNS domains are ignored if a non-admin host publis
   const { directory, publish } = createFixture();
   publish(WORKER, { domain: 'example.com' });
   assert.equal(directory.select(), null);
-  assert.equal(directory.dns, null);
+  assert.equal(directory.clusterDns, null);
   publish(2, {});
   assert.deepEqual(directory.select(), EMPTY);
-  assert.deepEqual(directory.dns, {
+  assert.deepEqual(directory.clusterDns, {
     domains: ['svc.cluster.local.', 'pod.cluster.local.'],
     servers: [],
   });
@@ -104,7 +104,7 @@ test('Service endpoints and cluster DNS servers outside the overlay are ignored'
   const addresses = ['127.0.0.1', '10.32.0.5', '192.168.1.1'];
   publish(2, { ports: [servicePort('10.96.0.7', addresses)], nameServers: addresses.map(parseIp) });
   assert.deepEqual(directory.select()?.ports, [servicePort('10.96.0.7', ['10.32.0.5'])]);
-  assert.deepEqual(directory.dns?.servers, ['10.32.0.5']);
+  assert.deepEqual(directory.clusterDns?.servers, ['10.32.0.5']);
 });
 
 test('a host prefers an up-to-date Service table, and keeps its cached table until the node that sent it leaves the network', () => {
@@ -126,7 +126,7 @@ test('Service ranges and cluster DNS settings persist across restarts until the 
   first.directory.select();
   const saved = savedServicesSchema.parse(first.store.state.clusterServices);
   const { directory, store, left } = createFixture(saved);
-  assert.deepEqual(directory.dns, first.directory.dns);
+  assert.deepEqual(directory.clusterDns, first.directory.clusterDns);
   assert.deepEqual([directory.select()?.ranges, directory.select()?.ports], [[RANGE], null]);
   left.add(2);
   assert.deepEqual([directory.select(), store.state.clusterServices], [null, null]);
@@ -145,7 +145,7 @@ test('a Service table outlasts each brief demotion of its publisher, but not a l
     clock.nowMs += expected === null ? 60_000 : 40_000;
     assert.deepEqual(directory.select(), expected);
   }
-  assert.deepEqual([directory.dns, store.state.clusterServices], [null, null]);
+  assert.deepEqual([directory.clusterDns, store.state.clusterServices], [null, null]);
 });
 
 test('Service records from a non-admin host are ignored without being read', () => {
@@ -198,17 +198,17 @@ const REFUSALS: Readonly<Record<string, [string, Partial<ServiceRangeHost>, RegE
 };
 for (const [condition, [range, host, expected]] of Object.entries(REFUSALS)) {
   test(`a host warns about, and does not route, a Service range that ${condition}`, () => {
-    const { installed, warning } = planServiceRange(range, { ...HOST, ...host });
-    assert.equal(installed, null);
+    const { installedRange, warning } = planServiceRange(range, { ...HOST, ...host });
+    assert.equal(installedRange, null);
     assert.match(warning ? formatProblem(warning) : '', expected);
   });
 }
 
 test('a host routes a private Service range unless the operator has declined it', () => {
-  assert.deepEqual(planServiceRange(RANGE, HOST).installed, parseCidr(RANGE));
-  const { installed, warning } = planServiceRange(RANGE, {
+  assert.deepEqual(planServiceRange(RANGE, HOST).installedRange, parseCidr(RANGE));
+  const { installedRange, warning } = planServiceRange(RANGE, {
     ...HOST,
     choices: { [RANGE]: 'decline' },
   });
-  assert.deepEqual([installed, warning], [null, null]);
+  assert.deepEqual([installedRange, warning], [null, null]);
 });

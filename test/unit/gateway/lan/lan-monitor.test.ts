@@ -61,7 +61,7 @@ class TestGateway {
     const { offer } = this.advertised;
     const addresses = [parseCidr(`${addressOf(this.#id)}/24`)];
     const link = { name: 'lan', index: 2, mac: formatMac(this.#id as Mac), addresses };
-    this.sameLan = this.monitor.poll({ link, offer, others: [other.advertised] });
+    this.sameLan = this.monitor.poll({ link, offer, otherGateways: [other.advertised] });
   }
 }
 

@@ -37,7 +37,7 @@ const gatewayOf = (network: string, address = '10.32.0.2', masquerade = true): G
 });
 const advertise = (network: string, available = [gatewayOf(network)]) => ({
   networks: [network],
-  selections: new Map([[network, { available, unavailable: [], otherSites: [] }]]),
+  selections: new Map([[network, { available, unavailable: [], gatewaysAtOtherSites: [] }]]),
 });
 const offer = (isApproved = true, masquerade = true) => ({
   localOffers: [{ offer: offerOf(OWN_LAN, masquerade), isApproved, hasOtherGateway: false }],
@@ -61,8 +61,8 @@ const plan = (changes: Partial<RouteSnapshot>, host: Partial<HostSnapshot> = {})
     self: 1 as PeerName,
     host: {
       bridge: 'weave',
-      range: parseCidr('10.32.0.0/12'),
-      exposed: [parseCidr('10.32.0.1/16')],
+      allocationRange: parseCidr('10.32.0.0/12'),
+      exposedCidrs: [parseCidr('10.32.0.1/16')],
       links: [link('eth0', '192.168.2.1/24'), link('docker0', '172.17.0.1/16')],
       routes: [route('0.0.0.0/0'), route(OWN_LAN)],
       ...host,
@@ -92,15 +92,15 @@ test("routes a LAN through its gateway, except for the host's own more specific 
   });
   assert.deepEqual(routesOf(result), [`${LAN} 10.32.0.2`, '192.168.1.128/25 eth0']);
   assert.deepEqual(sourcesOf(result), ['10.32.0.0/16', '172.17.0.0/16']);
-  assert.deepEqual(result.firewall.reached, [parseCidr(LAN)]);
+  assert.deepEqual(result.firewall.reachedLans, [parseCidr(LAN)]);
   assert.deepEqual(result.summary, [`${LAN} is routed through h2`]);
 });
 
 test('blocks a LAN whose gateways are unavailable or in another overlay subnet', () => {
   const blocked = plan(advertise(LAN, []));
   assert.deepEqual(routesOf(blocked), [`${LAN} unreachable`]);
-  assert.deepEqual(blocked.firewall.reached, []);
-  assert.deepEqual(blocked.firewall.remote, [parseCidr(LAN)]);
+  assert.deepEqual(blocked.firewall.reachedLans, []);
+  assert.deepEqual(blocked.firewall.remoteLans, [parseCidr(LAN)]);
   const elsewhere = plan(advertise(LAN, [gatewayOf(LAN, '10.40.0.2')]));
   assert.deepEqual(routesOf(elsewhere), [`${LAN} unreachable`]);
   assert.deepEqual(elsewhere.record.unreachable, [LAN]);
@@ -118,35 +118,35 @@ test('installs no route to a local, declined or public network, and publishes th
     assert.deepEqual(routesOf(result), [], network);
     assert.deepEqual(result.record[reason], [network]);
   }
-  assert.deepEqual(routesOf(plan(advertise(LAN), { exposed: [] })), []);
+  assert.deepEqual(routesOf(plan(advertise(LAN), { exposedCidrs: [] })), []);
 });
 
 test("only adds blocking routes to the previous router's until the advertisements have arrived", () => {
-  const result = plan({ ...advertise(LAN), isSynced: false }, { exposed: [] });
+  const result = plan({ ...advertise(LAN), isSynced: false }, { exposedCidrs: [] });
   assert.deepEqual(routesOf(result), [`${LAN} unreachable`]);
-  assert.equal(result.routing?.keepsExisting, true);
+  assert.equal(result.routing?.keepsExistingRoutes, true);
   assert.equal(result.serviceRules, null);
   assert.equal(plan({ isSynced: false }).routing, null);
-  assert.equal(plan({}).routing?.keepsExisting, false);
+  assert.equal(plan({}).routing?.keepsExistingRoutes, false);
 });
 
 test('advertises an unapproved offer, but forwards only for an approved one', () => {
   const unapproved = plan(offer(false));
   assert.equal(unapproved.record.offers[0]?.isActive, true);
   assert.equal(unapproved.record.offers[0]?.nic?.address, '192.168.2.1');
-  assert.deepEqual(unapproved.firewall.offered, []);
-  assert.deepEqual(plan(offer()).firewall.offered, [parseCidr(OWN_LAN)]);
+  assert.deepEqual(unapproved.firewall.offeredLans, []);
+  assert.deepEqual(plan(offer()).firewall.offeredLans, [parseCidr(OWN_LAN)]);
 });
 
 test('deactivates an offer without carrier, a specific route, an address or forwarding', () => {
   for (const [result, message] of [
     [plan(offer(), { links: [link('eth0', '192.168.2.1/24', false)] }), /has no route/],
     [plan(offer(), { routes: [route('0.0.0.0/0')] }), /has no route/],
-    [plan(offer(), { exposed: [] }), /no overlay address/],
+    [plan(offer(), { exposedCidrs: [] }), /no overlay address/],
     [plan({ ...offer(), isForwarding: false }), /IP forwarding is disabled/],
   ] as const) {
     assert.equal(result.record.offers[0]?.isActive, false);
-    assert.deepEqual(result.firewall.offered, []);
+    assert.deepEqual(result.firewall.offeredLans, []);
     assert.match(result.warnings[0]?.message ?? '', message);
   }
 });
@@ -179,7 +179,7 @@ test('routes a Service range to the bridge unless it overlaps a LAN', () => {
     ['services-unknown'],
   );
   const overlapping = plan({ services, ...advertise('10.96.1.0/24') });
-  assert.deepEqual(overlapping.serviceRules?.ranges, []);
+  assert.deepEqual(overlapping.serviceRules?.serviceRanges, []);
   assert.deepEqual(
     overlapping.warnings.map(({ code }) => code),
     ['services-unreachable'],

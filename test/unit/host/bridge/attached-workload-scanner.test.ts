@@ -52,7 +52,7 @@ function rig(open: (pid: string) => boolean) {
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
   const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
-  const required = { require: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
+  const required = { requireLink: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
   return { attachments: new AttachedWorkloadScanner(required, deps), deps };
 }
 
@@ -103,7 +103,7 @@ test('listing many workloads queries each namespace once and yields to the event
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
   const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
-  const bridge = { require: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
+  const bridge = { requireLink: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
   let turns = 0;
   const others = async (): Promise<void> => {
     for (; turns < count; turns++) await new Promise(setImmediate);

@@ -26,13 +26,13 @@ function plan(
 ): BridgeSetupPlan {
   return planBridgeSetup(
     { bridge: 'weave', tapName: 'vethwe-tap', mtu, peerMac: PEER_MAC },
-    { links, ownsTap: false, isCaptured: () => false, ...facts },
+    { links, ownsTap: false, hasPacketCapture: () => false, ...facts },
   );
 }
 
 test('a missing bridge is created with the default MTU', () => {
-  const { changes, adopted, mtuBytes } = plan([]);
-  assert.equal(adopted, false);
+  const { changes, adoptsExistingBridge, mtuBytes } = plan([]);
+  assert.equal(adoptsExistingBridge, false);
   assert.equal(mtuBytes, 1376);
   assert.deepEqual(changes, [{ addBridge: 'weave', mac: PEER_MAC, mtu: 1376 }]);
 });
@@ -42,7 +42,7 @@ test('an existing bridge keeps its MTU unless one is configured or it exceeds th
   assert.equal(plan([bridgeLink()], 1400).mtuBytes, 1400);
   const huge = plan([bridgeLink({ mtu: 65535 })]);
   assert.equal(huge.mtuBytes, 65521);
-  assert.equal(huge.adopted, true);
+  assert.equal(huge.adoptsExistingBridge, true);
   assert.deepEqual(huge.warnings, []);
 });
 
@@ -88,13 +88,13 @@ test('a leftover Weave Net 2 router interface is removed unless it is attached t
       master,
     });
   const capture = plan([bridgeLink(), port('weave', 'vethwe-pcap')]);
-  assert.deepEqual(capture.removed, [7]);
+  assert.deepEqual(capture.linkIndexesToRemove, [7]);
   assert.deepEqual(capture.warnings, []);
   const datapath = plan([bridgeLink(), port('weave', 'vethwe-datapath')]);
-  assert.deepEqual(datapath.removed, [7]);
+  assert.deepEqual(datapath.linkIndexesToRemove, [7]);
   assert.equal(datapath.warnings.length, 1);
-  assert.deepEqual(plan([port(null, 'vethwe-pcap')]).removed, [7]);
-  assert.deepEqual(plan([port('other', 'vethwe-pcap')]).removed, []);
+  assert.deepEqual(plan([port(null, 'vethwe-pcap')]).linkIndexesToRemove, [7]);
+  assert.deepEqual(plan([port('other', 'vethwe-pcap')]).linkIndexesToRemove, []);
 });
 
 test('bridge setup fails if another device has the same name or another router is running', () => {
@@ -109,7 +109,10 @@ test('bridge setup fails if another device has the same name or another router i
   // A persistent TAP device has no carrier unless a process has it open.
   plan([link({ name: 'vethwe-tap', carrier: false })]);
   const capture = link({ name: 'vethwe-pcap' });
-  assert.throws(() => plan([capture], null, { isCaptured: () => true }), code('router-running'));
+  assert.throws(
+    () => plan([capture], null, { hasPacketCapture: () => true }),
+    code('router-running'),
+  );
   plan([capture]);
 });
 

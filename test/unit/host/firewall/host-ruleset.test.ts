@@ -29,12 +29,12 @@ test('traffic to address ranges owned by this host is not masqueraded', () => {
     exposures: [exposure('10.2.1.1/24', true)],
   };
   const ranges = ['10.2.1.0-10.2.1.63', '10.2.1.128-10.2.1.191'];
-  const lines = listRules({ ...input, keepSourcesTo: ranges }).split('\n');
+  const lines = listRules({ ...input, unmasqueradedRanges: ranges }).split('\n');
   const at = lines.indexOf(`ip daddr { ${ranges.join(', ')} } return`);
   assert.ok(at > 0 && at < lines.findIndex((line) => line.endsWith(' masquerade')));
   // The exemption is omitted if the host owns no ranges yet or the option is disabled.
-  for (const keepSourcesTo of [[], null]) {
-    assert.equal(listRules({ ...input, keepSourcesTo }), listRules(input));
+  for (const unmasqueradedRanges of [[], null]) {
+    assert.equal(listRules({ ...input, unmasqueradedRanges }), listRules(input));
   }
 });
 
@@ -92,8 +92,8 @@ test('the host ruleset uses conntrack only if there is a subnet to masquerade', 
   const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
   const tracking = /type nat|masquerade|\bct /;
   for (const exposures of [[], [exposure('10.3.0.1/16', false)]]) {
-    const keepSourcesTo = ['10.2.1.0-10.2.1.63'];
-    assert.doesNotMatch(listRules({ ...input, exposures, keepSourcesTo }), tracking);
+    const unmasqueradedRanges = ['10.2.1.0-10.2.1.63'];
+    assert.doesNotMatch(listRules({ ...input, exposures, unmasqueradedRanges }), tracking);
   }
   const exposures = [exposure('10.3.0.1/16', true)];
   assert.match(listRules({ ...input, exposures }), tracking);
@@ -153,14 +153,14 @@ test("a bridge is exempt from isolation only if it has a physical port and is no
 });
 
 test('VXLAN traffic from the underlay is accepted early unless the underlay is a container bridge', () => {
-  const underlay = { name: 'eth0', index: 2 };
+  const underlayLink = { name: 'eth0', index: 2 };
   const input = {
     bridge: 'weave',
     bridgeMac,
     apiPorts: [],
     meshPort: 6783,
     exposures: [],
-    underlay,
+    underlayLink,
   };
   const early = /th dport 6784 iif 2 ip protocol 17 accept/;
   const script = listRules(input);
@@ -174,7 +174,7 @@ test("in a trusted subnet, the firewall drops traffic to the router's ports that
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   assert.doesNotMatch(listRules(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
-  const rules = listRules({ ...input, trustedSubnets, hasForeignNat: true });
+  const rules = listRules({ ...input, trustedSubnets, hasThirdPartyNat: true });
   assert.deepEqual(rules.match(/udp dport .* router-only/g), [
     'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto router-only',
     'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto router-only',
@@ -194,8 +194,8 @@ test('the IPv4 and IPv6 host rulesets are equivalent and each uses only its own 
     exposures: [exposure('10.2.1.1/24', true), exposure('fd00:2::1/108', true)],
     neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
     trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],
-    keepSourcesTo: ['10.2.1.0-10.2.1.63'],
-    nameServer: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
+    unmasqueradedRanges: ['10.2.1.0-10.2.1.63'],
+    dnsRedirect: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
   };
   const [ipv4, ipv6, ...more] = buildHostTables({ ...input, hasIpv6: true });
   assert.ok(ipv4?.family === 'ip' && ipv6?.family === 'ip6');

@@ -27,12 +27,12 @@ function createFixture(): Fixture {
         renderChange: (before, after) => (before === after ? null : `${before} to ${after}`),
       },
       {
-        applied: ({ full, waitedMs }) => {
+        onApplied: ({ full, waitedMs }) => {
           const what = full === null ? 'none' : full ? 'full' : 'change';
           events.push(`${what} ${waitedMs}`);
         },
-        failed: ({ code }) => events.push(`failed ${code}`),
-        repaired: ({ sinceMs }) => events.push(`repaired ${sinceMs}`),
+        onFailed: ({ code }) => events.push(`failed ${code}`),
+        onRepaired: ({ sinceMs }) => events.push(`repaired ${sinceMs}`),
       },
       3,
     ),
@@ -54,7 +54,7 @@ function createFixture(): Fixture {
 /** Returns a fixture whose tables have been applied and fingerprinted. */
 function enforcing(): Fixture {
   const r = createFixture();
-  r.enforcer.handleFound(true, r.nowMs);
+  r.enforcer.handleTablesFound(true, r.nowMs);
   r.enforcer.handleSynced(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
   r.enforcer.handleApplied(r.nowMs);
@@ -66,7 +66,7 @@ function enforcing(): Fixture {
 
 test('nftables rules from before a restart are kept until the router has finished its initial sync', () => {
   const r = createFixture();
-  r.enforcer.handleFound(true, r.nowMs);
+  r.enforcer.handleTablesFound(true, r.nowMs);
   r.enforcer.handleChange(r.nowMs);
   assert.equal(r.enforcer.nextTimeout()?.reason, 'check');
   r.enforcer.handleSynced(r.nowMs);
@@ -75,7 +75,7 @@ test('nftables rules from before a restart are kept until the router has finishe
 
 test("the startup ruleset is applied first if the router's nftables tables do not exist yet", () => {
   const r = createFixture();
-  r.enforcer.handleFound(false, r.nowMs);
+  r.enforcer.handleTablesFound(false, r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
   r.enforcer.handleApplied(r.nowMs);
   r.enforcer.handleSynced(r.nowMs);
@@ -84,7 +84,7 @@ test("the startup ruleset is applied first if the router's nftables tables do no
 
 test('the startup nftables rules are restored if they are deleted before the initial sync finishes', () => {
   const r = createFixture();
-  r.enforcer.handleFound(true, r.nowMs);
+  r.enforcer.handleTablesFound(true, r.nowMs);
   r.enforcer.handleExternalChange(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleRead('', r.nowMs);
@@ -142,7 +142,7 @@ test('a failed incremental nftables update is retried as a full update, immediat
   assert.match(String(r.enforcer.lastError), /no/);
   // A caller that is waiting for a change bypasses the backoff.
   r.wanted = 3;
-  r.enforcer.handleAwaited(r.nowMs);
+  r.enforcer.handleUrgentChange(r.nowMs);
   assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 3' });
   r.enforcer.handleApplied(r.nowMs);
   assert.equal(r.enforcer.lastError, null);

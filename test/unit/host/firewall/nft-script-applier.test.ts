@@ -58,7 +58,12 @@ test('the nftables rules for bridge port security can be installed in a user nam
     if (status !== 0) throw new Error(stderr.split('\n')[0]);
     ruleset = stdout;
   }, silentLogger);
-  const flags = { hasClosed: false, isForPods: true, isOldNft: false, allowsRouters: false };
+  const flags = {
+    hasClosedPorts: false,
+    isForPods: true,
+    isOldNft: false,
+    allowsIpv6Routers: false,
+  };
   await applier.apply(
     renderPortSecurityRuleset({ ports: [], bridge: EMPTY_BRIDGE_SNAPSHOT, ...flags }),
   );

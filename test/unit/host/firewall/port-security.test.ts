@@ -93,16 +93,16 @@ test('a new pod stays isolated until its bridge port is unblocked, even across a
   // A different pod reuses the port name.
   await security.delete(FIRST.name);
   await security.add({ ...FIRST, pod: 'default/another' });
-  security.open([first]);
+  security.openPorts([first]);
   assert.equal(security.report().Isolated, 2);
-  security.open((security.ports() ?? []).filter(({ name }) => name === SECOND.name));
+  security.openPorts((security.ports() ?? []).filter(({ name }) => name === SECOND.name));
   const known = (): unknown =>
     (security.ports() ?? []).map((port) => `${port.pod} ${port.isClosed}`).sort();
   assert.deepEqual(known(), ['default/another true', 'default/pod-2 false']);
   security = await fixture.start(BOTH);
   assert.deepEqual(known(), ['default/another true', 'default/pod-2 false']);
   assert.deepEqual(security.addressesByPort().get(SECOND.name), SECOND.addresses);
-  security.open(security.ports() ?? []);
+  security.openPorts(security.ports() ?? []);
   assert.equal(await hooks(), false);
   // The first pod was deleted while the router was down.
   security = await fixture.start(new Set([SECOND.name]));
@@ -123,10 +123,10 @@ test('a pod that stays isolated for too long raises a warning that suggests weav
     problemLines(fixture.health).join(),
     /^2 pods .* isolated .*"weave status npc" for details/,
   );
-  security.open((security.ports() ?? []).slice(0, 1));
+  security.openPorts((security.ports() ?? []).slice(0, 1));
   await security.reconcile(BOTH);
   assert.match(problemLines(fixture.health).join(), /^1 pod on this node has been isolated/);
-  security.open(security.ports() ?? []);
+  security.openPorts(security.ports() ?? []);
   await security.reconcile(BOTH);
   assert.deepEqual(problemLines(fixture.health), []);
 });
@@ -179,7 +179,7 @@ test('a pod added while nftables updates are failing gets its rules once updates
   assert.equal(security.report().State, 'failed');
   isRefusing = false;
   const notifications: unknown[] = [];
-  security.onPorts = () => void notifications.push(security.ports());
+  security.onPortsChanged = () => void notifications.push(security.ports());
   await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
   assert.match(await fixture.table(), new RegExp(`"${FIRST.name}"`));
   assert.deepEqual(

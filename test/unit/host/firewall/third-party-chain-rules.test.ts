@@ -100,7 +100,7 @@ test('updating a third-party firewall replaces only the Weave Net chain and the 
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    lans: { offered: [] },
+    lans: { offeredLans: [] },
     dnsInterfaces: ['weave'],
     networks: ['10.2.1.0/24'],
     dnsPort: 53,
@@ -151,7 +151,7 @@ test('rules added to third-party iptables and ip6tables chains use only iptables
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    lans: { offered: [] },
+    lans: { offeredLans: [] },
     dnsInterfaces: ['weave'],
     networks: ['10.2.1.0/24'],
     dnsPort: 53,
@@ -174,7 +174,7 @@ test('the rules added to third-party input chains accept nothing but DNS queries
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    lans: { offered: [] },
+    lans: { offeredLans: [] },
     dnsInterfaces: askers,
     networks: ['10.2.1.0/24'],
     dnsPort: 53,
@@ -193,7 +193,7 @@ test('dual-stack workloads get IPv6 accept rules, including one for neighbour di
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    lans: { offered: [] },
+    lans: { offeredLans: [] },
     dnsInterfaces: ['weave'],
     dnsPort: 53,
     networks: ['10.2.1.0/24', 'fd00::a02:100/120'],

@@ -25,7 +25,7 @@ test("a workload's veth pair, addresses and routes can be created and removed", 
     { setLink: 'br0', up: true },
   ]);
   assert.match(host.ip('-d', 'link', 'show', 'br0'), /stp_state 0 .* mcast_snooping 0 /);
-  const pair = { port: 'port', bridge: 'br0', name: 'e0', netns: inside, mac: null };
+  const pair = { portName: 'port', bridge: 'br0', name: 'e0', netns: inside, mac: null };
   const { index } = ip.addVethPair({ ...pair, mtu: null, alias: 'c1' });
   ip.change(outside, [{ setLink: 'port', hairpin: true, up: true }]);
   assert.match(host.ip('-d', 'link', 'show', 'port'), /mtu 1400 .*master br0 .*hairpin on/s);
@@ -61,7 +61,7 @@ test('a batch of link changes stops at the first failure and reports the interfa
     message: /^interface "gone": netlink: ENODEV/,
   });
   assert.equal(ip.links(netns).length, 2);
-  const pair = { port: 'port', name: 'port2', netns, mac: null, mtu: null };
+  const pair = { portName: 'port', name: 'port2', netns, mac: null, mtu: null };
   assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br1' }), { code: 'ip-failed' });
   // A failure at any step leaves no interfaces behind.
   assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br0', alias: 'x'.repeat(300) }));
@@ -77,7 +77,14 @@ test('adding too many ports to a bridge fails with an error that explains the 1,
   ip.change(netns, [{ addBridge: 'br0', mac: '82:00:00:00:00:01', mtu: 1400 }]);
   const numbers = Array.from({ length: 512 }, (_, index) => index);
   for (const n of numbers) {
-    ip.addVethPair({ port: `a${n}`, bridge: 'br0', name: `b${n}`, netns, mac: null, mtu: null });
+    ip.addVethPair({
+      portName: `a${n}`,
+      bridge: 'br0',
+      name: `b${n}`,
+      netns,
+      mac: null,
+      mtu: null,
+    });
   }
   const others = numbers.map((n) => ({ setLink: `b${n}`, master: 'br0' }));
   const full = {
@@ -117,7 +124,7 @@ test('policy routing keeps router-to-router traffic on the underlay without chan
   netns.ip('rule', 'del', 'priority', '100');
 
   const ports = { meshPort: 6783, peerPorts: [7000, 6783] };
-  const plan = { bridge: 'br0', overlay: [parseCidr('10.2.0.0/16')], ...ports };
+  const plan = { bridge: 'br0', overlayNetworks: [parseCidr('10.2.0.0/16')], ...ports };
   ip.syncUnderlayRoutes(host, plan);
   netns.ip('route', 'replace', 'default', 'via', '10.2.0.2');
   ip.syncUnderlayRoutes(host, plan);
@@ -157,13 +164,13 @@ test('replaces the underlay rule for one peer with a rule for its port, and remo
   const before = netns.ip('rule') + netns.ip('route', 'show', 'table', 'all', 'proto', 'boot');
   const plan = {
     bridge: 'br0',
-    overlay: [parseCidr('10.2.0.0/16')],
+    overlayNetworks: [parseCidr('10.2.0.0/16')],
     meshPort: 6783,
     peerPorts: [443],
     peerEndpoints: [{ ip: parseIp('203.0.113.1'), port: 443 }],
   };
   const route = { destination: parseCidr('192.168.1.0/24'), device: '', gateway: null };
-  ip.syncLanRoutes(host, { routes: [route], sources: plan.overlay });
+  ip.syncLanRoutes(host, { routes: [route], sources: plan.overlayNetworks });
   ip.syncReplyRoutes(host, parseCidr('10.2.0.1/16'), true);
   // A route in this table shows that the host uses an exit node.
   netns.ip('route', 'add', 'unreachable', 'default', 'table', '22353');
@@ -214,7 +221,7 @@ for (const [name, commands] of Object.entries(ROUTES_OVER)) {
     const ip = createIpConfigurator(host);
     const plan = {
       bridge: 'br0',
-      overlay: [parseCidr('10.2.0.0/16')],
+      overlayNetworks: [parseCidr('10.2.0.0/16')],
       meshPort: 6783,
       peerPorts: [],
     };

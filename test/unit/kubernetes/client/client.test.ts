@@ -42,7 +42,7 @@ function certificate(folder: string): { readonly key: string; readonly cert: str
 async function patchAs(client: KubernetesClient, api: KubernetesApi): Promise<string | undefined> {
   const body = { type: 'application/strategic-merge-patch+json', value: {} };
   const path = '/api/v1/nodes/a/status';
-  await client.json({ method: 'PATCH', path, permission: 'patch nodes/status', body });
+  await client.requestJson({ method: 'PATCH', path, permission: 'patch nodes/status', body });
   return api.patches.at(-1)?.authorization;
 }
 
@@ -74,14 +74,17 @@ test('Kubernetes client errors identify a missing permission or an unresponsive 
   const client = new KubernetesClient({ KUBE_API: api.url });
   t.after(() => client.close());
   api.forbidden = 'nodes';
-  await assert.rejects(client.json(LIST_NODES), (error) => {
+  await assert.rejects(client.requestJson(LIST_NODES), (error) => {
     assert.ok(error instanceof KubernetesApiError);
     assert.equal(error.status, 403);
     assert.match(error.message, /is not allowed to list nodes/);
     return true;
   });
   api.isSilent = true;
-  await assert.rejects(client.json({ ...LIST_NODES, timeoutMs: 200 }), /API server timed out/);
+  await assert.rejects(
+    client.requestJson({ ...LIST_NODES, timeoutMs: 200 }),
+    /API server timed out/,
+  );
 });
 
 test('a Kubernetes watcher recovers from API outages, closed watches and expired resource versions', async (t) => {
@@ -99,7 +102,7 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
     },
     set: (object: unknown) => seen.add(nameOf(object)),
     remove: (object: unknown) => seen.delete(nameOf(object)),
-    failing: (reason: string | null) => failures.push(reason),
+    setFailure: (reason: string | null) => failures.push(reason),
   };
   // A second subscriber to the same resource.
   const seenByOther = new Set<string>();
@@ -110,7 +113,7 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
     },
     set: (object: unknown) => seenByOther.add(nameOf(object)),
     remove: (object: unknown) => seenByOther.delete(nameOf(object)),
-    failing: () => {},
+    setFailure: () => {},
   };
   const kinds = [sink, other].map((consumer) => ({ path: LIST_NODES.path, sink: consumer }));
   const follower = new ResourceWatcher(client, kinds, {
@@ -146,10 +149,10 @@ test('a watch is closed after an event that cannot be parsed', async (t) => {
   response.write('not JSON\n');
   let lists = 0;
   const client = {
-    json: async () => ({ metadata: { resourceVersion: `${++lists}` } }),
-    open: async () => (lists === 1 ? response : new PassThrough().end()),
+    requestJson: async () => ({ metadata: { resourceVersion: `${++lists}` } }),
+    openStream: async () => (lists === 1 ? response : new PassThrough().end()),
   } as unknown as KubernetesClient;
-  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {}, failing: () => {} };
+  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {}, setFailure: () => {} };
   const env = { clock: systemClock, random: systemRandom };
   const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);
   watcher.start();

@@ -25,7 +25,7 @@ function rig(): Rig {
     replaceAll: (objects) => sinkCalls.push(`all ${objects.length}`),
     set: (object) => sinkCalls.push(`set ${JSON.stringify(object)}`),
     remove: () => sinkCalls.push('remove'),
-    failing: (reason) => sinkCalls.push(`failing ${reason}`),
+    setFailure: (reason) => sinkCalls.push(`failing ${reason}`),
   };
   const self: Rig = {
     reflector: new Reflector({ sink, random: () => 0.5 }, 0),
@@ -62,11 +62,11 @@ test('the Kubernetes reflector combines a paginated list into one snapshot and t
   assert.equal(r.reflector.nextTimeout(), null);
   r.reflector.handlePage(page(500, 'more'), r.nowMs);
   assert.deepEqual(r.sinkCalls, []);
-  assert.equal(r.reflector.synced, false);
+  assert.equal(r.reflector.isSynced, false);
   assert.deepEqual(r.next(), { kind: 'list', continueToken: 'more' });
   r.reflector.handlePage(page(2), r.nowMs);
   assert.deepEqual(r.sinkCalls, ['all 502']);
-  assert.equal(r.reflector.synced, true);
+  assert.equal(r.reflector.isSynced, true);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
 });
 
@@ -157,7 +157,7 @@ test('the Kubernetes reflector treats a resource type as empty until the API ser
   const r = rig();
   r.next();
   r.reflector.handleMissingKind(r.nowMs);
-  assert.deepEqual([r.sinkCalls, r.reflector.synced], [['all 0'], true]);
+  assert.deepEqual([r.sinkCalls, r.reflector.isSynced], [['all 0'], true]);
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   assert.equal(r.nowMs, 15_000);
   r.reflector.handlePage(page(2), r.nowMs);

@@ -157,7 +157,7 @@ describe('address reclamation', () => {
     });
     const stored = { annotations: annotations({ [A]: 'node-a' }), resourceVersion: '2', uid: UID };
     rig.membership.handleRecord(stored, rig.nowMs);
-    assert.equal(rig.membership.listedIn, UID);
+    assert.equal(rig.membership.listedInClusterUid, UID);
     assert.ok(rig.isIdle);
   });
 
@@ -165,13 +165,13 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const before = annotations({ [A]: 'node-a', [B]: 'node-b' });
     assert.deepEqual(rig.read(before), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNode(false, rig.nowMs);
+    rig.membership.handleNodeLookup(false, rig.nowMs);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.next(), { kind: 'write', annotations: marked, resourceVersion: '1' });
     rig.membership.handleRecord({ annotations: marked, resourceVersion: '2', uid: UID }, rig.nowMs);
     // Check again, because the node may have returned since the first lookup.
     assert.deepEqual(rig.next(), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNode(false, rig.nowMs);
+    rig.membership.handleNodeLookup(false, rig.nowMs);
     assert.deepEqual(rig.next(), { kind: 'remove', peer: B, node: 'node-b' });
     rig.membership.handleRemoved();
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
@@ -194,7 +194,7 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNode(false, rig.nowMs);
+    rig.membership.handleNodeLookup(false, rig.nowMs);
     assert.equal(rig.next()?.kind, 'remove');
     rig.membership.handleRemoved();
     assert.equal(rig.next()?.kind, 'write');
@@ -246,7 +246,7 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNode(true, rig.nowMs);
+    rig.membership.handleNodeLookup(true, rig.nowMs);
     rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 60_000);
     const replaced = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-b' };
@@ -282,7 +282,7 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     rig.read(marked);
-    rig.membership.handleNode(false, rig.nowMs);
+    rig.membership.handleNodeLookup(false, rig.nowMs);
     assert.equal(rig.next()?.kind, 'remove');
     rig.membership.handleRemoved();
     assert.equal(rig.next()?.kind, 'write');
@@ -299,7 +299,7 @@ describe('address reclamation', () => {
   it("a node's addresses are not reclaimed if a direct API lookup shows that the node still exists", () => {
     const rig = new Rig(['node-a']);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
-    rig.membership.handleNode(true, rig.nowMs);
+    rig.membership.handleNodeLookup(true, rig.nowMs);
     assert.ok(rig.isIdle);
   });
 
@@ -323,7 +323,7 @@ describe('address reclamation', () => {
     const waits: number[] = [];
     for (let round = 0; round < 10; round++) {
       assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
-      rig.membership.handleNode(false, rig.nowMs);
+      rig.membership.handleNodeLookup(false, rig.nowMs);
       assert.equal(rig.next()?.kind, 'remove');
       rig.membership.handleFailure('the peer is alive', rig.nowMs);
       waits.push((rig.membership.nextTimeout()?.atMs ?? 0) - rig.nowMs);
@@ -340,7 +340,7 @@ describe('address reclamation', () => {
     const tried: string[] = [];
     for (let round = 0; round < 6; round++) {
       assert.equal(rig.read(marked)?.kind, 'look-up');
-      rig.membership.handleNode(false, rig.nowMs);
+      rig.membership.handleNodeLookup(false, rig.nowMs);
       const action = rig.next();
       tried.push(action?.kind === 'remove' ? action.peer : '');
       rig.membership.handleFailure('the peer is alive', rig.nowMs);

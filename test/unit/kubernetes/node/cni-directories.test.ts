@@ -65,21 +65,32 @@ async function find(
   await new Promise<void>((resolve) => server.listen(join(host, 'run/c.sock'), resolve));
   t.after(() => server.close());
   const mounted = {
-    plugins: join(folder, 'bin'),
-    pluginsOnHost: '/opt/cni/bin',
-    configurations: join(folder, 'net.d'),
+    pluginDirectory: join(folder, 'bin'),
+    pluginDirectoryOnHost: '/opt/cni/bin',
+    configDirectory: join(folder, 'net.d'),
   };
-  symlinkSync(join(host, 'opt/cni/bin'), mounted.plugins);
-  symlinkSync(join(host, 'etc/cni/net.d'), mounted.configurations);
+  symlinkSync(join(host, 'opt/cni/bin'), mounted.pluginDirectory);
+  symlinkSync(join(host, 'etc/cni/net.d'), mounted.configDirectory);
   const found = await findCniDirectories(mounted, proc, silentLogger, async () => {});
   const nameOf = (path: string): string => path.slice(folder.length);
-  return { ...found, plugins: nameOf(found.plugins), configurations: nameOf(found.configurations) };
+  return {
+    ...found,
+    pluginDirectory: nameOf(found.pluginDirectory),
+    configDirectory: nameOf(found.configDirectory),
+  };
 }
 
-const MOUNTED = { plugins: '/bin', pluginsOnHost: '/opt/cni/bin', configurations: '/net.d' };
+const MOUNTED = {
+  pluginDirectory: '/bin',
+  pluginDirectoryOnHost: '/opt/cni/bin',
+  configDirectory: '/net.d',
+};
 
 test('node setup uses the CNI directories that containerd reports, such as those on Debian and MicroK8s', async (t) => {
-  const reported = { plugins: '/proc/50/root/usr/lib/cni', pluginsOnHost: '/usr/lib/cni' };
+  const reported = {
+    pluginDirectory: '/proc/50/root/usr/lib/cni',
+    pluginDirectoryOnHost: '/usr/lib/cni',
+  };
   assert.deepEqual(await find(t), { ...MOUNTED, ...reported });
   assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, ...reported });
   assert.deepEqual(
@@ -88,8 +99,8 @@ test('node setup uses the CNI directories that containerd reports, such as those
     'while containerd is restarting',
   );
   const settings = { ...SETTINGS, PluginConfDir: '/var/snap/microk8s/current/args/cni-network' };
-  const configurations = `/proc/50/root${settings.PluginConfDir}`;
-  assert.deepEqual(await find(t, { settings }), { ...reported, configurations });
+  const configDirectory = `/proc/50/root${settings.PluginConfDir}`;
+  assert.deepEqual(await find(t, { settings }), { ...reported, configDirectory });
 });
 
 test('node setup uses the mounted CNI directories unless the container runtime reports different ones', async (t) => {

@@ -16,7 +16,7 @@ test('a restarted router is given the nodes that were added since the pod starte
   } as unknown as ClusterMembershipDeps;
   const options = { nodeName: 'a', connectsToNodes: true, otherPeers: [] };
   const controller = new ClusterMembershipController(options, deps);
-  const sink = controller.kinds[0]?.sink;
+  const sink = controller.watchedResources[0]?.sink;
   sink?.replaceAll([{ metadata: { name: 'a' } }]);
   assert.deepEqual(await controller.peers(0), []);
   const addresses = [{ type: 'InternalIP', address: '192.0.2.2' }];

@@ -49,23 +49,23 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   mkdirSync(join(root, 'state'));
   writeFileSync(plugin, 'first');
   const dbPrefix = join(root, 'state/weave-net');
-  const runtime = {
-    plugins: join(root, plugins),
-    pluginsOnHost: `/${plugins.replace('proc/1/root/', '')}`,
-    configurations: join(root, 'etc/cni/net.d'),
+  const cniDirectories = {
+    pluginDirectory: join(root, plugins),
+    pluginDirectoryOnHost: `/${plugins.replace('proc/1/root/', '')}`,
+    configDirectory: join(root, 'etc/cni/net.d'),
   };
   return {
     files: new NodeFileManager({
       hostRoot: root,
-      runtime,
+      cniDirectories,
       pluginPath: plugin,
       dbPrefix,
       runDirectory: run,
       hairpin: false,
       log: silentLogger,
     }),
-    bin: runtime.plugins,
-    conflist: join(runtime.configurations, '10-weave.conflist'),
+    bin: cniDirectories.pluginDirectory,
+    conflist: join(cniDirectories.configDirectory, '10-weave.conflist'),
     run,
     plugin,
     proc: join(root, 'proc'),
@@ -167,7 +167,7 @@ test('on a host without glibc, the CNI plugin is installed with a bundled copy o
     assertPluginRuns(host);
     await files.writeConflist();
     rmSync(join(bin, installed));
-    assert.deepEqual(await files.missing(), [installed]);
+    assert.deepEqual(await files.missingFiles(), [installed]);
     await files.remove();
     assert.deepEqual(readdirSync(bin), []);
   } finally {
@@ -238,26 +238,26 @@ test('when Weave Net is a secondary network, the CNI plugin is installed only if
 
 test('the router detects when other software deletes its CNI files after node setup', async (t) => {
   const { files, conflist, bin, run } = fakeHost(t);
-  assert.deepEqual(await files.missing(), []);
+  assert.deepEqual(await files.missingFiles(), []);
   await files.installPlugin();
   await files.writeConflist();
-  assert.deepEqual(await files.missing(), []);
+  assert.deepEqual(await files.missingFiles(), []);
   // Clearing /run removes nothing that pods need.
   rmSync(run, { recursive: true });
-  assert.deepEqual(await files.missing(), []);
+  assert.deepEqual(await files.missingFiles(), []);
   // Dangling symlinks count as missing.
   for (const name of readdirSync(bin)) {
     if (name.startsWith('weave-plugin-')) rmSync(join(bin, name));
   }
   rmSync(conflist);
-  assert.deepEqual(await files.missing(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
+  assert.deepEqual(await files.missingFiles(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
   assert.match((await files.precedenceProblem()) ?? '', /10-weave\.conflist was deleted/);
   // If another network is configured, the administrator may have deleted the Weave Net
   // configuration on purpose.
   writeFileSync(join(conflist, '../20-other.conflist'), '{"plugins":[{"type":"bridge"}]}');
-  assert.deepEqual(await files.missing(), ['weave-net', 'weave-ipam']);
+  assert.deepEqual(await files.missingFiles(), ['weave-net', 'weave-ipam']);
   await files.remove();
-  assert.deepEqual(await files.missing(), [], 'removed on purpose');
+  assert.deepEqual(await files.missingFiles(), [], 'removed on purpose');
   assert.equal(await files.precedenceProblem(), null);
 });
 

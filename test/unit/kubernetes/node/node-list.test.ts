@@ -12,10 +12,10 @@ const node = (name: string, ...addresses: object[]) => ({
 
 function nodeList(): { readonly list: NodeList; readonly seen: { changes: number } } {
   const seen = { changes: 0 };
-  const changed = (): void => {
+  const onChange = (): void => {
     seen.changes += 1;
   };
-  return { list: new NodeList({ changed, failing: () => {} }), seen };
+  return { list: new NodeList({ onChange, onFailure: () => {} }), seen };
 }
 
 test('other nodes are dialled at their internal address if they have one, preferring IPv4 to IPv6', () => {
@@ -31,7 +31,7 @@ test('other nodes are dialled at their internal address if they have one, prefer
   assert.equal(list.isComplete, true);
   assert.deepEqual(list.peers('a'), ['198.51.100.12', '203.0.113.6', '[fd00::1234]']);
   assert.deepEqual(list.peers('b'), ['198.51.100.11', '203.0.113.6', '203.0.113.7']);
-  assert.deepEqual(list.unreachable('a'), ['e']);
+  assert.deepEqual(list.unreachableNodes('a'), ['e']);
   assert.deepEqual([...list.names], ['a', 'b', 'c', 'd', 'e']);
   const families = [...'abcde'].map((name) => list.stateOf(name)?.families.join());
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
@@ -46,7 +46,7 @@ test('a node that shares no IP family with this node is counted in the cluster s
     node('none', address('Hostname', 'none')),
   ]);
   assert.deepEqual(list.peers('a'), ['198.51.100.12']);
-  assert.deepEqual(list.unreachable('a'), ['ipv6', 'none']);
+  assert.deepEqual(list.unreachableNodes('a'), ['ipv6', 'none']);
   assert.deepEqual(list.peers('ipv6'), ['[fd00::2]']);
   assert.deepEqual(list.peers('none'), ['198.51.100.11', '198.51.100.12', '[fd00::1]']);
   for (const name of ['a', 'ipv6', 'unknown']) {
@@ -82,7 +82,7 @@ test('a node with the same address as the local node counts towards the cluster 
   const nat = address('InternalIP', '10.0.2.15');
   list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
   assert.deepEqual(list.peers('a'), ['10.0.3.1']);
-  assert.deepEqual(list.unreachable('a'), ['b']);
+  assert.deepEqual(list.unreachableNodes('a'), ['b']);
   assert.equal(list.routerCount('a'), 3, 'otherwise both would claim the whole pod range');
   assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
 });
@@ -105,7 +105,7 @@ test('does not report a non-Linux node as a peer or as unreachable', () => {
     { metadata: { name: 'later', labels } },
   ]);
   assert.deepEqual(list.peers('a'), []);
-  assert.deepEqual(list.unreachable('a'), []);
+  assert.deepEqual(list.unreachableNodes('a'), []);
   // The node is still listed, so it is not mistaken for a deleted node.
   assert.ok(list.names.has('w'));
 });
@@ -133,7 +133,7 @@ test('the node list never throws on arbitrary JSON from the API server', () => {
       for (const value of values) list.set(value);
       for (const value of values) list.remove(value);
       assert.equal(list.names.size, 0);
-      assert.ok(list.skipped <= values.length * 3);
+      assert.ok(list.skippedNodeCount <= values.length * 3);
     }),
   );
 });

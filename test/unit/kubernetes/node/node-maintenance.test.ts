@@ -19,13 +19,13 @@ const HEALTHY: NodeState = {
   isReady: true,
   networkUnavailableReason: null,
   runtimeError: null,
-  internal: [],
+  internalIps: [],
   bridgeAddress: '10.50.0.1',
   podCidrs: [],
 };
 
 class FakeNode {
-  missing: string[] = [];
+  missingFiles: string[] = [];
   restored = 0;
   isReadOnly = false;
   precedenceProblem: string | null = null;
@@ -43,11 +43,11 @@ class FakeNode {
   constructor() {
     const deps: NodeMaintenanceDeps = {
       host: {
-        missing: async () => this.missing,
-        restore: async () => {
+        missingFiles: async () => this.missingFiles,
+        restoreFiles: async () => {
           if (this.isReadOnly) throw new Error('EROFS');
           this.restored += 1;
-          this.missing = [];
+          this.missingFiles = [];
         },
         precedenceProblem: async () => this.precedenceProblem,
         invalidConfig: async () => this.invalid,
@@ -70,7 +70,7 @@ class FakeNode {
           this.object = HEALTHY;
         },
       },
-      exposed: [NOW],
+      exposedCidrs: [NOW],
       env: { health: this.board, log: silentLogger },
     };
     this.maintenance = new NodeMaintenance(deps);
@@ -85,15 +85,15 @@ class FakeNode {
 
 test('deleted CNI files are restored after the deletions have stopped', async () => {
   const node = new FakeNode();
-  node.missing = ['weave-net'];
+  node.missingFiles = ['weave-net'];
   await node.look();
-  node.missing = ['weave-net', 'weave-ipam'];
+  node.missingFiles = ['weave-net', 'weave-ipam'];
   await node.look();
   assert.equal(node.restored, 0);
   await node.look();
   assert.equal(node.restored, 1);
   node.isReadOnly = true;
-  node.missing = ['weave-net'];
+  node.missingFiles = ['weave-net'];
   await node.look();
   assert.match(await node.look(), /will not use Weave Net: failed to restore .*: EROFS$/);
 });

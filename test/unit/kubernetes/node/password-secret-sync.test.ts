@@ -83,7 +83,7 @@ class TestCluster {
       }),
       secretName: 'kube-system/weave-password',
       ...this.#createSecretClient(),
-      cache: async (text) => {
+      cachePassword: async (text) => {
         node.cached = text;
       },
       nodeCount: () => this.claimedSize ?? this.nodes.length,
@@ -101,16 +101,16 @@ class TestCluster {
     return this.nodes.some(({ members }) => members !== host && members.caKey === host.caKey);
   }
 
-  #createSecretClient(): Pick<PasswordSyncDeps, 'read' | 'write'> {
+  #createSecretClient(): Pick<PasswordSyncDeps, 'readSecret' | 'writeSecret'> {
     let lastRead: StoredPassword | null = null;
     return {
-      read: async () => {
+      readSecret: async () => {
         this.reads++;
         if (this.isApiDown) throw new Error('connection refused');
         lastRead = this.secret;
         return lastRead;
       },
-      write: async (password, rotation) => {
+      writeSecret: async (password, rotation) => {
         if (this.writes === 'forbidden') throw new Error('not allowed to update secrets');
         if (lastRead !== this.secret) return false;
         this.secret = { password, rotation };
@@ -360,15 +360,15 @@ test('a 1,000-node cluster polls the password Secret infrequently, but restores 
   const deps: PasswordSyncDeps = {
     members: { ...members, adminCount: () => count },
     secretName: 'kube-system/weave-password',
-    read: async () => {
+    readSecret: async () => {
       reads++;
       return { password, rotation: null };
     },
-    write: async (text) => {
+    writeSecret: async (text) => {
       password = text;
       return true;
     },
-    cache: async () => {},
+    cachePassword: async () => {},
     nodeCount: () => count,
     env: { clock, health, log: silentLogger, random: new SeededRandom(1) },
   };

@@ -46,7 +46,7 @@ test('after a restart, the process reads from the readiness file whether it was 
   assert.deepEqual(state(next()), [false, false]);
   next().write(null);
   assert.deepEqual(state(next()), [true, false]);
-  next().standBy();
+  next().enterStandby();
   assert.deepEqual(state(next()), [true, true], 'the pod stays ready');
   next().write('the router is starting');
   assert.deepEqual(state(next()), [false, false]);

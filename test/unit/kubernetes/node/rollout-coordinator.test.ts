@@ -59,7 +59,12 @@ const TESTED = router('old', { trials: [exited(TRIAL_PASSED_EXIT_CODE)] });
 /** Creates the coordinator of the pod `old`, on a node with one CPU and room for `maxPods` pods. */
 function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], deadNode = '') {
   const writes: string[] = [];
-  const json = async ({ method, path, query, body }: KubernetesApiRequest): Promise<unknown> => {
+  const requestJson = async ({
+    method,
+    path,
+    query,
+    body,
+  }: KubernetesApiRequest): Promise<unknown> => {
     if (method === 'PATCH') {
       const change = /nominated|exclusive":\W?\w+|"Ready"|trial-new-\d/.exec(JSON.stringify(body));
       return writes.push(`${path.split('/').at(-2)} ${change?.[0].replaceAll('"', '')}`);
@@ -74,8 +79,8 @@ function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], dead
   let nowMs = 0;
   const env = testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 60_000) } });
   const options = { nodeName: 'node-1', namespace: NAMESPACE, podName: 'old' };
-  const rollout = new RolloutCoordinator(options, new RolloutApi({ json }, NAMESPACE), env);
-  rollout.kind.sink.replaceAll(pods.filter(({ spec }) => spec.nodeName === ''));
+  const rollout = new RolloutCoordinator(options, new RolloutApi({ requestJson }, NAMESPACE), env);
+  rollout.watchedResource.sink.replaceAll(pods.filter(({ spec }) => spec.nodeName === ''));
   return { rollout, writes, warning: () => problemLines(env.health).join() };
 }
 

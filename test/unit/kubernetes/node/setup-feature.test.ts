@@ -11,19 +11,21 @@ import type { PodCniOperations } from '../../../../kubernetes/second-network/pod
 import { testEnv } from '../../../support/env.js';
 
 /** Runs a setup that waits for the container runtime, and lists what it starts after that wait. */
-async function listLateTasks(isSecond: boolean, isStopped: boolean): Promise<string[]> {
+async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Promise<string[]> {
   const started: string[] = [];
   const succeed = async () => null;
   let resolveHost = (_host: object): void => {};
   const components = {
-    host: new Promise((resolve) => {
+    nodeFiles: new Promise((resolve) => {
       resolveHost = resolve;
     }),
-    second: isSecond ? { begin: () => started.push('attach pods'), end: () => {} } : null,
+    secondNetwork: isSecondNetwork
+      ? { begin: () => started.push('attach pods'), end: () => {} }
+      : null,
     kubernetes: { nodeName: 'node1', exposeCidr: null },
-    member: { notListedReason: () => null, nameConflict: () => null },
-    api: { networkAvailable: succeed },
-    readyFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
+    membership: { notListedReason: () => null, nameConflict: () => null },
+    api: { markNetworkAvailable: succeed },
+    readinessFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
     env: testEnv(),
   };
   const router = {
@@ -49,9 +51,9 @@ async function listLateTasks(isSecond: boolean, isStopped: boolean): Promise<str
   return started;
 }
 
-for (const isSecond of [false, true]) {
-  test(`the setup of a ${isSecond ? 'second' : 'primary'} network starts nothing after the router has stopped`, async () => {
-    assert.equal((await listLateTasks(isSecond, false)).at(-1), 'ready');
-    assert.deepEqual(await listLateTasks(isSecond, true), []);
+for (const isSecondNetwork of [false, true]) {
+  test(`the setup of a ${isSecondNetwork ? 'second' : 'primary'} network starts nothing after the router has stopped`, async () => {
+    assert.equal((await listLateTasks(isSecondNetwork, false)).at(-1), 'ready');
+    assert.deepEqual(await listLateTasks(isSecondNetwork, true), []);
   });
 }

@@ -10,14 +10,14 @@ import {
 
 test('the saved cluster ID survives a failure to read it from the API server', async () => {
   let saved: SavedNodeRegistration = { peerName: 'a', configMapUid: 'old', clusterId: 'cluster' };
-  const host = Promise.resolve({
+  const nodeFiles = Promise.resolve({
     loadRegistration: async () => saved,
     saveRegistration: async (registration: SavedNodeRegistration) => {
       saved = registration;
     },
   });
   const api = { clusterId: () => Promise.reject(new Error('timed out')) };
-  const deps = { host, api, log: silentLogger } as unknown as StaleStateCheckDeps;
+  const deps = { nodeFiles, api, log: silentLogger } as unknown as StaleStateCheckDeps;
   await new StaleStateCheck('node-a', deps).saveRegistration('a', 'new');
   assert.deepEqual(saved, { peerName: 'a', configMapUid: 'new', clusterId: 'cluster' });
 });

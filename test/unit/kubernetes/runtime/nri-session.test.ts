@@ -208,7 +208,7 @@ test('closes the NRI connection on a malformed message or a registration timeout
 
 test('splits long NRI messages into frames of at most 4,096 bytes', () => {
   const data = new Uint8Array(9000).fill(7);
-  const bytes = encodeTtrpc({ stream: 1, call: 3, type: TtrpcMessageType.response, data });
+  const bytes = encodeTtrpc({ streamId: 1, callId: 3, type: TtrpcMessageType.response, data });
   const lengths: number[] = [];
   for (let at = 0; at < bytes.length; at += 8 + (lengths.at(-1) ?? 0)) {
     lengths.push(Buffer.from(bytes).readUInt32BE(at + 4));
@@ -236,8 +236,8 @@ test('the client reconnects even if a pod is attached after the runtime has gone
     { clock: systemClock, log: { ...silentLogger, info } },
     {
       handlePods() {},
-      handleStop() {},
-      handleRun: () =>
+      handlePodStopped() {},
+      handlePodStarting: () =>
         new Promise((resolve) => {
           finishAttach = resolve;
         }),

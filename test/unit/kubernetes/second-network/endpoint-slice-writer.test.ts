@@ -13,7 +13,7 @@ const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
 test('a rejected EndpointSlice in one namespace does not block other namespaces', async () => {
   const calls: string[] = [];
   const client = {
-    json: async ({ method, path }: KubernetesApiRequest): Promise<unknown> => {
+    requestJson: async ({ method, path }: KubernetesApiRequest): Promise<unknown> => {
       calls.push(`${method} ${path.replace(NAMESPACES_PATH, '')}`);
       if (path.includes('/full/')) throw new KubernetesApiError(403, 'exceeded quota');
       return { items: [{ metadata: { namespace: 'old', name: 's' } }] };
@@ -36,7 +36,7 @@ test('a request whose response was lost is assumed to have taken effect', async 
   const methods: string[] = [];
   let isLost = true;
   const client = {
-    json: async ({ method }: KubernetesApiRequest): Promise<unknown> => {
+    requestJson: async ({ method }: KubernetesApiRequest): Promise<unknown> => {
       if (method === 'GET') return { items: [] };
       methods.push(method);
       if (isLost) throw new Error('timed out');

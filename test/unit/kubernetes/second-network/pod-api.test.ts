@@ -11,7 +11,7 @@ const POD = { namespace: 'x', name: 'a', uid: 'u1', condition: null } as LocalPo
 
 test('setting a condition is not an error if the pod was deleted or replaced', async () => {
   const setCondition = (status: number, message: string): Promise<void> => {
-    const client = { json: () => Promise.reject(new KubernetesApiError(status, message)) };
+    const client = { requestJson: () => Promise.reject(new KubernetesApiError(status, message)) };
     const api = new PodApi(client as unknown as KubernetesClient, 'n1');
     return api.setCondition(POD, { type: 'test', status: 'True' });
   };
@@ -24,5 +24,5 @@ test('setting a condition is not an error if the pod was deleted or replaced', a
 test('a pod with an empty mirror annotation does not own the interfaces whose owner is unknown', () => {
   const pod = { ...POD, runtimeUid: getPodRuntimeUid(POD, '') };
   const unowned = { pod: '', interface: 'net1', mac: '', ips: ['10.32.0.7'] };
-  assert.deepEqual(new PodReconciler().plan([pod], [unowned], 0).connected, []);
+  assert.deepEqual(new PodReconciler().plan([pod], [unowned], 0).connectedPods, []);
 });

@@ -38,8 +38,8 @@ class FakeCni implements PodCniOperations {
 
   connectedPods = () => this.pods;
   interfaceNames = () => this.names;
-  lost = () => [];
-  discard = async (ident: string): Promise<void> => {
+  lostAttachments = () => [];
+  discardAttachment = async (ident: string): Promise<void> => {
     this.pods = this.pods.filter(
       (attached) =>
         formatCniAttachmentId(attached.network, attached.containerId, attached.interface) !== ident,

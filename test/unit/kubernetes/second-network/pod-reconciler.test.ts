@@ -43,9 +43,9 @@ function due(
   interfaces: readonly PodInterfaceWithOwner[] = [],
   nowMs = 0,
 ): string[] {
-  const { connect, statusUpdates } = reconciler.plan(pods, interfaces, nowMs);
+  const { podsToConnect, statusUpdates } = reconciler.plan(pods, interfaces, nowMs);
   return [
-    ...connect.map((task) => `connect ${task.pod.name}`),
+    ...podsToConnect.map((task) => `connect ${task.pod.name}`),
     ...statusUpdates.map(({ pod: { name }, condition: { status, message } }) => {
       const text = message?.startsWith('[') ? JSON.parse(message)[0].ips[0] : message;
       return `tell ${name} ${status} ${text}`;

@@ -36,8 +36,8 @@ class Cni implements PodCniOperations {
   isAnonymous = false;
   connectedPods = () => this.pods;
   interfaceNames = () => ['lo', 'eth0'];
-  lost = () => [];
-  discard = async () => {};
+  lostAttachments = () => [];
+  discardAttachment = async () => {};
   run = async ({ containerId, ifName, pod = '' }: CniRequest): Promise<CniReply> => {
     if (containerId === 'stuck') await new Promise(() => {});
     const given = { mac: '02:00:00:00:00:01', ips: ['198.18.0.1'] };
@@ -122,7 +122,7 @@ test('without per-port firewall rules, the router asks the container runtime whi
 function startWithSlice() {
   const node = { uid: 'first' };
   const requests: string[] = [];
-  const json = async ({ method, path, body }: KubernetesApiRequest): Promise<unknown> => {
+  const requestJson = async ({ method, path, body }: KubernetesApiRequest): Promise<unknown> => {
     if (method === 'GET') {
       return { items: [{ metadata: { namespace: 'x', name: 'earlier' } }] };
     }
@@ -132,7 +132,7 @@ function startWithSlice() {
     return {};
   };
   const deps = {
-    client: { json } as KubernetesClient,
+    client: { requestJson } as KubernetesClient,
     nodeUid: () => node.uid,
     env: { clock: systemClock, log: silentLogger, health: newHealth() },
   };
@@ -148,7 +148,7 @@ function startWithSlice() {
   const service = { metadata: { ...metadata, annotations: { 'weave.works/network': 'true' } } };
   return {
     node,
-    listServices: () => network.kinds[1]?.sink.replaceAll([service]),
+    listServices: () => network.watchedResources[1]?.sink.replaceAll([service]),
     async reconcile(): Promise<string[]> {
       network.handlePods();
       for (const task of tasks) await task();

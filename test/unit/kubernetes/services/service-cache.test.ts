@@ -23,8 +23,9 @@ const slice = (namespace: string, ready: Readonly<Record<string, boolean>>): obj
 
 function build(...lists: readonly (readonly object[])[]) {
   const cache = new ServiceCache();
-  for (const [index, objects] of lists.entries()) cache.kinds[index]?.sink.replaceAll(objects);
-  return cache.build('cluster.local');
+  for (const [index, objects] of lists.entries())
+    cache.watchedResources[index]?.sink.replaceAll(objects);
+  return cache.buildServiceTable('cluster.local');
 }
 
 test("the Service table lists only ready endpoints in the Service's namespace, and resolves named ports", () => {

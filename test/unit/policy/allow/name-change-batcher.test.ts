@@ -24,7 +24,7 @@ test('during a burst of DNS updates, rule updates are deferred for new remote wo
   const batcher = new NameChangeBatcher();
   let isPostponed = false;
   table.onChange = (added) => {
-    isPostponed = batcher.postpone(added, LOCAL);
+    isPostponed = batcher.shouldPostpone(added, LOCAL);
   };
   const waits = (change: Partial<DnsNameEntry>): boolean => {
     table.merge([{ ...WEB, ...change }]);

@@ -11,7 +11,7 @@ import {
   RuleDiagnostics,
   type RuleDiagnosticsDeps,
 } from '../../../../policy/allow/rule-diagnostics.js';
-import { RuleNames } from '../../../../policy/allow/rule-name-tracker.js';
+import { RuleNameTracker } from '../../../../policy/allow/rule-name-tracker.js';
 import { createRuleSource } from '../../../../policy/allow/rule-source.js';
 import { allowRulesStateSchema } from '../../../../policy/allow/state.js';
 import { testEnv } from '../../../support/env.js';
@@ -20,7 +20,7 @@ import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-a
 const createStore = () => new MemoryState(allowRulesStateSchema.parse({}));
 
 test('a named port gets no verdict, because access rules know only port numbers', () => {
-  const names = new RuleNames({
+  const names = new RuleNameTracker({
     store: createStore(),
     health: testEnv().health,
     ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
@@ -29,7 +29,7 @@ test('a named port gets no verdict, because access rules know only port numbers'
     enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')], options: { dnsPort: 53 } },
     identities: { names: { table: new DnsNameTable() } },
     source: { hasUnparsableRules: false },
-    faults: { listUnenforced: () => [] },
+    faults: { listUnenforcingHosts: () => [] },
   } as unknown as RuleDiagnosticsDeps);
   const verdictFor = (port: string) => diagnostics.explain('10.32.0.1', '10.32.0.5', port)?.allowed;
   assert.deepEqual(['80', '81', 'http'].map(verdictFor), [true, false, null]);
@@ -49,7 +49,7 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands'
 });
 
 test("a protected host's DNS port is explained as open, but a workload's is not", () => {
-  const names = new RuleNames({
+  const names = new RuleNameTracker({
     store: createStore(),
     health: testEnv().health,
     ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
@@ -60,7 +60,7 @@ test("a protected host's DNS port is explained as open, but a workload's is not"
     enforcement: { names, rules: [parseRule('any', '10.32.0.0/24:80')], options: { dnsPort: 53 } },
     identities: { names: { table: { all: () => [entry] } } },
     source: { hasUnparsableRules: false },
-    faults: { listUnenforced: () => [] },
+    faults: { listUnenforcingHosts: () => [] },
   } as unknown as RuleDiagnosticsDeps);
   const isAllowed = (to: string, port: string) =>
     diagnostics.explain('10.32.0.1', to, port)?.allowed;

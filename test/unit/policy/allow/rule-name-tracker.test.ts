@@ -9,12 +9,12 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from '../../../../policy/allow/compile-nft-tables.js';
-import type { LocalSubjects } from '../../../../policy/allow/local-name-tracker.js';
+import type { LocalNameHolders } from '../../../../policy/allow/local-name-tracker.js';
 import { formatCanonicalRule, parseRule } from '../../../../policy/allow/rule.js';
 import { RuleDiagnostics } from '../../../../policy/allow/rule-diagnostics.js';
 import { RuleEnforcement } from '../../../../policy/allow/rule-enforcement.js';
 import { createRuleFault } from '../../../../policy/allow/rule-faults.js';
-import { RuleNames } from '../../../../policy/allow/rule-name-tracker.js';
+import { RuleNameTracker } from '../../../../policy/allow/rule-name-tracker.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
 import { isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
 import { MemoryState } from '../../../support/policy-authority.js';
@@ -33,7 +33,7 @@ const domain = 'weave.local.';
 /** A router that starts with an empty name table. */
 class Router {
   rules = [parseRule('web', 'db'), parseRule('any', 'public')];
-  subjects: LocalSubjects = {
+  subjects: LocalNameHolders = {
     host: { label: 'host1', addresses: [] },
     workloads: [],
     vms: [],
@@ -43,7 +43,7 @@ class Router {
   readonly removed = new Set<PeerName>();
   readonly self: PeerName;
   readonly table: DnsNameTable;
-  readonly names: RuleNames;
+  readonly names: RuleNameTracker;
   readonly store: MemoryState<{ ruleNames: typeof EMPTY_RULE_NAMES }>;
   readonly #published = new Map<number, Uint8Array>();
   #subscriber: RecordSubscriber<unknown> | undefined;
@@ -52,7 +52,7 @@ class Router {
     this.self = self;
     this.table = new DnsNameTable(self);
     this.store = new MemoryState({ ruleNames });
-    this.names = new RuleNames({
+    this.names = new RuleNameTracker({
       store: this.store,
       health: { set: () => {} },
       ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
@@ -121,12 +121,18 @@ class Router {
 
   targetsOfHost(label: string): string[] {
     this.subjects = { ...this.subjects, host: { label, addresses: [DB] } };
-    return this.evaluator().targetsOf({ addresses: [DB], labels: this.names.local.hostLabels });
+    return this.evaluator().targetsOf({
+      addresses: [DB],
+      labels: this.names.localNames.hostLabels,
+    });
   }
 
   targetsOfVm(label: string): string[] {
     this.subjects = { ...this.subjects, vms: [{ id: VM, label, addresses: [DB] }] };
-    return this.evaluator().targetsOf({ addresses: [DB], labels: this.names.local.vmLabelsOf(VM) });
+    return this.evaluator().targetsOf({
+      addresses: [DB],
+      labels: this.names.localNames.vmLabelsOf(VM),
+    });
   }
 
   sources(): Ip[] {
@@ -191,13 +197,15 @@ const PROTECTIONS: Record<string, (router: Router) => () => string[]> = {
     return () =>
       router
         .evaluator()
-        .targetsOf({ ...workload, labels: router.names.local.formerNamesOf(workload) });
+        .targetsOf({ ...workload, labels: router.names.localNames.formerNamesOf(workload) });
   },
   'a VM in a protected subnet': (router) => {
     router.rules.push(parseRule('web', '10.32.0.0/24'));
     router.subjects = { ...router.subjects, vms: [{ id: VM, label: null, addresses: [DB] }] };
     return () =>
-      router.evaluator().targetsOf({ addresses: [DB], labels: router.names.local.vmLabelsOf(VM) });
+      router
+        .evaluator()
+        .targetsOf({ addresses: [DB], labels: router.names.localNames.vmLabelsOf(VM) });
   },
   'an address that an offline admin named': (router) => {
     router.admins.add(WORKER);
@@ -373,7 +381,7 @@ test('access rules still protect a container that restarts without its DNS name,
     const workload = { id: CONTAINER, index, addresses: [DB], isRunning: true };
     router.subjects = { ...router.subjects, workloads: [workload] };
     router.evaluator();
-    return router.names.local.formerNamesOf(workload);
+    return router.names.localNames.formerNamesOf(workload);
   };
   router.publish(SELF, 'db', DB, CONTAINER);
   assert.deepEqual(formerNames(7), []);
@@ -400,7 +408,7 @@ test('a VM whose address is protected by access rules cannot rename itself to ma
   const router = new Router();
   router.publish(ADMIN, 'db', DB);
   for (const label of ['x', 'y', 'public']) assert.deepEqual(router.targetsOfVm(label), ['db']);
-  assert.equal(router.names.local.pinnedVmLabel(VM), 'y');
+  assert.equal(router.names.localNames.pinnedVmLabel(VM), 'y');
 });
 
 test('access rules still protect a VM that migrates from another host and changes its name', () => {
@@ -455,7 +463,7 @@ test('other hosts learn that a host with a suffix is protected under the name th
 /** Returns the rule targets that `weave trace` on a router assumes for an address. */
 function predictTargets(router: Router, address: Ip): string[] {
   const evaluator = router.names.createEvaluator(router.rules, 'predict');
-  return evaluator.targetsOf(evaluator.subjectAt(address));
+  return evaluator.targetsOf(evaluator.identityAt(address));
 }
 
 test('every host predicts the rules of a VM or host whose DNS name has a suffix', () => {

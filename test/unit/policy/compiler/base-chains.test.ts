@@ -96,8 +96,8 @@ test('the network policy netfilter hooks are installed only while at least one p
     /delete chain inet weave-npc forward\nadd chain/,
   );
   // IPVS can be enabled or disabled at any time when kube-proxy is reconfigured.
-  const withIpvs = { ...isolated, ownPackets: 'addresses' as const };
-  const idle = { ...open, ownPackets: 'addresses' as const };
+  const withIpvs = { ...isolated, localTrafficMatch: 'addresses' as const };
+  const idle = { ...open, localTrafficMatch: 'addresses' as const };
   assert.deepEqual(hooks(renderRulesetChange(isolated, withIpvs)), ['output']);
   assert.deepEqual(hooks(renderRulesetChange(idle, withIpvs)), ['forward', 'output']);
   assert.deepEqual(hooks(renderRulesetChange(withIpvs, idle)), []);

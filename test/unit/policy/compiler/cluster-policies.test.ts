@@ -42,7 +42,7 @@ const nodeWith = (labels: Record<string, string>) => ({
   uid: '',
   labels: new Map(Object.entries(labels)),
   addresses: [parseIp(NODE)],
-  bridges: [parseIp('10.1.0.254')],
+  bridgeAddresses: [parseIp('10.1.0.254')],
 });
 
 /** Adds a policy, by default in the Admin tier and for all pods, and returns its warnings. */

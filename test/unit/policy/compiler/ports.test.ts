@@ -136,11 +136,11 @@ test("a new pod's traffic is unblocked once the network policy rules include the
   addPod(cluster, 'known', '');
   const closed = [port('p1', 'uid-known', '10.0.0.1', true), port('p2', 'uid-?', '10.0.0.2', true)];
   cluster.setPorts(closed);
-  assert.deepEqual(compiler.compile().toOpen, closed.slice(0, 1), 'the pod on p2 is unknown');
+  assert.deepEqual(compiler.compile().portsToOpen, closed.slice(0, 1), 'the pod on p2 is unknown');
   addPod(cluster, '?', '');
-  assert.deepEqual(compiler.compile().toOpen, closed);
+  assert.deepEqual(compiler.compile().portsToOpen, closed);
   cluster.setPorts(closed.map((port) => ({ ...port, isClosed: false })));
-  assert.deepEqual(compiler.compile().toOpen, []);
+  assert.deepEqual(compiler.compile().portsToOpen, []);
 });
 
 /** Returns the IPv4 addresses that are isolated for ingress. */
@@ -209,7 +209,7 @@ test('a failed or deleted pod stays isolated if the container runtime passed no 
   const ports = [port('p1', 'x/a', '10.0.0.1')];
   cluster.setPorts(ports);
   const running = cluster.pods.get('x/a') ?? assert.fail();
-  cluster.set('pods', { ...running, finished: true, interfaces: [] });
+  cluster.set('pods', { ...running, isFinished: true, interfaces: [] });
   const whileFailed = isolated(cluster);
   cluster.delete('pods', running);
   cluster.setPorts(ports);

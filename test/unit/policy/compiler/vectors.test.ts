@@ -25,7 +25,7 @@ for (const [placement, nodeOf] of placements) {
           const from = cluster.pods.get(source);
           const to = cluster.pods.get(target);
           const isAllowed = (direction: 'ingress' | 'egress', pod: Pod | undefined): boolean => {
-            const ruleset = rulesets.get(pod?.node ?? '');
+            const ruleset = rulesets.get(pod?.nodeName ?? '');
             return ruleset === undefined || isConnectionAllowed(ruleset, direction, attempt);
           };
           // Traffic from a pod to itself, or between a pod and its own node, does not traverse

@@ -48,28 +48,28 @@ function startApi(t: TestContext): KubernetesApi {
 }
 
 /** Starts a policy service whose rules are compiled, but not applied to the kernel. */
-async function startNode(t: TestContext, api: KubernetesApi, isSecond = false) {
+async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = false) {
   const time = { ms: 0 };
   const env = testEnv({ clock: { nowMs: () => time.ms, wallMs: () => time.ms } });
   const options = { version: '', nodeName: 'node', bridge: 'weave', allowMulticast: false };
   const ipv6Mapping = new Ipv4ToIpv6Mapping(null);
-  const service = new PolicyService({ ...options, isSecond, ipv6Mapping }, { env });
+  const service = new PolicyService({ ...options, isSecondNetwork, ipv6Mapping }, { env });
   const client = new KubernetesClient({ KUBE_API: api.url });
   // Skip the watcher's delays, by advancing its clock whenever it is read.
   let watcherMs = 0;
   const clock = { nowMs: () => (watcherMs += 30_000), wallMs: () => 0 };
-  const watcher = new ResourceWatcher(client, service.kinds, { ...env, clock });
+  const watcher = new ResourceWatcher(client, service.watchedResources, { ...env, clock });
   const keep = ({ rules, observer }: ManagedNftTablesSpec<Ruleset>) => ({
     start: () => {},
     stop: () => {},
     handleSynced: () => {},
-    handleChange: () => observer?.applied?.({ state: rules.compile(), full: null, waitedMs: 0 }),
+    handleChange: () => observer?.onApplied?.({ state: rules.compile(), full: null, waitedMs: 0 }),
   });
   const host = {
-    network: { filter: { keep }, portSecurity: { ports: () => [] } },
+    network: { nftTables: { manage: keep }, portSecurity: { ports: () => [] } },
     hostDeps: { sysctl: { read: () => null }, netns: {} },
   } as unknown as PolicyHostServices;
-  await service.start(host, { client, isSynced: () => watcher.synced });
+  await service.start(host, { client, isSynced: () => watcher.isSynced });
   watcher.start();
   t.after(() => watcher.stop());
   const explain = () => service.explain('shop/a', 'shop/b', '80');
@@ -85,7 +85,7 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecond = false) {
         async () => (await explain()).allowed === allowed,
       ),
     async warnings(): Promise<readonly string[]> {
-      await service.scan();
+      await service.scanUnenforcedPolicies();
       await service.reportWarnings();
       return problemLines(env.health);
     },
@@ -147,7 +147,7 @@ for (const [resource, version, kind] of UNENFORCED) {
     assert.deepEqual([allowed, lines.includes('allowed')], [null, false]);
     assert.match(lines.join('\n'), expected);
     assert.match((await node.warnings()).join(), expected);
-    assert.match(node.service.page(), expected);
+    assert.match(node.service.statusText(), expected);
     assert.match(api.events.join(), expected);
 
     api.remove(resource, policy);

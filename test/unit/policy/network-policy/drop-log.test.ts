@@ -38,8 +38,8 @@ function rig() {
 }
 
 test('the drop log parses IPv4 and IPv6 packets, including those with extension headers or fragments', () => {
-  const { opens, ...flow } = parseFlow(SYN) ?? assert.fail();
-  assert.equal(opens, true);
+  const { opensConnection, ...flow } = parseFlow(SYN) ?? assert.fail();
+  assert.equal(opensConnection, true);
   assert.deepEqual(flow, {
     protocol: 'TCP',
     source: '10.32.0.7',
@@ -80,7 +80,7 @@ test('the drop log records a repeatedly dropped flow once every ten seconds, wit
   for (let ms = 0; ms <= 10_000; ms += 1000) log.handlePacket(SYN, 'p', ms);
   assert.equal(lines.length, 2);
   assert.equal(lines[1]?.[1]?.['suppressed'], 9);
-  assert.deepEqual(log.blocked(), [{ protocol: 'tcp', port: '80', count: 11 }]);
+  assert.deepEqual(log.blockedCounts(), [{ protocol: 'tcp', port: '80', count: 11 }]);
 });
 
 test('does not log dropped router solicitations or MLD reports as blocked connections', () => {
@@ -95,7 +95,7 @@ test('does not log dropped router solicitations or MLD reports as blocked connec
   );
   const report = `3a 00 0502 0000 0000 8f00 0000 00000000`;
   log.handlePacket(hex(`6000 0000 0010 00 01 ${from} ${toGroup('0016')} ${report}`), '', 0);
-  assert.deepEqual([lines.length, log.blocked().length], [0, 0]);
+  assert.deepEqual([lines.length, log.blockedCounts().length], [0, 0]);
   const other = 'fd00 0000 0000 0000 0000 0000 0000 0002';
   log.handlePacket(hex(`6000 0000 0008 3a 40 ${from} ${other} 8000 0000 00000000`), '', 0);
   assert.equal(lines.length, 1);
@@ -106,13 +106,13 @@ test('the drop log limits its log lines and metric series during a port scan', (
   for (let port = 1; port <= 60_000; port++)
     log.handlePacket(syn(port, port % 250), 'p', port / 60);
   assert.ok(lines.length <= 20 + 1000 / 200 + 1, `${lines.length} lines`);
-  const blocked = log.blocked();
+  const blocked = log.blockedCounts();
   assert.ok(blocked.length <= 513, `${blocked.length} series`);
   assert.equal(
     blocked.reduce((sum, { count }) => sum + count, 0),
     60_000,
   );
-  assert.equal(log.suppressed, 60_000 - lines.length);
+  assert.equal(log.suppressedLineCount, 60_000 - lines.length);
 });
 
 test('the drop log counts malformed packets instead of throwing', () => {
@@ -122,5 +122,5 @@ test('the drop log counts malformed packets instead of throwing', () => {
       log.handlePacket(bytes, '', 0);
     }),
   );
-  assert.ok(log.malformed > 0);
+  assert.ok(log.malformedPacketCount > 0);
 });

@@ -24,7 +24,7 @@ function createService(): PolicyService {
       nodeName: 'a',
       bridge: 'weave',
       allowMulticast: false,
-      isSecond: false,
+      isSecondNetwork: false,
       ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     },
     { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
@@ -36,19 +36,19 @@ test('leftover per-port nftables rules are deleted at startup if per-port filter
     const done: string[] = [];
     const kept = { start: () => void done.push('start'), handleChange: () => {} };
     const filter = {
-      keep: () => kept,
+      manage: () => kept,
       apply: async (script: string) => {
         done.push(script);
         throw new Error('this kernel has no tables of the bridge family');
       },
     };
     const host = {
-      network: { filter, portSecurity: { ports: () => ports } },
+      network: { nftTables: filter, portSecurity: { ports: () => ports } },
       hostDeps: { sysctl: { read: () => null }, netns: {} },
     };
     const service = createService();
     await service.start(host as unknown as PolicyHostServices, {
-      client: { server: '', json: async () => null },
+      client: { server: '', requestJson: async () => null },
       isSynced: () => false,
     });
     assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);
@@ -67,12 +67,12 @@ test("policies are applied when another feature's resource kind is the last to b
     },
   };
   const host = {
-    network: { filter: { keep: () => kept }, portSecurity: { ports: () => [] } },
+    network: { nftTables: { manage: () => kept }, portSecurity: { ports: () => [] } },
     hostDeps: { sysctl: { read: () => null }, netns: {} },
   };
   const service = createService();
   await service.start(host as unknown as PolicyHostServices, {
-    client: { server: '', json: async () => null },
+    client: { server: '', requestJson: async () => null },
     isSynced: () => isSynced,
   });
   await service.check();

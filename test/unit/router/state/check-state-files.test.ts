@@ -55,7 +55,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const state = new StateStore({ dbPrefix }, deps);
   state.update({});
   const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME, sections: [] }, deps);
-  workloads.touch();
+  workloads.markDirty();
   const password = encodeUtf8('sesame');
   const members = new MembershipStore({ dbPrefix, password, passwordFile: null }, testEnv());
   members.open(NAME);
@@ -92,7 +92,11 @@ async function writeAll(dbPrefix: string): Promise<void> {
     pluginPath: '/none',
     runDirectory: '/none',
     hairpin: false,
-    runtime: { plugins: '/none', pluginsOnHost: '/opt/cni/bin', configurations: '/none' },
+    cniDirectories: {
+      pluginDirectory: '/none',
+      pluginDirectoryOnHost: '/opt/cni/bin',
+      configDirectory: '/none',
+    },
   });
   await host.saveRegistration({ peerName: '', configMapUid: '', clusterId: null });
   await host.saveBridgeAddresses([]);

@@ -15,15 +15,15 @@ test('a workload keeps its interface when one address is attached while another 
   let finish = (): void => {};
   const addressing = new AddressAssigner({
     ipam: null,
-    host: { routes: { conflicts: () => [] } },
-    probes: { expectUnused: async () => {} },
+    host: { routes: { describeConflicts: () => [] } },
+    arpProber: { expectUnused: async () => {} },
     env: testEnv(),
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     workloads: {
-      expect: () => {},
+      expectWorkload: () => {},
       identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),
     },
-    weaveAttach: {
+    interfaceManager: {
       attach: async (_target: string, cidrs: readonly string[]) => {
         await new Promise<void>((resolve) => {
           finish = resolve;
@@ -67,7 +67,7 @@ function rigWithAllocator() {
       },
     },
     host: {
-      routes: { conflicts: () => [] },
+      routes: { describeConflicts: () => [] },
       exposures: () => configured.map((cidr) => ({ cidr })),
       expose: async (cidr: string) => {
         if (cidr === '10.2.2.1/24') throw new Error('network taken');
@@ -77,10 +77,10 @@ function rigWithAllocator() {
     env: testEnv(),
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     workloads: {
-      expect: () => {},
+      expectWorkload: () => {},
       identify: async () => ({ id: 'blue', portName: 'p1', addresses: configured.map(parseCidr) }),
     },
-    weaveAttach: {
+    interfaceManager: {
       attach: async (_target: string, cidrs: readonly string[]) => {
         configured.push(...cidrs);
         return cidrs;
@@ -117,7 +117,7 @@ test('a workload cannot prevent its detachment by configuring an IPv6 address wi
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
     workloads: { identify: async () => ({ id: 'blue', addresses }) },
-    weaveAttach: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
+    interfaceManager: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
   } as unknown as AddressAssignerDeps);
   assert.deepEqual((await assigner.detach('blue', [])).cidrs, ['10.32.0.1/12']);
 });
@@ -136,11 +136,11 @@ test("an address is not given to a container that took the target's name during 
         rollBack: (ident: string, { address }: Cidr) => done.push(`free ${address} of ${ident}`),
       },
     },
-    host: { routes: { conflicts: () => [] } },
+    host: { routes: { describeConflicts: () => [] } },
     env: testEnv(),
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: { expect: () => {}, identify: async () => named },
-    weaveAttach: { attach: async () => done.push(`attach ${named.id}`) },
+    workloads: { expectWorkload: () => {}, identify: async () => named },
+    interfaceManager: { attach: async () => done.push(`attach ${named.id}`) },
   } as unknown as AddressAssignerDeps);
   await assert.rejects(assigner.attach('web', [], { multicastRoute: false }), {
     code: 'name-in-use',
@@ -158,7 +158,7 @@ test("a waiting detach does not detach a container that took the target's name",
     env: testEnv(),
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     workloads: { identify: async () => named.shift() },
-    weaveAttach: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
+    interfaceManager: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
   } as unknown as AddressAssignerDeps);
   await assert.rejects(assigner.detach('web', ['10.2.1.2/24']), { code: 'name-in-use' });
 });
@@ -167,12 +167,12 @@ test("only a restarted container's anycast addresses skip the conflict check", a
   const probed: string[] = [];
   const assigner = new AddressAssigner({
     ipam: null,
-    host: { routes: { conflicts: () => [] } },
-    probes: { expectUnused: async ({ address }: Cidr) => probed.push(address) },
+    host: { routes: { describeConflicts: () => [] } },
+    arpProber: { expectUnused: async ({ address }: Cidr) => probed.push(address) },
     env: testEnv(),
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: { expect: () => {}, identify: async () => ({ id: 'blue', addresses: [] }) },
-    weaveAttach: { attach: async (_target: string, cidrs: readonly string[]) => cidrs },
+    workloads: { expectWorkload: () => {}, identify: async () => ({ id: 'blue', addresses: [] }) },
+    interfaceManager: { attach: async (_target: string, cidrs: readonly string[]) => cidrs },
   } as unknown as AddressAssignerDeps);
   const spec = { multicastRoute: false, anycastCidrs: ['10.99.0.7/24'] };
   await assigner.attach('blue', ['10.2.1.1/24', '10.99.0.7/24'], spec);

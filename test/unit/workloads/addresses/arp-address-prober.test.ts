@@ -28,7 +28,7 @@ function rig() {
   const fail = (): void => {
     if (state.isBroken) throw new Error('ENXIO');
   };
-  const open = (): ArpProbeTransport => {
+  const openTransport = (): ArpProbeTransport => {
     state.opened++;
     return {
       probe: (address) => {
@@ -52,14 +52,14 @@ function rig() {
       },
     },
     env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health }),
-    open,
+    openTransport,
     sleep: async (ms) => {
       clock.ms += ms;
     },
   });
   const late = (answer: ArpReply): void => {
     answers = [answer];
-    probes.collect();
+    probes.collectReplies();
   };
   return { state, clock, probes, warnings, late };
 }

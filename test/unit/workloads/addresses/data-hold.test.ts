@@ -40,11 +40,14 @@ test('workload traffic stays blocked until conflicting addresses have been repla
       dbPrefix: '/nowhere/',
       keepSources: false,
     },
-    { ...deps, probes: {}, hostDeps: {} } as unknown as AddressServiceDeps,
+    { ...deps, arpProber: {}, hostDeps: {} } as unknown as AddressServiceDeps,
   );
   let finish = (): void => {};
-  const replace = (): Promise<void> => new Promise((resolve) => (finish = resolve));
-  await service.renumberWith({ replace, recent: [] } as unknown as WorkloadRenumberer);
+  const replaceAddresses = (): Promise<void> => new Promise((resolve) => (finish = resolve));
+  await service.setRenumberer({
+    replaceAddresses,
+    recentlyRenumbered: [],
+  } as unknown as WorkloadRenumberer);
   const stray = { ident: 'blue', cidr: parseIpv4Cidr('10.32.0.5/12'), owner: 2 as PeerName };
   service.runner.onConflictCheckDone([stray]);
   service.runner.onConflictCheckDone([]);

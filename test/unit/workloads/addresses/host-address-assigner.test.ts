@@ -11,20 +11,20 @@ const ipam = (range: string, subnet = range) => ({
   universe: parseIpv4Cidr(range),
   defaultSubnet: parseIpv4Cidr(subnet),
 });
-const ALONE: MeshPeerCounts = { targets: 0, hosts: 1, hasLegacyPeers: false };
+const ALONE: MeshPeerCounts = { dialTargetCount: 0, hostCount: 1, hasLegacyPeers: false };
 
 test('a new host gets an overlay address unless legacy peers are present or the range is too small', () => {
   const kind = (facts: Partial<MeshPeerCounts>, range = '10.32.0.0/12', subnet = range): string =>
     decideHostAddressAssignment(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
   assert.equal(kind({}), 'take');
   // Wait for a connection, because another peer may own the whole range.
-  assert.equal(kind({ targets: 1 }), 'wait');
-  assert.equal(kind({ targets: 1, hosts: 2 }), 'take');
-  assert.equal(kind({ hosts: 2, hasLegacyPeers: true }), 'rest');
+  assert.equal(kind({ dialTargetCount: 1 }), 'wait');
+  assert.equal(kind({ dialTargetCount: 1, hostCount: 2 }), 'take');
+  assert.equal(kind({ hostCount: 2, hasLegacyPeers: true }), 'rest');
   // Hosts may use at most one in 16 addresses.
-  assert.equal(kind({ hosts: 16 }, '10.32.0.0/24'), 'take');
-  assert.equal(kind({ hosts: 17 }, '10.32.0.0/24'), 'rest');
-  assert.equal(kind({ hosts: 17 }, '10.32.0.0/12', '10.32.0.0/24'), 'rest');
+  assert.equal(kind({ hostCount: 16 }, '10.32.0.0/24'), 'take');
+  assert.equal(kind({ hostCount: 17 }, '10.32.0.0/24'), 'rest');
+  assert.equal(kind({ hostCount: 17 }, '10.32.0.0/12', '10.32.0.0/24'), 'rest');
 });
 
 test('a host gets no automatic overlay address if it has saved settings from weave expose or weave hide', () => {

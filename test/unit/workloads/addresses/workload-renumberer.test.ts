@@ -39,7 +39,7 @@ async function replace(given: Case) {
   };
   const attachment = { ident: given.ident, target: 'blue', cidrs: ['10.32.0.5/12'] };
   const deps: WorkloadRenumbererDeps = {
-    control: {
+    attachOperations: {
       attach: async (target, addresses, { names }) => {
         note(`attach ${target} ${addresses.join(' ')} ${names === null ? 'nameless' : ''}`.trim());
         return answer();
@@ -85,15 +85,18 @@ async function replace(given: Case) {
         id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
     },
     names: { copyNames: (before, after) => note(`follow ${before} ${after}`) },
-    cni: { discard: async (ident) => note(`discard ${ident}`) },
+    cni: { discardAttachment: async (ident) => note(`discard ${ident}`) },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseIpv6('fd00::/96')),
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   };
   const renumbering = new WorkloadRenumberer(deps);
   const { ident, count = 1 } = given;
   const taken = new Set(given.isTaken === false ? [] : [parseIp('10.32.0.5')]);
-  await renumbering.replace(Array(count).fill({ ident, cidr, owner: 7 as PeerName }), taken);
-  return { done, said: renumbering.recent.map(formatRenumberedWorkload) };
+  await renumbering.replaceAddresses(
+    Array(count).fill({ ident, cidr, owner: 7 as PeerName }),
+    taken,
+  );
+  return { done, said: renumbering.recentlyRenumbered.map(formatRenumberedWorkload) };
 }
 
 test('renumbering a workload adds the new address and updates its DNS names before removing the old address', async () => {

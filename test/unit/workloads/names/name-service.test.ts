@@ -18,7 +18,7 @@ test("registering a new workload's DNS names does not require listing all attach
   };
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const workloads = { registry: { getSpec: () => null } };
-  const workloadStore = { touch: () => {} };
+  const workloadStore = { markDirty: () => {} };
   const hostDeps = { ipv6Mapping: new Ipv4ToIpv6Mapping(null) };
   const given = { host, hostDeps, workloads, workloadStore, env: testEnv({ clock }) };
   const deps = given as unknown as NameServiceDeps;
@@ -35,17 +35,17 @@ test("registering a new workload's DNS names does not require listing all attach
       },
       localPeer: 1 as PeerName,
       bridge: 'weave',
-      range: null,
+      allocationRange: null,
       engineSockets: [],
       dockerBridges: [],
-      namesHost: false,
+      registersHostName: false,
       hostsRoot: null,
       systemResolver: null,
     },
     deps,
   );
   for (let n = 1; n <= 9; n++) {
-    await service.workloadAttached(`c${n}`, [`10.2.1.${n}/24`], [`web${n}.weave.local`]);
+    await service.handleWorkloadAttached(`c${n}`, [`10.2.1.${n}/24`], [`web${n}.weave.local`]);
   }
   await service.stop();
   assert.equal(service.list().length, 9);

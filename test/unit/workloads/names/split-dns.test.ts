@@ -16,7 +16,7 @@ function createFixture(domain = 'weave.local.') {
   const clock = { ...systemClock, nowMs: () => state.nowMs };
   const health = new HealthTracker({ clock, log });
   const system = {
-    instance: () => state.instance,
+    instanceId: () => state.instance,
     hasZone: async (name: string) => name === 'example.com',
     async resolvectl(args: readonly string[]) {
       if (state.isBroken) throw new Error('Access denied');

@@ -70,16 +70,16 @@ function rig() {
 
 test('DNS names given at attach time are qualified with the domain and removed on detach', async () => {
   const { workloads, live } = rig();
-  await workloads.attached('broken', ['10.1.0.1/24', '10.2.0.1/24'], ['web.', 'x.example.']);
+  await workloads.handleAttached('broken', ['10.1.0.1/24', '10.2.0.1/24'], ['web.', 'x.example.']);
   assert.deepEqual(live(), ['web.weave.local. 10.1.0.1', 'web.weave.local. 10.2.0.1']);
-  workloads.detached('broken', ['10.1.0.1/24']);
+  workloads.handleDetached('broken', ['10.1.0.1/24']);
   assert.deepEqual(live(), ['web.weave.local. 10.2.0.1']);
 });
 
 test('an attached container gets a DNS name only while it is running', async () => {
   const { engine, workloads, live } = rig();
   engine.set(ID, container());
-  await workloads.attached(ID, ['10.1.0.1/24'], []);
+  await workloads.handleAttached(ID, ['10.1.0.1/24'], []);
   assert.deepEqual(live(), ['web.weave.local. 10.1.0.1']);
   engine.set(ID, container({ isRunning: false }));
   assert.equal(await workloads.nameOf(ID), null);
@@ -89,11 +89,11 @@ test('an address attached with DNS disabled gets no automatic DNS name', async (
   const { engine, workloads, live, names, state } = rig();
   engine.set(ID, container());
   // The engine's container list may be processed before the attach request completes.
-  await workloads.attached(ID, ['10.1.0.1/24'], []);
+  await workloads.handleAttached(ID, ['10.1.0.1/24'], []);
   state.attachSpec = { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.1.0.1/24'] };
-  await workloads.attached(ID, ['10.1.0.1/24'], []);
+  await workloads.handleAttached(ID, ['10.1.0.1/24'], []);
   assert.deepEqual(live(), []);
-  await workloads.attached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);
+  await workloads.handleAttached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);
   names.register('db.weave.local.', ID, { type: 'A', data: '10.1.0.1' });
   const named = ['db.weave.local. 10.1.0.1', 'web.weave.local. 10.2.0.1'];
   assert.deepEqual(live(), named, 'manual names and other subnets are unaffected');
@@ -104,11 +104,11 @@ test('a renamed container loses its old DNS name unless that name is also its al
   const cidrs = ['10.1.0.1/24'];
   const rename = async (before: string, name: string, given: string[], hostname?: string) => {
     engine.set(ID, container({ name, ...(hostname === undefined ? {} : { hostname }) }));
-    const former = { container: before, given: [`${before}.`] };
-    await workloads.attached(ID, cidrs, given, former);
+    const former = { container: before, givenNames: [`${before}.`] };
+    await workloads.handleAttached(ID, cidrs, given, former);
   };
   engine.set(ID, container());
-  await workloads.attached(ID, cidrs, ['web.', 'shop.']);
+  await workloads.handleAttached(ID, cidrs, ['web.', 'shop.']);
   names.register('web.weave.local.', ID, { type: 'A', data: '10.1.0.99' });
   await rename('web', 'old', ['old.', 'shop.']);
   const added = 'web.weave.local. 10.1.0.99';

@@ -19,11 +19,15 @@ function rig(first: readonly string[] | null) {
   const health = newHealth();
   const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
   const deps = {
-    workloadStore: { loaded: { workloads: [] }, keep: () => {}, touch: () => void state.saves++ },
+    workloadStore: {
+      loaded: { workloads: [] },
+      registerProvider: () => {},
+      markDirty: () => void state.saves++,
+    },
     host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
     namespaceExists: () => false,
     env: testEnv({ clock: { nowMs: () => state.nowMs, wallMs: () => 0 }, health }),
-    ports: () => state.ports,
+    bridgePortNames: () => state.ports,
   } as unknown as WorkloadRegistryRunnerDeps;
   return {
     state,
@@ -69,7 +73,7 @@ test('every subscriber receives the container list, even if one subscriber throw
 test('a workload whose bridge port disappears loses its DNS names, pending requests and addresses', async () => {
   const { state, workloads } = rig(['a']);
   const calls: string[] = [];
-  workloads.use({
+  workloads.setActionHandlers({
     names: {
       remove: ({ containerId }) => {
         calls.push(`names of ${containerId}`);
@@ -82,7 +86,7 @@ test('a workload whose bridge port disappears loses its DNS names, pending reque
       findOwner: () => null,
     },
   });
-  workloads.expect('blue', 'a');
+  workloads.expectWorkload('blue', 'a');
   state.ports = [];
   state.interfaces = [];
   await workloads.check();
@@ -96,9 +100,9 @@ test('code that restarts a container can wait until the container is reattached'
   const { workloads, health } = rig([]);
   const calls: string[] = [];
   workloads.addSpec(ID, { ...EMPTY_ATTACH_SPEC, cidrs: ['10.36.0.1/16'] });
-  await workloads.restarted(ID);
+  await workloads.handleRestarted(ID);
   assert.deepEqual(problemLines(health), [], 'the router is still starting');
-  workloads.use({
+  workloads.setActionHandlers({
     attach: async (_id, addresses) => {
       calls.push(addresses.join(' '));
       if (addresses[0] === '10.36.0.1/16') {
@@ -107,7 +111,7 @@ test('code that restarts a container can wait until the container is reattached'
       return ['10.36.0.9/16'];
     },
   });
-  await workloads.restarted(ID);
+  await workloads.handleRestarted(ID);
   assert.deepEqual(calls, ['10.36.0.1/16', 'net:10.36.0.0/16']);
   assert.deepEqual(workloads.registry.getSpec(ID)?.cidrs, ['10.36.0.9/16']);
 });

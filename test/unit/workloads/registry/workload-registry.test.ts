@@ -68,7 +68,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
 test('a workload without a bridge port is treated as gone after two checks find that it is not running', () => {
   const { registry, namespaces, state, pass } = rig();
   namespaces.add('blue');
-  for (const id of ['blue', 'gone', ID]) registry.expect(id);
+  for (const id of ['blue', 'gone', ID]) registry.expectWorkload(id);
   assert.deepEqual(pass(5 * SECOND), [], 'the start event may arrive late');
   assert.deepEqual(
     pass(5 * SECOND),
@@ -83,7 +83,7 @@ test('a workload without a bridge port is treated as gone after two checks find 
 
 test('a stopped container counts as attached only while its bridge port exists, for example in a shared namespace', () => {
   const { registry, ports, state, pass, happens } = rig();
-  registry.expect(ID, 'p1');
+  registry.expectWorkload(ID, 'p1');
   ports.add('p1');
   state.container = 'stopped';
   happens('died');
@@ -94,7 +94,7 @@ test('a stopped container counts as attached only while its bridge port exists, 
     ['release-addresses abab'],
     "the delay counts from the container's exit",
   );
-  registry.expect(ID, 'p1');
+  registry.expectWorkload(ID, 'p1');
   ports.add('p1');
   happens('died');
   assert.deepEqual(pass(60 * SECOND), []);
@@ -104,18 +104,18 @@ test('a stopped container counts as attached only while its bridge port exists, 
 test('reusing a bridge port name does not restore the workload that previously had that port', () => {
   const { registry, ports, state, pass, happens } = rig();
   ports.add('p1');
-  registry.expect(ID, 'p1');
+  registry.expectWorkload(ID, 'p1');
   state.container = 'stopped';
   happens('died');
   // The kernel reuses the namespace inode number, so the next workload gets the same port name.
-  registry.expect('blue', 'p1');
+  registry.expectWorkload('blue', 'p1');
   assert.deepEqual(pass(40 * SECOND), ['release-addresses abab']);
   assert.deepEqual([...registry.ports()], [['p1', 'blue']]);
 });
 
 test('a running container that lost an interface is not treated as gone while its container engine restarts', () => {
   const { registry, state, pass } = rig();
-  registry.expect(ID, 'p1');
+  registry.expectWorkload(ID, 'p1');
   state.container = 'running';
   pass(5 * SECOND);
   state.container = null;
@@ -128,7 +128,7 @@ test('a container that is unknown to every container engine is forgotten once it
   const { registry, ports, pass } = rig();
   for (const end of [() => ports.clear(), () => registry.detach(ID, ['10.36.0.1/16'], true)]) {
     ports.add('p1');
-    registry.expect(ID, 'p1');
+    registry.expectWorkload(ID, 'p1');
     registry.addSpec(ID, attachSpec());
     pass(5 * SECOND);
     end();
@@ -261,7 +261,7 @@ test('a failure to reattach a container is reported and retried', () => {
 test('container events missed while the engine was unreachable are reconciled on reconnect', () => {
   const { registry, state, ports, done, pass } = rig();
   ports.add('p1');
-  registry.expect(ID, 'p1');
+  registry.expectWorkload(ID, 'p1');
   registry.addSpec(ID, attachSpec());
   const list = (container: ContainerState | null, ...cidrs: string[]): string[] => {
     state.container = container;

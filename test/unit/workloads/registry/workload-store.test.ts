@@ -57,9 +57,9 @@ function rig(t: TestContext) {
       { log, health: newHealth(log) },
     );
   const write = async (store = open()): Promise<void> => {
-    store.keep('names', () => [WEB]);
-    store.keep('workloads', () => [ENTRY]);
-    store.touch();
+    store.registerProvider('names', () => [WEB]);
+    store.registerProvider('workloads', () => [ENTRY]);
+    store.markDirty();
     await store.flush();
   };
   return { folder, path: join(folder, 'db-workloads.json'), errors, open, write };
@@ -74,11 +74,11 @@ test('many workload changes are saved in one write that preserves the rest of th
   let asked = 0;
   // Update only the names. The owner of another section, such as the Docker plugin, may start late
   // or never.
-  store.keep('names', () => {
+  store.registerProvider('names', () => {
     asked++;
     return [];
   });
-  for (let i = 0; i < 100; i++) store.touch();
+  for (let i = 0; i < 100; i++) store.markDirty();
   await waitFor('write', 2000, () => asked > 0);
   await store.flush();
   assert.equal(asked, 1);
@@ -90,12 +90,12 @@ test('after a router take-over, the old router cannot overwrite the workload sta
   const { open, write } = rig(t);
   const former = open();
   await write(former);
-  former.keep('names', () => []);
-  former.touch();
+  former.registerProvider('names', () => []);
+  former.markDirty();
   await former.close();
   assert.deepEqual(open().loaded.names, [], 'pending changes are written');
   await write();
-  former.touch();
+  former.markDirty();
   await former.flush();
   assert.deepEqual(open().loaded.names, [WEB]);
 });
@@ -127,10 +127,10 @@ test('repeated failures to write the workload state file are logged only once', 
   rmSync(folder, { recursive: true });
   writeFileSync(folder, 'a file in the place of the folder');
   for (let i = 0; i < 3; i++) {
-    store.touch();
+    store.markDirty();
     await store.flush();
   }
-  assert.match((await store.saved()) ?? '', /ENOTDIR|EEXIST/);
+  assert.match((await store.waitUntilSaved()) ?? '', /ENOTDIR|EEXIST/);
   assert.equal(errors.length, 1);
 });
 
@@ -138,7 +138,7 @@ test("a feature's saved state is preserved while the router runs with that featu
   const { open, write } = rig(t);
   const enabled = open();
   assert.deepEqual(enabled.section(LEASE_SECTION).loaded.lent, []);
-  enabled.section(LEASE_SECTION).keep('lent', () => ['10.2.1.7/24']);
+  enabled.section(LEASE_SECTION).registerProvider('lent', () => ['10.2.1.7/24']);
   await write(enabled);
   await write(open());
   const store = open();

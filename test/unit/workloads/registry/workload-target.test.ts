@@ -29,16 +29,16 @@ function deps(open: string[]): WorkloadTargetDeps {
     idOf: () => null,
     list: () => [],
     loadModule: () => {},
-    traffic: () => ({ atMs: 0, ports: new Map() }),
-    announce: () => Promise.resolve(),
-    isCaptured: () => false,
+    readPortTraffic: () => ({ atMs: 0, ports: new Map() }),
+    announceAddresses: () => Promise.resolve(),
+    hasPacketCapture: () => false,
     readTableUsage: () => ({
       neighbourOverflows: null,
       maxNeighbours: null,
       connections: null,
       maxConnections: null,
     }),
-    legacyFilter: () => null,
+    readIptablesLegacyFilter: () => null,
   };
   const pids: Record<string, number> = { '123456789012': 43, dead: 99 };
   const engines = {

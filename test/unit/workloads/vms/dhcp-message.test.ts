@@ -25,17 +25,17 @@ const DISCOVER = Buffer.from(HEAD + IP + UDP + BOOTP + OPTIONS + NAME, 'hex');
 test('the offer for a DHCPDISCOVER includes the netmask, gateway, DNS server and MTU', () => {
   const question = parseDhcp(DISCOVER);
   assert.deepEqual(
-    { ...question, client: Buffer.from(question.client).toString('hex') },
+    { ...question, clientId: Buffer.from(question.clientId).toString('hex') },
     {
       type: DhcpMessageType.discover,
       isReply: false,
-      transaction: 0x12345678,
+      transactionId: 0x12345678,
       clientMac: MAC,
-      current: null,
-      wanted: null,
-      server: null,
+      clientAddress: null,
+      requestedAddress: null,
+      serverId: null,
       hostName: 'web1',
-      client: '01525400000001',
+      clientId: '01525400000001',
     },
   );
   const from = { mac: parseMac('7a:00:00:00:00:01'), address: '10.32.0.1' as Ip };
@@ -55,7 +55,7 @@ test('the offer for a DHCPDISCOVER includes the netmask, gateway, DNS server and
   assert.equal((sum & 0xffff) + (sum >>> 16), 0xffff);
   const answer = parseDhcp(frame);
   assert.equal(answer.type, DhcpMessageType.offer);
-  assert.equal(answer.server, from.address);
+  assert.equal(answer.serverId, from.address);
   const text = frame.toString('hex');
   const options = ['0104fff00000', '03040a200001', '06040a200001', '1a020560', '33040001518 0'];
   for (const option of options) assert.ok(text.includes(option.replace(' ', '')), option);

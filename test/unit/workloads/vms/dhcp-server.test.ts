@@ -21,20 +21,20 @@ function ask(
   then: Partial<DhcpMessage> | null = null,
 ): string[] {
   const server = new DhcpServer({
-    ownAddress: () => own,
-    held: (clientMac) => (clientMac === VM_MAC ? held : []),
-    isLost: (address) => lost.includes(address),
+    serverAddress: () => own,
+    allocatedAddresses: (clientMac) => (clientMac === VM_MAC ? held : []),
+    isAddressLost: (address) => lost.includes(address),
   });
   const message = {
     type: DhcpMessageType.discover,
     isReply: false,
-    transaction: 1,
+    transactionId: 1,
     clientMac: VM_MAC,
-    current: null,
-    wanted: null,
-    server: null,
+    clientAddress: null,
+    requestedAddress: null,
+    serverId: null,
     hostName: '',
-    client: new Uint8Array(),
+    clientId: new Uint8Array(),
   };
   const actions: string[] = [];
   const listen = (moment: string): void => {
@@ -60,32 +60,34 @@ const request = (rest: Partial<DhcpMessage>) => ({ type: DhcpMessageType.request
 test('the host that holds the DHCP lease replies immediately, wherever the VM is running', () => {
   for (const isBeside of [true, false]) {
     assert.deepEqual(ask({}, { held: [A], isBeside }), [`at once: answer ${A}`]);
-    assert.deepEqual(ask({ wanted: B }, { held: [A, B], isBeside }), [`at once: answer ${B}`]);
-    const renewal = request({ current: A });
+    assert.deepEqual(ask({ requestedAddress: B }, { held: [A, B], isBeside }), [
+      `at once: answer ${B}`,
+    ]);
+    const renewal = request({ clientAddress: A });
     assert.deepEqual(ask(renewal, { held: [A], isBeside }), [`at once: answer ${A}`]);
   }
 });
 
 test('a VM without a lease gets an address from the host it runs on after a delay, unless it selects another DHCP server', () => {
-  assert.deepEqual(ask({ wanted: A }), [`later: obtain ${A}`]);
+  assert.deepEqual(ask({ requestedAddress: A }), [`later: obtain ${A}`]);
   assert.deepEqual(ask({}, { isBeside: false }), []);
-  assert.deepEqual(ask({}, {}, request({ wanted: A, server: OTHER })), []);
+  assert.deepEqual(ask({}, {}, request({ requestedAddress: A, serverId: OTHER })), []);
   assert.deepEqual(ask({}, {}, {}), ['later: obtain none'], 'the VM retransmits its request');
-  assert.deepEqual(ask(request({ wanted: A })), [`later: obtain ${A}`]);
+  assert.deepEqual(ask(request({ requestedAddress: A })), [`later: obtain ${A}`]);
 });
 
 test("a DHCPREQUEST for the wrong address gets a NAK only from the selected server, or from the VM's own host if it holds the lease", () => {
-  const after = request({ wanted: B });
+  const after = request({ requestedAddress: B });
   assert.deepEqual(ask(after, { held: [A] }), ['at once: answer none']);
   assert.deepEqual(ask(after, { held: [A], isBeside: false }), []);
-  assert.deepEqual(ask(request({ wanted: B, server: OWN })), ['at once: answer none']);
+  assert.deepEqual(ask(request({ requestedAddress: B, serverId: OWN })), ['at once: answer none']);
 });
 
 test('a DHCP lease is not renewed if its address was given up because of a conflict', () => {
   const taken = { held: [A], lost: [A] };
-  assert.deepEqual(ask(request({ current: A }), taken), ['at once: answer none']);
-  assert.deepEqual(ask({ wanted: A }, taken), [`later: obtain ${A}`]);
-  const declined = { type: DhcpMessageType.decline, wanted: A, server: OWN };
+  assert.deepEqual(ask(request({ clientAddress: A }), taken), ['at once: answer none']);
+  assert.deepEqual(ask({ requestedAddress: A }, taken), [`later: obtain ${A}`]);
+  const declined = { type: DhcpMessageType.decline, requestedAddress: A, serverId: OWN };
   assert.deepEqual(ask(declined, { held: [A] }), [`at once: declined ${A}`]);
 });
 
@@ -94,8 +96,8 @@ test('a host without an overlay address does not answer DHCP requests', () => {
 });
 
 test("only a message from the VM's own port can free its address", () => {
-  const release = { type: DhcpMessageType.release, current: A };
-  const decline = { type: DhcpMessageType.decline, wanted: A };
+  const release = { type: DhcpMessageType.release, clientAddress: A };
+  const decline = { type: DhcpMessageType.decline, requestedAddress: A };
   assert.deepEqual(ask(release, { held: [A] }), [`at once: released ${A}`]);
   assert.deepEqual(ask(release, { held: [B] }), []);
   for (const forged of [release, decline]) {

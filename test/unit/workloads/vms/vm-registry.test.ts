@@ -44,8 +44,8 @@ class Allocations extends Map<string, string> {
 class Fixture {
   readonly held = new Allocations();
   readonly ports = new Map<string, ExternalBridgePort>([
-    ['tap1', { index: 5, key: 'port 5', isOn: true, isVm: true }],
-    ['eth1', { index: 6, key: 'port 6', isOn: true, isVm: false }],
+    ['tap1', { index: 5, key: 'port 5', hasCarrier: true, isVm: true }],
+    ['eth1', { index: 6, key: 'port 6', hasCarrier: true, isVm: false }],
   ]);
   machines = this.restart();
 
@@ -60,7 +60,7 @@ class Fixture {
 
   look(wallMs: number, ...cards: (readonly [port: string, address: string, mac?: typeof VM])[]) {
     const seen = cards.map(([port, address, mac = VM]) => ({
-      port: this.ports.get(port)?.index ?? 0,
+      portIndex: this.ports.get(port)?.index ?? 0,
       mac,
       address: address as Ip,
     }));
@@ -70,7 +70,7 @@ class Fixture {
   /** Gives a VM an address by DHCP, and returns whether the limits allowed that. */
   lease(id: string, port: number, address: string, wallMs: number): boolean {
     if (this.#perform(this.machines.admit(id, port, wallMs)).includes('refuse')) return false;
-    this.machines.amend(id, { usesDhcp: true });
+    this.machines.updateEntry(id, { usesDhcp: true });
     this.held.set(address, id);
     return true;
   }
@@ -93,7 +93,7 @@ test('the address of a VM stays reserved for 30 days after the VM was last seen'
   assert.deepEqual(fixture.look(90 * DAY_MS), [], 'the VM is idle but running');
   fixture.ports.delete('tap1');
   assert.deepEqual(fixture.look(91 * DAY_MS), []);
-  assert.equal(fixture.machines.isOn(ID), false);
+  assert.equal(fixture.machines.isRunning(ID), false);
   fixture.restart();
   assert.deepEqual(fixture.look(119 * DAY_MS), []);
   assert.deepEqual(fixture.look(121 * DAY_MS), ['release']);
@@ -121,8 +121,8 @@ test('a VM cannot exhaust the IPAM range by spoofing MAC or IP addresses', () =>
       fixture.look(0, ...all);
     },
     'a cable that comes and goes': (fixture, index) => {
-      for (const isOn of [false, true]) {
-        fixture.ports.set('tap1', { index: 5, key: 'port 5', isOn, isVm: true });
+      for (const hasCarrier of [false, true]) {
+        fixture.ports.set('tap1', { index: 5, key: 'port 5', hasCarrier, isVm: true });
         fixture.look(index);
       }
       fixture.look(index, ['tap1', addressOf(index), macAt(index)]);
@@ -136,8 +136,8 @@ test('a VM cannot exhaust the IPAM range by spoofing MAC or IP addresses', () =>
   };
   for (const [name, attack] of Object.entries(attacks)) {
     const fixture = new Fixture();
-    fixture.ports.set('tap2', { index: 7, key: 'port 7', isOn: true, isVm: true });
-    fixture.ports.set('tap3', { index: 8, key: 'port 8', isOn: true, isVm: true });
+    fixture.ports.set('tap2', { index: 7, key: 'port 7', hasCarrier: true, isVm: true });
+    fixture.ports.set('tap3', { index: 8, key: 'port 8', hasCarrier: true, isVm: true });
     for (let index = 0; index < 99; index++) attack(fixture, index);
     assert.equal(fixture.held.size, MAX_ADDRESSES_PER_PORT, name);
     assert.deepEqual(fixture.look(99, ['tap1', '10.32.0.7']), ['refuse'], name);
@@ -152,14 +152,19 @@ test('a VM cannot exhaust the IPAM range by spoofing MAC or IP addresses', () =>
 test('the number of VM NICs tracked per host is limited', () => {
   const fixture = new Fixture();
   const cards = Array.from({ length: MAX_VMS + 9 }, (_, index) => {
-    fixture.ports.set(`tap${index}`, { index, key: `port ${index}`, isOn: true, isVm: true });
+    fixture.ports.set(`tap${index}`, { index, key: `port ${index}`, hasCarrier: true, isVm: true });
     return [`tap${index}`, addressOf(index), macAt(index)] as const;
   });
   fixture.look(0, ...cards);
   assert.equal(fixture.held.size, MAX_VMS);
 });
 
-const vmPort = (index: number, isOn = true) => ({ index, key: `port ${index}`, isOn, isVm: true });
+const vmPort = (index: number, hasCarrier = true) => ({
+  index,
+  key: `port ${index}`,
+  hasCarrier,
+  isVm: true,
+});
 
 test('when the VM limit is reached, the oldest leases of stopped VMs are evicted, but running and statically addressed VMs are kept', () => {
   for (const isPortReused of [false, true]) {
@@ -194,7 +199,7 @@ test('a VM cannot take over the MAC address of a VM on another bridge port, even
   assert.equal(fixture.machines.portOf(ID), 5);
   fixture.ports.delete('tap1');
   fixture.look(2000, ['tap2', '10.32.0.7']);
-  assert.equal(fixture.machines.isOn(ID), false, 'a stopped VM cannot be impersonated either');
+  assert.equal(fixture.machines.isRunning(ID), false, 'a stopped VM cannot be impersonated either');
   fixture.ports.set('tap1', vmPort(9));
   fixture.look(3000, ['tap1', '10.32.0.7']);
   assert.equal(fixture.machines.portOf(ID), 9, 'the VM can start again on a new port');
@@ -203,11 +208,11 @@ test('a VM cannot take over the MAC address of a VM on another bridge port, even
 test('a running VM keeps its name when the allocator loses its data', () => {
   const fixture = new Fixture();
   fixture.look(0, ['tap1', '10.32.0.7']);
-  fixture.machines.amend(ID, { label: 'db' });
+  fixture.machines.updateEntry(ID, { label: 'db' });
   fixture.held.clear();
   fixture.restart();
   fixture.look(1000);
-  assert.equal(fixture.machines.isOn(ID), true);
+  assert.equal(fixture.machines.isRunning(ID), true);
   assert.equal(fixture.machines.labelOf(ID), 'db');
 });
 
