@@ -210,3 +210,15 @@ scenario(
     assert.deepEqual(diagnostics.explain('10.32.0.1', '10.32.0.2', '80'), { allowed: null, lines });
   },
 );
+
+scenario(
+  'an admin that has lost its membership records can remove a rule before it synchronises',
+  (h1, h2) => {
+    // The saved rule gets a higher version than the removal that the empty trust store will sign.
+    h1.set('web [db]');
+    h2.node.kill();
+    h1.start(POLICY_PASSWORD);
+    h1.set('web [db]', false);
+    assert.equal(h1.rules, 'app [db]');
+  },
+);

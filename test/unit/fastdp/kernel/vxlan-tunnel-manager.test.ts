@@ -541,3 +541,11 @@ test('a legacy host that returns under a new name may still relay after its old 
   a.paths.handleTimeout(network.nowMs + 20_000);
   assert.ok(a.tables.pairs.has(`${ipOf(B)} ${0xffff_ffff}`));
 });
+
+test('closing a connection frees its entry in the heartbeat map', () => {
+  const network = new Network();
+  const first = network.connect();
+  const second = network.connect();
+  network.stop(first);
+  assert.deepEqual([...network.a.tables.noted.keys()], [BigInt(second)]);
+});

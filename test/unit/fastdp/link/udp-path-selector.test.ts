@@ -32,3 +32,14 @@ test('a request for probes does not postpone the search for a path', () => {
   selector.handleControl(LinkControlMessageType.wanted, new Uint8Array(0), 10);
   assert.equal(selector.nextTimeout()?.atMs, 40);
 });
+
+test('a probe from another address does not move a working path', () => {
+  const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
+  const other = SocketAddress.of({ ip: parseIp('203.0.113.1'), port: 6783 });
+  const traffic = new PeerTrafficCounters();
+  const selector = new UdpPathSelector({ remote, source: null, traffic });
+  selector.start(0);
+  selector.handleFrame(ReachabilityFrame.answer, remote, 10);
+  selector.handleFrame(ReachabilityFrame.question, other, 20);
+  assert.equal(selector.path?.remote, remote);
+});

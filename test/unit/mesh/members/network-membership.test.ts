@@ -213,6 +213,17 @@ test('a host follows 1,024 missed rotations, but not 1,025', () => {
   assert.equal(stale.caKey, toHex(ca.publicKey));
 });
 
+test('a host never returns to its former CA key, even if the link from it was not stored', () => {
+  const members = createHost();
+  const former = members.caKey;
+  const next = toHex(outsider.publicKey);
+  const unstored = claimCaKey(sign(ca, [signCaKeyLink(ca, next)]), next);
+  members.receive([sign(outsider, [], true), unstored], 'gossip');
+  assert.equal(members.caKey, next);
+  members.receive([sign(ca, [signCaKeyLink(outsider, former)], true)], 'gossip');
+  assert.equal(members.caKey, next);
+});
+
 test('a snapshot with the maximum of hosts, revocations and rules fits in a record', () => {
   const members = createHost();
   const revoke = (): TrustEntry => ({

@@ -126,3 +126,22 @@ test("network policies with the policy-for annotation are enforced on the pods' 
   policies.set(policy('ours', 'macvlan'));
   assert.deepEqual([...cluster.policies.keys()], ['x/elsewhere']);
 });
+
+test('deleting an object triggers a recompilation only if the object was known', () => {
+  let changes = 0;
+  const policies = new ClusterObjectLoader({
+    sources: PRIMARY_NETWORK_RESOURCES,
+    cluster: new ClusterState(),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    counters: new NetworkPolicyCounters(),
+    env: testEnv(),
+    onChange: () => changes++,
+  }).sink('policies');
+  const policy = { metadata: { name: 'a', namespace: 'x', uid: '1' }, spec: {} };
+  policies.set(policy);
+  changes = 0;
+  policies.remove(policy);
+  assert.equal(changes, 1);
+  policies.remove(policy);
+  assert.equal(changes, 1);
+});
