@@ -221,9 +221,13 @@ export class EnforcedPolicies {
   /** Like `sign`, but combines additions and removals into one atomic change. */
   signChanges(changes: readonly Pick<PolicyEntry, 'text' | 'isActive'>[]): void {
     const { type } = this.#format;
-    this.#deps.members.setPolicies(changes.map((change) => ({ ...change, type })));
+    const { members } = this.#deps;
+    const saved = this.#state.caKey === members.caKey ? this.entries : [];
+    const versions = new Map(saved.map(({ text, version }) => [text, version]));
+    members.setPolicies(
+      changes.map((change) => ({ ...change, type, savedVersion: versions.get(change.text) })),
+    );
     this.update();
-    this.discard(changes.flatMap(({ text, isActive }) => (isActive ? [] : text)));
   }
 
   /**

@@ -61,6 +61,14 @@ import {
   TrustStore,
 } from './trust-store.js';
 
+interface PolicyChange extends Pick<PolicyEntry, 'type' | 'text' | 'isActive'> {
+  /**
+   * The entry's version in the caller's own saved state. The change must supersede it, because
+   * other hosts still have that version even if this host has lost its trust records.
+   */
+  readonly savedVersion?: number | undefined;
+}
+
 /** The fraction of the trust store that ordinary changes may use. The rest is for revocations. */
 const USABLE_STORE_FRACTION = 0.9;
 /**
@@ -519,10 +527,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    * Adds and removes rules or route approvals in one record, which every host applies atomically.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
-  setPolicies(changes: readonly Pick<PolicyEntry, 'type' | 'text' | 'isActive'>[]): void {
+  setPolicies(changes: readonly PolicyChange[]): void {
     const { policies } = this.#store;
-    const entries = changes.map(({ type, text, isActive }): PolicyEntry => {
-      const version = (policies.get(formatPolicyKey({ type, text }))?.version ?? 0) + 1;
+    const entries = changes.map(({ type, text, isActive, savedVersion = 0 }): PolicyEntry => {
+      const storedVersion = policies.get(formatPolicyKey({ type, text }))?.version ?? 0;
+      const version = Math.max(storedVersion, savedVersion) + 1;
       return { type, text, version, isActive, author: this.name };
     });
     const after = new Map([

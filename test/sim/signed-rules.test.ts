@@ -213,12 +213,15 @@ scenario(
 
 scenario(
   'an admin that has lost its membership records can remove a rule before it synchronises',
-  (h1, h2) => {
-    // The saved rule gets a higher version than the removal that the empty trust store will sign.
+  (h1, h2, run) => {
+    // Raise the rule's version above the first version that an empty trust store would sign.
     h1.set('web [db]');
-    h2.node.kill();
+    run(5);
     h1.start(POLICY_PASSWORD);
     h1.set('web [db]', false);
     assert.equal(h1.rules, 'app [db]');
+    h1.node.connect([h2.node]);
+    run();
+    assert.deepEqual([h1.rules, h2.rules], ['app [db]', 'app [db]']);
   },
 );
