@@ -469,7 +469,7 @@ export class Allocator implements IpamStateMachine {
     this.#tickAtMs = nowMs + IPAM_TICK_INTERVAL_MS;
     this.handlePeersChanged(nowMs);
     const { conflicts } = this.#allocationState;
-    conflicts.expire(nowMs);
+    conflicts.expire(nowMs, (peer) => this.#peers.isAbsenceExpected(peer));
     this.#unmanagedAddresses.expire(nowMs);
     if (this.#ringConsensus.isAwaitingResult) this.#ringConsensus.proposeAgain();
     this.#requests.handleTick(nowMs);

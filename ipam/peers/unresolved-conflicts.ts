@@ -121,12 +121,13 @@ export class UnresolvedRingConflicts {
     }
   }
 
-  expire(nowMs: number): void {
+  /** Forgets conflicts that have not recurred, and the rings of peers that have shut down. */
+  expire(nowMs: number, hasShutDown: (peer: PeerName) => boolean): void {
     for (const [key, { lastSeenMs }] of this.#conflicts) {
       if (nowMs - lastSeenMs > FORGET_AFTER_MS) this.#conflicts.delete(key);
     }
     for (const [peer, { lastMs }] of this.#rejectedRings) {
-      if (nowMs - lastMs > FORGET_AFTER_MS) this.#rejectedRings.delete(peer);
+      if (nowMs - lastMs > FORGET_AFTER_MS || hasShutDown(peer)) this.#rejectedRings.delete(peer);
     }
   }
 
