@@ -1,7 +1,7 @@
 /** `POST /packet-filter` sends probe packets to find out whether the host's firewall drops them. */
 import { definePostEndpoint } from '../core/http/json-endpoint.js';
 
-export const PacketFilterEndpoints = {
+export const FirewallProbeEndpoints = {
   /**
    * Sends probe packets through the firewall. Because real packets are sent, this is a POST
    * endpoint, which only root may call.

@@ -23,7 +23,7 @@ export interface LaunchedRouter {
   /** Warnings and notices to show to the user. */
   readonly notes?: readonly string[];
   /** Returns the last lines of the log if the router has exited, or null while it is running. */
-  logIfExited(): { readonly log: string } | null;
+  logTailIfExited(): { readonly log: string } | null;
 }
 
 /** The result of a join that the issuer of the token has accepted. */

@@ -1,5 +1,5 @@
 /** Warns the user who is about to add hosts if this host's firewall would turn them away. */
-import { PacketFilterEndpoints } from '../api/firewall-probe-endpoints.js';
+import { FirewallProbeEndpoints } from '../api/firewall-probe-endpoints.js';
 import { ApiResponseError } from '../api/transport.js';
 import { formatProblemLines } from '../health/problem-list.js';
 import type { CommandContext } from './command-interface.js';
@@ -14,7 +14,7 @@ export async function warnIfUnjoinable(
   if (probes.length === 0) return;
   try {
     const packets = probes.map(({ packet }) => packet);
-    const { verdicts } = await router.call(PacketFilterEndpoints.probe, { packets });
+    const { verdicts } = await router.call(FirewallProbeEndpoints.probe, { packets });
     for (const problem of diagnoseFirewallDrops(probes, verdicts, host.inspector)) {
       printNote(formatProblemLines(problem, 'Warning').join('\n'));
     }

@@ -228,7 +228,7 @@ export class DataPlane {
     );
     this.#dispatcher = dispatcher;
     const onIcmpError: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
-      dispatcher.handleIcmpError(buffer, frameBytes, source, destination, this.#nowMs);
+      dispatcher.deliverLocalIcmpError(buffer, frameBytes, source, destination, this.#nowMs);
     forwarder.onIcmpError = onIcmpError;
     frameSealer.onIcmpError = onIcmpError;
     forwarder.onSealedTooBig = (source, destination, mtu) => {

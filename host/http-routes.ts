@@ -1,6 +1,6 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
 import * as z from 'zod';
-import { MAX_PROBE_PACKETS, PacketFilterEndpoints } from '../api/firewall-probe-endpoints.js';
+import { FirewallProbeEndpoints, MAX_PROBE_PACKETS } from '../api/firewall-probe-endpoints.js';
 import { createPostRoute, type Route } from '../core/http/io/route-helpers.js';
 import type { HostNetwork } from './host-network.js';
 
@@ -27,7 +27,7 @@ const packetFilterRequest = z.strictObject({
 
 export const createFirewallProbeRoutes = (host: Pick<HostNetwork, 'probeFirewall'>): Route[] => [
   createPostRoute(
-    PacketFilterEndpoints.probe,
+    FirewallProbeEndpoints.probe,
     packetFilterRequest,
     async ({ packets }) => ({ verdicts: await host.probeFirewall(packets) }),
     { mayBlock: true },

@@ -12,7 +12,7 @@ import type { MemberKeyring, SignatureVerifier } from './members/keyring.js';
 import type { NetworkMembership } from './members/network-membership.js';
 import type { OverlayTransport } from './overlay-transport.js';
 import type { ProtocolVersion } from './peer/connection.js';
-import type { LocalIdentityEvidence } from './peer/decide-identity-reset.js';
+import type { LocalIdentityProvenance } from './peer/decide-identity-reset.js';
 import type { DialAction } from './peer/dialer.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import type { Cipher } from './peer/negotiate-cipher.js';
@@ -69,7 +69,7 @@ export interface MeshDeps {
    */
   readonly keys?: MemberKeyring;
   /** The current evidence about this host's identity. By default, there is none. */
-  readonly identityEvidence?: LocalIdentityEvidence | undefined;
+  readonly identityProvenance?: LocalIdentityProvenance | undefined;
   /** Replaces the gossip layer, so that a benchmark can answer on behalf of many hosts. */
   readonly createGossip?: ((deps: GossipDeps) => Gossip) | undefined;
   readonly verifySignature?: SignatureVerifier;

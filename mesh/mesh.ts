@@ -36,7 +36,7 @@ import type { ResolvedTarget } from './peer/configured-peers.js';
 import {
   decideIdentityChange,
   type IdentityChallenge,
-  type LocalIdentityEvidence,
+  type LocalIdentityProvenance,
 } from './peer/decide-identity-reset.js';
 import type { DialError } from './peer/dial-target.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
@@ -149,7 +149,7 @@ export class Mesh {
    * shutdown, because peers would attribute the announcement to that host.
    */
   #hasLostName = false;
-  readonly #identityEvidence: LocalIdentityEvidence;
+  readonly #identityProvenance: LocalIdentityProvenance;
   readonly #nameConflicts: PeerNameConflictResolver;
   readonly #sessions: SessionManager;
   readonly #neighbours: NeighbourManager;
@@ -188,7 +188,7 @@ export class Mesh {
     const linkSelector = new LinkSelector({ localPeer: name, fullMeshLimit, connLimit }, deps);
     this.#options = completeOptions(options, deps, linkSelector.fullMeshLimit);
     this.#revokedKeyCount = members?.store.revocations.size ?? 0;
-    this.#identityEvidence = deps.identityEvidence ?? { isCopied: false, isKeyNew: false };
+    this.#identityProvenance = deps.identityProvenance ?? { isCopied: false, isKeyNew: false };
     const isV3 = options.maxVersion >= 3;
     const keys = isV3 ? (deps.keys ?? members) : null;
     const log = new RateLimitedLog(deps);
@@ -239,7 +239,7 @@ export class Mesh {
     this.#nameConflicts = new PeerNameConflictResolver(options, {
       hostKey: (isV3 && members?.hostKey) || null,
       keyOf: (peer) => members?.keyOf(peer) ?? null,
-      isCopied: () => this.#identityEvidence.isCopied,
+      isCopied: () => this.#identityProvenance.isCopied,
       rivalKeys: () => members?.rivalKeys() ?? [],
       uid: () => peerTable.self.uid,
       // Count only connections that have carried data. A neighbour that has just completed the
@@ -864,7 +864,7 @@ export class Mesh {
   ): boolean {
     if (this.#isStopping) return true;
     const { members } = this.#options;
-    const obsolete = decideIdentityChange(challenge, members, this.#identityEvidence);
+    const obsolete = decideIdentityChange(challenge, members, this.#identityProvenance);
     if (obsolete === null) return false;
     this.#hasLostName = obsolete === 'name';
     this.#actions.push(this.#hasLostName ? { type: 'name-lost', holder } : { type: 'key-revoked' });

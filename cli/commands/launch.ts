@@ -196,7 +196,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
   for (const text of launched.notes ?? []) context.printNote(text);
   const deadlineMs = host.nowMs() + START_TIMEOUT_MS;
   for (;;) {
-    const exited = launched.logIfExited();
+    const exited = launched.logTailIfExited();
     if (exited !== null) {
       const log = exited.log === '' ? '' : `\n${exited.log.trimEnd()}`;
       throw new CliCommandError(

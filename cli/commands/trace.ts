@@ -1,7 +1,7 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
 import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/allow-and-route-endpoints.js';
-import { PacketFilterEndpoints } from '../../api/firewall-probe-endpoints.js';
+import { FirewallProbeEndpoints } from '../../api/firewall-probe-endpoints.js';
 import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/network-policy-endpoints.js';
 import { PING_ENDPOINT } from '../../api/ping-endpoint.js';
 import { isFeatureDisabledError } from '../../api/router-client.js';
@@ -169,7 +169,7 @@ async function probeFirewall(
   const trial = buildTraceProbe(packet, report.Router.Name, attachments);
   if (trial === null) return [];
   try {
-    const { verdicts } = await router.call(PacketFilterEndpoints.probe, {
+    const { verdicts } = await router.call(FirewallProbeEndpoints.probe, {
       packets: [trial.packet],
     });
     return diagnoseFirewallDrops([trial], verdicts, host.inspector);

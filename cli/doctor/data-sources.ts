@@ -5,7 +5,7 @@
  */
 
 import { AllowRuleEndpoints } from '../../api/allow-and-route-endpoints.js';
-import { PacketFilterEndpoints, type ProbePacket } from '../../api/firewall-probe-endpoints.js';
+import { FirewallProbeEndpoints, type ProbePacket } from '../../api/firewall-probe-endpoints.js';
 import type { RouterStatusReport } from '../../api/status-report.js';
 import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { checkLiveness } from '../check-peer-liveness.js';
@@ -36,7 +36,7 @@ export function createDoctorDataSources({ host, router, printNote }: CommandCont
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     exposures: async () => (await router.call(WorkloadEndpoints.exposures, {})).exposures,
     probeFirewall: async (packets: readonly ProbePacket[]) =>
-      (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
+      (await router.call(FirewallProbeEndpoints.probe, { packets })).verdicts,
     probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,
     /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
     queryDns: async (name: string) => host.queryDnsServer(name, await router.dnsAddressAndPort()),

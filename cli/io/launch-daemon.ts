@@ -110,7 +110,7 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
   child.unref();
   return {
     pid: child.pid ?? -1,
-    logIfExited: () => {
+    logTailIfExited: () => {
       if (!ended) return null;
       const text = readLogTail(log, logStart);
       closeSync(log);
@@ -184,8 +184,8 @@ export function saveSettingsAndStartRouter(
   return {
     pid: launched.pid,
     notes,
-    logIfExited: () => {
-      const end = launched.logIfExited();
+    logTailIfExited: () => {
+      const end = launched.logTailIfExited();
       if (end !== null) restore();
       return end;
     },
@@ -250,7 +250,7 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
     notes.push(`Warning: the router will not start at boot: ${enabled.stderr.trim()}`);
   }
   // The unit has Type=notify, so `systemctl start` has waited until the router was ready.
-  return { pid: null, logIfExited: () => null, notes };
+  return { pid: null, logTailIfExited: () => null, notes };
 }
 
 /**

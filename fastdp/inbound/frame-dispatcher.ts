@@ -112,7 +112,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   }
 
   /** Delivers a locally generated ICMP error as if it had been received from `source`. */
-  handleIcmpError(
+  deliverLocalIcmpError(
     buffer: Uint8Array,
     frameBytes: number,
     source: PeerName,

@@ -191,7 +191,7 @@ export class LinkQuality {
    * Records that this host or the peer has heavy traffic in total. Traffic to other peers can
    * congest this link too, because all of a host's links probably share one uplink.
    */
-  noteHostLoad(nowMs: number): void {
+  noteHeavyHostTraffic(nowMs: number): void {
     this.#lastObservedMs.hostLoaded = nowMs;
   }
 

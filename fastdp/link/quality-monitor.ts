@@ -124,7 +124,7 @@ export class LinkQualityMonitor {
     const monitored = this.#links.get(link);
     if (monitored === undefined || this.#isLane) return;
     const { isHostLoaded, isPeerLoaded } = link.rttProber;
-    if (isHostLoaded || isPeerLoaded) monitored.quality.noteHostLoad(nowMs);
+    if (isHostLoaded || isPeerLoaded) monitored.quality.noteHeavyHostTraffic(nowMs);
     monitored.quality.handleRoundTrip(roundTripMs, nowMs);
     this.#reportCost(link, monitored, nowMs);
   }

@@ -4,7 +4,7 @@
  */
 import { nextBackoffMs } from '../../core/backoff.js';
 import type { Random } from '../../core/random.js';
-import { HANDSHAKE_BACKOFF } from './peer-handshake-state.js';
+import { HANDSHAKE_BACKOFF } from './range-handshake-state.js';
 
 /** The backoff between renewals is reset if there has been none for this long. */
 const QUIET_MS = 10_000;

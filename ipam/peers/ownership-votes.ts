@@ -1,6 +1,6 @@
 /** Counts the votes that decide who keeps an address range that two peers claim. */
 import type { PeerName } from '../../core/peer-name.js';
-import type { PeerHandshakeView } from './peer-handshake-state.js';
+import type { PeerHandshakeView } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**

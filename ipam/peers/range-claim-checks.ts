@@ -3,7 +3,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { isSameRange } from '../space/address-range.js';
 import { subtractRanges } from '../space/local-address-space.js';
 import { RangeSet } from '../space/range-set.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './peer-handshake-state.js';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**

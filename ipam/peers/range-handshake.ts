@@ -44,14 +44,14 @@ import {
 } from './message-codec.js';
 import type { IpamMessageSender } from './message-sender.js';
 import { hasVoted, tallySupport } from './ownership-votes.js';
+import type { RingMergePlan } from './plan-ring-merge.js';
+import { isConfirmable, isConsistent, matchesRing } from './range-claim-checks.js';
+import type { ClaimTable } from './range-claim-table.js';
 import {
   FIRST_IPAM_MESSAGE_TIMEOUT_MS,
   HANDSHAKE_BACKOFF,
   PeerHandshake,
-} from './peer-handshake-state.js';
-import type { RingMergePlan } from './plan-ring-merge.js';
-import { isConfirmable, isConsistent, matchesRing } from './range-claim-checks.js';
-import type { ClaimTable } from './range-claim-table.js';
+} from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 import { type PeerRange, TransferLedger } from './range-transfer-ledger.js';
 import {

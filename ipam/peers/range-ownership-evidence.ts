@@ -7,9 +7,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { IpamMeshView } from '../allocator-types.js';
 import type { LocalRangesView } from './local-ranges.js';
 import type { IpamSignatures } from './message-signatures.js';
-import type { PeerHandshakeView } from './peer-handshake-state.js';
 import type { IpamPeerTable } from './peer-table.js';
 import type { ClaimView } from './range-claim-table.js';
+import type { PeerHandshakeView } from './range-handshake-state.js';
 import type { TransferLedger } from './range-transfer-ledger.js';
 
 export interface RangeEvidence {

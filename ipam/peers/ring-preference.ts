@@ -5,8 +5,8 @@
 import type { PeerName } from '../../core/peer-name.js';
 import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
 import { isSameRange } from '../space/address-range.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './peer-handshake-state.js';
 import { isConsistent, matchesRing } from './range-claim-checks.js';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**

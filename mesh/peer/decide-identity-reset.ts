@@ -9,7 +9,7 @@
 import type { NetworkMembership } from '../members/network-membership.js';
 
 /** What this host knows about its own identity without relying on any peer. */
-export interface LocalIdentityEvidence {
+export interface LocalIdentityProvenance {
   /** Whether the identity was recently moved or copied here from another machine. */
   readonly isCopied: boolean;
   /** Whether the host key is new and has not yet been in use in the network. */
@@ -33,7 +33,7 @@ export type IdentityChallenge = 'records-changed' | 'own-key' | 'other-key' | 'u
 export function decideIdentityChange(
   challenge: IdentityChallenge,
   members: Pick<NetworkMembership, 'identityToReplace' | 'isSelfCertified'> | null,
-  evidence: LocalIdentityEvidence,
+  evidence: LocalIdentityProvenance,
 ): 'key' | 'name' | null {
   if (challenge === 'records-changed') return members?.identityToReplace ?? null;
   // Without a password, nothing is authenticated and every peer is trusted.

@@ -88,7 +88,7 @@ export class LocalNameTracker {
    * The names whose rules protect this host or one of its VMs although DNS lists it under another
    * name, usually because the requested name was taken.
    */
-  #unlistedNames: FormerName[] = [];
+  #protectedNamesNotInDns: FormerName[] = [];
   #holders: LocalNameHolders | null = null;
 
   constructor({ hostNames, hostLabel, workloads, vms }: LocalNamesState) {
@@ -125,7 +125,7 @@ export class LocalNameTracker {
         ? { name, address }
         : [],
     );
-    return names.concat(this.#unlistedNames);
+    return names.concat(this.#protectedNamesNotInDns);
   }
 
   formerNamesOf(port: WorkloadPort): readonly string[] {
@@ -143,7 +143,7 @@ export class LocalNameTracker {
 
   update(subjects: LocalNameHolders, context: LocalNamesContext): void {
     this.warnings = [];
-    this.#unlistedNames = [];
+    this.#protectedNamesNotInDns = [];
     this.#updateHost(subjects.host, context);
     this.#updateWorkloads(subjects, context);
     this.#updateVms(subjects.vms, context);
@@ -288,7 +288,7 @@ export class LocalNameTracker {
   ): void {
     for (const name of labels) {
       if (listed.includes(name) || evaluator.targetsNamed(name).length === 0) continue;
-      this.#unlistedNames.push(...addresses.map((address) => ({ name, address })));
+      this.#protectedNamesNotInDns.push(...addresses.map((address) => ({ name, address })));
     }
   }
 

@@ -4,7 +4,7 @@
  * mesh/peer/decide-identity-reset.ts), because a restored backup or a new NIC looks the same.
  */
 import type { StoredState } from '../../core/stored-state.js';
-import type { LocalIdentityEvidence } from '../../mesh/peer/decide-identity-reset.js';
+import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.js';
 import type { PeersState } from './state.js';
 
 export const MACHINE_POLL_INTERVAL_MS = 30_000;
@@ -24,7 +24,7 @@ export interface MachineBindingDeps {
   readonly readFingerprint: () => MachineFingerprint;
 }
 
-export class MachineBinding implements LocalIdentityEvidence {
+export class MachineBinding implements LocalIdentityProvenance {
   readonly #deps: MachineBindingDeps;
   #binding: StoredBinding;
 

@@ -356,7 +356,7 @@ export class PeerConnectionService {
       },
       {
         ...env,
-        identityEvidence: this.#machineBinding,
+        identityProvenance: this.#machineBinding,
         transports: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes],
       },
     );

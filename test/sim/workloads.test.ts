@@ -91,7 +91,7 @@ class World {
     for (const endMs = this.#nowMs + ms; this.#nowMs < endMs; ) {
       if (ms > 60 * SECOND) this.#finishPending();
       this.#nowMs = Math.min(endMs, this.#nowMs + 5 * SECOND);
-      this.#drive((registry) => registry.handleInterfaces(this.#interfaces(), this.#nowMs));
+      this.#drive((registry) => registry.handleLivenessCheck(this.#interfaces(), this.#nowMs));
     }
   }
 

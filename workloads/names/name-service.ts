@@ -5,7 +5,7 @@
  *
  *    mesh ── gossip ──> names <── control API, attach, workload registry
  *                         ├──> name-server.ts ── external names ──> upstream resolvers
- *                         └──> host-resolver.ts ──> /etc/hosts, systemd-resolved
+ *                         └──> host-dns-configurator.ts ──> /etc/hosts, systemd-resolved
  */
 
 import {
@@ -37,8 +37,8 @@ import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
 import type { AddDnsNameOptions, DnsNameOperations } from './dns-name-operations.js';
 import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
+import { HostDnsConfigurator, type HostDnsConfiguratorOptions } from './host-dns-configurator.js';
 import { HostDnsNameRegistrar } from './host-name-registrar.js';
-import { HostResolver, type HostResolverOptions } from './host-resolver.js';
 import { NameServer, type NameServerDeps, type NameServerOptions } from './name-server.js';
 import type { DnsConfig } from './options.js';
 import { VmDnsNameRegistrar } from './vm-name-registrar.js';
@@ -53,7 +53,7 @@ import {
  */
 const PEER_SYNC_TIMEOUT_MS = 30_000;
 
-export interface NameServiceOptions extends NameServerOptions, HostResolverOptions {
+export interface NameServiceOptions extends NameServerOptions, HostDnsConfiguratorOptions {
   readonly config: DnsConfig;
   readonly engineSockets: readonly string[];
   /** Whether to register this host's nickname as a DNS name. */
@@ -81,7 +81,7 @@ export class NameService implements DnsNameOperations {
   /** Returns the name that a VM must keep because allow rules protect it, or else null. */
   pinnedVmLabel: (id: string) => string | null = () => null;
   readonly server: NameServer;
-  readonly hostResolver: HostResolver;
+  readonly hostResolver: HostDnsConfigurator;
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
   readonly #names: DnsNameRegistry;
@@ -129,7 +129,7 @@ export class NameService implements DnsNameOperations {
     this.#hostRegistrar = registersHostName
       ? new HostDnsNameRegistrar(localPeer, { names: this.#names, log, ...others })
       : null;
-    this.hostResolver = new HostResolver(options, {
+    this.hostResolver = new HostDnsConfigurator(options, {
       ...deps,
       server: this.server,
       hostNames: this.#hostRegistrar,

@@ -273,7 +273,7 @@ export class WorkloadRegistryRunner {
     if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
     const interfaces = await this.#deps.host.interfaceNames();
     this.#lastCheckMs = clock.nowMs();
-    this.#drive((nowMs) => this.#registry.handleInterfaces(interfaces, nowMs));
+    this.#drive((nowMs) => this.#registry.handleLivenessCheck(interfaces, nowMs));
     if (!isChanged) return;
     for (const listener of this.#listeners) await listener.handlePortsChanged?.();
     this.#lastPortsKey = ports;

@@ -376,7 +376,7 @@ export class WorkloadRegistry {
    * Checks which workloads are still running, given the names of all host interfaces. Call this
    * every few seconds.
    */
-  handleInterfaces(interfaces: ReadonlySet<string>, nowMs: number): void {
+  handleLivenessCheck(interfaces: ReadonlySet<string>, nowMs: number): void {
     for (const entry of [...this.#entries.values()]) {
       if (entry.state === 'stopped') continue;
       if (nowMs >= entry.portCountsAtMs)

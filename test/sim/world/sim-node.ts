@@ -13,7 +13,7 @@ import type { MeshStatus } from '../../../mesh/mesh-status-types.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
 import type { OverlayTransport } from '../../../mesh/overlay-transport.js';
 import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.js';
-import type { LocalIdentityEvidence } from '../../../mesh/peer/decide-identity-reset.js';
+import type { LocalIdentityProvenance } from '../../../mesh/peer/decide-identity-reset.js';
 import type { PeerNameOwner } from '../../../mesh/peer/peer-name-conflict-resolver.js';
 import { showBytes, showValue } from '../../support/golden.js';
 import { membersOf } from '../../support/members.js';
@@ -37,7 +37,7 @@ export const NEW_HOST = { evidence: { isCopied: false, isKeyNew: true } } as con
 
 export interface SimNodeOptions extends NewMeshOptions {
   /** What the host knows about its identity. By default, it is neither a copy nor new. */
-  readonly evidence?: LocalIdentityEvidence;
+  readonly evidence?: LocalIdentityProvenance;
   /** Names of the gossip channels that this router implements. Defaults to `words`. */
   readonly channels?: readonly string[];
   readonly overlays?: readonly string[];
@@ -100,7 +100,7 @@ export class SimNode implements SimHost {
     const keys = hasKey ? { keys: network.hostKeys.of(options.name) } : {};
     this.mesh = newMesh(
       { ...identity, ...options, members },
-      { random, transports, verifySignature, identityEvidence: options.evidence, ...keys },
+      { random, transports, verifySignature, identityProvenance: options.evidence, ...keys },
     );
     for (const name of options.channels ?? ['words']) this.#addChannel(new SimChannel(name));
     this.mesh.onPeerGone((name) => this.gone.push(name));

@@ -35,7 +35,7 @@ export class FakeHost implements HostActions {
   readonly version = '3.0.0';
   launches: LaunchRequest[] = [];
   check = { exitCode: 0, stderr: '' };
-  launched: LaunchedRouter = { pid: 42, logIfExited: () => null };
+  launched: LaunchedRouter = { pid: 42, logTailIfExited: () => null };
   /** Called on every sleep, so that a test can change state while the command waits. */
   onSleep: () => void | Promise<void> = () => {};
   alive = false;

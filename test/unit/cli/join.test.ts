@@ -85,7 +85,7 @@ test('weave join reads the token from standard input, a file or an argument', as
 test('if the router fails to start, weave join prints a launch command that works without a new token', async (t) => {
   const { host, weave } = await fixture(t, false);
   const line = / {4}weave launch --password-file=\S+ --ipalloc-range=10\.5\.0\.0\/16 h$/m;
-  host.launched = { pid: 42, logIfExited: () => ({ log: 'the port is in use' }) };
+  host.launched = { pid: 42, logTailIfExited: () => ({ log: 'the port is in use' }) };
   assert.match((await weave(['join', 'h', 'weave-T'])).stderr, line);
   host.check = { exitCode: 2, stderr: 'wrong range' };
   assert.match((await weave(['join', 'h', 'weave-T'])).stderr, line);
@@ -101,7 +101,7 @@ test('weave join does not override options given by the user', async (t) => {
 
 test("weave join dials the remote peer on that peer's port even if a different local --port is given", async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.launched = { pid: 42, logIfExited: () => ({ log: '' }) };
+  host.launched = { pid: 42, logTailIfExited: () => ({ log: '' }) };
   host.joinReply = { role: null, newName: null, options: { port: '6790' } };
   await weave(['join', 'h', 'weave-T', '--port=7000']);
   await weave(['join', 'h:6791', 'weave-T', '--port=7000']);
@@ -117,7 +117,7 @@ test("weave join dials the remote peer on that peer's port even if a different l
 test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
   const { host, weave } = await fixture(t, false);
   const old = { WEAVE_PASSWORD: 'of another network' };
-  host.launched = { pid: 42, logIfExited: () => ({ log: '' }) };
+  host.launched = { pid: 42, logTailIfExited: () => ({ log: '' }) };
   await weave(['join', 'h', 'weave-T'], old);
   host.joinReply = { role: null, newName: null, options: {} };
   await weave(['join', 'h', 'weave-T'], old);
@@ -212,7 +212,7 @@ test('weave join refuses --password, which would overwrite the password that it 
 
 test('the launch command that a failed join suggests can be pasted', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.launched = { pid: 42, logIfExited: () => ({ log: '' }) };
+  host.launched = { pid: 42, logTailIfExited: () => ({ log: '' }) };
   const { stderr } = await weave([
     'join',
     'h',

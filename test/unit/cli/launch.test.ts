@@ -149,7 +149,7 @@ test('weave launch fails on invalid options, without root, or if the router exit
   assert.match((await weave(['launch'])).stderr, /must be run as 'root'/);
   assert.deepEqual(host.launches, []);
   host.isRoot = true;
-  host.launched = { pid: 42, logIfExited: () => ({ log: 'FATA: no tun\n' }) };
+  host.launched = { pid: 42, logTailIfExited: () => ({ log: 'FATA: no tun\n' }) };
   const ended = await weave(['launch']);
   assert.equal(ended.code, 1);
   assert.match(ended.stderr, /exited during startup; see \/var\/log\/weave.log\nFATA: no tun\n$/);
@@ -309,7 +309,7 @@ test('weave reset succeeds when there is nothing to clean up', async (t) => {
 
 test('commands refuse a DOCKER_HOST that points to another host', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.launched = { pid: 42, logIfExited: () => ({ log: '' }) };
+  host.launched = { pid: 42, logTailIfExited: () => ({ log: '' }) };
   for (const command of ['launch', 'stop', 'reset']) {
     for (const address of [
       'tcp://198.51.100.9:2376',
@@ -345,10 +345,10 @@ test('weave launch gives the router a private log file and passes the password t
     { options: ['--port=1', 'p'], password: 'four', logFile, startsAtBoot: true },
     program,
   );
-  let exited = launched.logIfExited();
+  let exited = launched.logTailIfExited();
   while (exited === null) {
     await new Promise((resolve) => setImmediate(resolve));
-    exited = launched.logIfExited();
+    exited = launched.logTailIfExited();
   }
   assert.equal(exited.log, '--port=1 p 4\n');
   assert.equal(readFileSync(logFile, 'utf8'), 'old\n--port=1 p 4\n');

@@ -123,7 +123,7 @@ test('names unreachable hosts, and warns about unreachable admins and missing co
 
 test('warns that a rotation drops unknown entries and disconnects Weave Net 2 hosts', async (t) => {
   const { rig, run } = await network(t);
-  Object.defineProperty(rig.members, 'unknownEntries', { value: 2 });
+  Object.defineProperty(rig.members, 'unknownEntryCount', { value: 2 });
   rig.online.set(nameOf(6), 'old6');
   const { stdout, stderr } = await run('password', 'rotate', '--yes');
   assert.match(stderr, /Warning: 2 entries that only a later version .* will be dropped/);

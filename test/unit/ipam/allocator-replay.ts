@@ -213,7 +213,7 @@ export class AllocatorReplay {
       case 'tick':
         this.#nowMs += 1000 * ((step['clock_advanced_s'] as number) || 0);
         this.#nowMs = Math.max(this.#nowMs, allocator.nextTimeout()?.atMs ?? 0);
-        host.book.handleInterfaces(new Set(), this.#nowMs);
+        host.book.handleLivenessCheck(new Set(), this.#nowMs);
         applyRegistryActions(host, this.#nowMs);
         allocator.handleTimeout(this.#nowMs);
         return undefined;

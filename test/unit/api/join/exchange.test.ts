@@ -175,7 +175,7 @@ test('an attacker who knows a join token cannot impersonate the router that issu
   const { publicKey, agreementKeyPair: agreement } = ISSUER.hostKey;
   const agreeWith = (key: Uint8Array) => NEWCOMER.hostKey.agreementKeyPair.agreeWith(key);
   const fake = { publicKey: agreement.publicKey, agreeWith };
-  const hostKey = { publicKey, agreement: fake } as unknown as HostKey;
+  const hostKey = { publicKey, agreementKeyPair: fake } as unknown as HostKey;
   const copy = router({ identity: { name: ISSUER.name, hostKey } });
   assert.throws(() => join(copy), { code: 'join-tampered' });
 });

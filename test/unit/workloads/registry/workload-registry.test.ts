@@ -53,7 +53,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
     const actions: string[] = [];
     for (const endMs = state.nowMs + ms; state.nowMs < endMs; ) {
       state.nowMs += 5 * SECOND;
-      registry.handleInterfaces(ports, state.nowMs);
+      registry.handleLivenessCheck(ports, state.nowMs);
       actions.push(...done());
     }
     return actions;

@@ -15,7 +15,7 @@ import type { NameServer, NameServerDeps } from './name-server.js';
 import type { DnsConfig } from './options.js';
 import { SplitDns, type SystemResolver } from './split-dns.js';
 
-export interface HostResolverOptions {
+export interface HostDnsConfiguratorOptions {
   readonly config: Pick<DnsConfig, 'domain'>;
   readonly localPeer: PeerName;
   readonly bridge: string;
@@ -36,7 +36,7 @@ interface HostResolverDeps extends Pick<NameServerDeps, 'lans'> {
   readonly hostNames: Pick<HostDnsNameRegistrar, 'list'> | null;
 }
 
-export class HostResolver {
+export class HostDnsConfigurator {
   readonly #localPeer: PeerName;
   readonly #deps: HostResolverDeps;
   readonly #hostsFile: HostsFile | null;
@@ -46,7 +46,7 @@ export class HostResolver {
   #hostsLines: { hosts: readonly HostDnsNameEntry[]; networks: string; lines: string[] } | null =
     null;
 
-  constructor(options: HostResolverOptions, deps: HostResolverDeps) {
+  constructor(options: HostDnsConfiguratorOptions, deps: HostResolverDeps) {
     const { config, bridge, hostsRoot, systemResolver } = options;
     this.#localPeer = options.localPeer;
     this.#deps = deps;
