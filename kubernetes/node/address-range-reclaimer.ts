@@ -406,8 +406,8 @@ export class AddressRangeReclaimer {
 
   /**
    * Returns a removed peer that is due to be checked for remaining IP address ranges, or null if
-   * there is none. A peer qualifies only if its node now runs a different peer, or if its node has
-   * been deleted and the peer is no longer a member.
+   * there is none. A peer qualifies only if it is no longer a member, and its node has been deleted
+   * or now runs a different peer.
    */
   #nextFormerPeer(nowMs: number): string | null {
     const { removedPeers, peers } = this.#record;
@@ -417,8 +417,8 @@ export class AddressRangeReclaimer {
     for (const [peer, node] of removedPeers) {
       const atMs = this.#clearAtMs.get(peer) ?? nowMs + RECHECK_DELAY_MS;
       this.#clearAtMs.set(peer, atMs);
-      const isRemoved = this.#nodes?.has(node) === false && !this.#isMember(peer);
-      if (nowMs >= atMs && (inUse.has(node) || isRemoved)) return peer;
+      const isGone = inUse.has(node) || this.#nodes?.has(node) === false;
+      if (nowMs >= atMs && isGone && !this.#isMember(peer)) return peer;
     }
     return null;
   }

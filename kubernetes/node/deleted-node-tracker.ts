@@ -48,12 +48,11 @@ export class DeletedNodeTracker {
   /** The local peer name. */
   readonly #self: string;
   /**
-   * The deleted nodes that are still members of the mesh, keyed by peer name. They are tracked here
-   * because the `weave-net` ConfigMap lists only a limited number of deleted nodes.
-   * Holds at most one entry for each mesh member. `sinceMs` is null while the node's name is back
-   * in the cluster and may belong to the same machine.
+   * The node of each mesh member, keyed by peer name. Members are tracked here because the
+   * `weave-net` ConfigMap lists only a limited number of deleted nodes. `sinceMs` is the time since
+   * which the peer's machine has been gone, or null while it may still be in the cluster.
    */
-  readonly #peersOfDeletedNodes = new Map<
+  readonly #nodesByPeer = new Map<
     string,
     { readonly node: string; readonly sinceMs: number | null }
   >();
@@ -77,9 +76,8 @@ export class DeletedNodeTracker {
       ...record.removedPeers,
     ];
     for (const [peer, node] of known) {
-      const before = this.#peersOfDeletedNodes.get(peer);
-      if (before === undefined && nodes.has(node)) continue;
-      this.#peersOfDeletedNodes.set(peer, { node, sinceMs: before?.sinceMs ?? null });
+      const before = this.#nodesByPeer.get(peer);
+      this.#nodesByPeer.set(peer, { node, sinceMs: before?.sinceMs ?? null });
     }
     // A machine keeps its peer name when it registers under a new node name.
     const present = new Set(
@@ -87,21 +85,21 @@ export class DeletedNodeTracker {
     );
     // A node name that has passed to another peer does not bring the deleted machine back.
     const registered = new Set(record.peers.map(({ node }) => node));
-    for (const [peer, { node, sinceMs }] of this.#peersOfDeletedNodes) {
+    for (const [peer, { node, sinceMs }] of this.#nodesByPeer) {
       const mayBeBack = present.has(peer) || (nodes.has(node) && !registered.has(node));
       if (isMember(peer))
-        this.#peersOfDeletedNodes.set(peer, {
+        this.#nodesByPeer.set(peer, {
           node,
           sinceMs: mayBeBack ? null : (sinceMs ?? nowMs),
         });
-      else this.#peersOfDeletedNodes.delete(peer);
+      else this.#nodesByPeer.delete(peer);
     }
     const readyPeers = record.peers.filter(
       ({ peer, node }) => nodes.has(node) && isReady(node) && isMember(peer),
     );
     const [first] = readyPeers.map(({ peer }) => peer).sort();
     if (first !== this.#self || nowMs - this.#lastRemovalAtMs < MIN_REMOVAL_INTERVAL_MS) return [];
-    return [...this.#peersOfDeletedNodes]
+    return [...this.#nodesByPeer]
       .filter(([, { sinceMs }]) => sinceMs !== null && nowMs - sinceMs >= GRACE_PERIOD_MS)
       .map(([peer, { node }]) => ({ peer, node }));
   }

@@ -242,6 +242,15 @@ describe('address reclamation', () => {
     assert.deepEqual(rig.read(after), { kind: 'clear', peer: B });
   });
 
+  it('the ConfigMap keeps a replaced peer while that peer is still a member', () => {
+    const rig = new Rig();
+    rig.members.add(B);
+    const replaced = annotations({ [A]: 'node-a', [C]: 'node-b' }, {}, { [B]: 'node-b' });
+    for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(replaced), null);
+    rig.members.delete(B);
+    assert.deepEqual(rig.read(replaced), { kind: 'clear', peer: B });
+  });
+
   it("a replacement host with the same node name can reclaim the old peer's addresses", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });

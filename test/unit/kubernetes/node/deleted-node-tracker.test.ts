@@ -102,3 +102,12 @@ test('a deleted node is removed from the network although another machine has ta
   assert.equal(peersOf(tracker.peersToRemove(replaced, 3 * MINUTE)), '');
   assert.equal(peersOf(tracker.peersToRemove(replaced, 4 * MINUTE)), 'c');
 });
+
+test('a router that starts after a node name was reused removes the previous machine', () => {
+  const tracker = new DeletedNodeTracker('a');
+  const now = view(['a', 'b', 'c', 'd'], { removedPeers: ['c'] });
+  const peers = [...now.record.peers, { peer: 'new', node: 'node-c' }];
+  const replaced = { ...now, record: { ...now.record, peers } };
+  assert.equal(peersOf(tracker.peersToRemove(replaced, 0)), '');
+  assert.equal(peersOf(tracker.peersToRemove(replaced, MINUTE)), 'c');
+});
