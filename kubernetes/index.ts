@@ -72,7 +72,10 @@ export async function listPodNamesBySandboxId(
   return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
 }
 
-/** Removes the CNI plugin, its configuration and the stored state from this node. */
+/**
+ * Removes the CNI plugin, its configuration and the stored state from this node.
+ * @throws {WeaveError} `uninstall-incomplete`
+ */
 export async function uninstallNode(
   config: NodeConfig,
   processEnv: Environment,
@@ -80,7 +83,5 @@ export async function uninstallNode(
 ): Promise<void> {
   const { createNodeFileManager } = await import('./node/node-file-manager.js');
   const host = await createNodeFileManager(config, processEnv, log);
-  for (const fault of await host.remove()) {
-    log.warn("failed to remove a pod's firewall rules", { fault });
-  }
+  await host.remove();
 }

@@ -4,6 +4,7 @@
  * router's own firewall rules are removed separately, by `weave reset --force`.
  */
 import { systemClock } from '../core/clock.js';
+import { errorCode, errorText } from '../core/errors.js';
 import { uninstallNode } from '../kubernetes/index.js';
 import { parseStartupAction } from './options/router-config.js';
 import { createLogger } from './process/create-logger.js';
@@ -23,7 +24,10 @@ const request = parseStartupAction({
   version: '',
 });
 if (request.kind === 'run') {
-  await uninstallNode(request.loaded.config, env, log);
+  await uninstallNode(request.loaded.config, env, log).catch((error: unknown) => {
+    log.error('failed to uninstall Weave Net', { code: errorCode(error), error: errorText(error) });
+    process.exitCode = 1;
+  });
 } else {
   process.stderr.write(request.kind === 'exit' ? request.stderr : '');
   process.exitCode = 2;

@@ -9,7 +9,7 @@ import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import * as z from 'zod';
 import { CNI_PLUGIN_NAMES } from '../../api/cni-conflist.js';
-import { errorText } from '../../core/errors.js';
+import { errorText, WeaveError } from '../../core/errors.js';
 import type { HostCommandRunner } from './host-command-runner.js';
 
 /**
@@ -47,14 +47,15 @@ const cacheSchema = z.object({
 });
 
 /**
- * Runs CNI DEL for every pod on the Weave network, and returns an error message for each failure.
+ * Runs CNI DEL for every pod on the Weave network.
  * @param pluginDirectory The runtime's CNI plugin directory, as mounted in this container.
+ * @throws {WeaveError} `uninstall-incomplete`, with every failure.
  */
 export async function detachAllPods(
   host: HostCommandRunner,
   pluginDirectory: string,
-): Promise<string[]> {
-  if (!host.canRun) return [];
+): Promise<void> {
+  if (!host.canRun) return;
   const directory = join(host.root, CACHE_DIRECTORY);
   const errors: string[] = [];
   for (const name of await readdir(directory).catch(() => [])) {
@@ -73,7 +74,20 @@ export async function detachAllPods(
       errors.push(`portmap: ${errorText(error)}`);
     }
   }
-  return errors;
+  if (errors.length === 0) return;
+  throw new WeaveError(
+    'uninstall-incomplete',
+    `failed to remove the firewall rules of pods (${errors.join('; ')}); fix the cause, or reboot the node to clear the rules`,
+  );
+}
+
+/** Returns null for a file that is not valid JSON, such as one truncated by a power loss. */
+function parseJsonOrNull(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
 }
 
 /**
@@ -86,7 +100,7 @@ async function detach(
   host: HostCommandRunner,
   pluginDirectory: string,
 ): Promise<boolean> {
-  const cached = cacheSchema.safeParse(JSON.parse(text));
+  const cached = cacheSchema.safeParse(parseJsonOrNull(text));
   if (!cached.success) return false;
   const { config, containerId, ifName, netns, cniArgs, capabilityArgs, result } = cached.data;
   const list = listSchema.safeParse(JSON.parse(Buffer.from(config, 'base64').toString('utf8')));

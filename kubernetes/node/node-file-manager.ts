@@ -379,20 +379,23 @@ export class NodeFileManager {
 
   /**
    * Uninstalls Weave Net from the node. The configuration is removed first, so that no pod starts
-   * without the plugin. Returns an error message for each pod whose firewall rules could not be
-   * removed.
+   * without the plugin.
+   * @throws {WeaveError} `uninstall-incomplete` if firewall rules of pods remain. The plugins are
+   *   then kept for the next attempt.
    */
-  async remove(): Promise<string[]> {
+  async remove(): Promise<void> {
     const configuration = createCniConfigRemover(this.#configDirectory);
-    const isConfigured = existsSync(this.#configuredMarkerPath) || configuration.find().length > 0;
+    // The marker outlives the configuration, so that a second attempt also detaches the pods.
+    if (configuration.find().length > 0) await this.#markConfigured();
     configuration.remove();
     // Detach the pods only if Weave Net was the node's primary network. Otherwise their firewall
     // rules belong to another network plugin and must be kept.
-    const errors = isConfigured ? await detachAllPods(this.#hostRunner, this.#plugins.path) : [];
+    if (existsSync(this.#configuredMarkerPath)) {
+      await detachAllPods(this.#hostRunner, this.#plugins.path);
+    }
     await rm(this.#configuredMarkerPath, { force: true });
     this.#plugins.remove();
     await this.#removeState([]);
-    return errors;
   }
 
   /** Deletes the router's files from the state directory, except those named in `kept`. */

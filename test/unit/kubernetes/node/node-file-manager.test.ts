@@ -322,3 +322,29 @@ test('a Weave Net 2 database is reported as awaiting import until a v3 state fil
   writeFileSync(join(state, 'weave-netstate.json'), '');
   assert.equal(files.hasUnusedLegacyDatabase(), false);
 });
+
+test("uninstalling fails on every attempt until the pods' rules have been removed", async (t) => {
+  const { files, bin, conflist, run, proc } = fakeHost(t);
+  await files.installPlugin();
+  await files.writeConflist();
+  // Weave Net 2 leaves no marker in /run.
+  rmSync(run, { recursive: true });
+  const results = join(proc, '1/root/var/lib/cni/results');
+  mkdirSync(results, { recursive: true });
+  const config = readFileSync(conflist, 'base64');
+  writeFileSync(
+    join(results, 'pod'),
+    JSON.stringify({ containerId: 'c1', ifName: 'eth0', config, result: {} }),
+  );
+  writeFileSync(join(results, 'truncated'), '');
+  const runFile = t.mock.method(HostCommandRunner.prototype, 'runFile', async (): Promise<void> => {
+    throw new Error('iptables is locked');
+  });
+  for (let attempt = 0; attempt < 2; attempt++) {
+    await assert.rejects(files.remove(), /\(pod: iptables is locked\)/);
+    assert.deepEqual([existsSync(conflist), existsSync(join(bin, 'weave-net'))], [false, true]);
+  }
+  runFile.mock.mockImplementation(async () => {});
+  await files.remove();
+  assert.deepEqual([readdirSync(results), readdirSync(bin)], [['truncated'], []]);
+});
