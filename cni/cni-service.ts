@@ -159,6 +159,12 @@ export class CniService {
     // an old DEL request could undo a newer ADD request for the same pod interface.
     await this.#spoolReplayer.drain();
     if (request.command === 'ADD') {
+      const { config, containerId, ifName } = request;
+      const ident = formatCniAttachmentId(String(config['name']), containerId, ifName);
+      if (this.#spoolReplayer.isPending(ident)) {
+        const msg = 'an earlier DEL of this interface has not succeeded yet';
+        return { error: { code: CniErrorCode.tryAgainLater, msg, details: "see 'weave status'" } };
+      }
       const details = (await this.#kubernetes?.podDelayReason()) ?? null;
       if (details !== null) {
         const msg = 'Weave Net has not finished setting up this node';

@@ -7,6 +7,7 @@ import * as z from 'zod';
 import { CniErrorCode, type CniReply, type CniRequest } from '../api/cni-endpoint.js';
 import {
   createSpoolDirectory,
+  hasSpooledRequest,
   listSpooledRequests,
   readSpooledRequest,
   removeSpooledRequest,
@@ -77,6 +78,11 @@ export class CniSpoolReplayer {
    */
   drain(): Promise<void> {
     return this.#queue.run(this.#directory, () => this.#drainNow());
+  }
+
+  /** Reports whether a request for this attachment is still waiting to be replayed. */
+  isPending(attachmentId: string): boolean {
+    return hasSpooledRequest(this.#directory, attachmentId);
   }
 
   async #drainNow(): Promise<void> {

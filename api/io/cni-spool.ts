@@ -5,6 +5,7 @@
 import { createHash } from 'node:crypto';
 import {
   closeSync,
+  existsSync,
   mkdirSync,
   openSync,
   readdirSync,
@@ -40,8 +41,15 @@ export function spoolRequest(spoolDir: string, key: string, request: unknown): v
   }
 }
 
+const requestPath = (spoolDir: string, key: string): string =>
+  join(spoolDir, createHash('sha256').update(key).digest('hex') + EXTENSION);
+
+/** Reports whether a request is queued for the attachment with the ID `key`. */
+export const hasSpooledRequest = (spoolDir: string, key: string): boolean =>
+  existsSync(requestPath(spoolDir, key));
+
 function store(spoolDir: string, key: string, request: unknown): void {
-  const path = join(spoolDir, createHash('sha256').update(key).digest('hex') + EXTENSION);
+  const path = requestPath(spoolDir, key);
   // Include the PID in the temporary file name, because two plugin processes may spool a request
   // for the same attachment concurrently.
   const tempPath = `${path}.${process.pid}`;

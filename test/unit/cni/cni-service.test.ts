@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { formatCniAttachmentId } from '../../../api/cni-endpoint.js';
+import { CniErrorCode, type CniRequest, formatCniAttachmentId } from '../../../api/cni-endpoint.js';
 import {
   createSpoolDirectory,
   listSpooledRequests,
@@ -57,7 +57,7 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
   assert.deepEqual(released, [pod]);
 });
 
-test('a spooled DEL that fails is reported and retried, unless it can never succeed', async (t) => {
+test('a spooled DEL that fails is reported, delays a new ADD and is retried, unless it can never succeed', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const spool = join(folder, 'cni');
@@ -68,8 +68,9 @@ test('a spooled DEL that fails is reported and retried, unless it can never succ
     containerId: 'c1',
     netns: '',
     ifName: 'eth0',
-  };
-  spoolRequest(spool, 'valid', { ...request, config: { name: 'net' } });
+    config: { name: 'net' },
+  } as const;
+  spoolRequest(spool, formatCniAttachmentId('net', 'c1', 'eth0'), request);
   spoolRequest(spool, 'invalid', { ...request, config: { name: 'no spaces' } });
   const health = newHealth();
   const setHealth = t.mock.method(health, 'set');
@@ -96,6 +97,10 @@ test('a spooled DEL that fails is reported and retried, unless it can never succ
   await service.start({ isReady: () => true, expose: async () => [] });
   assert.match(problems(), /the disk is full/);
   assert.equal(listSpooledRequests(spool).length, 1);
+  const add = { ...request, command: 'ADD', netns: '/run/netns/c1' } as unknown as CniRequest;
+  const reply = await service.run(add, new AbortController().signal);
+  assert.equal('error' in reply && reply.error.code, CniErrorCode.tryAgainLater);
+  assert.match(JSON.stringify(reply), /an earlier DEL/);
   isDiskFull = false;
   await poll();
   assert.deepEqual([problems(), listSpooledRequests(spool)], ['null', []]);
