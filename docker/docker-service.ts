@@ -34,7 +34,8 @@ import { DockerEngineClient } from './engine-client.js';
 import { IpamDriver } from './ipam-driver.js';
 import { type DockerLease, DockerLeases } from './leases.js';
 import {
-  getLegacyRouterWarning,
+  createLegacyRouterWarning,
+  isRestartingLegacyRouter,
   LEGACY_ROUTER_ENTRY_POINT,
 } from './legacy/router-container-warning.js';
 import { NetworkDriver } from './network-driver.js';
@@ -322,8 +323,9 @@ export class DockerService implements WorkloadListener {
         WAIT_ENTRY_POINT,
         LEGACY_ROUTER_ENTRY_POINT,
       ]);
-      const warning = getLegacyRouterWarning(found);
-      this.#hasLegacyRouter = warning !== null;
+      const legacyRouter = found.find(isRestartingLegacyRouter);
+      this.#hasLegacyRouter = legacyRouter !== undefined;
+      const warning = legacyRouter === undefined ? null : createLegacyRouterWarning(legacyRouter);
       this.#deps.env.health.set('Weave Net 2 router', warning);
       await this.#proxiedContainers.handleListed(found);
     } catch (error) {

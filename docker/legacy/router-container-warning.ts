@@ -4,15 +4,11 @@ import type { DockerContainerConfig } from '../engine-client.js';
 
 export const LEGACY_ROUTER_ENTRY_POINT = '/home/weave/weaver';
 
-/** Returns a warning if Docker is set to restart the Weave Net 2 router, and null otherwise. */
-export function getLegacyRouterWarning(
-  containers: readonly DockerContainerConfig[],
-): Problem | null {
-  const router = containers.find(
-    ({ entryPoint, hasRestartPolicy }) =>
-      entryPoint === LEGACY_ROUTER_ENTRY_POINT && hasRestartPolicy,
-  );
-  if (router === undefined) return null;
+/** Reports whether a container is a Weave Net 2 router that Docker is set to restart. */
+export const isRestartingLegacyRouter = (container: DockerContainerConfig): boolean =>
+  container.entryPoint === LEGACY_ROUTER_ENTRY_POINT && container.hasRestartPolicy;
+
+export function createLegacyRouterWarning(router: DockerContainerConfig): Problem {
   return createWarning(
     'legacy-router-restarts',
     'Docker',
