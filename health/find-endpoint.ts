@@ -115,6 +115,11 @@ export function findEndpoint(nameOrId: string, state: EndpointLookupState): Reso
   if (last !== null) {
     return { label: `${nameOrId} (${last.address})`, address: last.address, peer: last.host.peer };
   }
+  const address = parseIpOrNull(nameOrId);
+  if (address !== null && isIpv6(address)) {
+    const text = `cannot tell whether ${address} is in use: it is not a known address of a host or workload, and the router probes only IPv4 addresses; test it with 'ping' instead`;
+    throw new RequestError('endpoint-unknown', text);
+  }
   if (absent.length > 0) {
     const text = `cannot check whether "${nameOrId.slice(0, 300)}" exists: no reachable host has that name, and ${describeAbsentHosts(absent)}; see 'weave status'`;
     throw new RequestError('endpoint-unchecked', text, 409);

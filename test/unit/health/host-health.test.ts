@@ -359,5 +359,8 @@ test('an IPv6-only workload is found by its name and by any spelling of its addr
     assert.deepEqual([address, peer], ['fd00::a20:5', report.Router.Name]);
   }
   const state = { report, attachments, podAddresses: () => [] };
-  assert.throws(() => findEndpoint('2001:db8::80', state), { code: 'endpoint-unknown' });
+  assert.throws(() => findEndpoint('2001:db8::80', state), {
+    code: 'endpoint-unknown',
+    message: /probes only IPv4 addresses; test it with 'ping'/,
+  });
 });
