@@ -49,10 +49,7 @@ export const attach = defineCommand({
     yargs
       .usage('$0 attach [ADDRESS..] <WORKLOAD>')
       .positional('ARGUMENTS', addressesAndWorkload(ADDRESS_HELP))
-      .option(
-        'name',
-        repeatedValue('NAME: DNS name to register for the workload; may be given several times'),
-      )
+      .option('name', repeatedValue('NAME: DNS name to register for the workload'))
       .option('anycast', flag('allow other workloads to use the same address'))
       .option(
         'no-gateway',
@@ -67,12 +64,7 @@ export const attach = defineCommand({
         'rewrite-hosts',
         flag("write the container's overlay addresses to its /etc/hosts file"),
       )
-      .option(
-        'add-host',
-        repeatedValue(
-          "NAME:ADDRESS: add an entry to the container's /etc/hosts; may be given several times",
-        ),
-      )
+      .option('add-host', repeatedValue("NAME:ADDRESS: add an entry to the container's /etc/hosts"))
       .conflicts('name', 'without-dns'),
   async handler({ context, ARGUMENTS: { requested, target }, ...args }) {
     if (args.name !== undefined) await assertDnsEnabled('--name', context);

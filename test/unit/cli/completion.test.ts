@@ -66,6 +66,14 @@ test('weave completion lists the supported shells when given an unknown shell', 
   assert.match((await weave(['completion', 'csh'])).stderr, /"bash", "zsh", "fish"/);
 });
 
+test('only a repeatable option is offered a second time', async (t) => {
+  const { weave } = await fixture(t, false);
+  const line = '--get-yargs-completions weave attach --name a --no-gateway --n';
+  const { stdout } = await weave(line.split(' '));
+  assert.match(stdout, /^--name\b/m);
+  assert.doesNotMatch(stdout, /^--no-gateway\b/m);
+});
+
 test('completing a command line does not run the command', async (t) => {
   const { control, host, weave } = await fixture(t);
   for (const line of ['reset --force', 'route add 192.168.1.0/24', 'launch -- --', 'stop ']) {
