@@ -15,6 +15,7 @@ import {
 } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { shellQuote } from '../cli/shell-quote.js';
 import { errorText } from '../core/errors.js';
 import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
 import {
@@ -74,7 +75,7 @@ function release(): void {
   rmSync(out, { recursive: true, force: true });
   const built = join(out, 'built');
   mkdirSync(built, { recursive: true });
-  run(`npm run package -- --architecture all --out ${built}`);
+  run(`npm run package -- --architecture all --out ${shellQuote(built)}`);
   const files = readdirSync(built, { withFileTypes: true }).filter((entry) => entry.isFile());
   for (const { name } of files) copyFileSync(join(built, name), join(out, name));
   for (const architecture of ['x64', 'arm64']) {
@@ -87,7 +88,7 @@ function release(): void {
   const image = `type=oci,dest=${out}/weave-net-${version}.oci.tar`;
   const platforms = '--platform linux/amd64,linux/arm64';
   const source = `--file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
-  run(`docker buildx build ${platforms} --output ${image} ${source}`);
+  run(`docker buildx build ${platforms} --output ${shellQuote(image)} ${source}`);
   writeFileSync(join(out, 'weave-net.yaml'), manifest);
   packHelmChart(root, out, version);
   writeFileSync(join(out, 'release-notes.md'), notes);

@@ -3,7 +3,7 @@
  * the join command and the dashboard URL. Unlike `weave launch`, it prints the same summary whether
  * or not stdout is a terminal.
  */
-import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_PASSWORD_PATH } from '../api/default-addresses-and-paths.js';
@@ -19,7 +19,7 @@ import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.j
 import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
 import { parseCommandLineSettings } from '../router/options/option-sources.js';
 import { readLocalFile } from '../router/options/read-local-file.js';
-import { parseStartupAction } from '../router/options/router-config.js';
+import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const CONNECT_TIMEOUT_MS = 5_000;
@@ -39,14 +39,21 @@ const context = { ...checkout, host: { ...checkout.host, isCliOnPath: false } };
  */
 const quiet = { ...context, stdout: () => {} };
 
+const createConfigInput = (argv: readonly string[]) => ({
+  argv,
+  env: process.env,
+  readFile: readLocalFile,
+  hasMembership: hasStoredMembership,
+  hostName: hostname(),
+  version: context.host.version,
+});
+
 /**
  * Creates an empty password file for a new network. The router then writes a random password to it.
  * Returns a function that removes the file if it is still empty.
  */
 function preparePasswordFile([peer]: readonly string[]): () => void {
-  const isGiven = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
-  const isInEnvironment = process.env['WEAVE_PASSWORD'] || process.env['WEAVE_PASSWORD_FILE'];
-  if (isGiven || isInEnvironment || existsSync(DEFAULT_PASSWORD_PATH)) return () => {};
+  if (isPasswordConfigured(createConfigInput(args))) return () => {};
   // The user asked to connect to an existing network but gave no password. Fail here, because a
   // newly generated password would not match that network's password.
   if (peer !== undefined) {
@@ -73,10 +80,7 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
     const value = findOptionValue(name, routerArgs);
     return value === null ? [] : `--${name}=${value}`;
   });
-  const { version } = context.host;
-  const files = { readFile: readLocalFile, hasMembership: hasStoredMembership };
-  const input = { argv, env: process.env, ...files, hostName: hostname(), version };
-  const request = parseStartupAction(input);
+  const request = parseStartupAction(createConfigInput(argv));
   const address = request.kind === 'run' ? request.loaded.config.status : null;
   if (address?.kind !== 'tcp') return null;
   const host = [null, '0.0.0.0', '::'].includes(address.host) ? '127.0.0.1' : `${address.host}`;

@@ -254,6 +254,14 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
 }
 
+/** Reports whether any source supplies a password, a password file or an explicitly empty one. */
+export function isPasswordConfigured(input: ConfigInput): boolean {
+  const env = readEnvironmentSettings(input.env);
+  const { settings: argv } = parseCommandLineSettings(input.argv);
+  const file = readConfigFile(input, [...env, ...argv]);
+  return passwordSource(file.settings, env, argv, input) !== null;
+}
+
 function saveRequest(input: ConfigInput, argv: OptionValuesAndPeers): StartupAction {
   const settings = [...readEnvironmentSettings(input.env), ...argv.settings];
   const secret = settings.find(({ option, value }) => option === 'password' && value !== '');
