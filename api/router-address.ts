@@ -40,15 +40,23 @@ export function parseApiAddress(text: string): ApiAddress {
  * Returns the endpoints to try, in order. If the user specified an endpoint, the defaults are not
  * tried, because a different router may be listening there.
  * @param socketOption The value of `--socket`, which may also be `host:port`.
+ * @param httpAddress The value of `weave launch --http-addr`. It replaces the default TCP address.
+ *   A router that is already running is still found at its socket.
  */
 export function listCandidateApiAddresses(
   socketOption: string | null,
   env: Readonly<Record<string, string | undefined>>,
+  httpAddress: string | null = null,
 ): ApiAddress[] {
   if (socketOption !== null) return [parseApiAddress(socketOption)];
   const named = [env['WEAVE_SOCKET'], env['WEAVE_HTTP_ADDR']].filter(
     (text): text is string => text !== undefined && text !== '',
   );
+  if (httpAddress !== null) {
+    return [...(named.length > 0 ? named : [DEFAULT_SOCKET_PATH]), httpAddress].map(
+      parseApiAddress,
+    );
+  }
   if (named.length > 0) return named.map(parseApiAddress);
   const guess = parseApiAddress(DEFAULT_HTTP_ADDRESS);
   return [

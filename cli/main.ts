@@ -16,7 +16,8 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
 });
 
 process.exitCode = await runCli(process.argv.slice(2), {
-  connect: (endpoint) => createHttpTransport(listCandidateApiAddresses(endpoint, process.env)),
+  connect: (endpoint, httpAddress) =>
+    createHttpTransport(listCandidateApiAddresses(endpoint, process.env, httpAddress)),
   host: createHostActions(),
   env: process.env,
   stdout: (text) => process.stdout.write(text),

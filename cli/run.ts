@@ -30,9 +30,9 @@ const CLEAR_SCREEN = '\u001b[H\u001b[2J';
 export interface CliDeps {
   /**
    * Creates a client transport for the router's API at the given endpoint. If `endpoint` is null,
-   * the default endpoints are tried.
+   * the default endpoints are tried, with `httpAddress` in place of the default TCP address.
    */
-  readonly connect: (endpoint: string | null) => RouterApiTransport;
+  readonly connect: (endpoint: string | null, httpAddress: string | null) => RouterApiTransport;
   readonly host: HostActions;
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly stdout: (text: string) => void;
@@ -148,7 +148,7 @@ function createContext(
 ): CommandContext {
   const { connect, env, host, stdout, stderr } = deps;
   return {
-    router: new RouterClient(connect(socket ?? launchedEndpoint(remainingArgs))),
+    router: new RouterClient(connect(socket, launchedEndpoint(remainingArgs))),
     host,
     // Escape all output, because a Weave Net 2 router does not validate the strings of its peers.
     stdout: (text) => stdout(escapeTerminalOutput(text)),
@@ -162,7 +162,7 @@ function createContext(
 
 /**
  * Returns the API address given in `weave launch --http-addr ADDRESS`, or null for any other
- * command line. The CLI must contact the new router at that address.
+ * command line. The new router may be reachable only at that address.
  */
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
   const value = name === 'launch' ? findOptionValue('http-addr', words) : null;

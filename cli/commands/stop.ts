@@ -75,7 +75,8 @@ export const reset = defineCommand({
     }
     let password: string | null = null;
     try {
-      password = context.host.removeLaunchSettings();
+      // Keep the settings after a failure, because the next attempt needs their `db-prefix`.
+      if (problems.length === 0) password = context.host.removeLaunchSettings();
     } catch (error) {
       problems.push(errorText(error));
     }

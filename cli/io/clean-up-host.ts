@@ -7,12 +7,16 @@ import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
 import { listStateFiles, removeStateFiles } from '../../api/io/state-files.js';
 import { resolvePackageFile } from '../../core/io/package-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import { readConfiguredDbPrefix } from './configured-db-prefix.js';
 
 /**
  * Path of the cleanup program, which finds and removes every kind of resource that a router
  * creates.
  */
 const CLEAN_UP = resolvePackageFile(import.meta.url, 'dist/router/clean-up-main.js');
+
+/** The default is included, because it applies again once the saved settings have been removed. */
+const listDbPrefixes = (): string[] => [...new Set([readConfiguredDbPrefix(), DEFAULT_DB_PREFIX])];
 
 function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {
   const argv = [CLEAN_UP, ...options];
@@ -28,12 +32,13 @@ function run(...options: string[]): { readonly lines: string[]; readonly fault: 
 export function findLeftoverResources(): string[] {
   const { lines, fault } = run();
   if (fault !== null) throw new CliCommandError(EXIT_CODES.failed, fault);
-  return [...lines, ...listStateFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
+  const paths = listDbPrefixes().flatMap(listStateFiles);
+  return [...lines, ...paths.map((path) => `stored state: ${path}`)];
 }
 
 /** Removes all leftover resources and state files. Returns a message for each failure. */
 export function cleanUpHost(): string[] {
   const { lines, fault } = run('--remove');
   const problems = fault === null ? [] : [`cannot clean up this host: ${fault}`];
-  return [...lines, ...problems, ...removeStateFiles(DEFAULT_DB_PREFIX)];
+  return [...lines, ...problems, ...listDbPrefixes().flatMap(removeStateFiles)];
 }

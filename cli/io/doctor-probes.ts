@@ -2,7 +2,6 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
-import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
 import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
   type RouterExitRecord,
@@ -14,6 +13,7 @@ import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
 import type { ConnectionError } from '../../health/connection-problems.js';
 import type { HostInspector } from '../host-actions.js';
+import { readConfiguredDbPrefix } from './configured-db-prefix.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';
 import { detectUnderlayCidr } from './underlay-address.js';
 
@@ -46,7 +46,7 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
   hasTun: () => existsSync('/dev/net/tun'),
 
   lastExitReason() {
-    const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFileName.exitReason}`);
+    const text = readIfExists(`${readConfiguredDbPrefix()}${StateFileName.exitReason}`);
     if (text === null) return null;
     const { reason } = JSON.parse(text) as RouterExitRecord;
     return reason.replace(/\s+/g, ' ').slice(0, MAX_FAULT_CHARS);

@@ -28,7 +28,7 @@ export function checkStateVersion(path: string, version: number): void {
   if (version <= STATE_VERSION) return;
   throw new WeaveError(
     'state-newer',
-    `${path} was written by a newer version of Weave Net and has been left unchanged: install that version again, or run 'weave reset --force' to discard it`,
+    `${path} was written by a newer version of Weave Net and has been left unchanged`,
   );
 }
 

@@ -2,6 +2,7 @@
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { describeBindError } from '../../core/listen-address.js';
 import type { RouterConfig } from '../options/router-config.js';
+import { formatResetCommand } from '../state/format-reset-command.js';
 
 /**
  * Returns the error message for a failed start, with a hint for common causes such as another
@@ -14,6 +15,9 @@ export function describeStartFailure(error: unknown, config: RouterConfig): stri
     return `--host ${config.host.join(',')}: ${describeBindError('EADDRNOTAVAIL')}; see 'ip -br address'`;
   }
   if (!(error instanceof WeaveError)) return errorText(error);
+  if (error.code === 'state-newer') {
+    return `${error.message}: install that version again, or run '${formatResetCommand(config.dbPrefix)}' to discard it`;
+  }
   const inUse = ['tcp-eaddrinuse', 'udp-port-in-use'].includes(error.code);
   if (!inUse) return error.message;
   const where =

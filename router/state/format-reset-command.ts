@@ -10,7 +10,7 @@ const quotePath = (path: string): string =>
 
 /**
  * Returns a shell command that discards the stored state. Without a running router, `weave reset`
- * finds only the state at the default prefix, so any other files are listed.
+ * does not know a prefix that was given on the router's command line, so the files are listed.
  */
 export function formatResetCommand(dbPrefix: string): string {
   if (dbPrefix === DEFAULT_DB_PREFIX) return RESET;

@@ -1,5 +1,6 @@
 /** `npm start` and `npm stop` without a terminal, on hosts with their own network and files. */
 import assert from 'node:assert/strict';
+import { StateFileName } from '../../../api/host-resource-names.js';
 import { e2e } from '../../support/e2e.js';
 import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -110,6 +111,27 @@ for (const [missing, [breakHost, advice]] of Object.entries(BROKEN_HOSTS)) {
 e2e('npm start with an unknown option leaves no password file behind', ['unshare'], async () => {
   const [output, traces] = await onNewHost('npm start --no-such-option; echo ==; traces');
   assert.match(`${output}`, /unknown option/);
+  assert.equal(traces, '');
+});
+
+e2e('npm start uses the password-file from weave.yaml', ['unshare'], async () => {
+  const [output] = await onNewHost(`mkdir /etc/weave
+    (umask 077; echo Zk3vQ8rT1mXw7LpB5nYc > /etc/secret)
+    echo 'password-file: /etc/secret' > /etc/weave/weave.yaml
+    npm start --check-config 192.0.2.1; echo "exit $?"`);
+  assert.match(`${output}`, /^exit 0$/m);
+});
+
+e2e('weave doctor and weave reset use the db-prefix from weave.yaml', ['unshare'], async () => {
+  const [doctor, refused, traces] = await onNewHost(`mkdir /etc/weave /var/lib/other
+    echo 'db-prefix: /var/lib/other/ # set by weave launch' > /etc/weave/weave.yaml
+    echo '{"reason":"the disk is full"}' > /var/lib/other/${StateFileName.exitReason}
+    weave() { "$NODE" dist/cli/weave.js "$@"; }
+    weave doctor; echo ==
+    weave reset; echo ==
+    weave reset --force; rmdir /etc/weave /var/lib/other; traces`);
+  assert.match(`${doctor}`, /the disk is full/);
+  assert.match(`${refused}`, /Use 'weave reset --force'/);
   assert.equal(traces, '');
 });
 

@@ -49,7 +49,8 @@ async function runInProcess(
   const code = await runCli(words, {
     env,
     host: createHostActions(),
-    connect: (endpoint) => createHttpTransport(listCandidateApiAddresses(endpoint, env)),
+    connect: (endpoint, httpAddress) =>
+      createHttpTransport(listCandidateApiAddresses(endpoint, env, httpAddress)),
     stdout: (text) => {
       stdout += text;
     },

@@ -7,7 +7,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
-import { parseApiAddress } from '../../../api/router-address.js';
+import {
+  formatApiAddress,
+  listCandidateApiAddresses,
+  parseApiAddress,
+} from '../../../api/router-address.js';
 import { RouterClient } from '../../../api/router-client.js';
 import { RouterUnreachableError } from '../../../api/transport.js';
 import { assertRouterNotRunning } from '../../../cli/commands/launch.js';
@@ -111,6 +115,17 @@ test('weave launch refuses to start a second router', async (t) => {
   const stderr = 'Weave Net is already running\n';
   assert.deepEqual(outcome, { code: 3, stdout: '', stderr });
   assert.deepEqual(host.launches, []);
+});
+
+test('weave launch --http-addr looks for a running router at the usual socket too', async () => {
+  const tried: string[] = [];
+  const connect = (socket: string | null, httpAddress: string | null) => {
+    tried.push(...listCandidateApiAddresses(socket, {}, httpAddress).map(formatApiAddress));
+    return { send: async () => ({ status: 200, body: 'Service: router\n' }) };
+  };
+  const deps = { connect, host: new FakeHost(), env: {}, stdout() {}, stderr() {} };
+  assert.equal(await runCli(['launch', '--http-addr', ':7784'], deps), 3);
+  assert.deepEqual(tried, ['/run/weave/weave.sock', '127.0.0.1:7784']);
 });
 
 test('weave launch --take-over replaces the running router', async (t) => {
@@ -243,7 +258,8 @@ test('weave reset requires --force when the router is not running', async (t) =>
   const forced = await weave(['reset', '--force']);
   const stderr = `Warning: something stayed\n${unclean}`;
   assert.deepEqual(forced, { code: 1, stdout: '', stderr });
-  assert.deepEqual([host.cleanUps, host.forgotten], [1, 3]);
+  // Only the complete reset has removed the settings, which say where the state is.
+  assert.deepEqual([host.cleanUps, host.forgotten], [1, 1]);
 });
 
 test('weave reset stops the router and then fails if a Docker network was left behind', async (t) => {

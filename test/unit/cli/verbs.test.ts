@@ -447,8 +447,8 @@ test('weave attach sets a default gateway in a network namespace or prints a not
 
 test('a port that is out of range is reported as bad input', async (t) => {
   const { host } = await fixture(t, false);
-  const connect = (address: string | null) =>
-    createHttpTransport(listCandidateApiAddresses(address, {}));
+  const connect = (address: string | null, httpAddress: string | null) =>
+    createHttpTransport(listCandidateApiAddresses(address, {}, httpAddress));
   const deps = { connect, host, env: {}, stdout() {}, stderr() {} };
   assert.equal(await runCli(['launch', '--http-addr=:99999'], deps), 2);
 });

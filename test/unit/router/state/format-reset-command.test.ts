@@ -7,6 +7,10 @@ import { join, relative } from 'node:path';
 import { test } from 'node:test';
 import { DEFAULT_DB_PREFIX } from '../../../../api/default-addresses-and-paths.js';
 import { StateFileName } from '../../../../api/host-resource-names.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { RouterConfig } from '../../../../router/options/router-config.js';
+import { describeStartFailure } from '../../../../router/process/describe-start-failure.js';
+import { checkStateFiles } from '../../../../router/state/check-state-files.js';
 import { formatResetCommand } from '../../../../router/state/format-reset-command.js';
 
 test('the reset command deletes the state under any --db-prefix, and nothing else', (t) => {
@@ -21,4 +25,16 @@ test('the reset command deletes the state under any --db-prefix, and nothing els
   const output = execFileSync('sh', ['-c', script], { cwd: folder, encoding: 'utf8' });
   assert.equal(output, 'reset --force\n');
   assert.deepEqual(readdirSync(folder), ['other']);
+});
+
+test('the advice for state from a newer version covers the --db-prefix in use', (t) => {
+  const dbPrefix = `${mkdtempSync(join(tmpdir(), 'state-'))}/`;
+  t.after(() => rmSync(dbPrefix, { recursive: true }));
+  const path = dbPrefix + StateFileName.router;
+  writeFileSync(path, '{"schema":999}');
+  const config = { dbPrefix, host: [] } as unknown as RouterConfig;
+  assert.throws(
+    () => checkStateFiles(dbPrefix, silentLogger),
+    (error) => describeStartFailure(error, config).includes(`--force && rm -rf ${path}'`),
+  );
 });
