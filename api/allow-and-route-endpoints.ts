@@ -50,6 +50,8 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
   readonly rules: readonly string[];
   /** Names in the rule that do not currently resolve to an address. */
   readonly unknown: readonly string[];
+  /** Why the target's name selects nothing although it is in DNS, or null if that is not so. */
+  readonly untrustedTarget: { readonly reason: string; readonly fix: string } | null;
   /** Whether the target is a network that lies outside the overlay and all offered routes. */
   readonly isExternal: boolean;
 }
@@ -90,9 +92,11 @@ export interface UnmatchedRule {
   readonly Side: 'source' | 'target';
   /** The name or network on that side. */
   readonly Endpoint: string;
-  /** `untrusted` marks a source name that exists. For the others, see absent-hosts.ts. */
+  /** `untrusted` marks a name that exists but is ignored. For the others, see absent-hosts.ts. */
   readonly Cause: 'missing' | 'unreachable' | 'unchecked' | 'untrusted';
   readonly Reason: string;
+  /** How to make the rule match. Present only for an untrusted target. */
+  readonly Fix?: string;
 }
 
 /** The result of sending a local target a TCP SYN that no rule allows. */

@@ -9,10 +9,5 @@ import type { Problem } from '../core/problem.js';
 export const ROUTE_CHECK_ENDPOINT = defineGetEndpoint<RouteCheckReply>('/routes/check');
 
 export interface RouteCheckReply {
-  readonly checks: readonly RouteCheck[];
-}
-
-export interface RouteCheck extends Problem {
-  /** The route's description and the pinged addresses. Present only if no ping got a reply. */
-  readonly unanswered?: { readonly route: string; readonly addresses: readonly string[] };
+  readonly checks: readonly Problem[];
 }

@@ -83,9 +83,12 @@ export function explainUnmatchedRules(
   report: RouterStatusReport,
 ): readonly UnmatchedRule[] {
   const absent = rules.length === 0 ? [] : listAbsentHosts(report);
-  return rules.map((rule) =>
-    rule.Cause === 'missing'
-      ? { ...rule, ...explainMissingName(rule.Endpoint, absent, report) }
-      : rule,
-  );
+  return rules.map((rule) => {
+    const { Fix: _, ...withoutFix } = rule;
+    if (rule.Side === 'source' && rule.Cause === 'untrusted') return rule;
+    const absence = explainMissingName(rule.Endpoint, absent, report);
+    // Never advise adopting an untrusted record while the name's real owner is absent.
+    const applies = rule.Cause === 'missing' || absence?.Cause === 'unreachable';
+    return applies ? { ...withoutFix, ...absence } : rule;
+  });
 }

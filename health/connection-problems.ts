@@ -261,6 +261,10 @@ const LOCAL_MEMBER_FAULTS = {
 const notAMember = (message: string, fix = rejoinThisHost()): Problem =>
   createFault('not-a-member', 'hosts', message, fix);
 
+/** Returns whether a signed record has revoked this host's key. Its address ranges are then lost. */
+export const isRevokedStatus = (status: MembershipReport['Status'] | undefined): boolean =>
+  status === 'removed' || status === 'replaced';
+
 /** Returns why this host is not a member, or null if it is a member. */
 export function explainLocalMemberStatus(
   status: MembershipReport['Status'],
@@ -269,8 +273,10 @@ export function explainLocalMemberStatus(
   if (status === 'member') return null;
   const message = LOCAL_MEMBER_FAULTS[status];
   if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
-  const isRevoked = status === 'removed' || status === 'replaced';
-  return notAMember(message, former && !isRevoked ? replaceMember(former) : undefined);
+  return notAMember(
+    message,
+    former && !isRevokedStatus(status) ? replaceMember(former) : undefined,
+  );
 }
 
 /**

@@ -139,13 +139,16 @@ function findPathMtuProblems(
 const MAX_UNMATCHED_RULES = 5;
 
 /**
- * Reports the hosts that do not enforce the access rules, and the rules whose target is missing,
- * because the intended workload may be open. A missing source opens nothing, so it is no problem.
+ * Reports the hosts that do not enforce the access rules, and the rules whose target is missing or
+ * untrusted, because the intended workload may be open. A missing source opens nothing, so it is no
+ * problem.
  * A rule whose target may be on an absent host is still needed, so its removal is never advised.
  */
 function findRuleProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
   const { Unenforced: gaps = [], Unmatched = [] } = extras?.Rules ?? {};
-  const unmatched = Unmatched.filter(({ Side, Cause }) => Side === 'target' && Cause === 'missing');
+  const unmatched = Unmatched.filter(
+    ({ Side, Cause }) => Side === 'target' && (Cause === 'missing' || Cause === 'untrusted'),
+  );
   const total = `${unmatched.length} rules in total match nothing`;
   return [
     ...gaps.map((host) =>
@@ -153,12 +156,12 @@ function findRuleProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
     ),
     ...unmatched
       .slice(0, MAX_UNMATCHED_RULES)
-      .map(({ Rule, Arguments, Reason }) =>
+      .map(({ Rule, Arguments, Reason, Fix }) =>
         createWarning(
           'rule-unmatched',
           `rules/${Rule}`,
           `the rule ${Rule} protects nothing, because ${Reason}`,
-          `if the target is wrong, run 'weave allow --remove ${Arguments}'`,
+          Fix ?? `if the target is wrong, run 'weave allow --remove ${Arguments}'`,
         ),
       ),
     ...(unmatched.length > MAX_UNMATCHED_RULES

@@ -8,7 +8,7 @@ import {
   type Ipv4,
   type NumericIpv4Cidr,
 } from '../core/numeric-ipv4.js';
-import { formatPeerName } from '../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { createFault, type Problem } from '../core/problem.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { IpamStatus } from './allocator-types.js';
@@ -201,14 +201,14 @@ function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): Problem
 
 /** Describes how the addresses of an exhausted subnet are distributed among peers. */
 function describeDistribution(
-  { allocationState, peers, options }: IpamStatusInputs,
+  { allocationState, peers, options, requests }: IpamStatusInputs,
   subnet: NumericIpv4Cidr,
 ): string {
   const { ring, space } = allocationState;
   const range = cidrToHostRange(subnet);
   const used = space.countOwned(range) - space.countFree(range);
   const places = [`${used} in use here, ${space.countFree(range)} free here`];
-  const sizes = new Map<string, number>();
+  const sizes = new Map<PeerName, number>();
   const free = ring.freeByPeer(cidrToRange(subnet));
   for (const part of ring.ranges()) {
     if (part.peer === options.localPeer || !rangesOverlap(part, range)) continue;
@@ -216,12 +216,16 @@ function describeDistribution(
       start: Math.max(part.start, range.start),
       end: Math.min(part.end, range.end),
     });
-    const left = free.get(part.peer) ?? 0;
-    const known = peers.knownPeers.has(part.peer) ? `about ${left} free` : 'unreachable';
-    const who = `at ${escapeUnprintable(peers.describe(part.peer))} (${known})`;
-    sizes.set(who, (sizes.get(who) ?? 0) + size);
+    sizes.set(part.peer, (sizes.get(part.peer) ?? 0) + size);
   }
-  for (const [who, size] of sizes) places.push(`${size} ${who}`);
+  for (const [peer, size] of sizes) {
+    // A count in the ring can be stale, and includes addresses that cannot be allocated in this
+    // subnet, such as its network and broadcast addresses. A denial is more reliable.
+    const left = requests.hasDenied(subnet, peer) ? 0 : Math.min(free.get(peer) ?? 0, size);
+    const known = left === 0 ? 'none available' : `about ${left} free`;
+    const state = peers.knownPeers.has(peer) ? known : 'unreachable';
+    places.push(`${size} at ${escapeUnprintable(peers.describe(peer))} (${state})`);
+  }
   return places.slice(0, MAX_PER_CATEGORY).join('; ');
 }
 

@@ -40,6 +40,7 @@ import { watchCluster } from '../kubernetes/index.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
 import {
+  type AllowRulesFeature,
   assertNoSavedRules,
   createRuleEnforcement,
   startAllowRulesFeature,
@@ -215,7 +216,15 @@ export class RouterInstance {
         store.state.memberNicknames[formatPeerName(peer)] ||
         formatPeerName(peer),
     };
-    const lanGateway = startLanGateway(config, { ...shared, mesh, authority, isSynced });
+    // The access rules depend on the LAN gateway, so they start later.
+    let blocksPing: AllowRulesFeature['blocksPing'] = () => false;
+    const lanGateway = startLanGateway(config, {
+      ...shared,
+      mesh,
+      authority,
+      isSynced,
+      blocksPing: (address) => blocksPing(address),
+    });
     this.#addFeature('LAN gateway', lanGateway);
     const exitNode = await startExitNodeFeature(config, {
       ...shared,
@@ -265,6 +274,7 @@ export class RouterInstance {
       enforcement: rules,
       hasRemoteNames: isSynced,
     });
+    blocksPing = allow.blocksPing;
     this.#addFeature('allow rules', allow);
     return { ...parts, peers, multicast, rttExchange, lanGateway, exitNode, workloads, membership };
   }

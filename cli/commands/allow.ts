@@ -108,7 +108,7 @@ export const allow = defineCommand({
     const { target, rules, unknown, deniedConnections } = reply;
     const report = await waitForGossipAndFetchReport(context);
     if (reply.isSigned) await warnIfUnconfirmed(report, context);
-    const { isExternal } = reply;
+    const { isExternal, untrustedTarget: untrusted } = reply;
     const outside =
       listAbsentHosts(report).length === 0
         ? `${target} is outside the overlay and its routes, so these rules do not protect it:`
@@ -118,6 +118,9 @@ export const allow = defineCommand({
       rules.length === 0 ? `${target} has no rules now.` : heading,
       ...indented(rules),
       ...(isExternal && rules.length > 0 ? [NO_EGRESS_RULES] : []),
+      ...(untrusted && rules.length > 0
+        ? [`Warning: these rules protect nothing, because ${untrusted.reason}; ${untrusted.fix}`]
+        : []),
       ...formatUnknownNames(isNew ? unknown : [], report),
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
@@ -157,7 +160,10 @@ const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['Cause'], string>> = {
 const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] =>
   [...new Set(Object.values(UNMATCHED_HEADINGS))].flatMap((heading) => {
     const rules = unmatched.filter(({ Cause }) => UNMATCHED_HEADINGS[Cause] === heading);
-    const lines = rules.map(({ Rule, Reason }) => `${Rule} (${Reason})`);
+    const lines = rules.flatMap(({ Rule, Reason, Fix }) => [
+      `${Rule} (${Reason})`,
+      ...(Fix === undefined ? [] : [`  -> ${Fix}`]),
+    ]);
     return lines.length === 0 ? [] : [heading, ...indented(lines)];
   });
 

@@ -1,6 +1,7 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
 
 import { errorText } from '../../core/errors.js';
+import { isRevokedStatus } from '../../health/connection-problems.js';
 import { getMembershipState } from '../../health/host-health.js';
 import { flag } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
@@ -42,17 +43,20 @@ export const reset = defineCommand({
       // still open.
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
-      const isCutOff = getMembershipState(await context.router.report()) === 'cut off';
+      const report = await context.router.report();
+      const keepsRanges =
+        getMembershipState(report) === 'cut off' &&
+        !isRevokedStatus(report.WeaveNet?.Members?.Status);
       const { dbPrefix, problems: routerProblems } = await context.router.reset();
       problems.push(...routerProblems);
       await stopRouter(router, context);
       // The router deletes its state files just before it exits, and at that point it cannot report
       // errors. Repeat the deletion here, so that the user sees any failure.
       problems.push(...context.host.removeStateFiles(dbPrefix));
-      if (isCutOff) {
+      if (keepsRanges) {
         context.printNote(
           'Warning: no other host could be notified that this host has left. ' +
-            `To free its addresses, run 'weave rmpeer ${router.name}' on an admin, five minutes after this host was last seen.`,
+            `Unless it was already removed, free its addresses by running 'weave rmpeer ${router.name}' on an admin, five minutes after this host was last seen.`,
         );
       }
     } else {

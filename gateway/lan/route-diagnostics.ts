@@ -4,7 +4,6 @@
  */
 
 import { formatReturnRouteAdvice, type ReturnRoute } from '../../api/allow-and-route-endpoints.js';
-import type { RouteCheck } from '../../api/route-check-endpoint.js';
 import { type Cidr, cidrContains, getCidrBounds, type Ip, ipFromBytes } from '../../core/ip.js';
 import {
   createFault,
@@ -55,6 +54,8 @@ export interface RouteCheckHost {
   readonly localRoutes: readonly Cidr[];
   /** Returns the interface that the kernel would use, or an empty string if there is no route. */
   egressDevice(address: Ip): string;
+  /** Returns whether the access rules block this host's pings to an address. */
+  blocksPing(address: Ip): boolean;
   /** Returns the addresses that reply to a ping. */
   ping(addresses: readonly Ip[]): Promise<readonly Ip[]>;
 }
@@ -98,7 +99,7 @@ export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean)
 export async function diagnoseRoute(
   status: LanRouteStatus,
   host: RouteCheckHost,
-): Promise<RouteCheck[]> {
+): Promise<Problem[]> {
   const problems = findRouteProblems(status, host.isForwarding);
   if (status.kind === 'routed') return [await probeRoute(status, host), ...problems];
   if (['blocked', 'blackholed', 'no-address'].includes(status.kind)) return problems;
@@ -111,7 +112,7 @@ export async function diagnoseRoute(
 async function probeRoute(
   { network, gateway, via, probeTargets, returnRoute }: LanRouteStatus & RoutedStatus,
   host: RouteCheckHost,
-): Promise<RouteCheck> {
+): Promise<Problem> {
   const cidr = parseRoutedNetwork(network);
   const subject = subjectOf(network);
   // Skip addresses that are covered by one of the host's own routes. Those routes are meant to take
@@ -132,10 +133,15 @@ async function probeRoute(
       "run 'ip rule' and look for a conflicting routing rule",
     );
   }
-  const addresses = targets.length > 0 ? targets : [via];
-  const replied = await host.ping(addresses);
   const route = `${network} is routed through ${gateway}`;
-  const [first] = replied;
+  // A blocked ping proves nothing, and the gateway would list it as denied traffic.
+  const addresses = (targets.length > 0 ? targets : [via]).filter((to) => !host.blocksPing(to));
+  if (addresses.length === 0)
+    return createPassedCheck(
+      subject,
+      `${route}, but was not probed because access rules block pings`,
+    );
+  const [first] = await host.ping(addresses);
   if (first !== undefined) {
     const result =
       targets.length > 0
@@ -143,24 +149,18 @@ async function probeRoute(
         : `${route}, which replies to a ping; no host in that network is known, so none was probed`;
     return createPassedCheck(subject, result);
   }
-  const silent = targets.length > 0 ? targets.join(', ') : gateway;
+  const silent = targets.length > 0 ? addresses.join(', ') : gateway;
   if (returnRoute !== null && targets.length > 0) {
     const text = `${route}, but ${silent} answered the gateway's pings and not this host's; the return route may be missing`;
     const fix = formatReturnRouteAdvice(returnRoute);
-    return {
-      ...createFault('no-return-route', subject, text, fix),
-      unanswered: { route, addresses },
-    };
+    return createFault('no-return-route', subject, text, fix);
   }
-  return {
-    ...createFault(
-      'route-unreachable',
-      subject,
-      `${route}, but ${silent} did not reply; the cause is unknown`,
-      `run 'weave doctor' on ${gateway}`,
-    ),
-    unanswered: { route, addresses },
-  };
+  return createFault(
+    'route-unreachable',
+    subject,
+    `${route}, but ${silent} did not reply; the cause is unknown`,
+    `run 'weave doctor' on ${gateway}`,
+  );
 }
 
 /** Returns the first and last host addresses of a network, or the first address of a /31 or /32. */

@@ -9,7 +9,6 @@ import type {
   LanRouteChangeReply,
   LanRouteChangeRequest,
 } from '../../api/allow-and-route-endpoints.js';
-import type { RouteCheck } from '../../api/route-check-endpoint.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
@@ -62,6 +61,8 @@ export interface LanRouteServiceDeps {
    * started. Until then, the existing kernel routes are left unchanged.
    */
   readonly isSynced: () => boolean;
+  /** Returns whether the access rules block this host's pings to an address. */
+  readonly blocksPing: (address: Ip) => boolean;
 }
 
 export class LanRouteService {
@@ -229,7 +230,7 @@ export class LanRouteService {
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
-  async diagnose(): Promise<RouteCheck[]> {
+  async diagnose(): Promise<Problem[]> {
     const { ip, netns } = this.#deps.hostDeps;
     const localRoutes = ip.routes(netns.host).filter((route) => !isDefaultRoute(route));
     const host = {
@@ -237,6 +238,7 @@ export class LanRouteService {
       isForwarding: this.#isForwarding(),
       localRoutes: localRoutes.map(({ destination }) => destination),
       egressDevice: (address: Ip) => ip.egressDevice(netns.host, address),
+      blocksPing: this.#deps.blocksPing,
       ping: this.#prober.ping,
     };
     const checks = this.#plan.statuses.map((status) => diagnoseRoute(status, host));

@@ -30,6 +30,8 @@ interface FreeSpaceSearch {
    * Peers that have refused to donate addresses. The set is cleared every IPAM_TICK_INTERVAL_MS.
    */
   readonly deniedBy: Set<PeerName>;
+  /** Peers that have refused at any time during this search. It is used only for diagnostics. */
+  readonly everDeniedBy: Set<PeerName>;
 }
 
 export interface FreeSpaceDonorCandidates {
@@ -60,6 +62,7 @@ export class FreeSpaceRequestTracker {
       range,
       outstandingRequest: null,
       deniedBy: new Set(),
+      everDeniedBy: new Set(),
     };
     this.#searches.set(key, search);
     const { outstandingRequest: asked } = search;
@@ -84,7 +87,13 @@ export class FreeSpaceRequestTracker {
     const search = this.#searches.get(formatRangeAsCidr(range));
     if (search === undefined) return;
     search.deniedBy.add(peer);
+    search.everDeniedBy.add(peer);
     if (search.outstandingRequest?.peer === peer) search.outstandingRequest = null;
+  }
+
+  /** Returns whether a peer has refused to donate addresses in the current search in a range. */
+  hasDenied(range: AddressRange, peer: PeerName): boolean {
+    return this.#searches.get(formatRangeAsCidr(range))?.everDeniedBy.has(peer) ?? false;
   }
 
   /**

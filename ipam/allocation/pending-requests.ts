@@ -231,6 +231,11 @@ export class PendingAddressRequests {
     this.claimStranded(nowMs);
   }
 
+  /** Returns whether a peer has refused to donate addresses for the requests in a subnet. */
+  hasDenied(subnet: NumericIpv4Cidr, peer: PeerName): boolean {
+    return this.#searches.hasDenied(cidrToRange(subnet), peer);
+  }
+
   handleDenied(range: AddressRange, peer: PeerName, nowMs: number): void {
     const { allocationState } = this.#deps;
     this.#searches.handleDenied(range, peer);

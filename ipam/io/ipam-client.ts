@@ -13,7 +13,7 @@ import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Mac } from '../../core/mac.js';
 import { formatIpv4, fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { Problem } from '../../core/problem.js';
+import { formatProblem, type Problem } from '../../core/problem.js';
 import type {
   AllocateAddressRequest,
   ClaimAddressRequest,
@@ -54,6 +54,11 @@ export interface IpamClientDeps {
   readonly prober?: AddressProber;
   /** Maps IPv4 addresses to derived IPv6 addresses. If omitted, only IPv4 is supported. */
   readonly ipv6Mapping?: Ipv4ToIpv6Mapping;
+  /**
+   * Returns why this host has lost its ranges together with its membership, or null if it has not.
+   * The result blocks new addresses, so it must rest on signed records, never on a close reason.
+   */
+  readonly explainRevocation?: () => Problem | null;
 }
 
 /**
@@ -121,6 +126,7 @@ export class IpamClient {
   ): Promise<GrantedAddress> {
     const subnet = spec.subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(spec.subnet));
     const request = { ...spec, subnet };
+    if (this.#allocator.lookup(spec.ident, subnet).length === 0) this.#assertNotRevoked();
     const granted = await this.#runner.runUnlessDiskFails(options.signal, (signal) =>
       this.#allocate(request, signal),
     );
@@ -172,6 +178,8 @@ export class IpamClient {
       const isUnused = !signal.aborted && (await probe());
       if (signal.aborted)
         throw new RequestError('ipam-cancelled', `request for ${ident} cancelled`);
+      // The request may have been waiting when the revocation arrived.
+      this.#assertNotRevoked();
       if (!this.#isStillAllocated(grant)) {
         const text = `address ${formatCidr(cidr)} was released by a concurrent request; try again`;
         throw new RequestError('address-released', text, 409);
@@ -183,6 +191,13 @@ export class IpamClient {
     }
     this.rollBack(ident, cidr);
     return false;
+  }
+
+  #assertNotRevoked(): void {
+    const problem = this.#deps.explainRevocation?.() ?? null;
+    if (problem === null) return;
+    const text = `cannot assign a new address, because ${formatProblem(problem)}`;
+    throw new RequestError('not-a-member', text, 409);
   }
 
   #isStillAllocated({ ident, cidr }: PendingGrant): boolean {
@@ -240,6 +255,7 @@ export class IpamClient {
     const request = { ...spec, cidr: this.#ipv6Mapping.requireIpv4Cidr(spec.cidr) };
     assertAssignableAddress(request.cidr);
     const { ident, cidr } = request;
+    if (this.findOwner(cidr.address) === null) this.#assertNotRevoked();
     const claim = { ...request, cidr: toIpv4Cidr(cidr) };
     const probe = async (): Promise<boolean> => {
       if (options.isUnused === true) await this.#deps.prober?.expectUnused(cidr);
@@ -390,6 +406,9 @@ export class IpamClient {
 
   /** Returns the allocator's problems, including any disk write error. */
   listProblems(): readonly Problem[] {
+    // After a revocation the local ring is obsolete, and advice that is based on it would mislead.
+    const revocation = this.#deps.explainRevocation?.() ?? null;
+    if (revocation !== null) return [...this.#runner.problems(), revocation];
     return [...this.#runner.problems(), ...this.#allocator.listProblems(this.#deps.clock.nowMs())];
   }
 

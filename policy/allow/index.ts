@@ -47,7 +47,7 @@ export interface AllowRulesDeps extends RuleEnforcementDeps, KnownTargetsDeps, E
 
 export interface AllowRulesFeature
   extends RouterFeature,
-    Pick<RuleDiagnostics, 'describeRemoval'> {}
+    Pick<RuleDiagnostics, 'describeRemoval' | 'blocksPing'> {}
 
 /**
  * Checks that a router without a password has no saved rules, whose targets it would leave open.
@@ -120,6 +120,7 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
       return rules === null ? {} : { extendedFields: { Rules: rules } };
     },
     describeRemoval: (hosts) => diagnostics.describeRemoval(hosts),
+    blocksPing: (address) => diagnostics.blocksPing(address),
   };
 }
 
@@ -139,6 +140,7 @@ function startWithoutPassword(deps: AllowRulesDeps): AllowRulesFeature {
       countConfirmations: () => 0,
     }),
     describeRemoval: () => [],
+    blocksPing: () => false,
   };
 }
 

@@ -80,15 +80,19 @@ export class RuleCommands {
       evaluator,
       createKnownTargets(this.#deps, identities),
     );
+    const untrusted = isMatched
+      ? null
+      : this.#deps.enforcement.names.explainUntrustedTarget(rule.to, evaluator);
     const unknown = [
       ...(evaluator.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
-      ...(isMatched ? [] : [rule.to]),
+      ...(isMatched || untrusted !== null ? [] : [rule.to]),
     ];
     return {
       ...effect,
       target: rule.to,
       rules: this.#deps.enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
       unknown: [...new Set(unknown)].filter(isNamedEndpoint),
+      untrustedTarget: untrusted && { reason: untrusted.Reason, fix: untrusted.Fix },
       isExternal: !isMatched && !isNamedEndpoint(rule.to),
     };
   }
@@ -123,6 +127,7 @@ export class RuleCommands {
       unmatched: findUnmatchedRules(
         this.#createEvaluator(rules),
         createKnownTargets(this.#deps, identities),
+        this.#deps.enforcement.names,
       ),
     };
   }

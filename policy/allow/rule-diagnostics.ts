@@ -54,7 +54,11 @@ export class RuleDiagnostics {
       Rules: enforcement.rules.map(formatAllowRule),
       Origins: source.describeOrigins(),
       Unmatched: isComplete
-        ? findUnmatchedRules(this.#createEvaluator(), createKnownTargets(this.#deps, identities))
+        ? findUnmatchedRules(
+            this.#createEvaluator(),
+            createKnownTargets(this.#deps, identities),
+            enforcement.names,
+          )
         : [],
       Unenforced: faults.listUnenforcingHosts(),
       NameWarnings: enforcement.names.listWarnings(),
@@ -148,6 +152,19 @@ export class RuleDiagnostics {
     if (!isAllowed && unenforced.length > 0)
       lines.push(`not enforced on: ${unenforced.join(', ')}`);
     return { allowed: isAllowed, lines };
+  }
+
+  /** Returns whether the rules are known to block this host's pings to an address. */
+  blocksPing(address: Ip): boolean {
+    const { identities, source, mesh } = this.#deps;
+    if (identities === null || source.hasUnparsableRules) return false;
+    const own = listHostEntries(identities).find(
+      ({ origin }) => origin === mesh.topology.self.name,
+    );
+    if (own === undefined) return false;
+    const evaluator = this.#createEvaluator();
+    const ping = { from: own.data as Ip, protocol: 'ICMP', port: 0 } as const;
+    return !evaluator.evaluate(evaluator.identityAt(address), ping).isAllowed;
   }
 
   #addressOf(end: string, identities: LocalIdentitySources): Ip {

@@ -71,6 +71,12 @@ export interface DnsRecordTrustPolicy {
   sourceRecordsOf(name: string): readonly DnsNameEntry[];
 }
 
+interface PingAttempt {
+  readonly from: Ip;
+  readonly protocol: 'ICMP';
+  readonly port: 0;
+}
+
 /** Maximum number of CNAME records to follow for one name. */
 const MAX_ALIASES = 4;
 
@@ -147,6 +153,23 @@ export class RuleEvaluator {
           return pathRank === undefined ? [] : { entry, rank: Math.max(rank, pathRank) };
         }),
     );
+  }
+
+  /**
+   * Finds an address that a target name resolves to in DNS, and the untrusted record that keeps the
+   * name from selecting it. That record is the address record itself, or a CNAME.
+   */
+  findUntrustedRecord(
+    target: string,
+  ): { readonly entry: DnsNameEntry; readonly address: Ip } | null {
+    const records = this.candidateNamesOf(target).flatMap((name) => this.#lookUp(name, false));
+    const addressRecord = records.find(isAddressRecord);
+    if (addressRecord === undefined) return null;
+    const address = addressRecord.data as Ip;
+    const entry = [addressRecord, ...records.filter(({ type }) => type === 'CNAME')].find(
+      (record) => this.#policy.rankOf(record, address) === UNTRUSTED_NAME_RANK,
+    );
+    return entry === undefined ? null : { entry, address };
   }
 
   /** Returns the rule targets that refer to a DNS name, either directly or through CNAMEs. */
@@ -313,7 +336,7 @@ export class RuleEvaluator {
    */
   evaluate(
     destination: AllowRuleIdentity,
-    { from, protocol, port }: Omit<ConnectionAttempt, 'to'>,
+    { from, protocol, port }: Omit<ConnectionAttempt, 'to'> | PingAttempt,
   ) {
     const targets = this.targetsOf(destination);
     const rules = this.rules.filter(({ to }) => targets.includes(to));

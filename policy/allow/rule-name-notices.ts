@@ -33,7 +33,7 @@ const noticeSchema = z.object({
   /**
    * A saved DNS record that no trusted host publishes any more, relayed for hosts that missed it.
    */
-  saved: savedRecordSchema.omit({ relay: true }).optional(),
+  saved: savedRecordSchema.omit({ relay: true, isLocalOnly: true }).optional(),
   /** A DNS record that an operator removed with `weave dns-remove` on the sending host. */
   deleted: staticRecordSchema.optional(),
   /** A name that protects the sending host or one of its workloads, but is not in DNS. */

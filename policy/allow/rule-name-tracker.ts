@@ -251,6 +251,24 @@ export class RuleNameTracker {
     return [...this.#warnings.map(formatProblem), ...remote];
   }
 
+  /**
+   * Explains why a target that matches nothing still resolves in DNS. Returns null if it does not.
+   */
+  explainUntrustedTarget(
+    target: string,
+    evaluator: RuleEvaluator,
+  ): { readonly Reason: string; readonly Fix: string } | null {
+    const untrusted = evaluator.findUntrustedRecord(target);
+    if (untrusted === null || this.#network === null) return null;
+    const { entry, address } = untrusted;
+    const { domain } = this.#names;
+    const record = toStaticRecord(entry, domain);
+    return {
+      Reason: `${this.#network.nicknameOf(entry.origin)} published the name ${record.name}, but may not name ${address}`,
+      Fix: `if that name is legitimate, run '${formatDnsCommand('add', record, domain)}' on an admin, or on the host or approved gateway of ${address}`,
+    };
+  }
+
   /** Returns a warning for each saved name that ends or stays if the given hosts are removed. */
   describeRemoval(hosts: ReadonlySet<PeerName>, rules: readonly AllowRule[]): string[] {
     const evaluator = this.createEvaluator(rules, 'predict');
@@ -357,12 +375,23 @@ export class RuleNameTracker {
         ...former.filter((formerName) => formerName.name === name).map(({ entry }) => entry),
       ],
       rankOf: (entry, address) => {
-        const isOwn =
-          former.some((formerName) => formerName.entry === entry) ||
-          (!isSavedCopy(entry) && this.#guessEnforcers(address).includes(entry.origin));
-        return isOwn ? OWN_NAME_RANK : this.#rankAsRemote(entry, address);
+        if (former.some((formerName) => formerName.entry === entry)) return OWN_NAME_RANK;
+        if (this.#guessEnforcers(address).includes(entry.origin))
+          return isSavedCopy(entry) ? this.#rankAsRemote(entry, address) : OWN_NAME_RANK;
+        return this.#isLocalOnly(entry, address)
+          ? UNTRUSTED_NAME_RANK
+          : this.#rankAsRemote(entry, address);
       },
     };
+  }
+
+  /** Returns whether this host published a DNS record that no other host trusts for an address. */
+  #isLocalOnly(entry: DnsNameEntry, address: Ip | null): boolean {
+    const publishers = this.#network?.publishers;
+    if (entry.origin !== publishers?.self || publishers.hasRole(entry.origin, address))
+      return false;
+    const record = toStaticRecord(entry, this.#names.domain);
+    return !this.#state.records.isShared(record, entry.origin, address);
   }
 
   /** Returns the hosts that filter an address. An address with no known owner counts as local. */
@@ -452,7 +481,10 @@ export class RuleNameTracker {
         if (isStaticEntry(entry) && !isSavedCopy(entry) && mayName(address)) {
           const scope = type === 'CNAME' && mayName(null) ? null : address;
           const record = toStaticRecord(entry, names.domain);
-          accepted.push({ ...record, origin, keyId: keyIdOf(origin), relay: null, scope });
+          const saved = { ...record, origin, keyId: keyIdOf(origin), relay: null, scope };
+          // Other hosts keep a record that they accepted before this host lost its role.
+          const isShared = hasRole(origin, scope) || state.records.isShared(record, origin, scope);
+          accepted.push(isShared ? saved : { ...saved, isLocalOnly: true });
         }
         return policy.rankOf(entry, address);
       },

@@ -37,6 +37,8 @@ export const savedRecordSchema = staticRecordSchema.extend({
   relay: z.object({ origin: peerName, keyId }).nullable().default(null),
   /** The address for which the publisher had authority, or null if it had authority for all. */
   scope: ip.nullable(),
+  /** Set if this host published the record without that authority, so other hosts ignore it. */
+  isLocalOnly: z.literal(true).optional(),
 });
 export type SavedRecord = z.infer<typeof savedRecordSchema>;
 

@@ -132,6 +132,12 @@ export class SavedRecords {
     return (this.#positionsByName.get(name) ?? []).flatMap((at) => this.#all[at] ?? []);
   }
 
+  /** Returns whether a DNS record is saved as one that other hosts trust too. See `positionOf`. */
+  isShared(record: StaticRecord, origin: PeerName, address: Ip | null): boolean {
+    const position = this.positionOf(record, origin, address);
+    return position !== null && this.#all[position]?.isLocalOnly !== true;
+  }
+
   /**
    * Returns the position at which this DNS record from the host `origin` is saved as trusted,
    * either for `address` or for all addresses. Returns null if it is not.

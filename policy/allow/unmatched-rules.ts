@@ -9,6 +9,7 @@ import { type Cidr, cidrsOverlap } from '../../core/ip.js';
 import { type AllowRule, formatAllowRule, formatRuleArguments, isNamedEndpoint } from './rule.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { isDottedName } from './rule-file.js';
+import type { RuleNameTracker } from './rule-name-tracker.js';
 
 /**
  * The names and networks that a rule's target can match, in addition to DNS records. These lists
@@ -32,7 +33,11 @@ export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: Kno
     .some((target) => known.networks().some((network) => cidrsOverlap(network, target)));
 }
 
-export function findUnmatchedRules(evaluator: RuleEvaluator, known: KnownTargets): UnmatchedRule[] {
+export function findUnmatchedRules(
+  evaluator: RuleEvaluator,
+  known: KnownTargets,
+  tracker: Pick<RuleNameTracker, 'explainUntrustedTarget'>,
+): UnmatchedRule[] {
   const unmatched = new Set(
     evaluator.targets.filter((to) => !isTargetMatched(to, evaluator, known)),
   );
@@ -41,6 +46,9 @@ export function findUnmatchedRules(evaluator: RuleEvaluator, known: KnownTargets
     const Arguments = formatRuleArguments(rule).replaceAll("'", '');
     const names = { Rule: formatAllowRule(rule), Arguments };
     if (unmatched.has(to)) {
+      const untrusted = isNamedEndpoint(to) ? tracker.explainUntrustedTarget(to, evaluator) : null;
+      if (untrusted !== null)
+        return [{ ...names, Side: 'target', Endpoint: to, Cause: 'untrusted', ...untrusted }];
       const Reason = isNamedEndpoint(to)
         ? `no workload or host is called ${to}`
         : `${to} is outside the overlay and its routes`;

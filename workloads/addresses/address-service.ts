@@ -13,6 +13,7 @@ import { type Cidr, cidrContains, formatCidr } from '../../core/ip.js';
 import { formatIpv4, fromNumericIpv4Cidr, type Ipv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
+import { explainLocalMemberStatus, isRevokedStatus } from '../../health/connection-problems.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { Allocator } from '../../ipam/allocator.js';
@@ -25,6 +26,7 @@ import { IpamClient } from '../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
 import type { MemberKeyring } from '../../mesh/members/keyring.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
@@ -64,8 +66,8 @@ export interface AddressServiceOptions {
 export interface AddressServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
-  /** The public keys of the hosts in the mesh, or null if the network has no password. */
-  readonly members: MemberKeyring | null;
+  /** The members' keys and this host's status, or null if the network has no password. */
+  readonly members: (MemberKeyring & Pick<NetworkMembership, 'status'>) | null;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly workloads: WorkloadRegistryRunner;
@@ -149,6 +151,10 @@ export class AddressService implements IpamOperations {
       clock,
       prober: deps.arpProber,
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
+      explainRevocation: () => {
+        const status = deps.members?.status ?? 'member';
+        return isRevokedStatus(status) ? explainLocalMemberStatus(status) : null;
+      },
     });
     this.runner.onConflictCheckDone = (stranded) => {
       this.#strandedAddresses = stranded;

@@ -119,8 +119,9 @@ export class HostAddressAssigner {
     } catch (error) {
       // The `network-taken` error means that the range conflicts with a host route, such as the
       // route to the default gateway.
-      if (errorCode(error) !== 'network-taken') throw error;
-      this.#giveUp(errorText(error));
+      if (errorCode(error) === 'network-taken') this.#giveUp(errorText(error));
+      // A removed host gets no address until it rejoins, and its status already says so.
+      else if (errorCode(error) !== 'not-a-member') throw error;
     }
     this.#step = { kind: 'rest' };
   }

@@ -78,6 +78,8 @@ e2eOnBothPaths(
     await waitFor('the skipped probe', 20_000, async () =>
       (await h3.weaveOk('route')).includes('not probed because access rules block pings'),
     );
+    for (const gateway of [h1, h2])
+      assert.doesNotMatch(await gateway.weaveOk('allow'), /host3 -> printer icmp/);
     await changeRule(h3, `web printer:${IPP}`, 'remove');
 
     await h1.stopRouter('SIGKILL');

@@ -90,6 +90,7 @@ export class FakeRouter {
               target: to,
               rules: [],
               unknown: [],
+              untrustedTarget: null,
               isExternal: false,
               deniedConnections: [],
               restrictedHosts: [],

@@ -289,6 +289,19 @@ test('weave reset on an isolated host explains how peers can reclaim its address
   assert.equal(code, 0);
 });
 
+test('weave reset on a removed host does not advise reclaiming its addresses', async (t) => {
+  const { control, weave } = await fixture(t);
+  setRouterPid(control, 42);
+  const { WeaveNet: own, ...report } = control.reporter.base;
+  const Members = { Status: 'removed', Hosts: [{ Peer: 'a' }, { Peer: 'b' }] };
+  control.reporter.base = {
+    ...report,
+    WeaveNet: { ...own, Members },
+  } as unknown as typeof control.reporter.base;
+  const { code, stderr } = await weave(['reset']);
+  assert.deepEqual([code, stderr], [0, '']);
+});
+
 test('weave reset names a file that it cannot remove and reports incomplete cleanup', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.removeLaunchSettings = () => {

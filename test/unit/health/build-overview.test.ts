@@ -89,6 +89,9 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
   });
   assert.equal(problems[0]?.message, `the rule web -> bd protects nothing, because ${Reason}`);
   assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: Reason }]);
+  const untrusted = [{ ...Unmatched[0], Cause: 'untrusted', Fix: 'add the name on an admin' }];
+  const [warning] = overviewWith({ Rules: { ...Rules, Unmatched: untrusted } }).problems;
+  assert.match(JSON.stringify(warning ?? null), /protects nothing.*add the name on an admin/);
 
   const approvals = [
     { gateway: 'gw1', isOffered: false, approvedBy: 'host1' },

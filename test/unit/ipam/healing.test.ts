@@ -360,6 +360,19 @@ test('the warning about running out of addresses includes the address counts of 
   );
 });
 
+test('a peer that has refused to donate addresses is not reported as having free ones', () => {
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/28' });
+  rig.gossip();
+  for (const peer of [1, 2]) for (let i = 0; i < 7; i++) rig.allocate(peer, `c${peer}-${i}`);
+  assert.equal(rig.allocate(1, 'last'), null);
+  rig.deliver();
+  for (const waitMs of [0, 15 * SECOND, 60 * SECOND]) {
+    rig.pass(waitMs);
+    const text = ipamCheckLines(rig.get(1).allocator, rig.nowMs).join(' ');
+    assert.match(text, /7 in use here, 0 free here; 7 at \S+ \(none available\)/);
+  }
+});
+
 test('a peer that leaves permanently transfers its ranges to a reachable peer', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();

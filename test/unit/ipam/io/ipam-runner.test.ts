@@ -12,6 +12,8 @@ import { type Logger, silentLogger } from '../../../../core/log.js';
 import type { Mac } from '../../../../core/mac.js';
 import { toIpv4 } from '../../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
+import type { Problem } from '../../../../core/problem.js';
+import { explainLocalMemberStatus } from '../../../../health/connection-problems.js';
 import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/allocator-types.js';
 import { IpamClient } from '../../../../ipam/io/ipam-client.js';
 import { IpamRunner, type IpamStore } from '../../../../ipam/io/ipam-runner.js';
@@ -325,8 +327,10 @@ test('a late rollback does not release an address that now belongs to another wo
 });
 
 /** Returns a client whose disk writes finish immediately, and whose claims all fail their probe. */
-function rigWithFastDisk(): IpamClient {
-  const allocator = new ScriptedAllocator();
+function rigWithFastDisk(
+  allocator = new ScriptedAllocator(),
+  explainRevocation = (): Problem | null => null,
+): IpamClient {
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const store = { load: () => null, save: async () => {}, setAside: () => {} };
   const runner = new IpamRunner({ allocator, store, clock, readClocks, log: silentLogger });
@@ -342,7 +346,7 @@ function rigWithFastDisk(): IpamClient {
       throw new RequestError('address-in-use', 'an interface answers for it');
     },
   };
-  return new IpamClient({ allocator, runner, clock, prober });
+  return new IpamClient({ allocator, runner, clock, prober, explainRevocation });
 }
 
 test('a repeated allocation does not return the address that its aborted predecessor released', async () => {
@@ -371,4 +375,28 @@ test('an allocation fails if its address is released before the reply', async ()
   client.rollBack('c1', { address: parseIp('10.32.0.1') });
   await assert.rejects(granted, { code: 'address-released' });
   assert.deepEqual(client.list(), []);
+});
+
+test('a removed host keeps its addresses, refuses new ones, and says how to rejoin', async () => {
+  let revocation: Problem | null = null;
+  const allocator = new ScriptedAllocator();
+  const client = rigWithFastDisk(allocator, () => revocation);
+  const { cidr } = await client.allocate(any('old'));
+  const claim = { ident: 'old', cidr, watched: true, optimistic: false };
+  const refusal = { code: 'not-a-member', message: /was removed .*'weave join-token' on an admin/ };
+
+  const inFlight = client.allocate(any('early'));
+  revocation = explainLocalMemberStatus('removed');
+  await assert.rejects(inFlight, refusal);
+  assert.deepEqual(await client.allocate(any('old')), { cidr, fresh: false });
+  assert.equal(await client.claim(claim), false);
+  // The allocator of a host that is cut off may never answer.
+  allocator.holdBack = true;
+  await assert.rejects(client.allocate(any('new')), refusal);
+  await assert.rejects(client.claim({ ...claim, cidr: parseCidr('10.32.7.7/12') }), refusal);
+  assert.deepEqual(
+    client.list().map(({ ident }) => ident),
+    ['old'],
+  );
+  assert.deepEqual(client.listProblems(), [revocation]);
 });

@@ -140,8 +140,8 @@ export class ScriptedAllocator implements IpamStateMachine {
 
   freeAll(): void {}
 
-  lookup(): readonly NumericIpv4Cidr[] {
-    return [];
+  lookup(ident: string): readonly NumericIpv4Cidr[] {
+    return this.#owned.find((owned) => owned.ident === ident)?.cidrs ?? [];
   }
 
   list(): readonly OwnedAddresses[] {

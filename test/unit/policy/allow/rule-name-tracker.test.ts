@@ -16,7 +16,7 @@ import { RuleEnforcement } from '../../../../policy/allow/rule-enforcement.js';
 import { createRuleFault } from '../../../../policy/allow/rule-faults.js';
 import { RuleNameTracker } from '../../../../policy/allow/rule-name-tracker.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
-import { isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
+import { findUnmatchedRules, isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 
 const SELF = 1 as PeerName;
@@ -41,6 +41,7 @@ class Router {
   };
   readonly admins = new Set([ADMIN]);
   readonly removed = new Set<PeerName>();
+  gateways: PeerName[] = [];
   readonly self: PeerName;
   readonly table: DnsNameTable;
   readonly names: RuleNameTracker;
@@ -62,7 +63,7 @@ class Router {
       publishers: {
         self,
         hasRole: (origin) => this.admins.has(origin),
-        gatewaysOf: () => [],
+        gatewaysOf: () => this.gateways,
         keyIdOf: () => null,
         isRemoved: (origin) => this.removed.has(origin),
       },
@@ -499,4 +500,63 @@ test('a protected VM that did not get its name is reported until the name resolv
   assert.match(warnings(), /^the VM db-0001 .*'weave dns-add 10.32.0.5 -h db.weave.local'.*$/);
   router.publish(SELF, 'db', DB);
   assert.equal(warnings(), '');
+});
+
+/** Returns what `weave allow` on a router reports about the target `db`. */
+function findUnmatchedDb(router: Router) {
+  router.evaluator();
+  const evaluator = router.names.createEvaluator(router.rules, 'predict');
+  const known = { names: () => new Set<string>(), networks: () => [] };
+  return findUnmatchedRules(evaluator, known, router.names).find(
+    ({ Endpoint }) => Endpoint === 'db',
+  );
+}
+
+test('every host, including the publisher, reports a target name that its publisher may not give', () => {
+  for (const self of [SELF, ADMIN, WORKER]) {
+    const router = new Router(self);
+    router.gateways = [SELF];
+    assert.equal(findUnmatchedDb(router)?.Cause, 'missing');
+    router.publish(WORKER, 'db', DB);
+    const { Cause, Reason, Fix = '' } = findUnmatchedDb(router) ?? assert.fail(`host${self}`);
+    assert.equal(Cause, 'untrusted');
+    assert.equal(Reason, `host3 published the name db, but may not name ${DB}`);
+    assert.match(Fix, /'weave dns-add 10.32.0.5 -h db.weave.local' on an admin/);
+    router.publish(ADMIN, 'db', DB);
+    assert.equal(findUnmatchedDb(router), undefined);
+  }
+});
+
+test('an untrusted CNAME is reported as the reason why a target matches nothing', () => {
+  const router = new Router();
+  router.publish(SELF, 'postgres', DB, CONTAINER);
+  router.publish(WORKER, 'db', 'postgres');
+  assert.match(findUnmatchedDb(router)?.Fix ?? '', /--cname postgres.weave.local -h db.weave/);
+});
+
+test('a demoted admin does not report the names that it published earlier as untrusted', () => {
+  const before = new Router(ADMIN);
+  before.publish(ADMIN, 'db', DB);
+  before.evaluator();
+  const router = before.restart();
+  router.gateways = [SELF];
+  router.admins.clear();
+  router.publish(ADMIN, 'db', DB);
+  assert.equal(findUnmatchedDb(router), undefined);
+});
+
+test("a host's pings count as blocked unless a rule allows it all protocols", () => {
+  const router = new Router();
+  const { names, table } = router;
+  const blocksPing = (...rules: typeof router.rules): boolean =>
+    new RuleDiagnostics({
+      enforcement: { names, rules },
+      identities: { names: { table } },
+      source: {},
+      mesh: { topology: { self: { name: SELF } } },
+    } as never).blocksPing(DB);
+  router.publish(SELF, 'host1', OTHER, HOST);
+  assert.equal(blocksPing(), false);
+  assert.equal(blocksPing(parseRule('any', `${DB}:1-1024`)), true);
+  assert.equal(blocksPing(parseRule(OTHER, DB)), false);
 });
