@@ -50,6 +50,8 @@ const DASHBOARD_QUERIES = PANELS.flatMap(({ targets }) =>
 const USED_METRICS = new Set(
   [...ALERT_QUERIES, ...DASHBOARD_QUERIES].join('\n').match(/\b(weave|weavenpc|process)_\w+/g),
 );
+// This metric has one series per kind of problem, and so none in a healthy cluster.
+USED_METRICS.delete('weave_problems');
 
 /** Sends an HTTP request from the control plane host, which is not a node. */
 async function request(cluster: Cluster, url: string, method = 'GET') {

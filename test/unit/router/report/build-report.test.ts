@@ -183,6 +183,12 @@ test('the report matches output captured from Weave Net 2 byte for byte', () => 
   }
 });
 
+test('the router metrics count problems by code', async () => {
+  const problems = ['a', 'b'].map((subject) => createWarning('example', subject, subject, 'wait'));
+  const text = await renderSampleMetrics({ problems });
+  assert.match(text, /^weave_problems\{code="example",severity="warning"\} 2$/m);
+});
+
 test('the router metrics include all those that Weave Net 2 exported', async () => {
   const failed = connection({ state: 'failed', overlay: null, attributes: {}, peer: null });
   const text = await renderSampleMetrics({ mesh: mesh({ connections: [connection({}), failed] }) });
