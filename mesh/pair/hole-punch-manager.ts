@@ -110,6 +110,8 @@ interface HolePunchedLink {
 
 interface PeerPunchState {
   link: HolePunchedLink | null;
+  /** The message that closed the previous link. It is lost if no relay was reachable. */
+  lastEnd: { readonly epoch: number; readonly message: Uint8Array } | null;
   /** The time at which traffic with this peer was last seen. */
   lastTrafficAtMs: number;
   failureCount: number;
@@ -295,7 +297,7 @@ export class HolePunchManager implements PartialGossipChannel {
     const reader = new ByteReader(payload);
     const kind = reader.u8();
     const epoch = reader.u8();
-    const link = this.#stateByPeer.get(source)?.link ?? null;
+    const { link = null, lastEnd = null } = this.#stateByPeer.get(source) ?? {};
     if (kind > KIND.end)
       throw new DecodeError('direct-message', `unknown NAT traversal message type ${kind}`);
     if (
@@ -308,7 +310,12 @@ export class HolePunchManager implements PartialGossipChannel {
       this.#failAttempt(link, nowMs);
       return;
     }
-    if (link?.epoch !== epoch) return;
+    if (link?.epoch !== epoch) {
+      // The peer is rekeying a link that this host has closed, so it missed the notification.
+      if (kind === KIND.ready && lastEnd?.epoch === epoch)
+        this.sender.unicast(source, lastEnd.message);
+      return;
+    }
     if (kind === KIND.go) {
       if (link.state === 'waiting') this.#startPunching(link, nowMs);
       return;
@@ -459,7 +466,7 @@ export class HolePunchManager implements PartialGossipChannel {
   #closeLink(pair: PeerPunchState): void {
     const { link } = pair;
     if (link === null) return;
-    this.#send(link, KIND.end, 0, new Uint8Array(0));
+    pair.lastEnd = { epoch: link.epoch, message: this.#send(link, KIND.end, 0, new Uint8Array(0)) };
     pair.link = null;
     this.#links.delete(link.connId);
     this.#deps.transports.stop(link.connId);
@@ -501,7 +508,8 @@ export class HolePunchManager implements PartialGossipChannel {
     }
   }
 
-  #send(link: HolePunchedLink, kind: number, tag: number, message: Uint8Array): void {
+  /** Authenticates and sends a control message, and returns the bytes that were sent. */
+  #send(link: HolePunchedLink, kind: number, tag: number, message: Uint8Array): Uint8Array {
     link.lastSentSequence += 1;
     const head = new ByteWriter(HEAD_BYTES)
       .u8(kind)
@@ -509,8 +517,9 @@ export class HolePunchManager implements PartialGossipChannel {
       .u32be(link.lastSentSequence)
       .u8(tag);
     const content = concatBytes(head.finish(), message);
-    const mac = macOf(link.macKey, this.#localPeer, content);
-    this.sender.unicast(link.peer, concatBytes(content, mac));
+    const bytes = concatBytes(content, macOf(link.macKey, this.#localPeer, content));
+    this.sender.unicast(link.peer, bytes);
+    return bytes;
   }
 
   /** Authenticates a message and returns its body, or null if the message is forged or replayed. */
@@ -526,6 +535,7 @@ export class HolePunchManager implements PartialGossipChannel {
     if (known !== undefined) return known;
     const pair: PeerPunchState = {
       link: null,
+      lastEnd: null,
       lastTrafficAtMs: nowMs,
       failureCount: 0,
       backoffUntilMs: 0,

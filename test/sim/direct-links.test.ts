@@ -212,6 +212,10 @@ test('a direct link recovers after random NAT restarts, router restarts and conn
   forSeeds(1500, searchSize(15, 1000), checkRecovery);
 });
 
+test('a direct link recovers if one end closes it while both relays restart', () => {
+  forSeeds(1960, 1, checkRecovery);
+});
+
 test('a direct link is not avoided in favour of a relay that the route does not use', () => {
   // With this seed, the RTT triples on all links, but the idle links of h3 keep their old costs.
   forSeeds(1632, 1, checkRecovery);
