@@ -79,7 +79,7 @@ e2e(
     const print = `
     const { loadAesGcmBackend } = await import('${lib}/dist/sys/crypto/load-aead.js');
     const { loadSodiumNativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
-    console.log(loadAesGcmBackend().libraryName, (await loadSodiumNativeSecretbox())?.library);`;
+    console.log(loadAesGcmBackend().libraryName, (await loadSodiumNativeSecretbox())?.libraryName);`;
     const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
     assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
     await h1.startRouter({ args: ARGS });
@@ -121,7 +121,7 @@ e2e(
     const print = `
     const { loadAesGcmBackend } = await import('${lib}/dist/sys/crypto/load-aead.js');
     const { loadAegisBackend } = await import('${lib}/dist/sys/crypto/aegis.js');
-    console.log(loadAesGcmBackend().libraryName, loadAegisBackend()?.library);`;
+    console.log(loadAesGcmBackend().libraryName, loadAegisBackend()?.libraryName);`;
     const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
     const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
     const aegis = existsSync(join(lib, 'dist/aegis/arm64.so')) ? 'libaegis' : 'undefined';
