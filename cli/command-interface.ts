@@ -41,19 +41,57 @@ export interface HandlerArgs {
 export type Command = CommandModule<HandlerArgs, HandlerArgs> & {
   readonly command: string;
   readonly describe: string;
+  /** The keys of the JSON result besides `changed`. Only commands that change state have them. */
+  readonly resultFields?: readonly string[];
 };
 
 /** The parsed arguments that a builder declares. */
 export type ArgsOf<Builder> = Builder extends (yargs: never) => Argv<infer Args> ? Args : never;
 
-/** Returns the command module unchanged. It only infers the handler's types from the builder. */
-export const defineCommand = <Args = HandlerArgs>(module: {
+interface CommandDeclaration<Args> {
   readonly command: string;
   readonly aliases?: readonly string[];
   readonly describe: string;
   readonly builder?: (yargs: Argv<HandlerArgs>) => Argv<Args>;
-  readonly handler: (args: Args) => void | Promise<void>;
-}): Command => module as unknown as Command;
+}
+
+/**
+ * Defines a command that changes no state. It returns the module unchanged, and only infers the
+ * handler's types from the builder.
+ */
+export const defineCommand = <Args = HandlerArgs>(
+  module: CommandDeclaration<Args> & { readonly handler: (args: Args) => void | Promise<void> },
+): Command => module as unknown as Command;
+
+/** The result of a command that can change state. A field that does not apply is null or empty. */
+export interface ChangeOutcome<Field extends string> {
+  /** False if the requested state already held. */
+  readonly changed: boolean;
+  /** The output without `--output json`. */
+  readonly text: string;
+  readonly fields: Readonly<Record<Field, NonNullable<unknown> | null>>;
+  /** The lines to print to stderr after the result. */
+  readonly notes?: readonly string[];
+}
+
+/**
+ * Defines a command that can change state. Its handler returns the result instead of printing it,
+ * so that `--output json` always prints one object with `changed` and exactly `resultFields`.
+ */
+export function defineChangeCommand<const Field extends string, Args = HandlerArgs>(
+  module: CommandDeclaration<Args> & {
+    readonly resultFields: readonly Field[];
+    readonly handler: (args: Args) => Promise<ChangeOutcome<NoInfer<Field>>>;
+  },
+): Command {
+  const handler = async (args: Args & HandlerArgs): Promise<void> => {
+    const { changed, text, fields, notes = [] } = await module.handler(args);
+    const entries = module.resultFields.map((field) => [field, fields[field]]);
+    printResult(args.context, text, { changed, ...Object.fromEntries(entries) });
+    for (const note of notes) args.context.printNote(note);
+  };
+  return { ...module, handler } as unknown as Command;
+}
 
 export const commandName = ({ command }: Command): string => command.replace(/ .*/, '');
 

@@ -4,7 +4,12 @@ import { errorText } from '../../core/errors.js';
 import { isRevokedStatus } from '../../health/connection-problems.js';
 import { getMembershipState } from '../../health/host-health.js';
 import { flag } from '../argument-types.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import {
+  type CommandContext,
+  defineChangeCommand,
+  defineCommand,
+  printResult,
+} from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
@@ -16,9 +21,10 @@ const POLL_MS = 50;
  */
 const LEAVE_DELAY_MS = 500;
 
-export const stop = defineCommand({
+export const stop = defineChangeCommand({
   command: 'stop',
   describe: 'stop the router; workloads keep their interfaces',
+  resultFields: [],
   async handler({ context }) {
     const router = await findRunningRouter(context);
     if (router === null) {
@@ -27,7 +33,7 @@ export const stop = defineCommand({
       await warnAboutContainers(context);
       await stopRouter(router, context);
     }
-    printResult(context, '', { stopped: router !== null });
+    return { changed: router !== null, text: '', fields: {} };
   },
 });
 
