@@ -3,6 +3,7 @@
  * listed in the report. Weave Net 2 has no such route.
  */
 import { definePostEndpoint } from '../core/http/json-endpoint.js';
+import type { ListedJoinToken } from './join/join-endpoints.js';
 import type { MemberKeyStatus, MemberRole } from './status-report.js';
 
 export const CHANGE_MEMBERS_ENDPOINT = definePostEndpoint<ChangeMembersRequest, ChangeMembersReply>(
@@ -42,6 +43,8 @@ export interface ChangeMembersRequest {
    * host first saw after that time are dropped.
    */
   readonly since?: string | undefined;
+  /** Keeps the tokens with which the hosts joined. It is an error if the password must change. */
+  readonly keepToken?: boolean | undefined;
   /** Returns a preview of the change without making it. */
   readonly dryRun?: boolean | undefined;
   /** The ID of an earlier preview. A rotation then keeps only what that preview listed. */
@@ -99,6 +102,15 @@ export interface RotationSummary {
   readonly disconnected: readonly ListedHost[];
 }
 
+/** A join token that a change revokes. */
+export interface RevokedJoinToken {
+  readonly id: string;
+  /** The label of the admin that issued the token. */
+  readonly issuer: string;
+  /** The token before the change, or null if another admin issued it. */
+  readonly details: ListedJoinToken | null;
+}
+
 /** A preview of a change, and the part of the result that describes the change. */
 export interface MembersChangeSummary {
   /** The keys of the requested hosts. */
@@ -107,6 +119,11 @@ export interface MembersChangeSummary {
   readonly departed: readonly ListedHost[];
   /** The remaining hosts that joined with the same token as a removed host. */
   readonly sameToken: readonly ListedHost[];
+  /**
+   * The tokens that the change revokes, except those that this host knows to be invalid already. A
+   * rotation revokes the tokens of every admin, but lists only this host's.
+   */
+  readonly revokedTokens: readonly RevokedJoinToken[];
   /** The remaining hosts that this host cannot reach. */
   readonly unreachable: readonly ListedHost[];
   /** Warnings about the removed hosts' names in rules, and about changes that will stay. */

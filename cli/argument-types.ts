@@ -45,6 +45,9 @@ export const numberValue = (option: string, describe: string, least: number, mos
   },
 });
 
+/** Keeps the subcommands of a command from accepting one of its options. */
+export const local = <Option>(option: Option) => ({ ...option, global: false }) as const;
+
 /** The positional argument `[NAME]`. */
 export const optional = (describe: string) => ({ type: 'string', describe }) as const;
 

@@ -8,6 +8,7 @@ import type {
   RotationSummary,
 } from '../api/membership-endpoints.js';
 import { formatLocalTime } from '../api/overview-format.js';
+import { describeTokenReplacement } from './format-join-tokens.js';
 import { formatTable } from './format-table.js';
 
 /** Maximum number of hosts to name in one sentence. Tables are never truncated. */
@@ -36,7 +37,12 @@ export function formatChangePreview(summary: MembersChangeSummary): string[] {
       "These hosts joined with the same token and will stay. If you don't recognise one, remove it too:",
       sameToken,
     ),
-    ...(rotation === null ? [] : formatRotationPreview(rotation, removed)),
+    ...(rotation === null
+      ? summary.revokedTokens.map(
+          ({ id }) =>
+            `The join token ${id} will be revoked, because a removed host could use it to return. To keep the token, add --keep-token.`,
+        )
+      : formatRotationPreview(rotation, removed)),
     ...summary.aftermath.map((warning) => `Warning: ${warning}`),
     ...(rotation?.isNewCa === true ? [] : formatUnreachable(unreachable, rotation !== null)),
   ];
@@ -55,6 +61,7 @@ function formatRotationPreview(
       : `${listLabels(admins)} ${inflect(admins, 'is an admin', 'are admins')}, so the password will change.`;
   return [
     reason,
+    'The join tokens of all admins will be revoked.',
     ...section('These entries are newer than the --since time, and will be dropped:', tooNew),
     ...(kept.length === 0
       ? ['No other hosts, rules or routes will be kept.']
@@ -78,12 +85,18 @@ function formatRotationPreview(
 
 export function formatChangeResult(result: MembersChangeResult): string[] {
   const { removed, unreachable, rotation, members, confirmations, addresses, faults } = result;
-  if (removed.length === 0 && rotation === null) return ['Those hosts were already removed.'];
+  const { revokedTokens } = result;
+  if (removed.length + revokedTokens.length === 0 && rotation === null)
+    return ['Those hosts were already removed.'];
   const isNewCa = rotation?.isNewCa === true;
   const isUnconfirmed = !isNewCa && members > 1 && confirmations === 0;
   return [
     ...sentence(removed, (names) => `Removed ${names}.`),
     ...(rotation === null ? [] : formatRotationResult(rotation, result)),
+    ...revokedTokens
+      // After a rotation, only the tokens that scripts may depend on are worth a line each.
+      .filter(({ details }) => rotation === null || details?.maxUses !== 1)
+      .map((token) => `Revoked the join token ${token.id}. ${describeTokenReplacement(token)}`),
     ...(addresses > 1 ? [`${addresses} addresses were reclaimed.`] : []),
     ...(isNewCa ? [] : formatUnreachable(unreachable, rotation !== null)),
     ...(isUnconfirmed
@@ -130,6 +143,7 @@ function formatRotationResult(
       rotation.disconnected,
       (names) => `Restart these Weave Net 2 hosts with the new password: ${names}.`,
     ),
+    "The join tokens of all admins are revoked. If a script or launch template has one, replace it with a new token from 'weave join-token'.",
   ];
 }
 
@@ -140,7 +154,7 @@ function formatUnreachable(hosts: readonly ListedHost[], isRotation: boolean): s
   const admins = hosts.filter(({ role }) => role === 'admin');
   const risk = isRotation
     ? 'Changes made on an admin host before it reconnects will be lost, and changing the password on it would split the network.'
-    : 'Join tokens from an unreachable admin stay valid until that admin reconnects, and a removed host could use them.';
+    : "Such an admin accepts its revoked join tokens until it reconnects. Afterwards, run 'weave join-token list' on it to see which hosts used them.";
   return [
     ...sentence(
       hosts,

@@ -14,9 +14,15 @@ import {
   type JoinTokenIssuer,
   runJoinResponder,
 } from '../api/join/exchange.js';
-import type { JoinTokenReply, NetworkWideOptions } from '../api/join/join-endpoints.js';
+import type {
+  JoinTokenReply,
+  JoinTokenState,
+  ListedJoinToken,
+  NetworkWideOptions,
+  RevokeJoinTokenReply,
+} from '../api/join/join-endpoints.js';
 import { formatJoinToken } from '../api/join/token.js';
-import { equalBytes, fromHex } from '../core/bytes.js';
+import { equalBytes, fromHex, toHex } from '../core/bytes.js';
 import { computeHostId } from '../core/crypto/host-key.js';
 import { isGeneratedPassword } from '../core/crypto/network-password.js';
 import type { Env } from '../core/env.js';
@@ -29,12 +35,14 @@ import type {
   JoinClientHandler,
   JoinProtocol,
 } from '../mesh/io/mesh-runner.js';
-import type { JoinGrant } from '../mesh/members/membership-types.js';
+import type { JoinGrant, UsedJoinToken } from '../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { computeHostKeyId } from '../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../mesh/peer/accept-rate-limiter.js';
 import {
+  getTokenState,
   type IssuedJoinToken,
+  type JoinTokenContext,
   type JoinTokenLimits,
   JoinTokenRegistry,
 } from './join-token-registry.js';
@@ -44,6 +52,15 @@ import {
  * rate-limited, this timeout bounds the number of joins in progress.
  */
 const EXCHANGE_TIMEOUT_MS = 10_000;
+/** How long an expired token stays in the list. */
+const LISTED_AFTER_EXPIRY_MS = 7 * 86_400_000;
+
+const REJECTION_CODES: Readonly<Record<Exclude<JoinTokenState, 'valid'>, JoinRejectionCode>> = {
+  'used-up': JoinRejectionCode.usedUp,
+  revoked: JoinRejectionCode.revoked,
+  'password-changed': JoinRejectionCode.passwordChanged,
+  expired: JoinRejectionCode.expired,
+};
 
 const tokensSchema = z.array(
   z.object({
@@ -52,6 +69,7 @@ const tokensSchema = z.array(
     issuedAtMs: z.number(),
     expiresAtMs: z.number(),
     usesLeft: z.number().int().nullable(),
+    useCount: z.number().int().default(0),
     isReusable: z.boolean(),
     isAdmin: z.boolean(),
     replaces: z.number().optional(),
@@ -147,7 +165,7 @@ export class JoinService {
    *   be stored. Such a token would stop working when the router restarts.
    */
   issueToken(limits: JoinTokenLimits): JoinTokenDetails {
-    const { members, saveMembers, env } = this.#deps;
+    const { members, saveMembers } = this.#deps;
     if (limits.isAdmin && limits.uses !== 1) {
       throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
     }
@@ -170,14 +188,15 @@ export class JoinService {
         'a host cannot issue the token that replaces it; run this command on another admin',
       );
     }
-    const wallMs = env.clock.wallMs();
+    const context = this.#readTokenContext();
     const tokens = this.#loadTokens();
-    const token = tokens.issue(limits, wallMs, members?.tokenEpoch ?? '');
+    const token = tokens.issue(limits, context);
     try {
       // The token is valid only in the current epoch, so the epoch must survive a restart too.
       saveMembers();
       this.#tokenFile.replaceSync([...tokens.list()]);
     } catch (error) {
+      this.#tokens = null;
       throw new RequestError(
         'state-unwritable',
         `cannot store the join token: ${errorText(error)}`,
@@ -188,10 +207,91 @@ export class JoinService {
     const issuer = computeHostId(name, hostKey.publicKey);
     const password = members?.password() ?? null;
     return {
+      id: toHex(token.id),
       token: formatJoinToken({ ...token, issuer, replaces }),
-      expiresAtMs: wallMs + limits.validMs,
+      expiresAtMs: context.wallMs + limits.validMs,
       role: members && (limits.isAdmin ? 'admin' : 'worker'),
       isPasswordGuessable: password !== null && !isGeneratedPassword(password),
+    };
+  }
+
+  /** Describes the tokens that this host has issued, except those that expired long ago. */
+  listTokens(): ListedJoinToken[] {
+    const { members } = this.#deps;
+    const context = this.#readTokenContext();
+    const used = members?.usedTokens();
+    return this.#loadTokens()
+      .list()
+      .filter(({ expiresAtMs }) => context.wallMs < expiresAtMs + LISTED_AFTER_EXPIRY_MS)
+      .map((token) => ({
+        id: token.id,
+        role: members && (token.isAdmin ? 'admin' : 'worker'),
+        state: getTokenState(token, context),
+        issued: new Date(token.issuedAtMs).toISOString(),
+        expires: new Date(token.expiresAtMs).toISOString(),
+        uses: token.useCount,
+        maxUses: token.usesLeft === null ? null : token.useCount + token.usesLeft,
+        replaces: token.replaces === undefined ? null : formatPeerName(token.replaces as PeerName),
+        members: this.#listMembersOf(used?.get(token.id)),
+      }));
+  }
+
+  /**
+   * Revokes a token that this host has issued, or that any host has joined with. The caller must
+   * have checked that this host is an admin.
+   * @throws {RequestError} If the token is unknown, or if the network has no password.
+   */
+  revokeToken(id: string): RevokeJoinTokenReply {
+    const { members, saveMembers, isReachable } = this.#deps;
+    if (members === null) {
+      const text =
+        'a token cannot be revoked, because any host can connect to a network without a password';
+      throw new RequestError('join-token-invalid', text, 409);
+    }
+    const own = this.#loadTokens().get(id);
+    const used = members.usedTokens().get(id);
+    const isRevoked =
+      members.store.revokedTokens.has(id) ||
+      (own === undefined
+        ? used === undefined && members.list().some(({ tokenId }) => tokenId === id)
+        : own.epoch !== members.tokenEpoch);
+    if (!isRevoked && own === undefined && used === undefined) {
+      const text = `this host did not issue a join token ${id}, and knows of no host that joined with it; check 'weave join-token list' on each admin, and revoke the token where it is listed`;
+      throw new RequestError('join-token-unknown', text, 409);
+    }
+    if (!isRevoked) members.revokeToken(id);
+    try {
+      saveMembers();
+    } catch (error) {
+      const text = `the token is revoked, but this host failed to save that: ${errorText(error)}`;
+      throw new RequestError('state-unwritable', text, 500);
+    }
+    const issuer = used?.issuer ?? members.name;
+    const isInformed = issuer === members.name || isReachable(issuer);
+    return {
+      id,
+      changed: !isRevoked,
+      members: this.#listMembersOf(used),
+      unreachableIssuer: isInformed ? null : this.#nameOf(issuer),
+    };
+  }
+
+  #listMembersOf(token: UsedJoinToken | undefined): string[] {
+    return [...(token?.hosts ?? [])]
+      .filter((name) => this.#deps.members?.store.holderOf(name))
+      .map((name) => this.#nameOf(name));
+  }
+
+  #nameOf(peer: PeerName): string {
+    return this.#deps.members?.hostNames.nameOf(peer) ?? formatPeerName(peer);
+  }
+
+  #readTokenContext(): JoinTokenContext {
+    const { members, env } = this.#deps;
+    return {
+      wallMs: env.clock.wallMs(),
+      epoch: members?.tokenEpoch ?? '',
+      revokedIds: members?.store.revokedTokens ?? new Set(),
     };
   }
 
@@ -289,13 +389,11 @@ export class JoinService {
     };
   }
 
+  /** Returns a stored token, whether or not it is still valid. */
   #findToken(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
-    const { members } = this.#deps;
     const { clock } = this.#deps.env;
     try {
-      const token = this.#loadTokens().find(id, clock.wallMs(), members?.tokenEpoch ?? '');
-      const isVoid = typeof token !== 'number' && members?.isAdmin === false;
-      return isVoid ? JoinRejectionCode.replaced : token;
+      return this.#loadTokens().get(toHex(id)) ?? JoinRejectionCode.unknownToken;
     } catch (error) {
       // Catch disk errors, so that a remote client cannot crash the router.
       const text = 'cannot read the join tokens';
@@ -314,10 +412,12 @@ export class JoinService {
     host: JoiningHost,
     remoteAddr: string,
   ): ReturnType<JoinTokenIssuer['admitHost']> {
-    // Check the token again. Since the client's first message, the token may have expired or been
-    // used up by another host.
     const token = this.#findToken(id);
     if (typeof token === 'number') return token;
+    // Token IDs are not secret, so only a client that has proved the secret may learn the state.
+    const state = getTokenState(token, this.#readTokenContext());
+    if (state !== 'valid') return REJECTION_CODES[state];
+    if (this.#deps.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
     const refusal = this.#checkIdentity(host, token);
     if (refusal !== null) return refusal;
     const tokens = this.#loadTokens();
@@ -328,7 +428,7 @@ export class JoinService {
     if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
     if (typeof grant === 'number') return grant;
     const role = grant === null ? {} : { role: token.isAdmin ? 'admin' : 'worker' };
-    const fields = { peer: formatPeerName(host.name), ...role, remoteAddr };
+    const fields = { peer: formatPeerName(host.name), ...role, tokenId: token.id, remoteAddr };
     this.#deps.env.log.info('host joined with a token', fields);
     return { grant, isReusable: token.isReusable, options: this.#options.networkOptions };
   }

@@ -1,17 +1,16 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
-import { JoinRejectionCode } from '../api/join/exchange.js';
+import type { JoinTokenState } from '../api/join/join-endpoints.js';
 import { type JoinToken, TOKEN_ID_BYTES, TOKEN_SECRET_BYTES } from '../api/join/token.js';
 import { toHex } from '../core/bytes.js';
+import { RequestError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 
 /**
- * Maximum number of stored tokens. When the limit is reached, the token that expires first is
- * evicted.
+ * Maximum number of stored tokens. Invalid tokens are kept until their space is needed, so that
+ * they are rejected with the right reason, and so that a wrong clock cannot delete a valid one.
  */
 export const MAX_JOIN_TOKENS = 1000;
-/** How long an expired token is kept, so that it is rejected as expired rather than as unknown. */
-const RETENTION_MS = 7 * 86_400_000;
 /**
  * A token is rejected if the system clock shows a time more than this long before the token was
  * issued. The clock must then be wrong, for example after booting without an RTC battery, so there
@@ -29,17 +28,35 @@ export interface IssuedJoinToken {
   readonly expiresAtMs: number;
   /** The number of remaining uses, or null for unlimited. */
   readonly usesLeft: number | null;
+  /** The number of joins so far. */
+  readonly useCount: number;
   /** Whether the token was issued for more than one host. */
   readonly isReusable: boolean;
   /** Whether the token makes a host an admin. */
   readonly isAdmin: boolean;
   /** The peer name of the member that the token replaces, if any. */
   readonly replaces?: number | undefined;
-  /**
-   * The membership's `tokenEpoch` when the token was issued. It changes with every removal and
-   * rotation, which voids any token that a removed host may know.
-   */
+  /** The membership's `tokenEpoch` when the token was issued. */
   readonly epoch: string;
+}
+
+/** The current facts on which the validity of a token depends. */
+export interface JoinTokenContext {
+  /** The Unix time in milliseconds. */
+  readonly wallMs: number;
+  readonly epoch: string;
+  readonly revokedIds: ReadonlySet<string>;
+}
+
+export function getTokenState(
+  token: IssuedJoinToken,
+  { wallMs, epoch, revokedIds }: JoinTokenContext,
+): JoinTokenState {
+  if (revokedIds.has(token.id)) return 'revoked';
+  if (token.usesLeft === 0) return 'used-up';
+  if (token.epoch !== epoch) return 'password-changed';
+  const isCurrent = wallMs >= token.issuedAtMs - MAX_STEP_MS && wallMs < token.expiresAtMs;
+  return isCurrent ? 'valid' : 'expired';
 }
 
 export interface JoinTokenLimits {
@@ -65,18 +82,22 @@ export class JoinTokenRegistry {
     return [...this.#tokens.values()];
   }
 
-  /** Creates a token and evicts old ones. `wallMs` is the current Unix time in milliseconds. */
+  /**
+   * Creates a token. If the registry is full, the oldest invalid token makes room.
+   * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
+   */
   issue(
     { validMs, uses, isAdmin = false, replaces }: JoinTokenLimits,
-    wallMs: number,
-    epoch: string,
+    context: JoinTokenContext,
   ): Pick<JoinToken, 'id' | 'secret'> {
-    for (const [id, { expiresAtMs }] of this.#tokens) {
-      if (expiresAtMs + RETENTION_MS < wallMs) this.#tokens.delete(id);
-    }
+    const { wallMs, epoch } = context;
     if (this.#tokens.size >= MAX_JOIN_TOKENS) {
-      const [oldest] = this.list().toSorted((a, b) => a.expiresAtMs - b.expiresAtMs);
-      if (oldest !== undefined) this.#tokens.delete(oldest.id);
+      const invalid = this.list().find((token) => getTokenState(token, context) !== 'valid');
+      if (invalid === undefined) {
+        const text = `this host has reached the limit of ${MAX_JOIN_TOKENS} valid join tokens; revoke some with 'weave join-token revoke', and use --uses to share one token between hosts`;
+        throw new RequestError('join-token-limit', text, 409);
+      }
+      this.#tokens.delete(invalid.id);
     }
     const id = this.#random.bytes(TOKEN_ID_BYTES);
     const secret = this.#random.bytes(TOKEN_SECRET_BYTES);
@@ -86,6 +107,7 @@ export class JoinTokenRegistry {
       issuedAtMs: wallMs,
       expiresAtMs: wallMs + validMs,
       usesLeft: uses,
+      useCount: 0,
       isReusable: uses !== 1,
       isAdmin,
       replaces,
@@ -94,20 +116,16 @@ export class JoinTokenRegistry {
     return { id, secret };
   }
 
-  /** Returns the token if it is valid, or the reason for rejecting it. */
-  find(id: Uint8Array, wallMs: number, epoch: string): IssuedJoinToken | JoinRejectionCode {
-    const token = this.#tokens.get(toHex(id));
-    if (token === undefined) return JoinRejectionCode.unknownToken;
-    if (token.usesLeft === 0) return JoinRejectionCode.usedUp;
-    if (token.epoch !== epoch) return JoinRejectionCode.replaced;
-    const isValid = wallMs >= token.issuedAtMs - MAX_STEP_MS && wallMs < token.expiresAtMs;
-    return isValid ? token : JoinRejectionCode.expired;
+  /** Returns the token with this hex ID, whether or not it is valid. */
+  get(id: string): IssuedJoinToken | undefined {
+    return this.#tokens.get(id);
   }
 
-  /** Consumes one use of a token that `find` has accepted. */
+  /** Consumes one use of a valid token. */
   consumeUse(id: Uint8Array): void {
     const token = this.#tokens.get(toHex(id));
-    if (token === undefined || token.usesLeft === null) return;
-    this.#tokens.set(token.id, { ...token, usesLeft: token.usesLeft - 1 });
+    if (token === undefined) return;
+    const usesLeft = token.usesLeft === null ? null : token.usesLeft - 1;
+    this.#tokens.set(token.id, { ...token, usesLeft, useCount: token.useCount + 1 });
   }
 }

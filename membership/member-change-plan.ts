@@ -4,7 +4,13 @@
  * plans both the preview that the user sees and the actual change, so that the two are consistent.
  */
 
-import type { ListedEntry, ListedHost, MembersChangeSummary } from '../api/membership-endpoints.js';
+import type { ListedJoinToken } from '../api/join/join-endpoints.js';
+import type {
+  ListedEntry,
+  ListedHost,
+  MembersChangeSummary,
+  RevokedJoinToken,
+} from '../api/membership-endpoints.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { describeRingLeftovers } from '../ipam/removal/ring-forgery-check.js';
 import { isConfirmedName } from '../mesh/members/certified-host-names.js';
@@ -41,6 +47,8 @@ export interface MemberChangeIntent {
    * or null if there was no preview.
    */
   readonly approvedEntries: KeptTrustEntries | null;
+  /** Whether the tokens with which the removed workers joined stay valid. */
+  readonly keepToken?: boolean | undefined;
 }
 
 export interface MemberChangePlanDeps extends MemberDirectoryDeps {
@@ -48,6 +56,8 @@ export interface MemberChangePlanDeps extends MemberDirectoryDeps {
   readonly kubernetesNodeOf: (peer: string) => string | null;
   /** Returns a warning for each name of a rule's target that ends with the given hosts. */
   readonly describeEndingNames: (hosts: ReadonlySet<PeerName>) => readonly string[];
+  /** Returns the join tokens that this host has issued. */
+  readonly listTokens: () => readonly ListedJoinToken[];
 }
 
 export interface MemberChangePlan {
@@ -58,6 +68,8 @@ export interface MemberChangePlan {
    * key, and removed Weave Net 2 hosts, which have no key.
    */
   readonly removedNames: readonly PeerName[];
+  /** The join tokens to revoke if the change has no rotation. */
+  readonly tokenIds: readonly string[];
   /** The other hosts that are still members of the network after the change. */
   readonly remainingHosts: ReadonlyMap<PeerName, ListedHost>;
 }
@@ -127,7 +139,17 @@ export function planChange(
     hosts.map((key) => describeKey(key, directory));
   const keptKeys = select('kept').filter(isHost);
   const removedKeys = select('removed').filter(isHost);
-  const tokens = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
+  // This includes the tokens of a host that was removed earlier without them.
+  const usedTokens = [...members.usedTokens()].filter(([, { hosts }]) =>
+    [...hosts].some((name) => peersToRemove.has(name)),
+  );
+  const tokenIds = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
+  const tokenUsers = new Set(usedTokens.flatMap(([, { hosts }]) => [...hosts]));
+  const hasSameToken = ({ name, tokenId }: MemberSummary): boolean =>
+    tokenUsers.has(name) || tokenIds.has(tokenId ?? '');
+  const tokensToRevoke = usedTokens
+    .filter(([id]) => intent.keepToken !== true && !members.store.revokedTokens.has(id))
+    .map(([id, { issuer }]) => ({ id, issuer }));
   // A host keeps the name that the preview showed, even if a stolen admin has renamed it since.
   const keptEntries = new Map(
     select('kept').map((entry) => [
@@ -163,7 +185,8 @@ export function planChange(
     summary: {
       removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
       departed: describeHosts(select('departed').filter(isHost)),
-      sameToken: describeHosts(keptKeys.filter(({ tokenId }) => tokens.has(tokenId ?? ''))),
+      sameToken: describeHosts(keptKeys.filter(hasSameToken)),
+      revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, deps, directory),
       unreachable: listUnreachable(remainingHosts, mesh),
       aftermath: [
         ...deps.describeEndingNames(removedNames),
@@ -174,8 +197,26 @@ export function planChange(
     },
     keptEntries,
     removedNames: [...removedNames],
+    tokenIds: tokensToRevoke.map(({ id }) => id),
     remainingHosts,
   };
+}
+
+/** Describes the given tokens, except those that this host knows to be invalid already. */
+function describeRevokedTokens(
+  tokens: readonly { readonly id: string; readonly issuer: PeerName }[] | 'all',
+  { members, listTokens }: MemberChangePlanDeps,
+  { displayNameOf }: MemberDirectory,
+): RevokedJoinToken[] {
+  const own = new Map<string, ListedJoinToken>();
+  try {
+    for (const token of listTokens()) own.set(token.id, token);
+  } catch {
+    // An unreadable token file admits no host, and must not prevent a removal.
+  }
+  return (tokens === 'all' ? [...own.keys()].map((id) => ({ id, issuer: members.name })) : tokens)
+    .filter(({ id, issuer }) => issuer !== members.name || own.get(id)?.state === 'valid')
+    .map(({ id, issuer }) => ({ id, issuer: displayNameOf(issuer), details: own.get(id) ?? null }));
 }
 
 /**

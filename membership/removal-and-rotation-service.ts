@@ -90,7 +90,7 @@ export class RemovalAndRotationService {
    */
   async changeMembers(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
     const { members } = this.#deps;
-    const { force = false, since, dryRun = false, previewId } = request;
+    const { force = false, since, dryRun = false, previewId, keepToken } = request;
     const peersToRemove = new Set(request.remove.map(parseName));
     if (!force) this.assertAdmin();
     // Another admin can influence these checks, so they must not block a confirmed change.
@@ -102,7 +102,15 @@ export class RemovalAndRotationService {
       approvedEntries !== null ||
       !members.isAdmin;
     const cutoffMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
-    const plan = planChange({ peersToRemove, mustRotate, cutoffMs, approvedEntries }, this.#deps);
+    const plan = planChange(
+      { peersToRemove, mustRotate, cutoffMs, approvedEntries, keepToken },
+      this.#deps,
+    );
+    if (keepToken === true && plan.summary.rotation !== null) {
+      const text =
+        'nothing was changed, because this removal changes the password, which revokes all join tokens; omit --keep-token';
+      throw new RequestError('member-invalid', text, 409);
+    }
     const isRotationUnconfirmed =
       previewId !== undefined && approvedEntries === null && plan.summary.rotation !== null;
     const own = {
@@ -226,7 +234,7 @@ export class RemovalAndRotationService {
     const faults: string[] = [];
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
-      members.removeWorkers(removedNames);
+      members.removeWorkers(removedNames, plan.tokenIds);
       faults.push(...this.#saveRevocations());
       saved = { passwordFile: null, password: null };
     } else {

@@ -135,15 +135,14 @@ export class AdmissionControl {
   readonly #awaitingNameCheck = new Map<Session, PeerHandshakeInfo>();
   #hasMembersChanged = false;
   #hasCaKeyChanged = false;
+  #hasRemovedHosts = false;
   #wasAdmitted = false;
-  #tokenEpoch: string;
   #nameTakeoverAtMs: number | null = null;
 
   constructor(options: MeshOptions, deps: AdmissionControlDeps) {
     this.#options = options;
     this.#deps = deps;
     const { members } = options;
-    this.#tokenEpoch = members?.tokenEpoch ?? '';
     this.#membershipExchange = members === null ? null : this.#makeExchange(members);
     if (members !== null) precomputeCpaceGenerator(members);
   }
@@ -151,9 +150,14 @@ export class AdmissionControl {
   #makeExchange(members: NetworkMembership): MembershipExchange {
     // Treat the initial state as a change, so that it is saved and checked like any later state.
     this.#hasMembersChanged = true;
-    members.subscribe(({ caKeyChange }) => {
+    members.subscribe(({ caKeyChange, records }) => {
       this.#hasMembersChanged = true;
       this.#hasCaKeyChanged ||= caKeyChange !== null;
+      this.#hasRemovedHosts ||=
+        caKeyChange !== null ||
+        records.some(({ entries }) =>
+          entries.some((entry) => entry.type === 'revocation' && entry.reason === 'removed'),
+        );
       this.#deps.onPending();
     });
     return new MembershipExchange({
@@ -258,8 +262,8 @@ export class AdmissionControl {
         if (session.connection.isLegacy) this.#deps.closeSession(session, NEW_PASSWORD, nowMs);
       }
     }
-    if (members.tokenEpoch !== this.#tokenEpoch) {
-      this.#tokenEpoch = members.tokenEpoch;
+    if (this.#hasRemovedHosts) {
+      this.#hasRemovedHosts = false;
       this.#deps.onEvent({ type: 'hosts-removed' });
     }
     this.#scheduleNameTakeover(members, nowMs);

@@ -55,7 +55,7 @@ export const JoinRejectionCode = {
   expired: 2,
   usedUp: 3,
   version: 4,
-  replaced: 5,
+  passwordChanged: 5,
   unsaved: 6,
   keyRevoked: 7,
   nameHeld: 8,
@@ -64,19 +64,22 @@ export const JoinRejectionCode = {
   certificateUnsaved: 11,
   replacedHostRunning: 12,
   legacyNameHeld: 13,
+  revoked: 14,
 } as const;
 export type JoinRejectionCode = (typeof JoinRejectionCode)[keyof typeof JoinRejectionCode];
 
 const REFUSAL_TEXTS: Readonly<Record<number, string>> = {
   [JoinRejectionCode.unknownToken]:
     'the token is unknown: either this router did not issue it, or the router has been reset since then',
-  [JoinRejectionCode.expired]: 'the token has expired, or the clock on the issuing host is wrong',
+  [JoinRejectionCode.expired]:
+    "the token has expired, or the clock on the issuing host is wrong; get a new token from 'weave join-token'",
   [JoinRejectionCode.usedUp]:
-    'the token has already been used. ' +
-    "If you did not use it, check the log on the issuing host to see which host joined, and remove it with 'weave remove'",
+    "the token has already been used as often as it allows; get a new token from 'weave join-token'. On the issuing host, 'weave join-token list' shows which hosts used it",
   [JoinRejectionCode.version]: 'the router runs an incompatible version of Weave Net',
-  [JoinRejectionCode.replaced]:
-    'the token is no longer valid because a host has been removed or the network password has changed',
+  [JoinRejectionCode.passwordChanged]:
+    "the token is no longer valid because the network password has changed; get a new token from 'weave join-token'",
+  [JoinRejectionCode.revoked]:
+    "the token is no longer valid because an admin revoked it, or removed a host that had joined with it; get a new token from 'weave join-token'",
   [JoinRejectionCode.unsaved]:
     'the router failed to save the usage count of the token; check whether its disk is full. The token is still valid',
   [JoinRejectionCode.keyRevoked]: "this host's key has been revoked",

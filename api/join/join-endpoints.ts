@@ -2,7 +2,7 @@
  * `POST /join-token` issues a token with which new hosts can join, and `POST /join` makes a running
  * router redeem one. Weave Net 2 has no such routes.
  */
-import { definePostEndpoint } from '../../core/http/json-endpoint.js';
+import { defineGetEndpoint, definePostEndpoint } from '../../core/http/json-endpoint.js';
 
 export const JOIN_TOKEN_ENDPOINT = definePostEndpoint<JoinTokenRequest, JoinTokenReply>(
   '/join-token',
@@ -20,6 +20,8 @@ export interface JoinTokenRequest {
 }
 
 export interface JoinTokenReply {
+  /** The token's ID in hex, which is not secret. */
+  readonly id: string;
   /** The secret token to pass to `weave join`. */
   readonly token: string;
   /** Expiry time in RFC 3339 format. */
@@ -30,6 +32,38 @@ export interface JoinTokenReply {
   readonly role: 'admin' | 'worker' | null;
   /** Whether a user chose the current password, so that a worker may be able to guess it. */
   readonly isPasswordGuessable: boolean;
+}
+
+/** Lists the tokens that this router has issued, oldest first. */
+export const LIST_JOIN_TOKENS_ENDPOINT =
+  defineGetEndpoint<readonly ListedJoinToken[]>('/join-token');
+
+export type JoinTokenState = 'valid' | 'used-up' | 'revoked' | 'password-changed' | 'expired';
+
+/** Describes a token without its secret. Times are in RFC 3339 format. */
+export interface ListedJoinToken extends Pick<JoinTokenReply, 'id' | 'role' | 'expires'> {
+  readonly state: JoinTokenState;
+  readonly issued: string;
+  /** The number of joins so far. */
+  readonly uses: number;
+  /** The limit on joins, or null if there is none. */
+  readonly maxUses: number | null;
+  /** The peer name of the member that the token replaces, or null. */
+  readonly replaces: string | null;
+  /** The names of the current members that joined with the token since the last rotation. */
+  readonly members: readonly string[];
+}
+
+export const REVOKE_JOIN_TOKEN_ENDPOINT = definePostEndpoint<
+  { readonly id: string },
+  RevokeJoinTokenReply
+>('/join-token/revoke');
+
+export interface RevokeJoinTokenReply extends Pick<ListedJoinToken, 'id' | 'members'> {
+  /** False if the token had already been revoked, explicitly or by a password change. */
+  readonly changed: boolean;
+  /** The issuer's name if it is unreachable. It accepts the token until it reconnects. */
+  readonly unreachableIssuer: string | null;
 }
 
 /** The timeout allows for three attempts, because a host may need a new key and a new name. */

@@ -12,6 +12,8 @@ import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/pe
 
 const PREFIX = 'weave-';
 export const TOKEN_ID_BYTES = 8;
+/** Matches a token ID in the form that commands print and accept. */
+export const TOKEN_ID_PATTERN = /^[\da-f]{16}$/;
 export const TOKEN_SECRET_BYTES = 16;
 const ISSUER_OFFSET = TOKEN_ID_BYTES + TOKEN_SECRET_BYTES;
 const REPLACES_OFFSET = ISSUER_OFFSET + HOST_ID_BYTES;

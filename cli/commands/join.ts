@@ -20,7 +20,7 @@ import {
   parseTargetAddress,
   replaceTargetPort,
 } from '../../core/peer-target-address.js';
-import { flag, list, optional, required, value } from '../argument-types.js';
+import { flag, list, local, optional, required, value } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import {
@@ -40,6 +40,7 @@ import { shellQuote } from '../shell-quote.js';
 import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
 import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 import { checkHostRequirements, launchRouter, parseLaunchRequest } from './launch.js';
+import { listJoinTokens, revokeJoinToken } from './manage-join-tokens.js';
 import { findHost } from './members.js';
 
 const DEFAULT_TTL = '1h';
@@ -52,21 +53,25 @@ export const joinToken = defineCommand({
   describe: 'print the command that adds another host to this network',
   builder: (yargs) =>
     yargs
+      .command(listJoinTokens)
+      .command(revokeJoinToken)
       .option(
         'admin',
-        flag('add an admin, which receives the network password, instead of a worker'),
+        local(flag('add an admin, which receives the network password, instead of a worker')),
       )
       .option(
         'replace',
-        value('HOST: replace this stopped member, for example after reinstalling it'),
+        local(value('HOST: replace this stopped member, for example after reinstalling it')),
       )
       .option(
         'ttl',
-        value(`TIME: how long the token is valid, such as 30m or 7d (default: ${DEFAULT_TTL})`),
+        local(
+          value(`TIME: how long the token is valid, such as 30m or 7d (default: ${DEFAULT_TTL})`),
+        ),
       )
       .option(
         'uses',
-        value(`N: number of hosts that can use the token (default: ${DEFAULT_USES})`),
+        local(value(`N: number of hosts that can use the token (default: ${DEFAULT_USES})`)),
       ),
   async handler({
     context,
@@ -97,7 +102,7 @@ export const joinToken = defineCommand({
     if (!context.isJsonOutput) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       context.printNote(
-        `Run this command as root on the other host. The token is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
+        `Run this command as root on the other host. The token has the ID ${issued.id}, is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
       );
     }
     await warnIfUnjoinable((await context.router.report()).Router.Port, context);

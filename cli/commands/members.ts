@@ -54,18 +54,25 @@ export const remove = defineCommand({
   command: 'remove <HOST..>',
   describe: 'permanently remove hosts from the network',
   builder: (yargs) =>
-    declareChangeOptions(yargs).positional(
-      'HOST',
-      list(
-        "name, overlay address, peer name or fingerprint, as shown by 'weave status members'; removing an admin also changes the password",
+    declareChangeOptions(yargs)
+      .positional(
+        'HOST',
+        list(
+          "name, overlay address, peer name or fingerprint, as shown by 'weave status members'; removing an admin also changes the password",
+        ),
+      )
+      .option(
+        'keep-token',
+        flag(
+          'do not revoke the token with which the worker joined; anyone who has its disk can then join again',
+        ),
       ),
-    ),
   async handler(args) {
-    const { context, HOST: hosts, yes = false } = args;
+    const { context, HOST: hosts, yes = false, 'keep-token': keepToken } = args;
     const options = readOptions(args);
     const report = await context.router.report();
     const peers = new Set(hosts.map((query) => findHost(query, report)));
-    await changeMembers({ remove: [...peers], ...options }, yes, context);
+    await changeMembers({ remove: [...peers], keepToken, ...options }, yes, context);
   },
 });
 

@@ -43,6 +43,13 @@ export interface MemberSummary extends AuthenticatedHost {
   readonly status: 'active' | 'shadowed' | 'denied' | 'unsupported';
 }
 
+/** What the certificates reveal about a join token. Only its issuer knows its limits. */
+export interface UsedJoinToken {
+  readonly issuer: PeerName;
+  /** The hosts that joined with the token, including those that are no longer members. */
+  readonly hosts: ReadonlySet<PeerName>;
+}
+
 /** The latest state of a rule or a route approval. */
 export interface PolicySummary extends PolicyEntry {
   /** The Unix time in milliseconds at which this host first saw the policy entry in effect. */

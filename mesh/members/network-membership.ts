@@ -39,6 +39,7 @@ import type {
   PreparedRotation,
   RotationOptions,
   StoredMembershipState,
+  UsedJoinToken,
 } from './membership-types.js';
 import {
   type CertifiedName,
@@ -170,8 +171,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * A random value that changes when this host sees a removal or its CA key changes. A join token
-   * is valid only while the value is the one at which the token was issued.
+   * A random value that changes whenever this host discards its trust records, as it does when its
+   * CA key changes. A join token is valid only in the epoch in which it was issued, because the
+   * discarded records may have revoked it.
    */
   get tokenEpoch(): string {
     return this.#tokenEpoch;
@@ -330,6 +332,21 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Returns the revocations that the current CA key has signed, oldest first. */
   revocations(): KeyRevocation[] {
     return [...this.#store.revocations.values()].map(({ record: _, ...entry }) => entry);
+  }
+
+  /** Returns the join tokens with which hosts have joined since the last rotation, by token ID. */
+  usedTokens(): ReadonlyMap<string, UsedJoinToken> {
+    const tokens = new Map<string, { issuer: PeerName; hosts: Set<PeerName> }>();
+    // A host that joined several times has several certificates, of which `list` shows only one.
+    for (const { isSnapshot, entries } of this.#store.records.values()) {
+      for (const entry of isSnapshot ? [] : entries) {
+        if (entry.type !== 'certificate' || entry.tokenId === null) continue;
+        const token = tokens.get(entry.tokenId) ?? { issuer: entry.author, hosts: new Set() };
+        token.hosts.add(entry.name);
+        tokens.set(entry.tokenId, token);
+      }
+    }
+    return tokens;
   }
 
   /** Returns the rules or the route approvals, including those removed since the last rotation. */
@@ -513,14 +530,25 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Revokes all keys of the given workers. To remove an admin, use `prepareRotation`.
+   * Revokes all keys of the given workers, and the given join tokens. They share one record, so
+   * that an issuer learns of both together. To remove an admin, use `prepareRotation`.
    * @throws {RequestError} With code `not-admin`.
    */
-  removeWorkers(names: readonly PeerName[]): void {
+  removeWorkers(names: readonly PeerName[], tokenIds: readonly string[] = []): void {
     assert(!this.needsRotationToRemove(names), 'removing an admin requires a rotation');
     const keys = names.flatMap((name) => this.#store.unrevokedKeysOf(name));
     const revocations = keys.map((key) => this.#revoke(key, 'removed'));
-    if (keys.length > 0) this.#sign([...revocations, ...this.#certifySuffixedNames(names)]);
+    const tokens = tokenIds.map((tokenId) => ({ type: 'revokedToken', tokenId }) as const);
+    if (keys.length + tokens.length === 0) return;
+    this.#sign([...revocations, ...tokens, ...this.#certifySuffixedNames(names)]);
+  }
+
+  /**
+   * Revokes a join token, whichever admin issued it.
+   * @throws {RequestError} With code `not-admin` or `membership-full`.
+   */
+  revokeToken(tokenId: string): void {
+    this.#sign([{ type: 'revokedToken', tokenId }]);
   }
 
   /**
@@ -752,7 +780,6 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #pinCaKey(caKey: string): boolean {
     const caKeyChange = caKey === this.caKey ? null : 'replaced';
     if (!this.#store.pinCaKey(caKey)) return false;
-    this.#tokenEpoch = this.#newTokenEpoch();
     this.#handleChange({ records: [], source: 'local', caKeyChange });
     return true;
   }
@@ -761,12 +788,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#cachedMemberSummaries = null;
     this.#revokedNames = null;
     this.#hostNames = null;
-    if (change.caKeyChange !== null) this.#ca = null;
+    if (change.caKeyChange !== null) {
+      this.#ca = null;
+      this.#tokenEpoch = this.#newTokenEpoch();
+    }
     const entries = change.records.flatMap((record) => record.entries);
-    const hasRemoval = entries.some(
-      (entry) => entry.type === 'revocation' && entry.reason === 'removed',
-    );
-    if (change.caKeyChange !== null || hasRemoval) this.#tokenEpoch = this.#newTokenEpoch();
     this.#noteFirstSeen(entries, change.caKeyChange === 'followed');
     for (const listener of this.#listeners) listener(change);
   }
@@ -780,7 +806,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     if (isComplete) this.#firstSeenMsById.clear();
     const nowMs = Math.floor(this.#deps.wallMs());
     for (const entry of entries) {
-      if (entry.type === 'link' || entry.type === 'revocation') continue;
+      if (entry.type === 'link' || entry.type === 'revocation' || entry.type === 'revokedToken')
+        continue;
       const isHost = entry.type === 'certificate';
       const key = isHost ? formatCertificateKey(entry) : formatPolicyKey(entry);
       const isActive = isHost || this.#store.policies.get(key)?.isActive === true;

@@ -11,6 +11,7 @@
  *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6
  *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
  *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
+ *   revoked token token ID 8
  *
  * The `author` field is the peer name of the admin host that made the change. All admin hosts share
  * one CA key, so this field cannot be verified and is only informational. Each entry has its own
@@ -56,7 +57,14 @@ const LINK_LABEL = 'weave-net 3 CA link';
 const KEY_ID_BYTES = 16;
 const RECORD_ID_BYTES = 16;
 const NO_TOKEN = '00'.repeat(8);
-const ENTRY_TYPE = { certificate: 1, revocation: 2, rule: 3, route: 4, link: 5 } as const;
+const ENTRY_TYPE = {
+  certificate: 1,
+  revocation: 2,
+  rule: 3,
+  route: 4,
+  link: 5,
+  revokedToken: 6,
+} as const;
 
 const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02 } as const;
 /** The certificate flags that a router must understand in order to accept the host. */
@@ -143,7 +151,22 @@ export interface CaKeyLink {
   readonly signature: Uint8Array;
 }
 
-export type TrustEntry = HostCertificate | KeyRevocation | PolicyEntry | CaKeyLink;
+/**
+ * Revokes a join token. Any admin can sign this entry, and the token's issuer enforces it. Snapshots
+ * omit it, because a rotation invalidates every token.
+ */
+interface TokenRevocation {
+  readonly type: 'revokedToken';
+  /** The token's ID, in hex. */
+  readonly tokenId: string;
+}
+
+export type TrustEntry =
+  | HostCertificate
+  | KeyRevocation
+  | PolicyEntry
+  | CaKeyLink
+  | TokenRevocation;
 
 export interface TrustRecordContent {
   /**
@@ -304,6 +327,9 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
     case 'link':
       writer.bytes(fromHex(entry.from)).bytes(fromHex(entry.to)).bytes(entry.signature);
       break;
+    case 'revokedToken':
+      writer.bytes(fromHex(entry.tokenId));
+      break;
     default: {
       const text = encodeUtf8(entry.text);
       if (text.length > 255) throw new RangeError('a rule or route is longer than 255 bytes');
@@ -344,6 +370,8 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       const to = toHex(reader.bytes(SIGNING_KEY_BYTES));
       return { type: 'link', from, to, signature: reader.bytes(SIGNATURE_BYTES) };
     }
+    case ENTRY_TYPE.revokedToken:
+      return { type: 'revokedToken', tokenId: toHex(reader.bytes(NO_TOKEN.length / 2)) };
     default:
       return null;
   }

@@ -94,6 +94,8 @@ export class TrustStore {
   readonly certificates = new Map<PeerName, CertifiedHostKey[]>();
   /** The revocations in order of arrival, indexed by the ID of the revoked host key. */
   readonly revocations = new Map<string, StoredKeyRevocation>();
+  /** The IDs of the join tokens that have been revoked under the current CA key. */
+  readonly revokedTokens = new Set<string>();
   /**
    * The latest entry for each access rule and route approval, including those that have been
    * removed. The keys are the strings returned by `formatPolicyKey`.
@@ -277,6 +279,7 @@ export class TrustStore {
     this.certificates.clear();
     this.#certificatesByKeyId.clear();
     this.revocations.clear();
+    this.revokedTokens.clear();
     this.policies.clear();
     this.rotationRecords.length = 0;
   }
@@ -293,6 +296,7 @@ export class TrustStore {
     for (const entry of record.entries) {
       if (entry.type === 'certificate') this.#addCertificate(entry, record);
       else if (entry.type === 'revocation') this.#addRevocation({ ...entry, record });
+      else if (entry.type === 'revokedToken') this.revokedTokens.add(entry.tokenId);
       else if (entry.type !== 'link') this.#addPolicy(entry);
     }
     const links = listCaKeyLinks([record]);

@@ -2,7 +2,13 @@
 
 import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
-import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join/join-endpoints.js';
+import {
+  JOIN_TOKEN_ENDPOINT,
+  LIST_JOIN_TOKENS_ENDPOINT,
+  MAX_JOIN_TOKEN_TTL_SECONDS,
+  REVOKE_JOIN_TOKEN_ENDPOINT,
+} from '../../api/join/join-endpoints.js';
+import { TOKEN_ID_PATTERN } from '../../api/join/token.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
@@ -56,6 +62,10 @@ const joinTokenRequest = z.strictObject({
     .optional(),
 });
 
+const revokeJoinTokenRequest = z.strictObject({
+  id: z.string('expected a token ID').regex(TOKEN_ID_PATTERN, 'expected a token ID'),
+});
+
 const peerNames = z
   .array(z.string('expected a peer name').max(17, 'expected a peer name'))
   .max(MAX_PEERS_PER_REQUEST, `expected at most ${MAX_PEERS_PER_REQUEST} hosts`);
@@ -63,6 +73,7 @@ const peerNames = z
 const changeMembersRequest = z.strictObject({
   remove: peerNames,
   force: z.boolean('expected true or false').optional(),
+  keepToken: z.boolean('expected true or false').optional(),
   since: z.iso.datetime({ offset: true, error: 'expected a time in RFC 3339 format' }).optional(),
   dryRun: z.boolean('expected true or false').optional(),
   previewId: z.string('expected the previewId that a dry run returned').max(64).optional(),
@@ -106,6 +117,10 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
     },
     createPostRoute(JOIN_TOKEN_ENDPOINT, joinTokenRequest, (request) =>
       commands.issueJoinToken(request),
+    ),
+    createGetRoute(LIST_JOIN_TOKENS_ENDPOINT, () => commands.listJoinTokens()),
+    createPostRoute(REVOKE_JOIN_TOKEN_ENDPOINT, revokeJoinTokenRequest, ({ id }) =>
+      commands.revokeJoinToken(id),
     ),
     createGetRoute(PING_ENDPOINT, (query) => commands.ping(pingTarget(query)), { mayBlock: true }),
     ...peerRemovalRoutes(commands),

@@ -169,6 +169,7 @@ export function startMembership(
     ...cluster,
     membersStore,
     confirmations,
+    listTokens: () => joinService.listTokens(),
   });
   const monitor = new MembershipMonitor(deps);
   let pollsWithPeers = 0;

@@ -2,7 +2,12 @@
  * Implements the commands `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. It also
  * implements the operation with which this host leaves the network.
  */
-import type { JoinTokenReply, JoinTokenRequest } from '../../api/join/join-endpoints.js';
+import type {
+  JoinTokenReply,
+  JoinTokenRequest,
+  ListedJoinToken,
+  RevokeJoinTokenReply,
+} from '../../api/join/join-endpoints.js';
 import type { PingReply, PingTarget } from '../../api/ping-endpoint.js';
 import { errorText } from '../../core/errors.js';
 import { parseEndpointIp } from '../../core/ip.js';
@@ -108,6 +113,16 @@ export class PeerCommands {
     const limits = { validMs: seconds * 1000, uses, isAdmin, replaces };
     const { expiresAtMs, ...issued } = this.#deps.joinService.issueToken(limits);
     return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
+  }
+
+  listJoinTokens(): readonly ListedJoinToken[] {
+    this.#deps.assertAdmin();
+    return this.#deps.joinService.listTokens();
+  }
+
+  revokeJoinToken(id: string): RevokeJoinTokenReply {
+    this.#deps.assertAdmin();
+    return this.#deps.joinService.revokeToken(id);
   }
 
   async ping(target: PingTarget): Promise<PingReply> {

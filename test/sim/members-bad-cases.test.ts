@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
+import type { PeerName } from '../../core/peer-name.js';
 import { networkPassword, removeHosts } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import { listCloseCodes, type MemberNode, MembersWorld } from './world/members-world.js';
@@ -286,20 +287,22 @@ scenario(
   'a join token stays valid until its issuer learns of a host removal, and a worker that joins with it can be removed',
   2,
   (world, hosts) => {
-    const [a, issuer, c, stolen] = hosts;
-    const { tokenEpoch } = issuer.members;
-    separate(world, [issuer], [a, c, stolen]);
-    removeHosts(a.members, [stolen.name]);
-    stolen.kill();
-    assert.equal(issuer.members.tokenEpoch, tokenEpoch);
+    const [a, issuer, c, d] = hosts;
+    const tokenId = '11'.repeat(8);
+    const worker = { name: 99 as PeerName, publicKey: world.newKey().publicKey };
+    issuer.members.admit(worker, { isAdmin: false, tokenId });
+    world.runUntil(() => a.members.usedTokens().has(tokenId), 5_000, 'the certificate');
+    separate(world, [issuer], [a, c, d]);
+    a.members.removeWorkers([worker.name], [tokenId]);
+    assert.equal(issuer.members.store.revokedTokens.has(tokenId), false);
     const intruder = world.join(5, issuer);
     intruder.connect([issuer]);
     world.heal();
-    world.awaitMesh([a, issuer, c, intruder], 2 * MINUTE);
-    assert.notEqual(issuer.members.tokenEpoch, tokenEpoch);
+    world.awaitMesh([a, issuer, c, d, intruder], 2 * MINUTE);
+    assert.equal(issuer.members.store.revokedTokens.has(tokenId), true);
     assert.equal(a.members.list().find(({ name }) => name === intruder.name)?.isAdmin, false);
     removeHosts(a.members, [intruder.name]);
-    world.awaitMesh([a, issuer, c], 5_000);
+    world.awaitMesh([a, issuer, c, d], 5_000);
   },
 );
 

@@ -84,8 +84,8 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
     patches: [['membership-exchange', 'hello.caKey === members.caKey', 'true']],
   },
   'tokens survive a removal': {
-    violation: /token outlived a removal/,
-    patches: [['network-membership', ' || hasRemoval', '']],
+    violation: /revoked token came back/,
+    patches: [['trust-store', 'this.revokedTokens.add(entry.tokenId)', '']],
   },
   'a returning host gets no snapshot': {
     violation: /did not (catch up|converge)/,

@@ -162,7 +162,7 @@ e2e('removing a worker keeps the password, and only an admin can do it', [], asy
   const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
   const [admin, worker, stolen] = hosts;
   await start(admin, [], PASSWORD);
-  const token = await issueToken(admin, '--uses', '2');
+  const token = await issueToken(admin, '--uses', '3');
   for (const host of [worker, stolen]) await joinAndLaunch(host, admin, token);
   for (const host of hosts) await waitNeighbours(host, hosts);
   for (const command of ['remove --yes host2', 'password rotate --yes', 'rmpeer host2']) {
@@ -173,7 +173,12 @@ e2e('removing a worker keeps the password, and only an admin can do it', [], asy
 
   const { stdout, stderr } = await admin.weave('remove', '--yes', stolen.nickname);
   assert.match(stderr, /joined with the same token.*\n.*\n.* worker .* host2 /);
-  assert.equal(stdout, 'Removed host3.\n');
+  const id = /^Removed host3\.\nRevoked the join token (\w+)\. .*--ttl 1h --uses 3'\.\n$/.exec(
+    stdout,
+  )?.[1];
+  assert.ok(id, stdout);
+  assert.match(await admin.weaveOk('join-token', 'list'), /worker +revoked .* 2\/3 +host2$/m);
+  assert.match(await admin.weaveOk('join-token', 'revoke', id), /already revoked/);
   assert.equal(passwordOf(admin), PASSWORD);
   for (const host of [admin, worker]) await waitNeighbours(host, [admin, worker], DROP_DEADLINE_MS);
   await waitForOutput(stolen, 'status', /Warning: this host was removed from the network/);

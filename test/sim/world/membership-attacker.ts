@@ -24,7 +24,7 @@ import {
   type TrustRecord,
 } from '../../../mesh/members/trust-record.js';
 import { claimCaKey } from '../../support/members.js';
-import type { CheckedHost } from './membership-host.js';
+import type { CheckedHost, ModelToken } from './membership-host.js';
 import type { MembershipInvariants } from './membership-invariants.js';
 import type { SeededRandom } from './seeded-random.js';
 
@@ -32,7 +32,7 @@ const AUTHOR = 666 as PeerName;
 
 export class MembershipAttacker {
   readonly identities: AuthenticatedHost[] = [];
-  readonly tokens: string[] = [];
+  readonly tokens: ModelToken[] = [];
   /** The private CA keys, by public key. */
   readonly #caKeys = new Map<string, SigningKey>();
   readonly #random: SeededRandom;

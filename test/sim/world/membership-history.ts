@@ -29,7 +29,7 @@ import {
 import { HostKeys } from './host-keys.js';
 import { MembershipAttacker } from './membership-attacker.js';
 import type { MembershipCode } from './membership-code.js';
-import { CheckedHost } from './membership-host.js';
+import { CheckedHost, type ModelToken } from './membership-host.js';
 import { MembershipInvariants } from './membership-invariants.js';
 import { SeededRandom } from './seeded-random.js';
 
@@ -42,7 +42,7 @@ const hostKeys: HostKey[] = [];
 interface JoinOptions {
   readonly isAdmin?: boolean;
   /** A reusable token. Without one, the token is for a single use and may replace a host. */
-  readonly token?: string;
+  readonly token?: ModelToken;
   /** The name of a newly installed host. */
   readonly name?: PeerName;
 }
@@ -58,6 +58,7 @@ export class MembershipHistory {
   #hosts: CheckedHost[] = [];
   #lastName = 0;
   #lastKey: number;
+  #tokenCount = 0;
 
   constructor(code: MembershipCode, random: SeededRandom, count: (event: string) => void) {
     this.#code = code;
@@ -131,7 +132,8 @@ export class MembershipHistory {
   }
 
   #issueReusableToken({ isAdmin, members }: CheckedHost): void {
-    if (isAdmin) this.#random.pick(this.#hosts).token = members.tokenEpoch;
+    const id = `${++this.#tokenCount}`.padStart(16, '0');
+    if (isAdmin) this.#random.pick(this.#hosts).token = { id, epoch: members.tokenEpoch };
   }
 
   #clone(host: CheckedHost): void {
@@ -140,7 +142,8 @@ export class MembershipHistory {
     clone.seen.records.clear();
     this.#observe(clone);
     if (clone.isAdmin) this.#hosts.push(clone);
-    else this.#join(clone, this.#findAdminFor(host), { token: host.token ?? 'none' });
+    else
+      this.#join(clone, this.#findAdminFor(host), { token: host.token ?? { id: '', epoch: '' } });
   }
 
   #reinstall(host: CheckedHost): void {
@@ -197,7 +200,7 @@ export class MembershipHistory {
     if (host.members.needsRotationToRemove([gone.name])) {
       this.#rotate(host, ({ name }) => name !== gone.name);
     } else {
-      host.members.removeWorkers([gone.name]);
+      host.members.removeWorkers([gone.name], gone.token === null ? [] : [gone.token.id]);
       this.#observe(host);
     }
   }
@@ -206,7 +209,7 @@ export class MembershipHistory {
     const attacker = this.#attacker;
     attacker.attack(target, this.#hosts);
     this.#replaceRevokedIdentity(target);
-    if (target.isAdmin && attacker.tokens.includes(target.members.tokenEpoch)) {
+    if (target.isAdmin && attacker.tokens.some((token) => target.acceptsToken(token))) {
       const intruder = { name: this.#newName(), publicKey: this.#newKey().publicKey };
       target.members.admit(intruder, { isAdmin: false, tokenId: null });
       attacker.identities.push(intruder);
@@ -247,7 +250,7 @@ export class MembershipHistory {
   /** Runs `weave join` on a new or existing host. Returns false if the token is refused. */
   #join(host: CheckedHost, issuer: CheckedHost | undefined, options: JoinOptions): boolean {
     const { isAdmin = false, token } = options;
-    if (!issuer?.isAdmin || (token ?? issuer.members.tokenEpoch) !== issuer.members.tokenEpoch) {
+    if (!issuer?.isAdmin || (token !== undefined && !issuer.acceptsToken(token))) {
       return false;
     }
     const former = host.seen.caKey === null ? null : host.members;

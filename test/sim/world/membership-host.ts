@@ -16,6 +16,12 @@ import type { NetworkMembership } from '../../../mesh/members/network-membership
 import { computeHostKeyId } from '../../../mesh/members/trust-record.js';
 import type { MembershipCode } from './membership-code.js';
 
+/** A join token. Its epoch identifies the issuer. */
+export interface ModelToken {
+  readonly id: string;
+  readonly epoch: string;
+}
+
 /** What a host has been through, tracked independently of the code under test. */
 export interface HostObservations {
   caKey: string | null;
@@ -25,8 +31,9 @@ export interface HostObservations {
   readonly revokedKeys: Set<string>;
   /** The CA keys that the host has left by following a rotation. */
   readonly formerCaKeys: Set<string>;
-  /** The token epochs that ended because the host saw a removal or changed its CA key. */
+  /** The token epochs that ended because the host changed its CA key. */
   readonly voidEpochs: Set<string>;
+  readonly revokedTokens: ModelToken[];
   tokenEpoch: string | null;
   /** Every password that has been on the host's disk, oldest first. */
   readonly passwords: Set<string>;
@@ -42,14 +49,15 @@ export class CheckedHost {
   members!: NetworkMembership;
   side = 0;
   isOn = true;
-  /** A reusable join token on this host's disk. A token is modelled as its issuer's token epoch. */
-  token: string | null = null;
+  /** A reusable join token on this host's disk. */
+  token: ModelToken | null = null;
   seen: HostObservations = {
     caKey: null,
     records: new Set(),
     revokedKeys: new Set(),
     formerCaKeys: new Set(),
     voidEpochs: new Set(),
+    revokedTokens: [],
     tokenEpoch: null,
     passwords: new Set(),
   };
@@ -79,6 +87,10 @@ export class CheckedHost {
 
   get caKey(): string {
     return this.members.caKey;
+  }
+
+  acceptsToken({ id, epoch }: ModelToken): boolean {
+    return epoch === this.members.tokenEpoch && !this.members.store.revokedTokens.has(id);
   }
 
   get isAdmin(): boolean {

@@ -49,7 +49,7 @@ export class MembershipInvariants {
     if (isRepinned || caKey !== seen.caKey) seen.records.clear();
     const added = [...members.store.records.values()].filter(({ id }) => !seen.records.has(id));
     for (const record of added) this.#publish(record);
-    let areTokensVoid = caKey !== seen.caKey;
+    const areTokensVoid = caKey !== seen.caKey;
     if (caKey !== seen.caKey) this.#checkCaKeyChange(host, isRepinned);
 
     for (const { id, entries } of added) {
@@ -59,9 +59,9 @@ export class MembershipInvariants {
         const isApproved = this.#approved.has(`${caKey} ${formatFact(entry)}`);
         const isExcused = this.stolenCaKeys.has(caKey);
         assert(isApproved || isExcused, 'an entry is in force that no admin approved');
-        if (entry.type !== 'revocation') continue;
-        areTokensVoid ||= entry.reason === 'removed' && !seen.revokedKeys.has(entry.keyId);
-        seen.revokedKeys.add(entry.keyId);
+        if (entry.type === 'revocation') seen.revokedKeys.add(entry.keyId);
+        if (entry.type === 'revokedToken')
+          seen.revokedTokens.push({ id: entry.tokenId, epoch: members.tokenEpoch });
       }
     }
     if (added.length > 0) {
@@ -72,7 +72,11 @@ export class MembershipInvariants {
     }
     if (areTokensVoid && seen.tokenEpoch !== null) seen.voidEpochs.add(seen.tokenEpoch);
     seen.tokenEpoch = members.tokenEpoch;
-    assert(!seen.voidEpochs.has(members.tokenEpoch), 'a token outlived a removal');
+    assert(!seen.voidEpochs.has(members.tokenEpoch), 'a token outlived its CA key');
+    assert(
+      !seen.revokedTokens.some((token) => host.acceptsToken(token)),
+      'a revoked token came back',
+    );
   }
 
   #publish(record: TrustRecord): void {
@@ -103,6 +107,8 @@ function formatFact(entry: TrustEntry): string {
       return `certificate ${computeHostKeyId(entry.publicKey)}`;
     case 'revocation':
       return `revocation ${entry.keyId}`;
+    case 'revokedToken':
+      return `revoked token ${entry.tokenId}`;
     case 'link':
       return `link ${entry.to}`;
     default:

@@ -1,7 +1,12 @@
 /**
  * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
  */
-import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join/join-endpoints.js';
+import type {
+  JoinTokenReply,
+  JoinTokenRequest,
+  ListedJoinToken,
+  RevokeJoinTokenReply,
+} from '../../../api/join/join-endpoints.js';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
@@ -68,12 +73,24 @@ export class FakePeers implements PeerCommandHandlers {
   issueJoinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
     this.#calls.push(`join-token ${seconds} ${uses}`);
     return {
+      id: '0123456789abcdef',
       token: 'weave-TOKEN',
       expires: '2026-01-02T00:00:00.000Z',
       port: 6783,
       role: isAdmin ? 'admin' : 'worker',
       isPasswordGuessable: this.isPasswordGuessable,
     };
+  }
+
+  joinTokens: readonly ListedJoinToken[] = [];
+
+  listJoinTokens(): readonly ListedJoinToken[] {
+    return this.joinTokens;
+  }
+
+  revokeJoinToken(id: string): RevokeJoinTokenReply {
+    this.#calls.push(`revoke ${id}`);
+    return { id, changed: true, members: ['host3'], unreachableIssuer: 'host2' };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {
@@ -90,6 +107,7 @@ export class FakeMembers {
     removed: [],
     departed: [],
     sameToken: [],
+    revokedTokens: [],
     aftermath: [],
     unreachable: [],
     rotation: null,

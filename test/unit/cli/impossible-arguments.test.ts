@@ -47,6 +47,7 @@ const IMPOSSIBLE: Readonly<
   'join-token --ttl': ['--ttl ?', ['0s', '5', '-1h', '4000d']],
   'join-token --uses': ['--uses ?', ['0', '-1', 'many']],
   'join-token --replace': ['--replace ?', UNKNOWN_NAMES],
+  'join-token ID': ['revoke ?', ['0123', 'weave-short']],
   'rename HOST': null,
   'rename NAME': null,
   'remove HOST': null,

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { CliCommandError, EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
 import { savePassword } from '../../../cli/io/password-file.js';
+import { listedToken } from '../membership/member-rig.js';
 import { fixture, setRouterPid } from './fixture.js';
 
 test("weave join-token prints a ready-to-paste command and the token's lifetime", async (t) => {
@@ -38,6 +39,30 @@ test('join-token prints an npm start command when running from source', async (t
   const { host, weave } = await fixture(t);
   host.isCliOnPath = false;
   assert.match((await weave(['join-token'])).stdout, /^echo \S+ \| npm start -- join \S+\n$/);
+});
+
+test('join-token lists and revokes tokens without issuing one or printing a secret', async (t) => {
+  const { control, weave } = await fixture(t);
+  const id = '00'.repeat(8);
+  control.peers.joinTokens = [listedToken(id)];
+  const list = await weave(['join-token', 'list']);
+  assert.match(list.stdout, /^0{16} +worker +valid +2020-01-3\d \S+ +2\/5000 +host3, host4$/m);
+  assert.match(list.stderr, /Only the tokens that this host issued/);
+  const revoked = await weave(['join-token', 'revoke', id]);
+  assert.match(revoked.stdout, /^Revoked the join token 0{16}\.\n.* stay members: host3\.\n$/);
+  assert.match(revoked.stderr, /host2 issued the token and is unreachable/);
+  await weave(['join-token', 'revoke', `weave-${'A'.repeat(54)}`]);
+  for (const words of [
+    ['revoke', 'weave-0123456789SECRET'],
+    ['revoke'],
+    ['lst'],
+    ['list', '--admin'],
+  ]) {
+    const { code, stderr } = await weave(['join-token', ...words]);
+    assert.notEqual(code, 0, words.join(' '));
+    assert.doesNotMatch(stderr, /SECRET/);
+  }
+  assert.deepEqual(control.calls, [`revoke ${id}`, `revoke ${id}`]);
 });
 
 test('join-token rejects invalid --ttl and --uses values', async (t) => {

@@ -6,7 +6,14 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { MembersChangeResult } from '../../../api/membership-endpoints.js';
 import { EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
-import { addRule, MemberRig, nameOf, peerOf, replicate } from '../membership/member-rig.js';
+import {
+  addRule,
+  listedToken,
+  MemberRig,
+  nameOf,
+  peerOf,
+  replicate,
+} from '../membership/member-rig.js';
 import { fixture } from './fixture.js';
 
 /** Creates a network in which host1 and host2 are admins, and host3 and host4 share a token. */
@@ -55,6 +62,26 @@ test('weave remove asks for confirmation, and lists the hosts that used the same
   assert.match((await run('remove', 'host9')).stderr, /no host host9 in this network/);
 });
 
+test('weave remove names the token that it revokes, and how to replace it', async (t) => {
+  const { rig, admin, run } = await network(t);
+  const [shared, foreign, single] = ['11'.repeat(8), '22'.repeat(8), '33'.repeat(8)];
+  rig.addWorker(5, foreign, admin);
+  rig.addWorker(6, single);
+  rig.listTokens = () => [listedToken(shared), listedToken(single, { state: 'used-up' })];
+  const kept = await run('remove', '--yes', '--keep-token', 'host3');
+  assert.deepEqual([kept.stdout, rig.members.store.revokedTokens.size], ['Removed host3.\n', 0]);
+  const refused = await run('remove', '--yes', '--keep-token', 'host2');
+  assert.match(refused.stderr, /nothing was changed, .* omit --keep-token/);
+  const { stdout, stderr } = await run('remove', '--yes', 'host4', 'host5', 'host6');
+  assert.match(stderr, /join token 1{16} will be revoked.* add --keep-token/);
+  assert.deepEqual(linesOf(stdout).slice(1), [
+    `Revoked the join token ${shared}. To replace it, run 'weave join-token --ttl 30d --uses 5000'.`,
+    `Revoked the join token ${foreign}. If you still need it, run 'weave join-token' with the limits that 'weave join-token list' shows on host2.`,
+  ]);
+  const rotated = await run('password', 'rotate', '--yes');
+  assert.match(rotated.stdout, /^Revoked the join token 1{16}\. To replace it/m);
+});
+
 test('removing an admin lists everything that stays, even with --yes', async (t) => {
   const { rig, run } = await network(t);
   rig.wallMs += 1;
@@ -65,6 +92,7 @@ test('removing an admin lists everything that stays, even with --yes', async (t)
     ' FIRST SEEN ADDED BY TYPE ENTRY',
     ` TIME host2 admin KEY host2 (${peerOf(2)})`,
     'host2 is an admin, so the password will change.',
+    'The join tokens of all admins will be revoked.',
     'These entries will be kept (newest first):',
     ' FIRST SEEN ADDED BY TYPE ENTRY',
     ` TIME host5 admin KEY host5 (${peerOf(5)})`,
@@ -77,6 +105,7 @@ test('removing an admin lists everything that stays, even with --yes', async (t)
     'Removed host2.',
     'The new password is in /etc/weave/password. Save a copy in a safe place.',
     "host5 is now a worker. To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.",
+    "The join tokens of all admins are revoked. If a script or launch template has one, replace it with a new token from 'weave join-token'.",
   ]);
 });
 

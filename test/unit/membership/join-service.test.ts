@@ -10,7 +10,7 @@ import {
   runJoinInitiator,
 } from '../../../api/join/exchange.js';
 import { type JoinToken, parseJoinToken } from '../../../api/join/token.js';
-import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../core/bytes.js';
 import { systemClock } from '../../../core/clock.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import {
@@ -28,6 +28,7 @@ import {
 } from '../../../mesh/peer/accept-rate-limiter.js';
 import { systemRandom } from '../../../sys/random.js';
 import { testEnv } from '../../support/env.js';
+import { replicate } from './member-rig.js';
 
 const ISSUER = peerNameFromNumber(1);
 const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));
@@ -38,12 +39,12 @@ const ONE = { validMs: 60_000, uses: 1 };
 const ADMIN = { ...ONE, isAdmin: true };
 const HOST = peerNameFromNumber(2);
 
-function serve(t: TestContext) {
+function serve(t: TestContext, name = ISSUER) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const time = { nowMs: 1000, wallMs: 1_700_000_000_000 };
   const lines: string[] = [];
-  const identity = { name: ISSUER, hostKey: newKey() };
+  const identity = { name, hostKey: newKey() };
   const membersOf = (password: string): NetworkMembership =>
     new NetworkMembership(
       { ...identity, password: parseNetworkPassword(encodeUtf8(password)) },
@@ -68,7 +69,25 @@ function serve(t: TestContext) {
         isReachable: (name) => reachable.has(name),
       },
     );
-  return { folder, reachable, saved, time, lines, members, membersOf, start, service: start() };
+  const restart = (): JoinService =>
+    start(
+      new NetworkMembership(
+        { ...identity, password: null, state: saved.state },
+        { random: systemRandom, wallMs: () => 0 },
+      ),
+    );
+  return {
+    restart,
+    folder,
+    reachable,
+    saved,
+    time,
+    lines,
+    members,
+    membersOf,
+    start,
+    service: start(),
+  };
 }
 
 const tokenOf = (service: JoinService, limits: JoinTokenLimits = ONE) =>
@@ -129,16 +148,87 @@ test('only an admin token transfers the password, and the certificate is saved b
   assert.throws(() => service.issueToken({ ...ANY, isAdmin: true }), /only one host/);
 });
 
-test('a removal voids all tokens, and the removed key is refused without using up a new token', (t) => {
+test('a removal voids only the tokens that it names, and the removed key is refused without using up another', (t) => {
   const { service, members } = serve(t);
   const host = { name: HOST, hostKey: newKey() };
   const old = tokenOf(service, ANY);
   joinAs(t, service, old, host);
-  members.removeWorkers([HOST]);
-  assert.throws(() => startJoin(t, service, old).proceed(), /no longer valid/);
   const token = tokenOf(service);
+  members.removeWorkers([HOST], [toHex(old.id)]);
+  assert.throws(() => startJoin(t, service, old).proceed(), /an admin revoked it/);
   assert.throws(() => joinAs(t, service, token, host), { code: 'join-key-revoked' });
   joinAs(t, service, token, { name: HOST, hostKey: newKey() });
+});
+
+test('another admin revokes a token once a host has used it, and that survives a restart', (t) => {
+  const issuer = serve(t);
+  const other = serve(t, peerNameFromNumber(9));
+  const token = tokenOf(issuer.service, ANY);
+  const id = toHex(token.id);
+  assert.throws(() => other.service.revokeToken(id), { code: 'join-token-unknown' });
+  joinAs(t, issuer.service, token, { name: HOST, hostKey: newKey(), nickname: 'web' });
+  replicate(issuer.members, other.members);
+  const reply = { id, changed: true, members: ['web'], unreachableIssuer: '00:00:00:00:00:01' };
+  assert.deepEqual(other.service.revokeToken(id), reply);
+  assert.deepEqual(other.restart().revokeToken(id), { ...reply, changed: false });
+  replicate(other.members, issuer.members);
+  assert.equal(issuer.service.revokeToken(id).changed, false);
+  assert.throws(() => startJoin(t, issuer.restart(), token).proceed(), /an admin revoked it/);
+  assert.notEqual(issuer.members.keyOf(HOST), null);
+});
+
+test('a revoked token stays invalid when its issuer discards the revocation', (t) => {
+  const { service, members } = serve(t);
+  const token = tokenOf(service, ANY);
+  const id = toHex(token.id);
+  assert.equal(service.revokeToken(id).changed, true);
+  for (const password of [members.generatePassword(), PASSWORD])
+    members.setPassword(parseNetworkPassword(encodeUtf8(password)));
+  assert.throws(() => startJoin(t, service, token).proceed(), /password has changed/);
+  assert.equal(service.revokeToken(id).changed, false);
+});
+
+test('a token survives a restart, and its issuer joining the same network again', (t) => {
+  const { service, members, restart } = serve(t);
+  const token = tokenOf(service, ANY);
+  assert.ok(startJoin(t, restart(), token).proceed()?.grant);
+  const self = { name: ISSUER, publicKey: members.hostKey.publicKey };
+  members.join(serve(t, HOST).members.admit(self, { isAdmin: true, tokenId: null }));
+  assert.ok(startJoin(t, service, token).proceed()?.grant);
+});
+
+test('lists tokens without secrets, and reveals their state only to a host that has the secret', (t) => {
+  const { service, time } = serve(t);
+  const shared = tokenOf(service, { validMs: 120_000, uses: 5000 });
+  const [used, revoked, expired] = [tokenOf(service, ADMIN), tokenOf(service), tokenOf(service)];
+  joinAs(t, service, shared, { name: HOST, hostKey: newKey(), nickname: 'web' });
+  startJoin(t, service, used).proceed();
+  service.revokeToken(toHex(revoked.id));
+  time.wallMs += ONE.validMs;
+  const list = service.listTokens();
+  assert.deepEqual(
+    list.map(({ role, state, uses, maxUses }) => `${role} ${state} ${uses}/${maxUses}`),
+    ['worker valid 1/5000', 'admin used-up 1/1', 'worker revoked 0/1', 'worker expired 0/1'],
+  );
+  assert.deepEqual(list[0]?.members, ['web']);
+  for (const token of [shared, used, revoked, expired]) {
+    assert.ok(!JSON.stringify(list).includes(toHex(token.secret)));
+    const guess = { ...token, secret: systemRandom.bytes(16) };
+    assert.throws(() => startJoin(t, service, guess).proceed(), /token is unknown/);
+  }
+});
+
+test('fifty hosts behind one address join at once with one token', (t) => {
+  const { service, time, members } = serve(t);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const token = tokenOf(service, { validMs: 60_000, uses: 50 });
+  const joins = Array.from({ length: 50 }, () => startJoin(t, service, token));
+  for (const { proceed } of joins) {
+    time.nowMs += ACCEPT_INTERVAL_MS;
+    t.mock.timers.tick(ACCEPT_INTERVAL_MS);
+    assert.ok(proceed()?.grant);
+  }
+  assert.equal(members.list().length, 51);
 });
 
 test('an ordinary token does not replace a stopped member', (t) => {

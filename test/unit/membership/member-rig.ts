@@ -3,6 +3,7 @@
  * fakes. Host N has the peer name 82:00:00:00:00:0N and the nickname `hostN`.
  */
 
+import type { ListedJoinToken } from '../../../api/join/join-endpoints.js';
 import { encodeUtf8 } from '../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
@@ -36,6 +37,23 @@ export const identityOf = (host: number, keyOwner = host) => ({
   publicKey: hostKeyOf(nameOf(keyOwner)).publicKey,
 });
 
+/** Describes a 30-day token for 5,000 workers. */
+export const listedToken = (
+  id: string,
+  fields: Partial<ListedJoinToken> = {},
+): ListedJoinToken => ({
+  id,
+  role: 'worker',
+  state: 'valid',
+  issued: '2020-01-01T00:00:00.000Z',
+  expires: '2020-01-31T00:00:00.000Z',
+  uses: 2,
+  maxUses: 5000,
+  replaces: null,
+  members: ['host3', 'host4'],
+  ...fields,
+});
+
 /** Passes all records of one host to another, as gossip does. */
 export function replicate(from: NetworkMembership, to: NetworkMembership): void {
   to.receive([...from.store.records.values()], 'gossip');
@@ -60,6 +78,8 @@ export class MemberRig {
   readonly owners = new Set<PeerName>();
   ringEntries: { readonly version: number }[] = [];
   readonly nodes = new Set<string>();
+  /** Returns the join tokens that host 1 has issued. */
+  listTokens = (): readonly ListedJoinToken[] => [];
   takeOverError: Error | null = null;
   diskError: Error | null = null;
   passwordFile: string | null = '/etc/weave/password';
@@ -180,6 +200,7 @@ export class MemberRig {
         },
       },
       describeEndingNames: () => [],
+      listTokens: () => this.listTokens(),
       kubernetesNodeOf: (peer) => (this.nodes.has(peer) ? 'node-a' : null),
       confirmations: () => [...this.online.keys()].filter((name) => !this.silent.has(name)),
     };

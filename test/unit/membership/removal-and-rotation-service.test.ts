@@ -67,6 +67,21 @@ test('removing a worker revokes its key, keeps the password and lists the users 
   assert.deepEqual(rig.saved, rig.members.state());
 });
 
+test('a removal revokes every token that the worker has used, and no other', async () => {
+  const rig = new MemberRig();
+  const [first, second, other, departed] = ['1', '2', '3', '4'].map((digit) => digit.repeat(16));
+  rig.addWorker(3, first);
+  rig.addWorker(3, second, rig.addAdmin(2));
+  rig.addWorker(4, other);
+  rig.addWorker(5, departed);
+  rig.addWorker(6, second);
+  rig.departed.add(nameOf(5));
+  rig.listTokens = () => assert.fail('the token file is unreadable');
+  const { sameToken } = await apply(rig, { remove: [peerOf(3)] });
+  assert.deepEqual([...rig.members.store.revokedTokens], [first, second]);
+  assert.deepEqual(names(sameToken), ['host6']);
+});
+
 test('removing an admin rotates the password and lists what stays, newest first', async () => {
   const rig = new MemberRig();
   rig.addAdmin(2);

@@ -124,7 +124,7 @@ test('a host whose join token is refused receives the reason', () => {
   assert.throws(() => join(because(JoinRejectionCode.expired)), refused(/expired/));
   assert.throws(() => join(because(JoinRejectionCode.usedUp)), refused(/already been used/));
   assert.throws(
-    () => join(because(JoinRejectionCode.replaced)),
+    () => join(because(JoinRejectionCode.passwordChanged)),
     refused(/token is no longer valid/),
   );
   // The token is used up between the host's first and last messages.

@@ -36,6 +36,7 @@ const ENTRIES: TrustEntry[] = [
   { type: 'rule', text: 'wéb db', version: 2 ** 48 - 1, isActive: true, author },
   { type: 'route', text: 'x'.repeat(255), version: 0, isActive: false, author },
   link,
+  { type: 'revokedToken', tokenId: '0102030405060708' },
 ];
 const record = signTrustRecord(ca, { isSnapshot: true, author, entries: ENTRIES });
 
