@@ -548,6 +548,17 @@ export interface ExtendedStatusReport {
     readonly Error: string | null;
   };
   readonly Process: { readonly Pid: number };
+  /** How the router is installed. It is absent on Kubernetes. */
+  readonly Installation?: InstallationReport;
+}
+
+export interface InstallationReport {
+  /** Whether the router has started a new process that is about to replace it. */
+  readonly IsReplacing: boolean;
+  /** The state of `weave.service`, or null if that unit is not responsible for the router. */
+  readonly Service: 'missing' | 'masked' | 'disabled' | 'enabled' | null;
+  /** Whether the router runs outside `weave.service`, which would use the same settings. */
+  readonly IsAdoptable: boolean;
 }
 
 /**

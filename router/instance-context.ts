@@ -2,6 +2,7 @@
  * Defines the router's dependencies, and the context object that all of its features share. The
  * features are created in router-instance.ts.
  */
+import type { RouterFeature } from '../api/router-feature.js';
 import type { Env } from '../core/env.js';
 import type { HealthTracker } from '../core/health-tracker.js';
 import type { Logger } from '../core/log.js';
@@ -22,6 +23,8 @@ export interface RouterDeps {
   readonly processEnv: Readonly<Record<string, string | undefined>>;
   /** The Kubernetes integration, or null if this host is not a cluster node. */
   readonly kubernetes: KubernetesNode | null;
+  /** The feature that compares this process with the installation, or null on a cluster node. */
+  readonly installation: RouterFeature | null;
   /**
    * Called when the router process should exit. `fault` is null if the user requested the stop, and
    * is an error message if an essential component has failed.

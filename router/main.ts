@@ -42,6 +42,7 @@ import { writeToStandardError } from './process/standard-error.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
+import { createInstallationFeature } from './upgrade/installation-feature.js';
 import { SuccessorProcess } from './upgrade/successor-process.js';
 
 /**
@@ -111,6 +112,12 @@ async function run(first: LoadedConfig): Promise<void> {
       log,
       readInstalledVersion: () => readPackageVersion(import.meta.url),
     });
+    const installation = createInstallationFeature(loaded, {
+      runningVersion: version,
+      successor,
+      readConfig,
+      readSavedConfig: () => parseConfig({ argv: [], env: {} }),
+    });
     let isHandingOver = false;
     const handOver = async (): Promise<void> => {
       isHandingOver = true;
@@ -143,6 +150,7 @@ async function run(first: LoadedConfig): Promise<void> {
       version,
       processEnv: originalArgsAndEnv.env,
       kubernetes: node,
+      installation: node === null ? installation : null,
       onExit: (failure) => {
         if (failure === null) log.info('stopping the router as requested through the control API');
         else
@@ -251,9 +259,10 @@ const originalArgsAndEnv = concealSecrets('weaver');
 /** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
 let clusterVariables: UnredactedArgsAndEnv['env'] = {};
 const readConfig = (): StartupAction =>
+  parseConfig({ ...originalArgsAndEnv, env: { ...originalArgsAndEnv.env, ...clusterVariables } });
+const parseConfig = (given: UnredactedArgsAndEnv): StartupAction =>
   parseStartupAction({
-    ...originalArgsAndEnv,
-    env: { ...originalArgsAndEnv.env, ...clusterVariables },
+    ...given,
     readFile: readLocalFile,
     hasMembership: hasStoredMembership,
     hostName: hostname(),

@@ -323,6 +323,7 @@ export class RouterInstance {
     });
     this.#addFeature('Docker', docker);
     this.#addFeature('pod network report', kubernetes?.podNetwork(cni) ?? null);
+    this.#addFeature('installation', this.#deps.installation);
     dataPlane.startFlowSampling();
     workloads.startWatching(peers.routerInfo);
 

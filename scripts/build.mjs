@@ -20,6 +20,7 @@ import {
 } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { deriveBuildVersion } from './build-version.mjs';
 
 const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
 const dist = join(projectRoot, 'dist');
@@ -122,14 +123,26 @@ export function buildWaitPrograms() {
 
 /** Builds the project if needed. Returns whether `dist/` is up to date. */
 export function build() {
-  if (!compile()) return false;
+  const files = sources();
+  const given = process.env.WEAVE_BUILD_VERSION;
+  const version = deriveBuildVersion(projectRoot, [...files, ...SETTINGS], given);
+  if (!compile(files)) return false;
+  saveVersion(version);
   buildWaitPrograms();
   linkPrograms();
   return true;
 }
 
-function compile() {
-  const files = sources();
+/** Writes the file from which the programs read their version; see core/io/package-file.ts. */
+function saveVersion(version) {
+  const file = join(dist, 'version');
+  if (existsSync(file) && readFileSync(file, 'utf8') === `${version}\n`) return;
+  // After `sudo npm start`, other users can replace the file, but cannot write to it.
+  rmSync(file, { force: true });
+  writeFileSync(file, `${version}\n`);
+}
+
+function compile(files) {
   const digest = computeDigest(files);
   if (existsSync(STAMP) && readFileSync(STAMP, 'utf8') === digest) return true;
   console.error('Building …');

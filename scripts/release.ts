@@ -75,7 +75,9 @@ function release(): void {
   rmSync(out, { recursive: true, force: true });
   const built = join(out, 'built');
   mkdirSync(built, { recursive: true });
-  run(`npm run package -- --architecture all --out ${shellQuote(built)}`);
+  // The commit is tagged only after the release has been built.
+  const exactVersion = `WEAVE_BUILD_VERSION=${version}`;
+  run(`${exactVersion} npm run package -- --architecture all --out ${shellQuote(built)}`);
   const files = readdirSync(built, { withFileTypes: true }).filter((entry) => entry.isFile());
   for (const { name } of files) copyFileSync(join(built, name), join(out, name));
   for (const architecture of ['x64', 'arm64']) {
@@ -87,7 +89,7 @@ function release(): void {
   rmSync(built, { recursive: true });
   const image = `type=oci,dest=${out}/weave-net-${version}.oci.tar`;
   const platforms = '--platform linux/amd64,linux/arm64';
-  const source = `--file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
+  const source = `--build-arg ${exactVersion} --file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
   run(`docker buildx build ${platforms} --output ${shellQuote(image)} ${source}`);
   writeFileSync(join(out, 'weave-net.yaml'), manifest);
   packHelmChart(root, out, version);

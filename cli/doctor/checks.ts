@@ -150,6 +150,13 @@ const CHECKS: Readonly<Record<string, Check>> = {
     // The router lists the cause, unless only this probe has revealed it.
     return problemsOf(report)[0]?.severity === 'fault' ? [] : [explainNotReady(reason)];
   },
+  async installation(_sources, report) {
+    // Trying Weave Net from a clone is not a problem, but its user should know the consequence.
+    if (report.WeaveNet?.Installation?.Service !== 'missing') return [];
+    const text = 'the router will not start at boot, because no package is installed';
+    const fix = "run 'npm run package' in the clone, and install the package from dist-packages/";
+    return [createPassedCheck('installation', text, fix)];
+  },
   hosts: async (_sources, report) => describeHealthyHosts(report),
   async forwarding(sources) {
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;

@@ -12,7 +12,6 @@ import {
   fstatSync,
   openSync,
   readFileSync,
-  readlinkSync,
   readSync,
   rmSync,
   statSync,
@@ -23,7 +22,11 @@ import {
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
 } from '../../api/default-addresses-and-paths.js';
-import { isWeaveRouterUnit } from '../../api/host-resource-names.js';
+import {
+  inInitialNamespace,
+  readServiceUnit,
+  SERVICE_UNIT as UNIT,
+} from '../../api/io/service-unit.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
@@ -34,31 +37,25 @@ import {
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { assertPasswordIsSingleLine, savePassword } from './password-file.js';
 
-const UNIT = 'weave.service';
-/** The directories that are searched for the systemd unit file, highest precedence first. */
-const UNIT_DIRS = ['/etc/systemd/system', '/lib/systemd/system', '/usr/lib/systemd/system'];
 /** Number of bytes from the end of the log to show if startup fails. */
 const LOG_TAIL_BYTES = 4096;
 
 /**
  * Reports whether the systemd unit is installed.
- * @throws {CliCommandError} If a unit with the same name starts a different program.
+ * @throws {CliCommandError} If it is masked, or if it starts a different program.
  */
 function serviceIsInstalled(): boolean {
-  const path = findUnit();
-  if (path === null) return false;
-  if (isWeaveRouterUnit(readFileSync(path, 'utf8'))) return true;
+  const { state, path } = readServiceUnit() ?? { state: 'missing', path: '' };
+  if (state === 'masked') {
+    const text = `${UNIT} is masked; run 'systemctl unmask weave', and try again`;
+    throw new CliCommandError(EXIT_CODES.failed, text);
+  }
+  if (state !== 'foreign') return state !== 'missing';
   throw new CliCommandError(
     EXIT_CODES.failed,
     `${path} was installed by another version of Weave Net, such as Weave Net 2. ` +
       "Remove it, run 'systemctl daemon-reload', and try again",
   );
-}
-
-function findUnit(): string | null {
-  if (!existsSync('/run/systemd/system') || !inInitialNamespace()) return null;
-  const files = UNIT_DIRS.map((dir) => `${dir}/${UNIT}`);
-  return files.find((file) => existsSync(file)) ?? null;
 }
 
 /**
@@ -67,18 +64,6 @@ function findUnit(): string | null {
  */
 export const usesHostConfigFile = ({ options }: LaunchRequest): boolean =>
   inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
-
-/**
- * Reports whether this process is in the host's initial network namespace (that of PID 1). systemd
- * starts the router in that namespace.
- */
-function inInitialNamespace(): boolean {
-  try {
-    return readlinkSync('/proc/self/ns/net') === readlinkSync('/proc/1/ns/net');
-  } catch {
-    return true;
-  }
-}
 
 export function launchDaemon(request: LaunchRequest, program: string): LaunchedRouter {
   let log: number;

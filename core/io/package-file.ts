@@ -17,8 +17,7 @@ export function resolvePackageFile(moduleUrl: string, name: string): string {
   }
 }
 
-/** Returns the version of the package that contains the given module. */
+/** Returns the version that the build gave to the package that contains the given module. */
 export function readPackageVersion(moduleUrl: string): string {
-  const text = readFileSync(resolvePackageFile(moduleUrl, 'package.json'), 'utf8');
-  return (JSON.parse(text) as { version: string }).version;
+  return readFileSync(resolvePackageFile(moduleUrl, 'dist/version'), 'utf8').trim();
 }

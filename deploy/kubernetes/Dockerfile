@@ -8,6 +8,8 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-de
 COPY deploy/package/libaegis.sh ./
 RUN mkdir dist && sh libaegis.sh dist
 COPY . .
+# The build context has no git history, so only this argument can mark the image as a release.
+ARG WEAVE_BUILD_VERSION
 RUN npm run build && node dist/deploy/package/assemble-container-image.js --out /image
 
 # Build the standard loopback and portmap CNI plugins, for nodes that do not have them.

@@ -8,7 +8,7 @@
  *
  * By default, it builds for this machine's architecture.
  */
-import { existsSync, mkdirSync, statSync } from 'node:fs';
+import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { findProgram } from '../../core/io/find-program.js';
@@ -25,9 +25,10 @@ const PACKAGES = [
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), '../..');
 const root = dirname(dist);
+const DEFAULT_OUT = join(root, 'dist-packages');
 const { values } = parseProgramOptions({
   options: {
-    out: { type: 'string', default: join(root, 'dist-packages') },
+    out: { type: 'string', default: DEFAULT_OUT },
     cache: { type: 'string', default: join(root, 'dist-packages/runtimes') },
     architecture: { type: 'string', default: process.arch },
     // Tests use this option, because compression is the slowest step.
@@ -44,6 +45,10 @@ const architectures = (['x64', 'arm64'] as const).filter((name) =>
 if (architectures.length === 0) {
   console.error('--architecture must be x64, arm64 or all.');
   process.exit(2);
+}
+// Remove the packages of earlier builds, because the README installs whatever matches a wildcard.
+for (const name of out === DEFAULT_OUT ? readdirSync(out) : []) {
+  if (/^weave-net[-_].*\.(deb|rpm)$/.test(name)) rmSync(join(out, name));
 }
 for (const architecture of architectures) {
   console.error(`Building the packages for ${architecture} …`);

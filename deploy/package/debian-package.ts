@@ -81,8 +81,7 @@ export function buildDebianPackage(
   { architecture, compressed }: PackageTarget,
 ): string {
   const tree = join(out, `debian-${architecture}`);
-  // Replace the hyphen with a tilde, so that dpkg sorts a prerelease before the final release.
-  const version = populatePackageTree(root, programs, tree, LAYOUT).version.replace('-', '~');
+  const { version } = populatePackageTree(root, programs, tree, LAYOUT);
   const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
   writePackageFile(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
   writePackageFile(tree, `${PACKAGE_DOC_DIR}/copyright`, COPYRIGHT);

@@ -1,5 +1,12 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
 import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
+import { PACKAGE_HOME } from '../../api/io/service-unit.js';
+
+/**
+ * A shell condition that is false in a chroot. While an image is built, the network, the router
+ * and sometimes /run are those of the build host, and must be left alone.
+ */
+const IS_RUNNING_SYSTEM = '[ /proc/1/root/. -ef / ]';
 
 /**
  * Returns shell code that looks for a `weave` script or systemd unit left over from Weave Net 2.
@@ -19,8 +26,11 @@ export function renderLegacyFileCheckScript(root = ''): string {
  * On a new installation, it creates an empty password file so that the network is encrypted by
  * default. The first `weave launch` or `weave join` stores the network password in that file.
  *
- * On an upgrade, it reloads the router without disturbing workloads. It does not create a password
- * file, because the host may belong to an unencrypted network.
+ * On an upgrade, it does not create that file, because the host may belong to an unencrypted
+ * network.
+ *
+ * It then replaces a running router with the installed one (cli/activate-package-main.ts), and
+ * fails if that is not possible.
  *
  * dpkg passes the arguments `configure OLD_VERSION`, or `abort-…` when it undoes a failed upgrade
  * or removal. rpm passes the number of installed versions.
@@ -34,13 +44,9 @@ fi
 ${renderLegacyFileCheckScript()}if [ -n "$original" ]; then
   echo "These Weave Net 2 files override the packaged files; move or remove them first:" $original
 fi
-if [ -d /run/systemd/system ]; then
+if [ -d /run/systemd/system ] && ${IS_RUNNING_SYSTEM}; then
   systemctl daemon-reload
-  case $original in
-    *.service) ;;
-    # A running router starts the new version, which takes over without interrupting traffic.
-    *) systemctl try-reload-or-restart weave.service || systemctl try-restart weave.service ;;
-  esac
+  ${PACKAGE_HOME}/lib/node ${PACKAGE_HOME}/lib/dist/cli/activate-package-main.js
 fi
 `;
 
@@ -49,8 +55,9 @@ fi
  * host's addresses and deletes its network devices. It also disables weave.service, unless that
  * unit belongs to Weave Net 2.
  */
-export const LEAVE_NETWORK_SCRIPT = `  /usr/bin/weave reset >/dev/null 2>&1 \\
-    || /usr/bin/weave reset --force >/dev/null 2>&1 || true
+export const LEAVE_NETWORK_SCRIPT = `  if ${IS_RUNNING_SYSTEM}; then
+    /usr/bin/weave reset >/dev/null 2>&1 || /usr/bin/weave reset --force >/dev/null 2>&1 || true
+  fi
   ${renderLegacyFileCheckScript()}  case $original in
     *.service) ;;
     *) if [ -d /run/systemd/system ]; then systemctl disable --now weave.service || true; fi ;;

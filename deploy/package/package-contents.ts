@@ -13,7 +13,9 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
+import { PACKAGE_HOME } from '../../api/io/service-unit.js';
 import { generateCompletionScript } from '../../cli/completion.js';
+import { readPackageVersion } from '../../core/io/package-file.js';
 import { listDocumentPaths } from './document-paths.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
 import {
@@ -31,7 +33,7 @@ export const PACKAGE_SUMMARY = 'encrypted Ethernet overlay for hosts and contain
 export const PACKAGE_DESCRIPTION = `Weave Net connects containers, virtual machines and Linux hosts to one
 encrypted Ethernet network. It needs no central server and no database.
 This package contains the router, the weave command and the CNI plugin.`;
-const HOME = `usr/lib/${PACKAGE_NAME}`;
+const HOME = PACKAGE_HOME.slice(1);
 export const PACKAGE_DOC_DIR = `usr/share/doc/${PACKAGE_NAME}`;
 
 export interface PackageTarget {
@@ -65,6 +67,9 @@ match-device=interface-name:weave;interface-name:vethwe*
 managed=0
 `;
 
+/** Replaces hyphens with tildes, so that dpkg and rpm sort a prerelease before its release. */
+export const toPackageManagerVersion = (version: string): string => version.replaceAll('-', '~');
+
 /** Compresses text with gzip at the highest level, as Debian Policy 12.1 requires. */
 export const gzipText = (text: string): Buffer => gzipSync(text, { level: 9 });
 
@@ -97,8 +102,8 @@ export function populatePackageTree(
   tree: string,
   layout: DistributionInstallPaths,
 ): PackageMetadata {
-  const metadata = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageMetadata;
-  const { version } = metadata;
+  const { license } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
+  const version = readPackageVersion(import.meta.url);
   rmSync(tree, { recursive: true, force: true });
   const write = (path: string, content: string | Uint8Array): void =>
     writePackageFile(tree, path, content);
@@ -136,5 +141,5 @@ export function populatePackageTree(
   for (const file of SBOM_AND_LICENCE_FILES) {
     renameSync(join(tree, HOME, file), join(tree, PACKAGE_DOC_DIR, file));
   }
-  return metadata;
+  return { version: toPackageManagerVersion(version), license };
 }

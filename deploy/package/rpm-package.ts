@@ -62,7 +62,7 @@ function libraryRequirements(tree: string): string[] {
 
 function renderSpec({ version, license }: PackageMetadata, tree: string): string {
   return `Name: ${PACKAGE_NAME}
-Version: ${version.replace('-', '~')}
+Version: ${version}
 Release: 1
 Summary: ${PACKAGE_SUMMARY}
 License: ${license}

@@ -62,20 +62,23 @@ export class SuccessorProcess {
     this.#isOutdated = this.#process !== null;
   }
 
+  /** Returns the installed version, or null while a package installation makes it unreadable. */
+  readInstalledVersion(): string | null {
+    try {
+      return this.#deps.readInstalledVersion();
+    } catch {
+      return null;
+    }
+  }
+
   /**
    * Checks whether the version installed on disk differs from the running version. If so, starts a
    * new router process to replace this one. Returns true if a new process is starting.
    */
   startIfUpgraded(): boolean {
-    const { runningVersion, readInstalledVersion, log } = this.#deps;
-    let version: string;
-    try {
-      version = readInstalledVersion();
-    } catch {
-      // The version cannot be read while a package installation is in progress.
-      return false;
-    }
-    if (version === runningVersion || !this.start()) return false;
+    const { runningVersion, log } = this.#deps;
+    const version = this.readInstalledVersion();
+    if (version === null || version === runningVersion || !this.start()) return false;
     log.info('a different router version is installed; starting it to replace this process', {
       version,
     });

@@ -58,10 +58,10 @@ test('the router starts, reloads and stops under systemd, and the watchdog resta
   await machine.ok(`sed -i /prot/d ${CONFIG}`);
 
   const first = await show('MainPID');
-  // Simulate a package upgrade by changing the version in package.json.
+  // Simulate a package upgrade by changing the version.
   await machine.ok(`
-    sed 's/"version": "/&9./' /opt/weave-net/package.json > /root/package.json
-    mount --bind /root/package.json /opt/weave-net/package.json
+    sed 's/^/9./' /opt/weave-net/dist/version > /root/version
+    mount --bind /root/version /opt/weave-net/dist/version
     systemctl reload weave`);
   await waitFor('the new version', DEADLINE_MS, async () => {
     const status = await machine.sh('node /opt/weave-net/dist/cli/weave.js status');

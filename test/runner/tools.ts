@@ -49,6 +49,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   busybox: small({ busybox: 'busybox-static' }),
   conntrack: small({ conntrack: 'conntrack' }),
   ethtool: small({ ethtool: 'ethtool' }),
+  git: small({ git: 'git' }),
   iptables: small({
     iptables: 'iptables',
     'ip6tables-save': 'iptables',

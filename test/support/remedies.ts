@@ -139,6 +139,10 @@ const REMEDIES: Remedies = {
     rest: ({ here }) => here.ok('sed -i /banana/d /etc/weave/weave.yaml'),
     isCheap: true,
   },
+  'version-differs': 'it needs systemd; boot/package runs this fix',
+  'not-at-boot': 'it needs systemd; boot/package runs this fix',
+  'outside-service': 'it needs systemd; boot/package runs this fix',
+  'package-overridden': 'it needs systemd; boot/package runs this fix',
   'not-root': 'the fix is just to use `sudo`',
   'forwarding-off': {
     expectedFinding: /IP forwarding is disabled, so workloads cannot reach other networks/,

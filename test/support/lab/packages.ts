@@ -44,15 +44,25 @@ export async function providePackages(t: TestContext): Promise<Packages | null> 
   return { bridge: 'cable', packages, deb };
 }
 
-/** Builds a copy of the Debian package with a higher version number, to simulate a new release. */
-export async function buildNextVersion(packages: string, deb: string): Promise<void> {
+/**
+ * Builds a copy of the Debian package with a higher version number, to simulate a new release. The
+ * copy is named `weave-net_MAJOR.deb`.
+ * @param prologue JavaScript that the copy's router runs first.
+ */
+export async function buildNextVersion(
+  packages: string,
+  deb: string,
+  { major = 9, prologue = '' } = {},
+): Promise<void> {
   const tree = join(packages, 'next');
   await runOk(['dpkg-deb', '--raw-extract', join(packages, deb), tree]);
-  const bumpVersion = (path: string, version: string): void => {
+  const insert = (path: string, after: string, addition: string): void => {
     const text = readFileSync(join(tree, path), 'utf8');
-    writeFileSync(join(tree, path), text.replace(version, `${version}9.`));
+    writeFileSync(join(tree, path), text.replace(after, `${after}${addition}`));
   };
-  bumpVersion('DEBIAN/control', 'Version: ');
-  bumpVersion('usr/lib/weave-net/lib/package.json', '"version": "');
-  await runOk(['dpkg-deb', '-Znone', '--build', tree, join(packages, 'weave-net_9.deb')]);
+  insert('DEBIAN/control', 'Version: ', `${major}.`);
+  insert('usr/lib/weave-net/lib/dist/version', '', `${major}.`);
+  insert('usr/lib/weave-net/lib/dist/router/main.js', '', prologue);
+  await runOk(['dpkg-deb', '-Znone', '--build', tree, join(packages, `weave-net_${major}.deb`)]);
+  rmSync(tree, { recursive: true });
 }

@@ -8,14 +8,19 @@ import { pathToFileURL } from 'node:url';
 import { readPackageVersion } from '../../../core/io/package-file.js';
 
 describe('readPackageVersion', () => {
-  it('the package version is read from the nearest package.json in a parent directory', (t) => {
+  it('the package version is read from the build next to the nearest package.json', (t) => {
     const root = mkdtempSync(join(tmpdir(), 'weave-version-'));
     t.after(() => rmSync(root, { recursive: true }));
     mkdirSync(join(root, 'lib/k8s/npc'), { recursive: true });
-    writeFileSync(join(root, 'package.json'), '{"version":"1.2.3"}');
+    const install = (directory: string, version: string): void => {
+      mkdirSync(join(directory, 'dist'));
+      writeFileSync(join(directory, 'package.json'), '{"version":"1.0.0"}');
+      writeFileSync(join(directory, 'dist/version'), `${version}\n`);
+    };
+    install(root, '1.2.3');
     const program = pathToFileURL(join(root, 'lib/k8s/npc/main.js')).href;
     assert.equal(readPackageVersion(program), '1.2.3');
-    writeFileSync(join(root, 'lib/package.json'), '{"version":"4.5.6"}');
+    install(join(root, 'lib'), '4.5.6');
     assert.equal(readPackageVersion(program), '4.5.6');
   });
 

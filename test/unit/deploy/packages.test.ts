@@ -68,7 +68,7 @@ test('the Debian and RPM packages install the same files, which are world-readab
     // Removing the package runs `weave reset`, but upgrading it does not.
     assert.match(
       output('rpm', '-qp', '--scripts', rpm).join('\n'),
-      /"\$1" = 0 .*\n +\S+weave reset/,
+      /"\$1" = 0 .*\n +if .*\n +\S+weave reset/,
     );
   }
 });

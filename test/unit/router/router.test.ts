@@ -28,6 +28,7 @@ test('reloaded peers and flow sampling survive a failed take-over', async (t) =>
     version: '3',
     processEnv: {},
     kubernetes: null,
+    installation: null,
     onExit: ignore,
     onHandOver: ignore,
   });

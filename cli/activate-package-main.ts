@@ -1,0 +1,92 @@
+/**
+ * The last step of installing the .deb or .rpm package on a host that runs systemd. It replaces the
+ * running router with the installed one, and exits with 1 if that fails, so that the package
+ * manager reports the failure. It does not start a router that was stopped or never launched.
+ */
+import { spawnSync } from 'node:child_process';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { createHttpTransport } from '../api/io/http-transport.js';
+import { readServiceUnit, SERVICE_UNIT } from '../api/io/service-unit.js';
+import { listCandidateApiAddresses } from '../api/router-address.js';
+import { RouterClient } from '../api/router-client.js';
+import type { RouterStatusReport } from '../api/status-report.js';
+import { readPackageVersion } from '../core/io/package-file.js';
+
+/** Longer than the checks of a take-over can last; see router/upgrade/. */
+const UPGRADE_TIMEOUT_MS = 180_000;
+const POLL_MS = 200;
+
+const version = readPackageVersion(import.meta.url);
+const router = new RouterClient(createHttpTransport(listCandidateApiAddresses(null, {})));
+const fetchReport = (): Promise<RouterStatusReport | null> => router.report().catch(() => null);
+
+const systemctl = (...args: string[]): boolean =>
+  spawnSync('systemctl', [...args, SERVICE_UNIT], { stdio: 'inherit' }).status === 0;
+
+function showUnit(property: string): string {
+  const args = ['show', '--value', `--property=${property}`, SERVICE_UNIT];
+  return spawnSync('systemctl', args, { encoding: 'utf8' }).stdout.trim();
+}
+
+/** Makes the service's router start its successor, and returns whether that has taken over. */
+async function upgradeService(): Promise<boolean> {
+  if (!systemctl('reload')) return false;
+  const deadlineMs = performance.now() + UPGRADE_TIMEOUT_MS;
+  while (performance.now() < deadlineMs && showUnit('ActiveState') !== 'failed') {
+    await sleep(POLL_MS);
+    const report = await fetchReport();
+    // No router responds for a moment during the take-over.
+    if (report === null) continue;
+    if (report.Version !== version) {
+      if (report.WeaveNet?.Installation?.IsReplacing !== true) return false;
+    } else if (showUnit('MainPID') === `${report.WeaveNet?.Process.Pid}`) return true;
+  }
+  return false;
+}
+
+/** Starts the service, which takes over from the running router, and enables it. */
+function adoptRouter(): boolean {
+  if (systemctl('start')) return systemctl('enable', '--quiet');
+  // Stop the unit, or systemd would keep trying to restart it.
+  systemctl('stop');
+  return false;
+}
+
+/** Returns false if the installed router should be running, but is not. */
+async function activate(): Promise<boolean> {
+  const unit = readServiceUnit();
+  if (unit === null || unit.state === 'foreign') return true;
+  const report = await fetchReport();
+  const state = showUnit('ActiveState');
+  const isService = report !== null && showUnit('MainPID') === `${report.WeaveNet?.Process.Pid}`;
+  const mayReplace =
+    unit.state !== 'masked' &&
+    !unit.overridesPackage &&
+    (report === null || isService || report.WeaveNet?.Installation?.IsAdoptable === true);
+  if (!mayReplace) {
+    if (report !== null && (!isService || report.Version !== version))
+      console.log("Warning: the running router was not replaced; run 'weave doctor' to see why.");
+    return true;
+  }
+  if (isService) return report.Version === version || (await upgradeService());
+  if (report !== null) {
+    console.log('Moving the running router to weave.service, which starts it at boot.');
+    return adoptRouter();
+  }
+  if (state === 'inactive' || state === 'deactivating') return true;
+  // The service is failing, or its API is not at the default address.
+  return systemctl('reset-failed') && systemctl('restart');
+}
+
+const since = `--since=@${Math.floor(Date.now() / 1000)}`;
+if (!(await activate())) {
+  const errors = ['--identifier=weave', '--priority=err', '--lines=5', '--output=cat', since];
+  spawnSync('journalctl', [...errors, '--quiet', '--no-pager'], { stdio: ['ignore', 2, 2] });
+  const report = await fetchReport();
+  const running = report === null ? 'No router responds' : `${report.Version} is still running`;
+  console.error(
+    `Weave Net ${version} is installed, but failed to start. ${running}.\n` +
+      "Run 'weave doctor', correct the cause, and install the package again.",
+  );
+  process.exitCode = 1;
+}

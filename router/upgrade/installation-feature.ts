@@ -1,0 +1,81 @@
+/**
+ * Adds the state of the installation to the status report. The files are read for each report, so
+ * that `weave status` is correct immediately after `systemctl enable` or an upgrade.
+ */
+import { readFileSync, statSync } from 'node:fs';
+import { isDeepStrictEqual } from 'node:util';
+import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
+import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../api/io/service-unit.js';
+import type { RouterFeature } from '../../api/router-feature.js';
+import type { LoadedConfig, StartupAction } from '../options/router-config.js';
+import { assessInstallation, type SettingsCheck } from './installation-problems.js';
+import type { SuccessorProcess } from './successor-process.js';
+
+export interface InstallationDeps {
+  readonly runningVersion: string;
+  readonly successor: Pick<SuccessorProcess, 'pid' | 'readInstalledVersion'>;
+  /** Reads the configuration with the arguments and the environment of this process. */
+  readonly readConfig: () => StartupAction;
+  /** Reads the configuration without any arguments or environment variables. */
+  readonly readSavedConfig: () => StartupAction;
+}
+
+export function createInstallationFeature(
+  { passwordFile }: LoadedConfig,
+  deps: InstallationDeps,
+): RouterFeature {
+  const { runningVersion, successor } = deps;
+  const isService = readOrNull(() => readFileSync('/proc/self/cgroup', 'utf8'))
+    ?.split('\n')
+    .some((line) => line.endsWith(`/${SERVICE_UNIT}`));
+  let cached: { readonly key: string; readonly check: SettingsCheck } | null = null;
+  // Parsing is slow, so repeat it only if a file has changed or may since have been supplied.
+  const checkSettings = (): SettingsCheck => {
+    const key = [DEFAULT_CONFIG_PATH, passwordFile ?? DEFAULT_CONFIG_PATH]
+      .map((path) => readOrNull(() => statSync(path).ctimeMs))
+      .join();
+    if (cached?.key !== key || cached.check.errors !== null)
+      cached = { key, check: compareSettings(deps, isService === true) };
+    return cached.check;
+  };
+  return {
+    report() {
+      const { report, problems } = assessInstallation({
+        runningVersion,
+        installedVersion: successor.readInstalledVersion(),
+        isReplacing: successor.pid !== null,
+        unit: readOrNull(readServiceUnit),
+        isService: isService === true,
+        isPackaged: process.execPath.startsWith(`${PACKAGE_HOME}/`),
+        checkSettings,
+      });
+      return { extendedFields: { Installation: report }, problems };
+    },
+  };
+}
+
+function compareSettings(deps: InstallationDeps, isService: boolean): SettingsCheck {
+  const own = deps.readConfig();
+  // The service may get settings from its unit, such as a credential.
+  const atBoot = isService ? own : deps.readSavedConfig();
+  return {
+    errors: atBoot.kind === 'exit' ? atBoot.stderr.trim().replace(/\s*\n\s*/g, '; ') : null,
+    hasUnsavedSettings: !isDeepStrictEqual(listSettings(own), listSettings(atBoot)),
+  };
+}
+
+/** Returns the settings that must survive a restart, or null if the configuration is invalid. */
+function listSettings(action: StartupAction): unknown {
+  if (action.kind !== 'run') return null;
+  const { options, password, config } = action.loaded;
+  return { ...options, 'take-over': null, resume: null, password, peers: config.peers };
+}
+
+/** Returns null if a file is missing or inaccessible, which must not prevent the status report. */
+function readOrNull<T>(read: () => T): T | null {
+  try {
+    return read();
+  } catch {
+    return null;
+  }
+}
