@@ -42,6 +42,10 @@ export interface AllowRuleChangeRequest {
 }
 
 export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
+  /** The rule as a line of a rule file if it is newly added, and otherwise an empty list. */
+  readonly added: readonly string[];
+  /** The rule in the same format if it is newly removed, and otherwise an empty list. */
+  readonly removed: readonly string[];
   readonly target: string;
   /**
    * All rules that apply to the destination after the change, each formatted like `web -> db
@@ -169,6 +173,8 @@ export interface LanRouteChangeRequest {
 }
 
 export interface LanRouteChangeReply {
+  /** False if the requested state already held. */
+  readonly changed: boolean;
   /** Whether an approval was changed with the CA key, in which case other hosts confirm it. */
   readonly isSigned: boolean;
 }

@@ -14,9 +14,16 @@ export interface ExitNodeRequest {
   readonly host: string;
 }
 
+export interface ExitNodeReply {
+  /** False if this host had already made the same choice. */
+  readonly changed: boolean;
+  /** A sentence that says where Internet traffic now goes. */
+  readonly summary: string;
+}
+
 export const ExitNodeEndpoints = {
-  /** Chooses this host's exit node. The reply says where Internet traffic now goes. */
-  use: definePostEndpoint<ExitNodeRequest, { readonly summary: string }>('/exit-node'),
+  /** Chooses this host's exit node. */
+  use: definePostEndpoint<ExitNodeRequest, ExitNodeReply>('/exit-node'),
   /**
    * Checks that the kernel routes Internet traffic to the exit node, and that the exit node answers
    * DNS queries.

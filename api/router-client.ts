@@ -11,6 +11,7 @@ import type { RouterStatusReport } from './status-report.js';
 import {
   ApiErrorStatus,
   type ApiRequest,
+  type ApiResponse,
   ApiResponseError,
   type KeyValuePairs,
   type RouterApiTransport,
@@ -41,6 +42,12 @@ export interface ContainerDnsRecord {
   readonly data:
     | { readonly address: string }
     | { readonly type: 'CNAME' | 'SRV'; readonly data: string };
+}
+
+/** The reply of a Weave Net 2 route that changes state. */
+export interface TextChangeReply {
+  readonly text: string;
+  readonly changed: boolean;
 }
 
 export interface RequestTimeoutOptions {
@@ -213,19 +220,23 @@ export class RouterClient {
     await this.#sendWithWriteTimeout({ method: 'DELETE', path: ApiPath.ownPeer });
   }
 
-  /** Adds a DNS record. With `checkAlive`, the record is only added if its container is running. */
+  /**
+   * Adds a DNS record, and returns whether it is new. With `checkAlive`, the record is only added
+   * if its container is running.
+   */
   async addDnsRecord(
     record: ContainerDnsRecord,
     { checkAlive }: { readonly checkAlive: boolean },
-  ): Promise<void> {
+  ): Promise<boolean> {
     const request = nameRequest('PUT', record);
     const alive: KeyValuePairs = checkAlive ? [['check-alive', 'true']] : [];
-    await this.#sendRequest({ ...request, query: [...request.query, ...alive] }, DNS_DISABLED);
+    const query = [...request.query, ...alive];
+    return (await this.#sendChange({ ...request, query }, DNS_DISABLED)).changed;
   }
 
-  /** Removes a DNS record if it exists. */
-  async removeDnsRecord(record: ContainerDnsRecord): Promise<void> {
-    await this.#sendRequest(nameRequest('DELETE', record), DNS_DISABLED);
+  /** Removes a DNS record, and returns whether it existed. */
+  async removeDnsRecord(record: ContainerDnsRecord): Promise<boolean> {
+    return (await this.#sendChange(nameRequest('DELETE', record), DNS_DISABLED)).changed;
   }
 
   /** Returns the router's DNS domain, with a trailing dot. */
@@ -276,16 +287,27 @@ export class RouterClient {
     );
   }
 
+  async #sendChange(request: ApiRequest, unknownRouteMessage?: string): Promise<TextChangeReply> {
+    const timed = { timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request };
+    const { body, isUnchanged } = await this.#send(timed, unknownRouteMessage);
+    return { text: body, changed: !isUnchanged };
+  }
+
+  async #sendRequest(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
+    return (await this.#send(request, unknownRouteMessage)).body;
+  }
+
   /**
-   * Sends a request and returns the response body.
+   * Sends a request and returns the successful response.
    * @param unknownRouteMessage The error message to use if the router does not have this route.
    */
-  async #sendRequest(
+  async #send(
     request: ApiRequest,
     unknownRouteMessage = `the running router does not support ${request.method} ${request.path}`,
-  ): Promise<string> {
-    const { status, body } = await this.#transport.send(request);
-    if (status >= 200 && status < 300) return body;
+  ): Promise<ApiResponse> {
+    const response = await this.#transport.send(request);
+    const { status, body } = response;
+    if (status >= 200 && status < 300) return response;
     const text = body.trimEnd();
     const isUnknownRoute =
       status === ApiErrorStatus.absent && (text === '' || text.startsWith('404'));

@@ -24,6 +24,8 @@ export interface ApiRequest {
 export interface ApiResponse {
   readonly status: number;
   readonly body: string;
+  /** Whether the router reported that the request changed nothing. Weave Net 2 never does. */
+  readonly isUnchanged?: boolean;
 }
 
 export interface RouterApiTransport {

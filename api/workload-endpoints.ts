@@ -125,11 +125,13 @@ export interface UnexposeRequest {
 }
 
 export interface AddressesReply {
+  /** False if the requested state already held. */
+  readonly changed: boolean;
   /** The addresses in CIDR notation, in request order. */
   readonly addresses: readonly string[];
   /**
-   * A warning to show to the user if some workloads cannot reach other networks. It includes the
-   * reason.
+   * A warning to show to the user, for example if some workloads cannot reach other networks. It
+   * includes the reason.
    */
   readonly error?: string;
 }

@@ -4,8 +4,14 @@
  * from its default subnet.
  * Source: docs/reference/cli.md 3.
  */
+
 import { isIP } from 'node:net';
-import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workload-endpoints.js';
+import {
+  ADDRESS_SPEC_PATTERN,
+  type AddressesReply,
+  type AddressSpec,
+} from '../api/workload-endpoints.js';
+import type { ChangeOutcome } from './command-interface.js';
 import { CommandUsageError } from './exit-codes-and-errors.js';
 
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
@@ -47,5 +53,17 @@ export function splitAddressArguments(args: readonly string[]): AddressArguments
 export const addressFromCidr = (cidr: string): string => cidr.split('/')[0] as string;
 
 /** Formats addresses as Weave Net 2 prints them: space-separated, without prefix lengths. */
-export const formatAddressList = (cidrs: readonly string[]): string =>
+const formatAddressList = (cidrs: readonly string[]): string =>
   cidrs.map(addressFromCidr).join(' ');
+
+/** Converts the router's reply to the result of `weave attach`, `detach`, `expose` or `hide`. */
+export const toAddressOutcome = ({
+  changed,
+  addresses,
+  error,
+}: AddressesReply): ChangeOutcome<'addresses'> => ({
+  changed,
+  text: `${formatAddressList(addresses)}\n`,
+  fields: { addresses },
+  notes: error === undefined ? [] : [`Note: ${error}`],
+});

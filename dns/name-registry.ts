@@ -111,6 +111,7 @@ export class DnsNameRegistry {
    */
   readonly #pendingByOrigin = new Map<PeerName, PendingEntries>();
   #pendingCount = 0;
+  #localChangeCount = 0;
   /**
    * Maps each peer that has left the topology to the time at which its DNS entries will be removed.
    * Only peers that have entries in the name table are included.
@@ -198,7 +199,7 @@ export class DnsNameRegistry {
     if (refusedCount > 0) {
       throw new RequestError('names-full', 'too many names are registered on this host', 409);
     }
-    if (changedEntries.length > 0) this.onLocalEntriesChanged();
+    if (changedEntries.length > 0) this.#handleLocalChange();
     // Broadcast even if nothing changed, so that registering a name again re-announces it.
     this.onBroadcast([fresh]);
     return fresh;
@@ -219,10 +220,22 @@ export class DnsNameRegistry {
       .map((entry) => ({ ...entry, tombstone, version: entry.version + 1 }));
     this.table.merge(dead);
     if (dead.length > 0) {
-      this.onLocalEntriesChanged();
+      this.#handleLocalChange();
       this.onBroadcast(dead);
     }
     return dead;
+  }
+
+  /** Runs `work`, which must be synchronous, and returns whether it changed any local entry. */
+  detectChange(work: () => void): boolean {
+    const before = this.#localChangeCount;
+    work();
+    return this.#localChangeCount !== before;
+  }
+
+  #handleLocalChange(): void {
+    this.#localChangeCount++;
+    this.onLocalEntriesChanged();
   }
 
   /**

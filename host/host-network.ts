@@ -255,10 +255,10 @@ export class HostNetwork {
       automatic = false,
       open,
     }: { readonly masquerade: boolean; readonly automatic?: boolean; readonly open?: boolean },
-  ): Promise<void> {
+  ): Promise<boolean> {
     return this.#queue.run(async () => {
       const existing = this.#exposures.list().find((exposure) => exposure.cidr === cidr);
-      if (automatic && existing !== undefined) return;
+      if (automatic && existing !== undefined) return false;
       const address = parseInterfaceCidr(cidr);
       // A saved address is missing from the bridge if it was withheld because of a conflict.
       const isAssigned =
@@ -268,17 +268,19 @@ export class HostNetwork {
       const problem = isAssigned ? null : (this.routes.createConflictChecker()(address) ?? wider);
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
-      await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
+      const changed = await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
       this.routes.check();
+      return changed;
     });
   }
 
-  /** Removes an overlay address from the host (`weave hide`). Idempotent. */
-  hide(cidr: string): Promise<void> {
+  /** Removes an overlay address from the host (`weave hide`), and returns whether it had it. */
+  hide(cidr: string): Promise<boolean> {
     return this.#queue.run(async () => {
-      this.#exposures.hide(cidr);
+      const changed = this.#exposures.hide(cidr);
       await this.#firewall.apply();
       this.routes.check();
+      return changed;
     });
   }
 

@@ -58,14 +58,17 @@ export interface AttachOperations {
     target: string,
     addresses: readonly string[],
     options: AttachOptions & CancellableCallOptions,
-  ): Promise<readonly string[]>;
+  ): Promise<AddressesReply>;
   /**
-   * Makes this host the workload's default gateway and DNS server. Returns a warning if the
-   * workload still cannot reach external networks, and null otherwise.
+   * Makes this host the workload's default gateway and DNS server. The reply has a warning if the
+   * workload still cannot reach external networks.
    */
-  configureGateway(target: string, options: CancellableCallOptions): Promise<string | null>;
-  /** Removes addresses from a workload, and returns the ones that were removed. */
-  detach(target: string, addresses: readonly string[]): Promise<readonly string[]>;
+  configureGateway(
+    target: string,
+    options: CancellableCallOptions,
+  ): Promise<Omit<AddressesReply, 'addresses'>>;
+  /** Removes addresses from a workload, and returns the ones that were removed. Idempotent. */
+  detach(target: string, addresses: readonly string[]): Promise<AddressesReply>;
   list(): Promise<readonly WorkloadAttachmentInfo[]>;
 
   /**
@@ -75,7 +78,7 @@ export interface AttachOperations {
   expose(
     addresses: readonly string[],
     options: ExposeOptions & CancellableCallOptions,
-  ): Promise<readonly string[]>;
+  ): Promise<AddressesReply>;
   /**
    * Removes overlay addresses from the host, and returns the ones that are no longer exposed.
    * Idempotent.

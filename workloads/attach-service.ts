@@ -5,6 +5,7 @@
  *    address and interface (addresses/address-assigner.ts) ─> registry ─> DNS ─> gateway ─> disk
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import { parseCniAttachmentId } from '../api/cni-endpoint.js';
 import type {
   AddressesReply,
@@ -117,15 +118,14 @@ export class AttachService implements AttachOperations {
     target: string,
     addresses: readonly string[],
     options: AttachOptions & CancellableCallOptions,
-  ): Promise<readonly string[]> {
+  ): Promise<AddressesReply> {
     const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
     for (const name of options.names ?? []) dns?.assertNotReserved(name);
-    const { id, cidrs } = await this.#addressAssigner.attach(target, addresses, options);
+    const { id, cidrs, changed } = await this.#addressAssigner.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
     // An address that the allocator chose is never shared.
-    const exact = parseAddressArguments(addresses).flatMap((argument) =>
-      argument.kind === 'exact' ? argument.cidr.address : [],
-    );
+    const exact = listExactCidrs(addresses).map((cidr) => parseCidr(cidr).address);
+    const specBefore = workloads.registry.getSpec(id);
     workloads.addSpec(id, {
       cidrs,
       multicastRoute,
@@ -136,14 +136,15 @@ export class AttachService implements AttachOperations {
         addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
       cidrsWithoutDns: names === null ? cidrs : [],
     });
-    await dns?.handleWorkloadAttached(
+    const hasNewSpec = !isDeepStrictEqual(specBefore, workloads.registry.getSpec(id));
+    const hasNewNames = await dns?.handleWorkloadAttached(
       id,
       hostDeps.ipv6Mapping.withDerivedStrings(cidrs),
       names ?? [],
     );
     // Flush before returning, so that the attachment survives a router crash.
     await workloadStore.flush();
-    return cidrs;
+    return { changed: changed || hasNewSpec || hasNewNames === true, addresses: cidrs };
   }
 
   /** Restores the addresses, names and /etc/hosts entries of a restarted container. */
@@ -170,17 +171,18 @@ export class AttachService implements AttachOperations {
   }
 
   /**
-   * Makes this host the default gateway and DNS server of a network namespace. Returns a warning if
-   * the setup is incomplete, and null otherwise. Containers are skipped, because their engine
-   * configures their default route and resolver.
+   * Makes this host the default gateway and DNS server of a network namespace. The reply has a
+   * warning if the setup is incomplete. Containers are skipped, because their engine configures
+   * their default route and resolver.
    */
   async configureGateway(
     target: string,
     { signal }: CancellableCallOptions,
-  ): Promise<string | null> {
+  ): Promise<Omit<AddressesReply, 'addresses'>> {
     const { workloads, host, hostDeps } = this.#deps;
     const { id, addresses } = await workloads.identify(target);
-    if (isContainerId(id)) return null;
+    if (isContainerId(id)) return { changed: false };
+    let changed = !workloads.registry.usesHostGateway(id);
     const range = this.#config.ipam?.universe;
     const inRange = addresses
       .flatMap((cidr) => hostDeps.ipv6Mapping.toIpv4Cidr(cidr) ?? [])
@@ -189,14 +191,15 @@ export class AttachService implements AttachOperations {
       if (this.reconciler.gatewayOf(id) === null && inRange !== undefined) {
         const limit = AbortSignal.timeout(GATEWAY_TIMEOUT_MS);
         const options = { signal: signal ? AbortSignal.any([signal, limit]) : limit };
-        await this.expose([`net:${formatCidr(networkOf(inRange))}`], {
+        const exposed = await this.expose([`net:${formatCidr(networkOf(inRange))}`], {
           masquerade: true,
           ...options,
         });
+        changed ||= exposed.changed;
       }
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;
-      return `${target} has no default route or DNS server: ${error.message}`;
+      return { changed, error: `${target} has no default route or DNS server: ${error.message}` };
     } finally {
       // Record that the workload needs default routes, even if this host has no gateway address
       // yet. The routes are installed as soon as the host has an address in the workload's subnet.
@@ -205,30 +208,44 @@ export class AttachService implements AttachOperations {
     await this.reconciler.check();
     await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
-    if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.warning : null;
-    return formatProblem(describeMissingGateway(target, addresses.map(formatCidr)));
+    if (gateway === null) {
+      const problem = describeMissingGateway(target, addresses.map(formatCidr));
+      return { changed, error: formatProblem(problem) };
+    }
+    const error = gateway.includes(':') ? host.ipv6Forwarding.warning : null;
+    return { changed, ...(error !== null && { error }) };
   }
 
-  async detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
+  async detach(target: string, addresses: readonly string[]): Promise<AddressesReply> {
     try {
       return await this.#detach(target, addresses);
     } catch (error) {
       const isOther = errorCode(error) === 'target-not-found';
       const released = isOther ? await this.#deps.vms?.release(target) : null;
       if (released == null) throw error;
-      return released;
+      return { changed: true, addresses: released };
     }
   }
 
-  async #detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
-    const { id, cidrs, isLast } = await this.#addressAssigner.detach(target, addresses);
+  async #detach(target: string, addresses: readonly string[]): Promise<AddressesReply> {
+    const { id, cidrs, changed, kept } = await this.#addressAssigner.detach(target, addresses);
     const { workloads, workloadStore, names } = this.#deps;
+    // A container that could not be reattached after a restart has its addresses only in its spec.
+    const pending = (workloads.registry.getSpec(id)?.cidrs ?? []).filter((cidr) =>
+      addresses.length === 0 ? kept.length === 0 : listExactCidrs(addresses).includes(cidr),
+    );
+    const removed = [...new Set([...cidrs, ...pending])];
+    if (!changed && removed.length === 0) {
+      const error = `${target} has no such address; it is still attached with ${kept.join(' ')}`;
+      return { changed, addresses: [], ...(kept.length > 0 && { error }) };
+    }
+    const isLast = kept.length === 0 && (changed || addresses.length === 0);
     if (isLast && workloads.registry.usesHostGateway(id)) this.#setResolver(id, null);
-    workloads.detach(id, cidrs, isLast);
-    names?.handleWorkloadDetached(id, cidrs);
+    workloads.detach(id, removed, isLast);
+    names?.handleWorkloadDetached(id, removed);
     await this.reconciler.check();
     await workloadStore.flush();
-    return cidrs;
+    return { changed: true, addresses: removed.filter((cidr) => !cidr.startsWith('net:')) };
   }
 
   async #list(): Promise<readonly WorkloadAttachmentInfo[]> {
@@ -284,12 +301,12 @@ export class AttachService implements AttachOperations {
   async expose(
     addresses: readonly string[],
     options: ExposeOptions & CancellableCallOptions,
-  ): Promise<readonly string[]> {
-    const exposed = await this.#addressAssigner.expose(addresses, options);
+  ): Promise<AddressesReply> {
+    const { cidrs, changed } = await this.#addressAssigner.expose(addresses, options);
     await this.#deps.names?.handleExposureChanged([]);
     await this.reconciler.check();
     await this.#deps.store.flush();
-    return exposed;
+    return { changed, addresses: cidrs };
   }
 
   /**
@@ -315,7 +332,7 @@ export class AttachService implements AttachOperations {
   }
 
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
-    const hidden = await this.#addressAssigner.hide(addresses);
+    const { cidrs: hidden, changed } = await this.#addressAssigner.hide(addresses);
     // An address that is still exposed with another prefix length keeps its DNS names.
     const kept = new Set(this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
     await this.#deps.names?.handleExposureChanged(
@@ -323,7 +340,11 @@ export class AttachService implements AttachOperations {
     );
     const problem = await this.reconciler.check();
     await this.#deps.store.flush();
-    return { addresses: hidden, ...(problem === null ? {} : { error: formatProblem(problem) }) };
+    return {
+      changed,
+      addresses: hidden,
+      ...(problem === null ? {} : { error: formatProblem(problem) }),
+    };
   }
 
   async exposures(): Promise<readonly ExposedAddressInfo[]> {
@@ -336,3 +357,9 @@ export class AttachService implements AttachOperations {
     return writeNetnsResolvConf(name, resolver, this.#config.hostRoot || findWritableHostRoot());
   }
 }
+
+/** Returns the addresses that the arguments name explicitly, in CIDR notation. */
+const listExactCidrs = (args: readonly string[]): string[] =>
+  parseAddressArguments(args).flatMap((argument) =>
+    argument.kind === 'exact' ? formatCidr(argument.cidr) : [],
+  );

@@ -123,16 +123,15 @@ function attachRoutes(attachments: AttachOperations): Route[] {
       async ({ target, addresses, options }, signal) => {
         const names = options.names?.map(hostName) ?? null;
         const attached = await attachments.attach(target, addresses, { ...options, names, signal });
-        const fault = options.gateway
-          ? await attachments.configureGateway(target, { signal })
-          : null;
-        return { addresses: attached, ...(fault === null ? {} : { error: fault }) };
+        if (!options.gateway) return attached;
+        const gateway = await attachments.configureGateway(target, { signal });
+        return { ...attached, ...gateway, changed: attached.changed || gateway.changed };
       },
       { mayBlock: true },
     ),
-    createPostRoute(WorkloadEndpoints.detach, detachRequest, async ({ target, addresses }) => ({
-      addresses: await attachments.detach(target, addresses),
-    })),
+    createPostRoute(WorkloadEndpoints.detach, detachRequest, ({ target, addresses }) =>
+      attachments.detach(target, addresses),
+    ),
     createGetRoute(WorkloadEndpoints.attachments, async () => ({
       attachments: await attachments.list(),
     })),
@@ -144,9 +143,7 @@ function exposeRoutes(attachments: AttachOperations): Route[] {
     createPostRoute(
       WorkloadEndpoints.expose,
       exposeRequest,
-      async ({ addresses, ...options }, signal) => ({
-        addresses: await attachments.expose(addresses, { ...options, signal }),
-      }),
+      ({ addresses, ...options }, signal) => attachments.expose(addresses, { ...options, signal }),
       { mayBlock: true },
     ),
     createPostRoute(WorkloadEndpoints.hide, hideRequest, ({ addresses }) =>

@@ -2,8 +2,10 @@
  * Sends HTTP requests to a daemon over a Unix socket or loopback TCP.
  * Source: docs/reference/http-api.md 1.
  */
+
 import { request as httpRequest } from 'node:http';
 import { errorCode } from '../../core/errors.js';
+import { CHANGED_HEADER } from '../../core/http/json-endpoint.js';
 import {
   API_CONNECT_TIMEOUT_MS,
   API_RESPONSE_TIMEOUT_MS,
@@ -124,7 +126,12 @@ function send(
       response.once('end', () => {
         setDeadline(null);
         const text = Buffer.concat(chunks).toString('utf8');
-        resolve({ status: response.statusCode ?? 0, body: text });
+        const isUnchanged = response.headers[CHANGED_HEADER] === 'false';
+        resolve({
+          status: response.statusCode ?? 0,
+          body: text,
+          ...(isUnchanged && { isUnchanged }),
+        });
       });
     });
     sent.end(body);

@@ -18,10 +18,10 @@ import { assessHostHealth } from '../../health/host-health.js';
 import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
+  type ChangeOutcome,
   type CommandContext,
-  defineCommand,
+  defineChangeCommand,
   joinLines,
-  printResult,
 } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
@@ -37,7 +37,37 @@ const indented = (lines: readonly string[]): string[] => lines.map((line) => `  
 const listed = (title: string, items: readonly string[]): string[] =>
   items.length === 0 ? [] : [`${title}: ${items.join(', ')}`];
 
-export const allow = defineCommand({
+/** The fields that every form of `weave allow` prints with `--output json`. */
+const RESULT_FIELDS = [
+  'added',
+  'removed',
+  'rules',
+  'origins',
+  'unmatched',
+  'unenforced',
+  'refused',
+  'deniedConnections',
+  'file',
+] as const;
+type AllowOutcome = ChangeOutcome<(typeof RESULT_FIELDS)[number]>;
+
+/** Returns the result fields for the current rules, as if no change had been requested. */
+function describeRules(report: RouterStatusReport) {
+  const section = report.WeaveNet?.Rules;
+  return {
+    added: [],
+    removed: [],
+    rules: section?.Rules ?? [],
+    origins: section?.Origins ?? {},
+    unmatched: section?.Unmatched ?? [],
+    unenforced: section?.Unenforced ?? [],
+    refused: section?.Denied ?? [],
+    deniedConnections: [],
+    file: null,
+  };
+}
+
+export const allow = defineChangeCommand({
   command: 'allow [FROM] [TO]',
   describe: 'restrict access to a workload or host, or list the rules',
   builder: (yargs) =>
@@ -70,6 +100,7 @@ export const allow = defineCommand({
       .option('yes', flag('do not ask for confirmation before restricting access to a host'))
       .conflicts('export', ['FROM', 'remove', 'file', 'check', 'yes'])
       .conflicts('file', ['FROM', 'remove']),
+  resultFields: RESULT_FIELDS,
   async handler({
     context,
     setExitCode,
@@ -82,13 +113,14 @@ export const allow = defineCommand({
     export: isExport,
   }) {
     if (isExport) {
-      const reply = await context.router.call(AllowRuleEndpoints.exportFile, {});
-      return printResult(context, reply.text, reply);
+      const { text } = await context.router.call(AllowRuleEndpoints.exportFile, {});
+      const fields = { ...describeRules(await context.router.report()), file: text };
+      return { changed: false, text, fields };
     }
     if (file !== undefined) {
       const text = await readRuleFile(file, context);
       return check
-        ? setExitCode(await checkRuleFile(text, context))
+        ? await checkRuleFile(text, setExitCode, context)
         : await applyRuleFile(text, yes, context);
     }
     if (check) throw new CommandUsageError('--check requires --file');
@@ -105,17 +137,17 @@ export const allow = defineCommand({
       );
     }
     const reply = await router.call(AllowRuleEndpoints.change, request);
-    const { target, rules, unknown, deniedConnections } = reply;
-    const report = await waitForGossipAndFetchReport(context);
-    if (reply.isSigned) await warnIfUnconfirmed(report, context);
+    const { added, removed, target, rules, unknown, deniedConnections } = reply;
+    const changed = added.length + removed.length > 0;
+    const report = await fetchReportAfterChange({ ...reply, changed }, context);
     const { isExternal, untrustedTarget: untrusted } = reply;
     const outside =
       listAbsentHosts(report).length === 0
         ? `${target} is outside the overlay and its routes, so these rules do not protect it:`
         : `No reachable host has ${target}, so these rules protect it only if it is on an unreachable host:`;
-    const heading = isExternal ? outside : `${target} now accepts only:`;
+    const heading = isExternal ? outside : `${target} ${changed ? 'now' : 'already'} accepts only:`;
     const lines = [
-      rules.length === 0 ? `${target} has no rules now.` : heading,
+      rules.length === 0 ? `${target} has no rules${changed ? ' now' : ''}.` : heading,
       ...indented(rules),
       ...(isExternal && rules.length > 0 ? [NO_EGRESS_RULES] : []),
       ...(untrusted && rules.length > 0
@@ -125,8 +157,8 @@ export const allow = defineCommand({
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
     ];
-    const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
-    printResult(context, joinLines(lines), { ...reply, unenforced });
+    const fields = { ...describeRules(report), added, removed, deniedConnections };
+    return { changed, text: joinLines(lines), fields };
   },
 });
 
@@ -181,23 +213,31 @@ function formatUnknownNames(names: readonly string[], report: RouterStatusReport
   ];
 }
 
-async function checkRuleFile(text: string, context: CommandContext): Promise<number> {
+async function checkRuleFile(
+  text: string,
+  setExitCode: (code: number) => void,
+  context: CommandContext,
+): Promise<AllowOutcome> {
   const reply = await context.router.call(AllowRuleEndpoints.applyFile, { text, mode: 'check' });
   const difference = formatDifference(reply);
   const isEqual = difference.length === 0;
   const lines = isEqual ? [`The rules match the file (${countRules(reply.count)}).`] : difference;
-  printResult(context, joinLines(lines), reply);
   const report = await context.router.report();
-  const unmatched = formatUnmatched(explainUnmatchedRules(reply.unmatched, report));
-  for (const line of [...unmatched, ...enforcementGaps(report)]) context.printNote(line);
-  return isEqual ? EXIT_CODES.ok : EXIT_CODES.failed;
+  const unmatched = explainUnmatchedRules(reply.unmatched, report);
+  if (!isEqual) setExitCode(EXIT_CODES.failed);
+  return {
+    changed: false,
+    text: joinLines(lines),
+    fields: { ...describeRules(report), ...reply, unmatched },
+    notes: [...formatUnmatched(unmatched), ...enforcementGaps(report)],
+  };
 }
 
 async function applyRuleFile(
   text: string,
   isConfirmed: boolean,
   context: CommandContext,
-): Promise<void> {
+): Promise<AllowOutcome> {
   const { router } = context;
   if (!isConfirmed) {
     const preview = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'preview' });
@@ -209,32 +249,38 @@ async function applyRuleFile(
   }
   const reply = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'apply' });
   const difference = formatDifference(reply);
-  const isChanged = difference.length > 0;
-  const report = await (isChanged ? waitForGossipAndFetchReport(context) : router.report());
-  if (isChanged && reply.isSigned) await warnIfUnconfirmed(report, context);
+  const changed = difference.length > 0;
+  const report = await fetchReportAfterChange({ ...reply, changed }, context);
+  const unmatched = explainUnmatchedRules(reply.unmatched, report);
   const lines = [
     ...difference,
-    `The rules ${isChanged ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
-    ...formatUnmatched(explainUnmatchedRules(reply.unmatched, report)),
+    `The rules ${changed ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
+    ...formatUnmatched(unmatched),
     ...listed('Existing connections that are now denied', reply.deniedConnections),
     ...enforcementGaps(report),
   ];
-  const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
-  printResult(context, joinLines(lines), { ...reply, unenforced });
+  const fields = { ...describeRules(report), ...reply, unmatched };
+  return { changed, text: joinLines(lines), fields };
 }
 
-export async function waitForGossipAndFetchReport({
-  router,
-  host,
-}: CommandContext): Promise<RouterStatusReport> {
-  const report = await router.report();
-  if ((report.Router.Peers ?? []).length < 2) return report;
-  await host.sleep(PROPAGATION_DELAY_MS);
-  return await router.report();
+/** Fetches the report once the other hosts have had time to apply a change, if there was one. */
+export async function fetchReportAfterChange(
+  { changed, isSigned }: { readonly changed: boolean; readonly isSigned: boolean },
+  context: CommandContext,
+): Promise<RouterStatusReport> {
+  const { router, host } = context;
+  let report = await router.report();
+  if (!changed) return report;
+  if ((report.Router.Peers ?? []).length >= 2) {
+    await host.sleep(PROPAGATION_DELAY_MS);
+    report = await router.report();
+  }
+  if (isSigned) await warnIfUnconfirmed(report, context);
+  return report;
 }
 
 /** Warns if a signed change exists only on this host, although the network has other members. */
-export async function warnIfUnconfirmed(
+async function warnIfUnconfirmed(
   report: RouterStatusReport,
   context: CommandContext,
 ): Promise<void> {
@@ -286,18 +332,13 @@ async function requireConsent(question: string, { host }: CommandContext): Promi
   throw new CliCommandError(EXIT_CODES.failed, `nothing was changed${hint}`);
 }
 
-async function listRules(context: CommandContext): Promise<void> {
+async function listRules(context: CommandContext): Promise<AllowOutcome> {
   await checkLiveness(context);
   const report = await context.router.report();
-  const {
-    Rules: rules = [],
-    Origins: origins,
-    Unmatched: unmatched = [],
-    Denied: refused = [],
-  } = report.WeaveNet?.Rules ?? {};
+  const fields = describeRules(report);
+  const { rules, origins, unmatched, unenforced, refused } = fields;
   const withOrigin = (rule: string): string =>
-    origins?.[rule] === undefined ? rule : `${rule} (${origins[rule]})`;
-  const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
+    origins[rule] === undefined ? rule : `${rule} (${origins[rule]})`;
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
     ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
@@ -308,5 +349,5 @@ async function listRules(context: CommandContext): Promise<void> {
   ];
   if (!report.Router.Encryption)
     context.printNote('Access rules need a network password, and this network has none.');
-  printResult(context, joinLines(lines), { rules, origins, unmatched, unenforced, refused });
+  return { changed: false, text: joinLines(lines), fields };
 }

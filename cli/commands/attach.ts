@@ -14,13 +14,13 @@ import {
 import {
   ADDRESS_HELP,
   addressFromCidr,
-  formatAddressList,
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
+  toAddressOutcome,
 } from '../address-arguments.js';
 import { flag, list, repeatedValue } from '../argument-types.js';
 import { awaitAddressAllocation } from '../await-address-allocation.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { assertDnsEnabled } from './dns.js';
 
@@ -42,7 +42,7 @@ const addressesAndWorkload = (addressHelp: string) => ({
   },
 });
 
-export const attach = defineCommand({
+export const attach = defineChangeCommand({
   command: 'attach <ARGUMENTS..>',
   describe: 'connect a workload to the overlay network',
   builder: (yargs) =>
@@ -66,6 +66,7 @@ export const attach = defineCommand({
       )
       .option('add-host', repeatedValue("NAME:ADDRESS: add an entry to the container's /etc/hosts"))
       .conflicts('name', 'without-dns'),
+  resultFields: ['addresses'],
   async handler({ context, ARGUMENTS: { requested, target }, ...args }) {
     if (args.name !== undefined) await assertDnsEnabled('--name', context);
     const others = (args['add-host'] ?? []).map(parseAddedHost);
@@ -84,13 +85,12 @@ export const attach = defineCommand({
       addresses: requested,
       options,
     });
-    const { addresses, error } = await awaitAddressAllocation(context, request);
-    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    if (error !== undefined) context.printNote(`Note: ${error}`);
-    const own = rewrites ? addresses.map(addressFromCidr) : [];
-    hosts?.editContent((text) =>
+    const reply = await awaitAddressAllocation(context, request);
+    const own = rewrites ? reply.addresses.map(addressFromCidr) : [];
+    const isEdited = hosts?.editContent((text) =>
       addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses: own, extraLines: others }),
     );
+    return toAddressOutcome({ ...reply, changed: reply.changed || isEdited === true });
   },
 });
 
@@ -141,19 +141,20 @@ async function cleanHosts(
   }
 }
 
-export const detach = defineCommand({
+export const detach = defineChangeCommand({
   command: 'detach <ARGUMENTS..>',
   describe: 'disconnect a workload, or remove some of its addresses',
   builder: (yargs) =>
     yargs
       .usage('$0 detach [ADDRESS..] <WORKLOAD>')
       .positional('ARGUMENTS', addressesAndWorkload(REMOVE_ADDRESS_HELP)),
+  resultFields: ['addresses'],
   async handler({ context, ARGUMENTS: { requested, target } }) {
-    const { addresses } = await context.router.call(WorkloadEndpoints.detach, {
+    const reply = await context.router.call(WorkloadEndpoints.detach, {
       target,
       addresses: requested,
     });
-    await cleanHosts(target, addresses, context);
-    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
+    if (reply.changed) await cleanHosts(target, reply.addresses, context);
+    return toAddressOutcome(reply);
   },
 });

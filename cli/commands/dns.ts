@@ -14,6 +14,7 @@ import { list, required, singleValue } from '../argument-types.js';
 import {
   type ArgsOf,
   type CommandContext,
+  defineChangeCommand,
   defineCommand,
   type HandlerArgs,
   printResult,
@@ -141,30 +142,34 @@ export async function assertDnsEnabled(option: string, { router }: CommandContex
   }
 }
 
-export const dnsAdd = defineCommand({
+export const dnsAdd = defineChangeCommand({
   command: 'dns-add [ARGUMENTS..]',
   describe: 'add an address, CNAME or SRV record to DNS',
   builder: (yargs) => declareRecordArgs(yargs).usage('$0 dns-add [ADDRESS..] [CONTAINER]'),
+  resultFields: [],
   async handler(args) {
     const { context } = args;
     const recordArgs = readRecordArgs(args);
     const records = await buildRecords(recordArgs, context);
     const checkAlive = recordArgs.container !== null && recordArgs.record === null;
-    for (const record of records) await context.router.addDnsRecord(record, { checkAlive });
-    printResult(context, '', { ...recordArgs, changed: records.length });
+    let changed = false;
+    for (const record of records)
+      if (await context.router.addDnsRecord(record, { checkAlive })) changed = true;
+    return { changed, text: '', fields: {} };
   },
 });
 
-export const dnsRemove = defineCommand({
+export const dnsRemove = defineChangeCommand({
   command: 'dns-remove [ARGUMENTS..]',
   describe: 'remove DNS names',
   builder: (yargs) => declareRecordArgs(yargs).usage('$0 dns-remove [ADDRESS..] [CONTAINER]'),
+  resultFields: [],
   async handler(args) {
     const { context } = args;
-    const recordArgs = readRecordArgs(args);
-    const records = await buildRecords(recordArgs, context);
-    for (const record of records) await context.router.removeDnsRecord(record);
-    printResult(context, '', { ...recordArgs, changed: records.length });
+    let changed = false;
+    for (const record of await buildRecords(readRecordArgs(args), context))
+      if (await context.router.removeDnsRecord(record)) changed = true;
+    return { changed, text: '', fields: {} };
   },
 });
 

@@ -7,13 +7,13 @@ import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { parseHostName } from '../../core/domain-name.js';
 import {
   ADDRESS_HELP,
-  formatAddressList,
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
+  toAddressOutcome,
 } from '../address-arguments.js';
 import { flag, list, singleValue } from '../argument-types.js';
 import { awaitAddressAllocation } from '../await-address-allocation.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { CommandUsageError } from '../exit-codes-and-errors.js';
 import { assertDnsEnabled } from './dns.js';
 
@@ -26,7 +26,7 @@ const addressList = (describe: string) => ({
   },
 });
 
-export const expose = defineCommand({
+export const expose = defineChangeCommand({
   command: 'expose [ADDRESS..]',
   describe: 'give this host an overlay address and let its LAN route into the overlay',
   builder: (yargs) =>
@@ -39,6 +39,7 @@ export const expose = defineCommand({
       )
       .option('anycast', flag('allow other hosts or workloads to use the same address'))
       .option('h', singleValue('-h', 'FQDN: DNS name to register for the exposed addresses')),
+  resultFields: ['addresses'],
   async handler({ context, ADDRESS: requested, h: name, ...args }) {
     if (name !== undefined) {
       parseHostName(name);
@@ -52,28 +53,26 @@ export const expose = defineCommand({
       ...anycast,
       ...(args.closed && { open: false }),
     });
-    const { addresses } = await awaitAddressAllocation(context, request);
-    if (name !== undefined) for (const cidr of addresses) await addName(name, cidr, context);
-    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
+    const reply = await awaitAddressAllocation(context, request);
+    let { changed } = reply;
+    if (name !== undefined)
+      for (const cidr of reply.addresses) if (await addName(name, cidr, context)) changed = true;
+    return toAddressOutcome({ ...reply, changed });
   },
 });
 
-/** Registers a DNS name for one of this host's overlay addresses. */
-async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
+/** Registers a DNS name for one of this host's overlay addresses, and returns whether it is new. */
+async function addName(name: string, cidr: string, context: CommandContext): Promise<boolean> {
   const address = cidr.split('/')[0] as string;
   const record = { container: 'weave:expose', name, data: { address } };
-  await context.router.addDnsRecord(record, { checkAlive: false });
+  return await context.router.addDnsRecord(record, { checkAlive: false });
 }
 
-export const hide = defineCommand({
+export const hide = defineChangeCommand({
   command: 'hide [ADDRESS..]',
   describe: "remove this host's overlay addresses",
   builder: (yargs) => yargs.positional('ADDRESS', addressList(REMOVE_ADDRESS_HELP)),
-  async handler({ context, ADDRESS: requested }) {
-    const { addresses, error } = await context.router.call(WorkloadEndpoints.hide, {
-      addresses: requested,
-    });
-    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    if (error !== undefined) context.printNote(`Note: ${error}`);
-  },
+  resultFields: ['addresses'],
+  handler: async ({ context, ADDRESS: addresses }) =>
+    toAddressOutcome(await context.router.call(WorkloadEndpoints.hide, { addresses })),
 });

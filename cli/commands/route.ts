@@ -16,19 +16,21 @@ import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../api/exit-node-endpoints.j
 import { formatProblem } from '../../core/problem.js';
 import { flag, required, value } from '../argument-types.js';
 import {
+  type ChangeOutcome,
   type CommandContext,
+  defineChangeCommand,
   defineCommand,
   joinLines,
   printResult,
 } from '../command-interface.js';
 import { checkRoutes } from '../doctor/route-checks.js';
-import { waitForGossipAndFetchReport, warnIfUnconfirmed } from './allow.js';
+import { fetchReportAfterChange } from './allow.js';
 
 const NETWORK = required(
   `an IPv4 network that the gateway has a route to, such as 192.168.1.0/24, or '${EXIT_ROUTE}' to let other hosts reach the Internet through this host`,
 );
 
-const add = defineCommand({
+const add = defineChangeCommand({
   command: 'add <NETWORK>',
   describe: 'advertise a network through this host',
   builder: (yargs) =>
@@ -42,6 +44,7 @@ const add = defineCommand({
         'no-masquerade',
         flag('keeps source addresses, so that the network can connect to workloads'),
       ),
+  resultFields: ['routes'],
   handler: ({ context, NETWORK: network, site, 'no-masquerade': keepsSource }) =>
     changeAndListRoutes(
       { action: 'add', network, ...(site && { site }), masquerade: !keepsSource },
@@ -50,26 +53,28 @@ const add = defineCommand({
 });
 
 const networkCommand = (action: 'remove' | 'accept' | 'decline', describe: string) =>
-  defineCommand({
+  defineChangeCommand({
     command: `${action} <NETWORK>`,
     describe,
     builder: (yargs) => yargs.positional('NETWORK', NETWORK),
+    resultFields: ['routes'],
     handler: ({ context, NETWORK: network }) => changeAndListRoutes({ action, network }, context),
   });
 
 const gatewayCommand = (action: 'approve' | 'revoke', describe: string) =>
-  defineCommand({
+  defineChangeCommand({
     command: `${action} <NETWORK> <HOST>`,
     describe,
     builder: (yargs) =>
       yargs
         .positional('NETWORK', NETWORK)
         .positional('HOST', required('the nickname or peer name of the gateway')),
+    resultFields: ['routes'],
     handler: ({ context, NETWORK: network, HOST: gateway }) =>
       changeAndListRoutes({ action, network, gateway }, context),
   });
 
-const use = defineCommand({
+const use = defineChangeCommand({
   command: 'use <HOST>',
   describe: "send this host's Internet traffic through an exit node",
   builder: (yargs) =>
@@ -79,9 +84,10 @@ const use = defineCommand({
         `the nickname or peer name of the exit node, or '${NO_EXIT_NODE}' to stop using one`,
       ),
     ),
+  resultFields: ['summary'],
   async handler({ context, HOST: host }) {
-    const reply = await context.router.call(ExitNodeEndpoints.use, { host });
-    printResult(context, joinLines([`${reply.summary}.`]), reply);
+    const { changed, summary } = await context.router.call(ExitNodeEndpoints.use, { host });
+    return { changed, text: `${summary}.\n`, fields: { summary } };
   },
 });
 
@@ -99,40 +105,39 @@ export const route = defineCommand({
       .command(gatewayCommand('approve', 'allow a host to be a gateway to a network'))
       .command(gatewayCommand('revoke', "withdraw a gateway's approval"))
       .command(use),
-  handler: ({ context }) => changeAndListRoutes(null, context),
+  handler: ({ context }) => listRoutes(context),
 });
 
+/** Unlike `listRoutes`, this runs no probes, because the other hosts may still be catching up. */
 async function changeAndListRoutes(
-  change: LanRouteChangeRequest | null,
+  change: LanRouteChangeRequest,
   context: CommandContext,
-): Promise<void> {
+): Promise<ChangeOutcome<'routes'>> {
   const { router } = context;
-  if (change !== null) {
-    const { isSigned } = await router.call(LanRouteEndpoints.change, {
-      masquerade: true,
-      ...change,
-    });
-    const report = await waitForGossipAndFetchReport(context);
-    if (isSigned) await warnIfUnconfirmed(report, context);
-  }
+  const reply = await router.call(LanRouteEndpoints.change, { masquerade: true, ...change });
+  await fetchReportAfterChange(reply, context);
   const routes = await router.call(LanRouteEndpoints.list, {});
-  if (change?.network === EXIT_ROUTE) {
-    printResult(context, joinLines([change.action === 'add' ? EXIT_ADDED : EXIT_REMOVED]), {
-      routes,
-    });
-    return;
-  }
-  // Right after a change, the other hosts may not have applied it yet, so probes would mislead.
-  const report = change === null ? await router.report() : null;
-  const checks = report === null ? [] : await checkRoutes(router, report);
-  const exitNodes = report?.WeaveNet?.ExitNodes?.Offers;
+  const lines =
+    change.network === EXIT_ROUTE
+      ? [change.action === 'add' ? EXIT_ADDED : EXIT_REMOVED]
+      : routes.flatMap(routeLines);
+  const text = joinLines(lines.length === 0 ? [NO_ROUTES] : lines);
+  return { changed: reply.changed, text, fields: { routes } };
+}
+
+async function listRoutes(context: CommandContext): Promise<void> {
+  const { router } = context;
+  const routes = await router.call(LanRouteEndpoints.list, {});
+  const report = await router.report();
+  const checks = await checkRoutes(router, report);
+  const exitNodes = report.WeaveNet?.ExitNodes?.Offers ?? [];
   const lines = routes.flatMap(routeLines);
-  for (const { Name, NickName } of exitNodes ?? []) {
+  for (const { Name, NickName } of exitNodes) {
     lines.push(
       `${NickName} is an exit node. To use it from another host, run: weave route use ${Name}`,
     );
   }
-  if (lines.length === 0) lines.push('No routes are advertised.');
+  if (lines.length === 0) lines.push(NO_ROUTES);
   const results = checks.map(
     (check) => `  ${check.severity === 'fault' ? 'FAULT: ' : ''}${formatProblem(check)}`,
   );
@@ -140,6 +145,7 @@ async function changeAndListRoutes(
   printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, checks });
 }
 
+const NO_ROUTES = 'No routes are advertised.';
 const EXIT_ADDED =
   "This host now forwards other hosts' traffic to public addresses. To use it, run 'weave route use HOST' on another host, where HOST is this host's name.";
 const EXIT_REMOVED = "This host no longer forwards other hosts' traffic to public addresses.";

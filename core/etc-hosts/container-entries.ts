@@ -16,10 +16,10 @@ export interface ContainerHostsFile {
   /** The container's own host names, longest first. */
   readonly hostnames: readonly string[];
   /**
-   * Replaces the file's content with the result of `edit`.
+   * Replaces the file's content with the result of `edit`, and returns whether it differs.
    * @throws {HostsFileError} If the file cannot be updated.
    */
-  editContent(edit: (text: string) => string): void;
+  editContent(edit: (text: string) => string): boolean;
 }
 
 /** Thrown when a container's /etc/hosts cannot be updated. */

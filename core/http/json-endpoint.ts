@@ -61,3 +61,9 @@ export function definePostEndpoint<Body, Reply>(
 ): PostEndpoint<Body, Reply> {
   return { method: 'POST', path, ...options };
 }
+
+/**
+ * The response header that takes the place of a reply's `changed` field on the routes of Weave
+ * Net 2, whose bodies must stay as they are. Its value is `true` or `false`.
+ */
+export const CHANGED_HEADER = 'weave-changed';

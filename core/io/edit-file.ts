@@ -46,7 +46,7 @@ export function editFile(
   path: string,
   edit: (text: string) => string,
   { createIfMissing = false, encoding = 'utf8' }: EditFileOptions = {},
-): void {
+): boolean {
   const flags = constants.O_RDWR | constants.O_NOFOLLOW | constants.O_NONBLOCK;
   const file = openSync(path, createIfMissing ? flags | constants.O_CREAT : flags);
   try {
@@ -58,7 +58,7 @@ export function editFile(
     const oldBytes = readFileSync(file);
     const before = oldBytes.toString(encoding);
     const after = edit(before);
-    if (after === before) return;
+    if (after === before) return false;
     if (createIfMissing && size === 0) fchmodSync(file, 0o644);
     try {
       overwrite(file, Buffer.from(after, encoding));
@@ -67,6 +67,7 @@ export function editFile(
       overwrite(file, oldBytes);
       throw error;
     }
+    return true;
   } finally {
     closeSync(file);
   }

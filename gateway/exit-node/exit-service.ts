@@ -4,7 +4,7 @@
  */
 
 import { existsSync, rmSync } from 'node:fs';
-import { NO_EXIT_NODE } from '../../api/exit-node-endpoints.js';
+import { type ExitNodeReply, NO_EXIT_NODE } from '../../api/exit-node-endpoints.js';
 import { StateFileName } from '../../api/host-resource-names.js';
 import type { ExitNodeReport } from '../../api/status-report.js';
 import type { Env } from '../../core/env.js';
@@ -133,19 +133,22 @@ export class ExitNodeService {
    * how Internet traffic is now routed.
    * @throws {RequestError} If the host cannot be used, or the kernel rejects the configuration.
    */
-  use(host: string): Promise<string> {
+  use(host: string): Promise<ExitNodeReply> {
     const { store, env } = this.#deps;
     return this.#queue.run('', async () => {
       if (this.#isStopped) throw refusal('the router is stopping');
       const exitNode = host === NO_EXIT_NODE ? null : this.#chooseExitNode(host);
       if (exitNode === null) await this.#installer.remove();
+      const before = store.state.exitNode;
+      const changed = before?.peer !== exitNode?.peer || before?.keyId !== exitNode?.keyId;
       store.update({ exitNode });
       this.#decision = null;
-      this.#selector = new ExitSelector(null, env.clock.nowMs());
+      if (changed) this.#selector = new ExitSelector(null, env.clock.nowMs());
       const [failure] = await Promise.all([this.#apply(), store.flush()]);
       await this.#updateMarker(exitNode !== null);
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
-      return this.#summarise() ?? "Internet traffic uses this host's own connection";
+      const summary = this.#summarise() ?? "Internet traffic uses this host's own connection";
+      return { changed, summary };
     });
   }
 

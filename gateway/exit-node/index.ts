@@ -27,9 +27,9 @@ export async function startExitNodeFeature(
   return {
     routes: [
       createPostRoute(use, useRequest, async ({ host }) => {
-        const summary = await service.use(host);
+        const reply = await service.use(host);
         await deps.enableForwarding();
-        return { summary };
+        return reply;
       }),
       createGetRoute(check, async () => ({ checks: await service.diagnose() }), {
         mayBlock: true,

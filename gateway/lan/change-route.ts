@@ -1,5 +1,10 @@
 /** Validates the commands of `weave route`, and records them in the saved state. */
-import { EXIT_ROUTE, type LanRouteChangeRequest } from '../../api/allow-and-route-endpoints.js';
+import { isDeepStrictEqual } from 'node:util';
+import {
+  EXIT_ROUTE,
+  type LanRouteChangeReply,
+  type LanRouteChangeRequest,
+} from '../../api/allow-and-route-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -22,12 +27,23 @@ const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use
 
 /**
  * Changes this host's offer, its choice to use a route, or a gateway's approval. On an admin,
- * adding or removing an offer also changes the approval for this host. Returns whether an approval
- * was signed.
+ * adding or removing an offer also changes the approval for this host.
  * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the change
  *   needs an admin.
  */
-export function changeRoute(request: LanRouteChangeRequest, deps: ChangeRouteDeps): boolean {
+export function changeRoute(
+  request: LanRouteChangeRequest,
+  deps: ChangeRouteDeps,
+): LanRouteChangeReply {
+  // Approvals that have just arrived from other hosts must not count as this request's change.
+  deps.directory.approvals?.update();
+  const before = { ...deps.store.state };
+  const isSigned = applyRequest(request, deps);
+  return { changed: !isDeepStrictEqual(before, { ...deps.store.state }), isSigned };
+}
+
+/** Returns whether an approval was signed. */
+function applyRequest(request: LanRouteChangeRequest, deps: ChangeRouteDeps): boolean {
   const { network: text, action, gateway = '', site = null, masquerade = true } = request;
   const { store, directory, host } = deps;
   if (text === EXIT_ROUTE && !masquerade) {
@@ -65,18 +81,31 @@ function addOffer(
   const isSigned = directory.approvals?.setOwnApproval(name, true) ?? false;
   const ranks = directory.gatewaysOf(name).map(({ offer }) => offer.rank);
   const previous = store.state.routes.find((offer) => offer.network === name);
-  const added = { network: name, rank: Math.max(0, ...ranks) + 1, sameLan: [], ...previous };
-  store.update({ routes: [...others, { ...added, ...options }] });
+  const added = {
+    network: name,
+    rank: Math.max(0, ...ranks) + 1,
+    sameLan: [],
+    ...previous,
+    ...options,
+  };
+  const routes = previous === undefined ? [...others, added] : store.state.routes;
+  store.update({
+    routes: routes.map((offer) => (offer === previous ? added : offer)),
+  });
   return isSigned;
 }
 
 function removeOffer(name: string, { store, directory }: ChangeRouteDeps): boolean {
   const routes = store.state.routes.filter((offer) => offer.network !== name);
-  if (routes.length === store.state.routes.length) {
+  const { withdrawnRoutes } = store.state;
+  const wasWithdrawn = withdrawnRoutes.includes(name);
+  if (routes.length === store.state.routes.length && !wasWithdrawn) {
     throw refusal(`this host does not advertise a route to ${name}`);
   }
   const isSigned = directory.approvals?.setOwnApproval(name, false) ?? false;
   store.update({ routes });
+  if (!wasWithdrawn)
+    store.update({ withdrawnRoutes: [...withdrawnRoutes, name].slice(-MAX_OFFERS) });
   return isSigned;
 }
 

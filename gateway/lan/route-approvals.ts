@@ -121,27 +121,30 @@ export class RouteApprovals {
 
   /**
    * Approves a host as a gateway for a subnet, even if the host does not advertise that subnet yet.
-   * Always returns true.
+   * Returns false if it was already approved.
    * @param host The gateway's nickname or peer name.
    * @throws {RequestError} If this host is a worker, or `host` does not identify one member.
    */
   approve(network: string, host: string): boolean {
     this.#deps.authority.assertAdmin();
-    this.#sign(network, this.#resolve(host));
-    return true;
+    return this.#sign(network, this.#resolve(host));
   }
 
   /**
    * Revokes a gateway's approval for a subnet. On an admin host, this signs the revocation for the
    * whole network and returns true. A worker host can only discard its local copy of an approval
-   * that is no longer signed, and then the result is false.
-   * @throws {RequestError} If there is no such approval, or if withdrawing it needs an admin.
+   * that is no longer signed, and then the result is false, as it is for a repeated revocation.
+   * @throws {RequestError} If there has been no such approval since the last password rotation, or
+   *   if withdrawing it needs an admin.
    */
   revoke(network: string, host: string): boolean {
     const { members, assertAdmin } = this.#deps.authority;
-    const found = this.#find(network, this.#resolve(host));
+    const gateway = this.#resolve(host);
+    const found = this.#find(network, gateway);
     if (found.length === 0 || found.some(({ status }) => status === 'signed')) assertAdmin();
     if (found.length === 0) {
+      const prefix = `${network} ${formatPeerName(gateway)} `;
+      if (members.policies('route').some(({ text }) => text.startsWith(prefix))) return false;
       throw refusal(`${host} is not approved for ${network}; run 'weave route' to list the routes`);
     }
     const texts = found.map(({ text }) => text);
@@ -158,21 +161,23 @@ export class RouteApprovals {
     const { isAdmin, name } = this.#deps.authority.members;
     const texts = this.#find(network, name).map(({ text }) => text);
     if (!isAdmin || (!isApproved && texts.length === 0)) return false;
-    if (isApproved) this.#sign(network, name);
-    else this.#policies.sign(texts, false);
+    if (isApproved) return this.#sign(network, name);
+    this.#policies.sign(texts, false);
     return true;
   }
 
-  #sign(network: string, gateway: PeerName): void {
+  /** Signs an approval. Returns false if it is already signed. */
+  #sign(network: string, gateway: PeerName): boolean {
     const key = this.#deps.authority.members.store.acceptedKeyOf(gateway);
     const name = formatPeerName(gateway);
     if (key === null) throw refusal(`${name} is not a member of this network`);
     const text = `${network} ${name} ${key.keyId}`;
-    const outdated = this.#find(network, gateway).flatMap((entry) =>
-      entry.text === text ? [] : entry.text,
-    );
+    const found = this.#find(network, gateway);
+    const outdated = found.flatMap((entry) => (entry.text === text ? [] : entry.text));
+    if (found.length === 1 && outdated.length === 0 && this.has(network, gateway)) return false;
     if (outdated.length > 0) this.#policies.sign(outdated, false);
     this.#policies.sign([text], true);
+    return true;
   }
 
   #find(network: string, gateway: PeerName): SavedPolicy[] {

@@ -125,10 +125,10 @@ export class LanRouteService {
    */
   async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
     const { store, directory, authority } = this.#deps;
-    const isSigned = changeRoute(request, { store, directory, host: this.#readHostSnapshot() });
+    const reply = changeRoute(request, { store, directory, host: this.#readHostSnapshot() });
     await this.check();
     await Promise.all([store.flush(), authority?.flush()]);
-    return { isSigned };
+    return reply;
   }
 
   /** Plans and applies the routes, if anything that they depend on has changed. */

@@ -9,6 +9,11 @@ import { advertisementSchema, networkSchema, savedOfferSchema } from './route-re
 export const lanGatewayStateSchema = z.object({
   /** The networks that this host advertises to its peers. */
   routes: z.array(savedOfferSchema).default([]),
+  /**
+   * The last MAX_OFFERS networks that this host stopped advertising. They tell a repeated
+   * `weave route remove` from a mistyped one.
+   */
+  withdrawnRoutes: z.array(networkSchema).default([]),
   ...exitNodeStateSchema.shape,
   /** Whether IP forwarding was disabled until the router enabled it. */
   hasEnabledForwarding: z.boolean().default(false),

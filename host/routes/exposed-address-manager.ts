@@ -4,6 +4,7 @@
  * Source: docs/reference/host-network.md 6, 7.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
@@ -144,14 +145,14 @@ export class ExposedAddressManager {
   }
 
   /**
-   * Adds an address to the bridge, or updates its options.
+   * Adds an address to the bridge, or updates its options. Returns whether either was necessary.
    * @param applyFirewall Called once `list` includes the address, and before the bridge has it.
    */
   async expose(
     text: string,
     options: Omit<ExposedAddressRecord, 'cidr'>,
     applyFirewall: () => Promise<void>,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const { netns } = this.#deps;
     const { log } = this.#deps.env;
     const cidr = parseInterfaceCidr(text);
@@ -164,11 +165,13 @@ export class ExposedAddressManager {
         `a host can have at most ${MAX_EXPOSURES} exposed addresses`,
       );
     }
+    const missing = this.#missingAddresses(bridge, cidr);
+    const changed = missing.length > 0 || !isDeepStrictEqual(before, { cidr, ...options });
     this.#exposures.set(key, { cidr, ...options });
     try {
       // The rules come first, because the address's route lets other machines into the overlay.
       await applyFirewall();
-      this.#addAllOrNone(bridge, this.#missingAddresses(bridge, cidr));
+      this.#addAllOrNone(bridge, missing);
     } catch (error) {
       if (before === undefined) this.#exposures.delete(key);
       else this.#exposures.set(key, before);
@@ -183,10 +186,11 @@ export class ExposedAddressManager {
         error: errorText(error),
       });
     }
+    return changed;
   }
 
-  /** Removes an exposed address. This succeeds even if the address is not exposed. */
-  hide(text: string): void {
+  /** Removes an exposed address. Returns false if it was neither exposed nor on the bridge. */
+  hide(text: string): boolean {
     const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
     const cidr = parseInterfaceCidr(text);
     const { bridge } = this.#bridge.requireLink();
@@ -210,8 +214,9 @@ export class ExposedAddressManager {
         present.map((assigned) => ({ deleteAddress: assigned, dev: bridge.name })),
       );
     }
-    this.#exposures.delete(formatCidr(cidr));
+    const wasExposed = this.#exposures.delete(formatCidr(cidr));
     this.#options.store.write(this.list());
+    return wasExposed || present.length > 0;
   }
 
   /**

@@ -114,12 +114,13 @@ export class SetupFeature {
             AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS),
           ]);
           const options = { masquerade: true, signal: limit };
-          return await router.attachments
+          const { addresses } = await router.attachments
             .expose(cidr === null ? [] : [cidr], options)
             .catch(async (error) => {
               const reason = explainMissingQuorum((await router.reporter.report()).IPAM ?? null);
               throw reason === null ? error : new WeaveError('too-few-nodes', reason);
             });
+          return addresses;
         },
       },
       host,

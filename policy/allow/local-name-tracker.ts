@@ -153,9 +153,16 @@ export class LocalNameTracker {
 
   /**
    * Deletes the saved names that match a `weave dns-remove` command, so their rules stop applying.
+   * Returns whether there were any.
    */
-  release(matches: RemovalMatcher): void {
-    if (this.#holders === null) return;
+  release(matcher: RemovalMatcher): boolean {
+    if (this.#holders === null) return false;
+    let hasMatched = false;
+    const matches: RemovalMatcher = (...label) => {
+      const isMatch = matcher(...label);
+      hasMatched ||= isMatch;
+      return isMatch;
+    };
     const { host, workloads, vms } = this.#holders;
     this.hostLabels = this.hostLabels.filter(
       (name) => !matches(name, EXPOSED_HOST_OWNER_ID, host.addresses),
@@ -169,6 +176,7 @@ export class LocalNameTracker {
       if (this.vmLabelsOf(id).some((name) => matches(name, id, addresses)))
         this.#labelByVm.delete(id);
     }
+    return hasMatched;
   }
 
   #updateHost({ label, addresses }: LocalNameHolders['host'], context: LocalNamesContext): void {

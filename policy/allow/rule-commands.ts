@@ -64,16 +64,17 @@ export class RuleCommands {
         ? this.#createRuleParser()(from, to)
         : parseRule(from, to, identities.names.domain);
     const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
-    source.assertAllowed(change);
     const others = this.#deps.enforcement.rules.filter(
       (other) => formatAllowRule(other) !== formatAllowRule(rule),
     );
-    if (change.isActive && others.length >= MAX_RULES) {
+    if (source.isNeeded(change) && change.isActive && others.length >= MAX_RULES) {
       const text = `the limit of ${MAX_RULES} rules has been reached; give several workloads the same DNS name, and write one rule for that name`;
       throw new RequestError('too-many-rules', text, 409);
     }
     const effect = await this.#predictEffect(change.isActive ? [...others, rule] : others);
-    if (!isDryRun) await this.#commit([change]);
+    // Decide again, because a concurrent request may have made the change during the prediction.
+    const changes = source.isNeeded(change) ? [change] : [];
+    if (!isDryRun) await this.#commit(changes);
     const evaluator = this.#createEvaluator();
     const isMatched = isTargetMatched(
       rule.to,
@@ -89,6 +90,7 @@ export class RuleCommands {
     ];
     return {
       ...effect,
+      ...this.#describeChanges(changes),
       target: rule.to,
       rules: this.#deps.enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
       unknown: [...new Set(unknown)].filter(isNamedEndpoint),
@@ -113,15 +115,10 @@ export class RuleCommands {
     const opened = new Set(
       this.#deps.enforcement.rules.flatMap(({ to }) => (targets.has(to) ? [] : to)),
     );
-    if (mode === 'apply' && changes.length > 0) await this.#commit(changes);
-    const linesOf = (isActive: boolean): string[] =>
-      parseAndSortRules(
-        changes.flatMap((change) => (change.isActive === isActive ? change.text : [])),
-      ).map((rule) => formatRuleFileLine(rule, identities.names.domain));
+    if (mode === 'apply') await this.#commit(changes);
     return {
       ...effect,
-      added: linesOf(true),
-      removed: linesOf(false),
+      ...this.#describeChanges(changes),
       opened: [...opened],
       count: rules.length,
       unmatched: findUnmatchedRules(
@@ -139,6 +136,14 @@ export class RuleCommands {
   exportFile(): string {
     this.#assertAllRulesParsed();
     return formatRuleFile(this.#deps.enforcement.rules, this.#deps.identities.names.domain);
+  }
+
+  #describeChanges(changes: readonly RuleChange[]): Pick<RuleFileReply, 'added' | 'removed'> {
+    const linesOf = (isActive: boolean): string[] =>
+      parseAndSortRules(
+        changes.flatMap((change) => (change.isActive === isActive ? change.text : [])),
+      ).map((rule) => formatRuleFileLine(rule, this.#deps.identities.names.domain));
+    return { added: linesOf(true), removed: linesOf(false) };
   }
 
   #assertAllRulesParsed(): void {
@@ -161,10 +166,13 @@ export class RuleCommands {
     };
   }
 
-  /** Applies changes, and waits until they are saved and in the kernel. */
+  /**
+   * Applies changes, and waits until the rules are saved and in the kernel. Without changes, this
+   * completes an earlier call that failed.
+   */
   async #commit(changes: readonly RuleChange[]): Promise<void> {
     const { store, source, authority, enforcement, faults } = this.#deps;
-    source.set(changes);
+    if (changes.length > 0) source.set(changes);
     await Promise.all([enforcement.settle(), store.flush(), authority.flush()]);
     await enforcement.check();
     faults.update();

@@ -210,9 +210,12 @@ export class RuleNameTracker {
     this.#save();
   }
 
-  /** Deletes the saved DNS names that match a `weave dns-remove` command. */
-  handleRemove({ hostname, containerId, record }: DnsEntryFilter): void {
-    if (this.#network === null) return;
+  /**
+   * Deletes the saved DNS names that match a `weave dns-remove` command. Returns whether that
+   * released a local name, or a record that is no longer in DNS.
+   */
+  handleRemove({ hostname, containerId, record }: DnsEntryFilter): boolean {
+    if (this.#network === null) return false;
     const { domain } = this.#network.names;
     const state = this.#state;
     const data = record?.type === 'CNAME' ? stripDnsDomain(record.data, domain) : record?.data;
@@ -220,7 +223,7 @@ export class RuleNameTracker {
     const matches = (name: string, id: string, values: readonly string[]): boolean =>
       (hostname === undefined || stripDnsDomain(hostname, domain) === name) &&
       (id === containerId || (isAnyHolder && (data === undefined || values.includes(data))));
-    state.local.release(matches);
+    const isReleased = state.local.release(matches);
     const deleted = state.records.list().filter((saved) => {
       // Saved records have no container ID, so look it up in the matching DNS table entries.
       const ids = this.#findLive(saved).map((entry) => entry.containerId);
@@ -235,6 +238,7 @@ export class RuleNameTracker {
     state.deletions = [...state.deletions, ...deletions].slice(-MAX_SAVED_RECORDS);
     this.#save();
     this.#network.onChange();
+    return isReleased || deleted.some((saved) => this.#findLive(saved).length === 0);
   }
 
   /** Returns the warnings about DNS names in access rules, from this host and from its peers. */

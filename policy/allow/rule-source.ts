@@ -33,9 +33,13 @@ export interface RuleSource {
   readonly hasUnparsableRules: boolean;
   /** Processes pending changes to the access rules. Call this periodically. */
   check(): void;
-  /** @throws {RequestError} With code `rule-unknown` or `not-admin`. */
-  assertAllowed(change: RuleChange): void;
-  /** Adds and removes rules in one step. Check each change with `assertAllowed` first. */
+  /**
+   * Returns whether a change is still needed, which it is not if the network has already made it.
+   * @throws {RequestError} With code `not-admin`, or `rule-unknown` if a rule to remove has not
+   *   existed since the last password rotation. A typo must not pass for a removal.
+   */
+  isNeeded(change: RuleChange): boolean;
+  /** Adds and removes rules in one step. Check each change with `isNeeded` first. */
   set(changes: readonly RuleChange[]): void;
   /**
    * Returns the additions and removals needed to replace the network's rules with `wanted`, which
@@ -77,12 +81,15 @@ export function createRuleSource({ authority, store, env, onChange }: RuleSource
       policies.update();
       env.health.set('unsigned rules', policies.warnings);
     },
-    assertAllowed: ({ text, isActive }) => {
+    isNeeded: ({ text, isActive }) => {
       const status = find(text)?.status;
       // Changing a rule requires an admin host, with one exception: a worker may discard an
       // unsigned rule that exists only in its local state.
       if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
-      if (!isActive && status === undefined) throw unknownRuleError();
+      if (isActive) return status !== 'signed';
+      if (status !== undefined) return true;
+      if (members.policies('rule').some((policy) => policy.text === text)) return false;
+      throw unknownRuleError();
     },
     set: (changes) => {
       if (members.isAdmin || changes.some(({ isActive }) => isActive))

@@ -74,7 +74,7 @@ class Host {
   }
 
   set(text: string, isActive = true): void {
-    this.source.assertAllowed({ text, isActive });
+    if (!this.source.isNeeded({ text, isActive })) return;
     this.node.input(() => this.source.set([{ text, isActive }]));
   }
 }

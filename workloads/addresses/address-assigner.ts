@@ -47,17 +47,17 @@ interface AddressOwner {
   readAddresses(): Promise<readonly Cidr[]>;
 }
 
-/** A workload and the addresses that were added to or removed from it. */
-export interface WorkloadAddressChange {
-  /** The workload's ID in the registry. */
-  readonly id: string;
+export interface AddressChange {
   /** The affected addresses, in CIDR notation. */
   readonly cidrs: readonly string[];
-  /**
-   * Whether the operation removed the workload's last address. If so, its interface was removed
-   * too.
-   */
-  readonly isLast: boolean;
+  /** False if the interface and the allocator were already in the requested state. */
+  readonly changed: boolean;
+}
+
+/** A workload and the addresses that were added to or removed from it. */
+export interface WorkloadAddressChange extends AddressChange {
+  /** The workload's ID in the registry. */
+  readonly id: string;
 }
 
 interface ObtainOptions extends IpamRequestOptions {
@@ -99,25 +99,28 @@ export class AddressAssigner {
     };
     const owner = { ident: id, isWatched: true, addresses, readAddresses };
     workloads.expectWorkload(id, addresses.length === 0 ? null : portName);
-    const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
+    const change = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       await this.#identifyAgain(target, id, portName);
       const attached = await interfaceManager.attach(target, cidrs, options);
       workloads.expectWorkload(id, portName);
-      for (const clash of host.routes.describeConflicts(attached)) {
+      for (const clash of host.routes.describeConflicts(attached.cidrs)) {
         log.warn('attached address conflicts with a host route', { target, clash });
       }
       return attached;
     });
-    return { id, cidrs, isLast: false };
+    return { id, ...change };
   }
 
   /**
-   * Removes addresses from a workload and releases them. Returns the removed addresses.
-   * @throws {RequestError} If the workload has none of the addresses, or if `args` names another
-   *   owner's address.
+   * Removes addresses from a workload and releases them. Returns the removed addresses, and those
+   * that the workload keeps. If it keeps none, its interface is gone too.
+   * @throws {RequestError} If `args` names another owner's address, or has a wrong prefix length.
    */
-  async detach(target: string, args: readonly string[]): Promise<WorkloadAddressChange> {
-    const { interfaceManager, workloads } = this.#deps;
+  async detach(
+    target: string,
+    args: readonly string[],
+  ): Promise<WorkloadAddressChange & { readonly kept: readonly string[] }> {
+    const { interfaceManager, workloads, ipam } = this.#deps;
     const wanted = this.#parse(args);
     const { id, portName } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
@@ -127,23 +130,30 @@ export class AddressAssigner {
       for (const argument of wanted)
         if (argument.kind === 'exact') this.#assertNoOtherOwner(id, argument.cidr);
       const chosen = this.#chooseAddresses(wanted, addresses);
-      const left = this.#remainingAddresses(wanted, id, chosen);
+      // An address with a wrong prefix length counts as present, so that its removal fails.
+      const present = chosen.filter(({ address }) =>
+        addresses.some((cidr) => this.#isSameAllocation(cidr.address, address)),
+      );
+      // An interrupted detach leaves addresses allocated that are no longer on the interface.
+      const left = [
+        ...chosen.filter(
+          (cidr) => !present.includes(cidr) && ipam?.client.findOwner(cidr.address) === id,
+        ),
+        ...this.#remainingAddresses(wanted, id, chosen),
+      ];
       // Skip the detach if no address matched, because an empty list would remove all addresses and
       // the interface.
-      const isPresent = chosen.length > 0 || isHalfAttached;
+      const isPresent = present.length > 0 || isHalfAttached;
       const removed = isPresent
-        ? await interfaceManager.detach(target, chosen.map(formatCidr))
+        ? await interfaceManager.detach(target, present.map(formatCidr))
         : [];
-      if (removed.length === 0 && left.length === 0 && !isHalfAttached) {
-        throw new RequestError(
-          'link-not-found',
-          `Link not found: "${target}" has no such address`,
-          409,
-        );
-      }
       await this.#release(id, [...removed.map(parseCidr), ...left], addresses);
-      const isLast = removed.length === addresses.length;
-      return { id, cidrs: [...removed, ...left.map(formatCidr)], isLast };
+      return {
+        id,
+        cidrs: [...removed, ...left.map(formatCidr)],
+        changed: isPresent || left.length > 0,
+        kept: addresses.map(formatCidr).filter((cidr) => !removed.includes(cidr)),
+      };
     });
   }
 
@@ -154,7 +164,7 @@ export class AddressAssigner {
   async expose(
     args: readonly string[],
     options: ExposeOptions & IpamRequestOptions,
-  ): Promise<readonly string[]> {
+  ): Promise<AddressChange> {
     const { host } = this.#deps;
     const wanted = this.#parse(args);
     const owner = {
@@ -164,8 +174,9 @@ export class AddressAssigner {
       readAddresses: async () => this.#exposedAddresses(),
     };
     return await this.#withAddresses(wanted, owner, options, async (cidrs) => {
-      for (const cidr of cidrs) await host.expose(cidr, options);
-      return cidrs;
+      let changed = false;
+      for (const cidr of cidrs) if (await host.expose(cidr, options)) changed = true;
+      return { cidrs, changed };
     });
   }
 
@@ -174,8 +185,8 @@ export class AddressAssigner {
    * lists every address that `args` selects, even if it was not on the bridge.
    * @throws {RequestError} If `args` names a workload's address.
    */
-  async hide(args: readonly string[]): Promise<readonly string[]> {
-    const { host } = this.#deps;
+  async hide(args: readonly string[]): Promise<AddressChange> {
+    const { host, ipam } = this.#deps;
     const wanted = this.#parse(args);
     return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
       const present = this.#exposedAddresses();
@@ -184,9 +195,15 @@ export class AddressAssigner {
         if (!present.includes(cidr)) this.#assertNoOtherOwner(EXPOSED_HOST_OWNER_ID, cidr);
       }
       const left = this.#remainingAddresses(wanted, EXPOSED_HOST_OWNER_ID, chosen);
-      for (const cidr of chosen) await host.hide(formatCidr(cidr));
-      await this.#release(EXPOSED_HOST_OWNER_ID, [...chosen, ...left], present);
-      return [...chosen, ...left].map(formatCidr);
+      const cidrs = [...chosen, ...left];
+      const countAllocated = (): number =>
+        cidrs.filter(({ address }) => ipam?.client.findOwner(address) === EXPOSED_HOST_OWNER_ID)
+          .length;
+      const allocated = countAllocated();
+      let changed = false;
+      for (const cidr of chosen) if (await host.hide(formatCidr(cidr))) changed = true;
+      await this.#release(EXPOSED_HOST_OWNER_ID, cidrs, present);
+      return { cidrs: cidrs.map(formatCidr), changed: changed || countAllocated() < allocated };
     });
   }
 
@@ -232,8 +249,8 @@ export class AddressAssigner {
     wanted: readonly AddressArgument[],
     owner: AddressOwner,
     options: ObtainOptions,
-    use: (cidrs: readonly string[]) => Promise<readonly string[]>,
-  ): Promise<readonly string[]> {
+    use: (cidrs: readonly string[]) => Promise<AddressChange>,
+  ): Promise<AddressChange> {
     const fresh: Cidr[] = [];
     try {
       const cidrs: Cidr[] = [];
@@ -242,10 +259,11 @@ export class AddressAssigner {
         if (got.fresh) fresh.push(got.cidr);
         if (!cidrs.some(({ address }) => address === got.cidr.address)) cidrs.push(got.cidr);
       }
-      return await this.#queue.run(owner.ident, () => {
+      const used = await this.#queue.run(owner.ident, () => {
         this.#assertHeld(owner.ident, cidrs);
         return use(cidrs.map(formatCidr));
       });
+      return { cidrs: used.cidrs, changed: used.changed || fresh.length > 0 };
     } catch (error) {
       if (fresh.length > 0) await this.#queue.run(owner.ident, () => this.#rollBack(owner, fresh));
       throw error;

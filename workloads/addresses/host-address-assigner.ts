@@ -67,7 +67,7 @@ export interface HostAddressDeps {
   readonly expose: (
     addresses: readonly string[],
     options: ExposeOptions & { readonly signal: AbortSignal },
-  ) => Promise<readonly string[]>;
+  ) => Promise<unknown>;
   /** Returns the remote addresses that this host currently communicates with. */
   readonly activeRemoteAddresses: () => readonly Ip[];
   /** Permanently disables automatic address assignment on this host. */

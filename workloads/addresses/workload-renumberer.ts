@@ -191,11 +191,11 @@ export class WorkloadRenumberer {
   /** Requests a new address, and returns null if the request fails or times out. */
   async #obtain(
     before: string,
-    ask: (signal: AbortSignal) => Promise<readonly string[]>,
+    ask: (signal: AbortSignal) => Promise<{ readonly addresses: readonly string[] }>,
   ): Promise<string | null> {
     const signal = AbortSignal.timeout(this.#timeoutMs);
     try {
-      return (await ask(signal))[0] ?? null;
+      return (await ask(signal)).addresses[0] ?? null;
     } catch (error) {
       if (signal.aborted) this.#timeoutMs = NEXT_LIMIT_MS;
       const fields = { before, code: errorCode(error), error: errorText(error) };

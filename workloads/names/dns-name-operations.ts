@@ -22,7 +22,7 @@ export interface DnsNameOperations {
   address(): string;
   addressAndPort(): string;
   /**
-   * Registers a DNS record.
+   * Registers a DNS record, and returns whether it is new.
    * @param name A fully qualified name within the domain, or null to derive the name from the
    *   container.
    */
@@ -31,9 +31,9 @@ export interface DnsNameOperations {
     record: DnsRecordData,
     name: string | null,
     options: AddDnsNameOptions,
-  ): Promise<void>;
-  /** Removes the matching local records. Idempotent. */
-  remove(filter: DnsEntryFilter): Promise<void>;
+  ): Promise<boolean>;
+  /** Removes the matching local records, and returns whether there were any. */
+  remove(filter: DnsEntryFilter): Promise<boolean>;
   /** Returns the entries of all peers, including tombstones. */
   list(): readonly DnsNameEntry[];
 }

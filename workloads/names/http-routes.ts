@@ -11,6 +11,7 @@ import {
   getParameterValues,
   parseBooleanParameter,
   type Route,
+  sendChangeText,
   sendText,
 } from '../../core/http/io/route-helpers.js';
 import { getAddressBitLength, parseIp } from '../../core/ip.js';
@@ -39,10 +40,8 @@ export function createDnsNameRoutes(names: DnsNameOperations): Route[] {
     handle: async (_request, reply) => sendText(reply, 200, value()),
   });
   const add = (request: HttpRequest, reply: HttpResponse) => addName(names, request, reply);
-  const remove = async (request: HttpRequest, reply: HttpResponse) => {
-    await names.remove(filterOf(request));
-    return sendText(reply, 204, '');
-  };
+  const remove = async (request: HttpRequest, reply: HttpResponse) =>
+    sendChangeText(reply, 204, '', await names.remove(filterOf(request)));
   return [
     text(ApiPath.domain, () => names.domain),
     text(ApiPath.dnsAddress, () => names.address()),
@@ -93,8 +92,8 @@ async function addName(names: DnsNameOperations, request: HttpRequest, reply: Ht
     assertAssignableAddress({ address, prefixLength: getAddressBitLength(address) });
   }
   const checkAlive = parseBooleanParameter(request, 'check-alive');
-  await names.add(container, record, nameOf(request) ?? null, { checkAlive });
-  return sendText(reply, 204, '');
+  const changed = await names.add(container, record, nameOf(request) ?? null, { checkAlive });
+  return sendChangeText(reply, 204, '', changed);
 }
 
 async function listNames(names: DnsNameOperations, request: HttpRequest, reply: HttpResponse) {

@@ -76,8 +76,11 @@ export class NameService implements DnsNameOperations {
    * until the returned promise resolves.
    */
   onNamed: (id: string) => Promise<void> = async () => {};
-  /** Called when an operator removes names, even if no registered name matches the filter. */
-  onRemove: (filter: DnsEntryFilter) => void = () => {};
+  /**
+   * Called when an operator removes names, even if no registered name matches the filter. Returns
+   * whether the access rules have released a name.
+   */
+  onRemove: (filter: DnsEntryFilter) => boolean = () => false;
   /** Returns the name that a VM must keep because allow rules protect it, or else null. */
   pinnedVmLabel: (id: string) => string | null = () => null;
   readonly server: NameServer;
@@ -263,7 +266,7 @@ export class NameService implements DnsNameOperations {
     record: DnsRecordData,
     name: string | null,
     { checkAlive }: AddDnsNameOptions,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const { workloads, workloadStore } = this.#deps;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
     const hostname =
@@ -279,15 +282,16 @@ export class NameService implements DnsNameOperations {
       throw new RequestError('name-foreign', text);
     }
     this.assertNotReserved(hostname, id);
-    this.#names.register(hostname, id, record);
     const exposed = this.#deps.host
       .exposures()
       .find(({ cidr }) => stripPrefixLength(cidr) === record.data);
-    if (id === EXPOSED_HOST_OWNER_ID && exposed !== undefined) {
-      const addresses = this.#withDerivedIpv6([exposed.cidr]).map(stripPrefixLength);
-      for (const address of addresses)
-        this.#names.register(hostname, id, parseAddressRecord(address));
-    }
+    const records =
+      id === EXPOSED_HOST_OWNER_ID && exposed !== undefined
+        ? this.#withDerivedIpv6([exposed.cidr]).map(stripPrefixLength).map(parseAddressRecord)
+        : [record];
+    const changed = this.#names.detectChange(() => {
+      for (const data of records) this.#names.register(hostname, id, data);
+    });
     if (checkAlive && (await this.#isDead(containerId))) {
       this.#names.remove({ containerId: id });
       throw new RequestError(
@@ -298,40 +302,40 @@ export class NameService implements DnsNameOperations {
     }
     if (checkAlive && workloads.registry.mayRun(id)) workloads.expectWorkload(id);
     const saveError = await workloadStore.waitUntilSaved();
-    if (saveError === null) return;
+    if (saveError === null) return changed;
     const text = `${shown} was added but could not be saved, so it will be lost when the router restarts: ${saveError}`;
     throw new RequestError('names-unsaved', text, 503);
   }
 
-  async remove(filter: DnsEntryFilter): Promise<void> {
+  async remove(filter: DnsEntryFilter): Promise<boolean> {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
-    this.onRemove(id === undefined ? filter : { ...filter, containerId: id });
-    this.#names.remove(filter);
-    if (id !== undefined && id !== containerId) {
-      this.#names.remove({ ...filter, containerId: id });
-    }
-    if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return;
+    const resolved = id === undefined ? filter : { ...filter, containerId: id };
+    const isReleased = this.onRemove(resolved);
+    const removed = [filter, resolved].flatMap((selected) => this.#names.remove(selected));
+    const changed = isReleased || removed.length > 0;
+    if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return changed;
     // Also remove the AAAA record derived from this IPv4 address, or the name would still resolve.
     const [, derived] = this.#withDerivedIpv6([`${filter.record.data}/32`]).map(stripPrefixLength);
-    if (derived !== undefined)
-      await this.remove({ ...filter, record: parseAddressRecord(derived) });
+    if (derived === undefined) return changed;
+    return (await this.remove({ ...filter, record: parseAddressRecord(derived) })) || changed;
   }
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
     return this.#deps.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
   }
 
-  /** Registers the DNS names of a newly attached workload. */
+  /** Registers the DNS names of a newly attached workload, and returns whether any changed. */
   async handleWorkloadAttached(
     id: string,
     cidrs: readonly string[],
     names: readonly string[],
     former: PreviousContainerNames | null = null,
-  ): Promise<void> {
-    await this.#workloadRegistrar.handleAttached(id, cidrs, names, former);
+  ): Promise<boolean> {
+    const changed = await this.#workloadRegistrar.handleAttached(id, cidrs, names, former);
     this.server.addNetworks(cidrs);
     await this.onNamed(id);
+    return changed;
   }
 
   /** Removes the DNS records for addresses that were detached from a workload. */

@@ -42,7 +42,7 @@ export class WorkloadDnsNameRegistrar {
   }
 
   /**
-   * Registers a workload's DNS names.
+   * Registers a workload's DNS names, and returns whether any record changed.
    * @param id The workload's ID in the registry.
    * @param cidrs The workload's IPv4 and IPv6 addresses. Addresses that were attached with DNS
    *   registration disabled are skipped.
@@ -56,8 +56,18 @@ export class WorkloadDnsNameRegistrar {
     cidrs: readonly string[],
     given: readonly string[],
     former: PreviousContainerNames | null = null,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
+    return this.#deps.names.detectChange(() => this.#update(id, container, cidrs, given, former));
+  }
+
+  #update(
+    id: string,
+    container: ContainerInfo | null,
+    cidrs: readonly string[],
+    given: readonly string[],
+    former: PreviousContainerNames | null,
+  ): void {
     const { registry, ipv6Mapping } = this.#deps;
     const excluded = registry.getSpec(id)?.cidrsWithoutDns ?? [];
     // On a container's first start, the exclusion list still holds `net:` subnet requests instead

@@ -136,13 +136,16 @@ export class WorkloadConnector {
    * Creates a workload's veth pair and configures it. If the pair already exists, any missing
    * configuration is added.
    * @returns Both ends of the pair. `routedElsewhere` lists the requested routes that were skipped
-   *   because they already exist on another interface.
+   *   because they already exist on another interface. `changed` is false if the pair was up and
+   *   had all the addresses and routes.
    * @throws {RequestError} `interface-foreign` if an interface name is taken.
    * @throws {WeaveError} `bridge-missing` or `ip-failed`.
    */
   async attach(
     plan: WorkloadInterfaceSpec,
-  ): Promise<WorkloadVeth & { readonly routedElsewhere: readonly Cidr[] }> {
+  ): Promise<
+    WorkloadVeth & { readonly routedElsewhere: readonly Cidr[]; readonly changed: boolean }
+  > {
     // Yield to the event loop between attaches. Dozens of requests arrive together after a boot,
     // and each blocks the loop for several milliseconds.
     await this.#attachQueue.run('', () => new Promise(setImmediate));
@@ -159,8 +162,10 @@ export class WorkloadConnector {
       // If there are no addresses to add, leave the interface down. The container engine renames
       // the interface and then brings it up.
       if (plan.addresses.length > 0) await this.#setUp(plan, addresses, missing);
-      const routedElsewhere = this.addRoutes(netns, interfaceName, routes);
-      return { port, link: { ...link, addresses }, routedElsewhere };
+      const { added, routedElsewhere } = this.addRoutes(netns, interfaceName, routes);
+      const wasConnected = port.up && port.master !== null && link.up;
+      const changed = !wasConnected || missing.length > 0 || added.length > 0;
+      return { port, link: { ...link, addresses }, routedElsewhere, changed };
     } catch (error) {
       await this.#removeFrom({ ...plan, port }, present, missing).catch((second: unknown) => {
         log.debug('failed to roll back an unsuccessful workload attach', {
@@ -193,12 +198,13 @@ export class WorkloadConnector {
   }
 
   /**
-   * Adds the routes that are missing. Returns the destinations that were skipped because another
-   * interface already has a route to them.
+   * Adds the routes that are missing. Returns the destinations that were added, and those that were
+   * skipped because another interface already has a route to them.
    */
-  addRoutes(netns: NetnsHandle, dev: string, routes: readonly PlannedRoute[]): readonly Cidr[] {
+  addRoutes(netns: NetnsHandle, dev: string, routes: readonly PlannedRoute[]) {
     const { ip } = this.#deps;
-    const elsewhere: Cidr[] = [];
+    const added: Cidr[] = [];
+    const routedElsewhere: Cidr[] = [];
     // Rereading the routing table for each route is cheap, because most workloads need only one
     // route.
     for (const { destination, gateway } of routes) {
@@ -206,10 +212,12 @@ export class WorkloadConnector {
       const same = ip
         .routes(netns, ipFamily(destination.address))
         .filter((route) => formatCidr(route.destination) === text);
-      if (same.length === 0) ip.change(netns, [{ addRoute: destination, gateway, dev }]);
-      else if (!same.some(({ device }) => device === dev)) elsewhere.push(destination);
+      if (same.length === 0) {
+        ip.change(netns, [{ addRoute: destination, gateway, dev }]);
+        added.push(destination);
+      } else if (!same.some(({ device }) => device === dev)) routedElsewhere.push(destination);
     }
-    return elsewhere;
+    return { added, routedElsewhere };
   }
 
   /**

@@ -73,13 +73,13 @@ export class WorkloadInterfaceManager {
     target: string,
     cidrs: readonly string[],
     { multicastRoute }: { readonly multicastRoute: boolean },
-  ): Promise<string[]> {
+  ): Promise<{ readonly cidrs: readonly string[]; readonly changed: boolean }> {
     const addresses = cidrs.map(parseInterfaceCidr);
     if (addresses.length === 0) {
       throw new RequestError('address-missing', 'expected at least one address like 10.2.1.5/24');
     }
     return await this.#withTargetNetns(target, async (netns) => {
-      const { link, routedElsewhere } = await this.#connector.attach({
+      const { link, routedElsewhere, changed } = await this.#connector.attach({
         netns,
         interfaceName: WORKLOAD_INTERFACE_NAME,
         alias: aliasOf(target),
@@ -99,9 +99,10 @@ export class WorkloadInterfaceManager {
         this.#deps.env.log.warn(text, { target });
       }
       const now = link.addresses;
-      return addresses.map((cidr) => {
-        return formatCidr(now.find(({ address }) => address === cidr.address) ?? cidr);
-      });
+      const attached = addresses.map(
+        (cidr) => now.find(({ address }) => address === cidr.address) ?? cidr,
+      );
+      return { cidrs: attached.map(formatCidr), changed };
     });
   }
 

@@ -309,14 +309,17 @@ export class WorkloadRegistry {
     const entry = this.#getOrCreate(id);
     const before = entry.spec;
     entry.isDetached = false;
-    const notGiven = (cidrs: readonly string[] = []): string[] =>
-      cidrs.filter((cidr) => !given.cidrs.includes(cidr));
+    // Keep the order, so that attaching with the same arguments again gives an equal spec.
+    const merge = (key: 'anycastCidrs' | 'cidrsWithoutDns'): string[] =>
+      union(before?.[key], given[key]).filter(
+        (cidr) => given[key].includes(cidr) || !given.cidrs.includes(cidr),
+      );
     entry.spec = {
       ...given,
       cidrs: union(before?.cidrs, given.cidrs),
       names: union(before?.names, given.names),
-      anycastCidrs: [...notGiven(before?.anycastCidrs), ...given.anycastCidrs],
-      cidrsWithoutDns: [...notGiven(before?.cidrsWithoutDns), ...given.cidrsWithoutDns],
+      anycastCidrs: merge('anycastCidrs'),
+      cidrsWithoutDns: merge('cidrsWithoutDns'),
       hasStaticAddresses: given.hasStaticAddresses && before?.hasStaticAddresses !== false,
       hosts: mergeHosts(before?.hosts ?? null, given.hosts),
     };

@@ -67,9 +67,9 @@ export async function findContainerHostsFile(
   return null;
 }
 
-function changeFile(path: string, edit: (text: string) => string): void {
+function changeFile(path: string, edit: (text: string) => string): boolean {
   try {
-    editFile(path, edit);
+    return editFile(path, edit);
   } catch (error) {
     const text = `failed to update the container's /etc/hosts: ${errorText(error)}`;
     throw new HostsFileError(text);

@@ -2,7 +2,7 @@
 
 import type * as z from 'zod';
 import { RequestError } from '../../errors.js';
-import type { GetEndpoint, PostEndpoint } from '../json-endpoint.js';
+import { CHANGED_HEADER, type GetEndpoint, type PostEndpoint } from '../json-endpoint.js';
 import {
   type HttpRequest,
   type HttpResponse,
@@ -102,6 +102,17 @@ const TEXT = 'text/plain; charset=utf-8';
 /** Sends a plain-text response. As in Weave Net 2, an empty response has no content type. */
 export const sendText = (reply: HttpResponse, status: number, text: string): void =>
   sendResponse(reply, status, TEXT, text === '' ? null : text);
+
+/** Like `sendText`, and reports in a header whether the request changed anything. */
+export function sendChangeText(
+  reply: HttpResponse,
+  status: number,
+  text: string,
+  changed: boolean,
+): void {
+  if (!reply.headersSent) reply.setHeader(CHANGED_HEADER, String(changed));
+  sendText(reply, status, text);
+}
 
 export const sendJsonText = (reply: HttpResponse, text: string | Buffer, status = 200): void =>
   sendResponse(reply, status, 'application/json', text);

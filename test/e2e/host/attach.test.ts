@@ -35,9 +35,10 @@ test('attached workloads are reachable and have the documented MTU, routes and s
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
   const network = await rig.up();
-  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN), [
-    '10.2.1.1/24',
-  ]);
+  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN), {
+    cidrs: ['10.2.1.1/24'],
+    changed: true,
+  });
   await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.equal(await rig.pings(a, '10.2.1.2'), true);
   assert.match(await run('ip', '-n', a, 'link', 'show', 'ethwe'), /mtu 1376 .*state UP/);
@@ -134,9 +135,10 @@ test('attaching a workload again adds any new addresses and keeps the existing o
   assert.equal(await run('ip', '-n', a, 'link', 'show', 'ethwe'), before);
   assert.doesNotMatch(await run('ip', '-n', a, 'route'), /224\.0\.0\.0/);
   // Addresses are compared without their prefix length, and the existing CIDR is returned.
-  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/16'], none), [
-    '10.2.1.1/24',
-  ]);
+  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/16'], none), {
+    cidrs: ['10.2.1.1/24'],
+    changed: false,
+  });
 });
 
 test('an attach request with an invalid address or target changes no interface', async (t) => {
@@ -398,8 +400,7 @@ test("attaching a container through the container engine's API requires the cont
   const network = rig.network({}, engineSockets);
   await network.setUp();
   await network.interfaceManager.attach('c1', ['10.2.1.1/24'], PLAIN);
-  const attach = (id: string): Promise<string[]> =>
-    network.interfaceManager.attach(id, ['10.2.1.2/24'], PLAIN);
+  const attach = (id: string) => network.interfaceManager.attach(id, ['10.2.1.2/24'], PLAIN);
   await assert.rejects(attach('ended'), hasErrorCode('container-not-running'));
   await assert.rejects(attach('gone'), /Container gone died/);
   await assert.rejects(attach('other'), hasErrorCode('target-not-found'));

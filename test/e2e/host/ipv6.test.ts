@@ -25,9 +25,10 @@ test('workloads get IPv4 and IPv6 addresses, even if the container engine has di
     await rig.inside(a, 'sysctl', '-q', `net.ipv6.conf.${key}.disable_ipv6=1`);
   }
   const network = await rig.up();
-  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN), [
-    '10.2.1.1/24',
-  ]);
+  assert.deepEqual(await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN), {
+    cidrs: ['10.2.1.1/24'],
+    changed: true,
+  });
   await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   // The address is usable immediately, because duplicate address detection is skipped.
   await rig.inside(a, 'ping', '-n', '-c1', '-W1', 'fd00:1:2::a02:102');
@@ -62,7 +63,10 @@ test('a workload can be attached with only an IPv6 address', async (t) => {
   const b = await rig.addNetns('b');
   const network = await rig.up();
   const alone = 'fd00:1:2::a02:101/120';
-  assert.deepEqual(await network.interfaceManager.attach(a, [alone], PLAIN), [alone]);
+  assert.deepEqual(await network.interfaceManager.attach(a, [alone], PLAIN), {
+    cidrs: [alone],
+    changed: true,
+  });
   assert.deepEqual(await rig.addresses(a, 'ethwe'), []);
   await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.equal(await rig.pings(b, 'fd00:1:2::a02:101'), true);

@@ -67,7 +67,7 @@ e2e(
     // Without an address argument, detach removes all addresses in the default subnet.
     assert.equal(await h1.weaveOk('detach', w1.netns), '10.36.0.1 10.36.0.50\n');
     assert.doesNotMatch(await addressesIn(lab, w1.netns), /ethwe/);
-    assert.equal((await h1.weave('detach', w1.netns)).code, 1);
+    assert.equal(await h1.weaveOk('detach', w1.netns), '\n');
     // Detach also cleans up after a router that was killed partway through an attach.
     const last = await h1.weaveOk('attach', w1.netns);
     lab.ip(w1.netns, ['addr flush dev ethwe']);

@@ -48,7 +48,7 @@ e2e(
     const w1 = await Workload.attach(h1, 'w1', '10.37.0.99/16');
     assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '10.37.0.99\n');
     const attaching = h1.weave('attach', w1.netns);
-    assert.equal((await h1.weave('detach', w1.netns)).code, 1);
+    assert.equal(await h1.weaveOk('detach', w1.netns), '\n');
     assert.equal(await h1.weaveOk('hide'), '\n');
     assert.equal((await h1.api('DELETE', '/ip/c9')).status, 400);
     await h2.startRouter({ ...init('consensus=3'), peers: [h1.address] });

@@ -33,8 +33,7 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
   assert.ok(await w1.reaches(w2.address), 'the other address is untouched');
   assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '10.40.0.1\n');
   assert.doesNotMatch(await addresses(w1), /ethwe/);
-  const twice = await h1.weave('detach', w1.cidr, w1.netns);
-  assert.notEqual(twice.code, 0);
+  assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '\n', 'detach is idempotent');
   // Attach again, this time by namespace path.
   await h1.weaveOk('attach', w1.cidr, `/run/netns/${w1.netns}`);
   await waitFor('reply after attaching again', 10_000, () => w1.reaches(w2.address));

@@ -55,19 +55,19 @@ export class FakeAttachments implements AttachOperations {
     const container = CONTAINER_ID.test(target) ? { id: target, name: 'shop' } : null;
     this.attached.push({ target, container, mac: '1e:d2:e0:e3:0c:b6', cidrs });
     await this.hold;
-    return cidrs;
+    return { changed: true, addresses: cidrs };
   }
 
   async configureGateway(target: string) {
     this.gateways.push(target);
-    return this.gatewayFault;
+    return { changed: true, ...(this.gatewayFault !== null && { error: this.gatewayFault }) };
   }
 
   async detach(target: string, addresses: readonly string[]) {
     this.#fail();
     addressesOf(addresses, '');
     this.attached = this.attached.filter((attachment) => attachment.target !== target);
-    return addresses.length === 0 ? ['10.32.0.1/12'] : addresses;
+    return { changed: true, addresses: addresses.length === 0 ? ['10.32.0.1/12'] : addresses };
   }
 
   async list() {
@@ -81,14 +81,14 @@ export class FakeAttachments implements AttachOperations {
     this.#fail();
     const cidrs = addressesOf(addresses, '10.32.0.2/12');
     for (const cidr of cidrs) this.exposed.set(cidr, { cidr, masquerade, open });
-    return cidrs;
+    return { changed: true, addresses: cidrs };
   }
 
   async hide(addresses: readonly string[]) {
     addressesOf(addresses, '');
     const cidrs = addresses.length === 0 ? [...this.exposed.keys()] : addresses;
     for (const cidr of cidrs) this.exposed.delete(cidr);
-    return { addresses: cidrs };
+    return { changed: true, addresses: cidrs };
   }
 
   async exposures() {

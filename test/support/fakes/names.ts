@@ -40,15 +40,15 @@ export class FakeNames implements DnsNameOperations {
     record: DnsRecordData,
     name: string | null,
     { checkAlive }: AddDnsNameOptions,
-  ): Promise<void> {
+  ): Promise<boolean> {
     if (checkAlive) this.checked.push(containerId);
     const hostname = name ?? (checkAlive ? `${containerId}.${this.domain}` : null);
-    if (hostname === null || !this.names.isInLocalDomain(hostname)) return;
-    this.names.register(hostname, containerId, record);
+    if (hostname === null || !this.names.isInLocalDomain(hostname)) return false;
+    return this.names.detectChange(() => this.names.register(hostname, containerId, record));
   }
 
-  async remove(filter: DnsEntryFilter): Promise<void> {
-    this.names.remove(filter);
+  async remove(filter: DnsEntryFilter): Promise<boolean> {
+    return this.names.remove(filter).length > 0;
   }
 
   list() {

@@ -74,7 +74,7 @@ export class FakeRouter {
           change: async ({ action, network }) => {
             if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
               parseRoutedNetwork(network);
-            return { isSigned: false };
+            return { changed: true, isSigned: false };
           },
           list: () => [],
           diagnose: async () => [],
@@ -87,6 +87,8 @@ export class FakeRouter {
           change: async ({ from, to, action }) => {
             calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
             return {
+              added: action === 'add' ? [`${from} ${to}`] : [],
+              removed: action === 'add' ? [] : [`${from} ${to}`],
               target: to,
               rules: [],
               unknown: [],

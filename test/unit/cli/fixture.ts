@@ -201,8 +201,10 @@ export class FakeHost implements HostActions {
 
   async findContainerHostsFile(container: string) {
     if (container !== 'c1') return null;
-    const change = (edit: (text: string) => string): void => {
-      this.hosts = edit(this.hosts);
+    const change = (edit: (text: string) => string): boolean => {
+      const before = this.hosts;
+      this.hosts = edit(before);
+      return this.hosts !== before;
     };
     return { hostnames: ['c1.weave.local', 'c1'], editContent: change };
   }

@@ -128,9 +128,15 @@ test('commands print JSON with --output json', async (t) => {
     },
   ]);
   assert.deepEqual(await json('version'), { version: 'unreleased' });
-  assert.deepEqual(await json('attach', '10.2.1.5/24', 'c1'), { addresses: ['10.2.1.5/24'] });
+  assert.deepEqual(await json('attach', '10.2.1.5/24', 'c1'), {
+    changed: true,
+    addresses: ['10.2.1.5/24'],
+  });
   assert.equal(((await json('ps')) as unknown[]).length, 1);
-  assert.deepEqual(await json('expose', '10.2.1.1/24'), { addresses: ['10.2.1.1/24'] });
+  assert.deepEqual(await json('expose', '10.2.1.1/24'), {
+    changed: true,
+    addresses: ['10.2.1.1/24'],
+  });
   const failed = await weave(['connect', '1.2.3.4:x-y', '--output', 'json']);
   assert.deepEqual(JSON.parse(failed.stderr), {
     error: 'invalid peer name "1.2.3.4:x-y", should be host[:port]',

@@ -48,7 +48,10 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
       workloadStore: open(),
       env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
     } as unknown as CniServiceDeps);
-    await service.start({ isReady: () => true, expose: async () => [] });
+    await service.start({
+      isReady: () => true,
+      expose: async () => ({ changed: false, addresses: [] }),
+    });
   };
   await start();
   assert.deepEqual(released, [pod]);
@@ -94,7 +97,10 @@ test('a spooled DEL that fails is reported, delays a new ADD and is retried, unl
       env: { ...testEnv({ health }), scheduler: { every } },
     } as unknown as CniServiceDeps,
   );
-  await service.start({ isReady: () => true, expose: async () => [] });
+  await service.start({
+    isReady: () => true,
+    expose: async () => ({ changed: false, addresses: [] }),
+  });
   assert.match(problems(), /the disk is full/);
   assert.equal(listSpooledRequests(spool).length, 1);
   const add = { ...request, command: 'ADD', netns: '/run/netns/c1' } as unknown as CniRequest;

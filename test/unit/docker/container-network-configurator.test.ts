@@ -42,7 +42,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
       registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
     },
     names: {
-      handleWorkloadAttached: async (_id, cidrs, names) => void named.push(`${names} ${cidrs}`),
+      handleWorkloadAttached: async (_id, cidrs, names) => named.push(`${names} ${cidrs}`) > 0,
     },
   });
   for (const digit of ['1', '2']) {
@@ -95,7 +95,7 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
       expectWorkload: () => {},
       registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
     },
-    names: { handleWorkloadAttached: async (_id, _cidrs, names) => void named.push(...names) },
+    names: { handleWorkloadAttached: async (_id, _cidrs, names) => named.push(...names) > 0 },
   }).setUpPending();
   return named;
 }

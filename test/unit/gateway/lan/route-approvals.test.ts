@@ -46,14 +46,18 @@ test('a route approval covers only the given subnet, and lasts until it is revok
   const { approvals } = open(authorityOf(adminWithWorker().admin));
   const approver = () => approvals.describe(LAN, [GATEWAY]).map(({ approvedBy }) => approvedBy);
   assert.deepEqual(approver(), [null]);
-  approvals.approve(LAN, 'host2');
+  assert.throws(() => approvals.revoke(LAN, 'host2'), /is not approved/);
+  assert.deepEqual(
+    [approvals.approve(LAN, 'host2'), approvals.approve(LAN, 'host2')],
+    [true, false],
+  );
   assert.deepEqual(approver(), ['host1']);
   assert.ok(approvals.coversAddress(GATEWAY, '192.168.1.9' as Ip));
   assert.ok(!approvals.coversAddress(GATEWAY, '192.168.2.9' as Ip));
   assert.ok(!approvals.has('192.168.0.0/16', GATEWAY));
   approvals.revoke(LAN, '00:00:00:00:00:02');
   assert.deepEqual([approvals.has(LAN, GATEWAY), approvals.networks()], [false, []]);
-  assert.throws(() => approvals.revoke(LAN, 'host2'), /is not approved/);
+  assert.equal(approvals.revoke(LAN, 'host2'), false);
   assert.throws(() => approvals.approve(LAN, 'host9'), /no member is called host9/);
 });
 

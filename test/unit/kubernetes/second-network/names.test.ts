@@ -92,9 +92,10 @@ test('registers pods in DNS by name and namespace, and removes stale entries', a
   const names: ConstructorParameters<typeof Names>[0] = {
     domain: 'weave.local.',
     list: () => [...table.keys()].map((key) => ({ containerId: key.split(' ')[0] }) as never),
-    add: async (id, { data }, name) => void table.set(`${id} ${name}`, data),
+    add: async (id, { data }, name) => table.set(`${id} ${name}`, data).size > 0,
     remove: async ({ containerId }) => {
       for (const key of table.keys()) if (key.startsWith(`${containerId} `)) table.delete(key);
+      return true;
     },
   };
   const pods = new PodDnsRegistrar(names);
@@ -115,8 +116,9 @@ function createRegistrar() {
     add: async (containerId, _record, hostname) => {
       hostnames.set(containerId, hostname);
       if (containerId === 'pod:uid-unsaved') throw new Error('disk full');
+      return true;
     },
-    remove: async ({ containerId = '' }) => void hostnames.delete(containerId),
+    remove: async ({ containerId = '' }) => hostnames.delete(containerId),
   });
   return { registrar, hostnames };
 }

@@ -136,7 +136,10 @@ test('/status returns 503 with its normal body while the router is starting', as
 test('the HTTP API attaches and detaches workloads through JSON requests', async () => {
   const { fake, send, json } = control();
   const attached = await json('/attach', { target: 'c1', addresses: ['10.2.1.5/24'] });
-  assert.deepEqual([attached.status, attached.body], [200, '{"addresses":["10.2.1.5/24"]}\n']);
+  assert.deepEqual(
+    [attached.status, attached.body],
+    [200, '{"changed":true,"addresses":["10.2.1.5/24"]}\n'],
+  );
   await json('/attach', {
     target: 'c2',
     addresses: ['10.2.1.6/24'],

@@ -29,7 +29,7 @@ test('a workload keeps its interface when one address is attached while another 
           finish = resolve;
         });
         present = [...present, ...cidrs];
-        return cidrs;
+        return { cidrs };
       },
       detach: async (_target: string, cidrs: readonly string[]) => {
         present = present.filter((cidr) => !cidrs.includes(cidr));
@@ -44,7 +44,12 @@ test('a workload keeps its interface when one address is attached while another 
   await new Promise(setImmediate);
   finish();
   await attaching;
-  assert.deepEqual(await detaching, { id: 'blue', cidrs: ['10.2.1.1/24'], isLast: false });
+  assert.deepEqual(await detaching, {
+    id: 'blue',
+    cidrs: ['10.2.1.1/24'],
+    changed: true,
+    kept: ['10.2.1.2/24'],
+  });
   assert.deepEqual(present, ['10.2.1.2/24']);
 });
 
@@ -83,7 +88,7 @@ function rigWithAllocator() {
     interfaceManager: {
       attach: async (_target: string, cidrs: readonly string[]) => {
         configured.push(...cidrs);
-        return cidrs;
+        return { cidrs };
       },
     },
   } as unknown as AddressAssignerDeps);
@@ -172,7 +177,7 @@ test("only a restarted container's anycast addresses skip the conflict check", a
     env: testEnv(),
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     workloads: { expectWorkload: () => {}, identify: async () => ({ id: 'blue', addresses: [] }) },
-    interfaceManager: { attach: async (_target: string, cidrs: readonly string[]) => cidrs },
+    interfaceManager: { attach: async (_target: string, cidrs: readonly string[]) => ({ cidrs }) },
   } as unknown as AddressAssignerDeps);
   const spec = { multicastRoute: false, anycastCidrs: ['10.99.0.7/24'] };
   await assigner.attach('blue', ['10.2.1.1/24', '10.99.0.7/24'], spec);

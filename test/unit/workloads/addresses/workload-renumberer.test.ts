@@ -42,19 +42,19 @@ async function replace(given: Case) {
     attachOperations: {
       attach: async (target, addresses, { names }) => {
         note(`attach ${target} ${addresses.join(' ')} ${names === null ? 'nameless' : ''}`.trim());
-        return answer();
+        return { changed: true, addresses: await answer() };
       },
       detach: async (target, addresses) => {
         note(`detach ${target} ${addresses.join(' ')}`);
-        return addresses;
+        return { changed: true, addresses };
       },
       expose: async (addresses, { masquerade }) => {
         note(`expose ${addresses.join(' ')} ${masquerade}`);
-        return answer();
+        return { changed: true, addresses: await answer() };
       },
       hide: async (addresses) => {
         note(`hide ${addresses.join(' ')}`);
-        return { addresses };
+        return { changed: true, addresses };
       },
     },
     host: {

@@ -1,0 +1,74 @@
+/**
+ * Runs each command that changes state twice, as a configuration management tool would.
+ *
+ *   workload ── [h1] ── switch ── [h2], [h3]          h2 and h3 start later
+ */
+import assert from 'node:assert/strict';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { StateFileName } from '../../../api/host-resource-names.js';
+import { e2e, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { REPEATED_COMMANDS } from '../../support/repeated-commands.js';
+
+/** Returns the state that other hosts would receive again if a command rewrote it. */
+async function readReplicatedState(host: Host): Promise<unknown> {
+  const path = join(host.folder, `db${StateFileName.router}`);
+  const { signedRules, routeApprovals, routes } = JSON.parse(readFileSync(path, 'utf8')).state;
+  assert.notEqual(signedRules, undefined);
+  const names = (await host.report()).DNS?.Entries ?? [];
+  const own = names.filter(({ Origin }) => Origin === host.name);
+  return { signedRules, routeApprovals, routes, own };
+}
+
+async function runTwice(host: Host, words: readonly string[]): Promise<void> {
+  const run = async () => JSON.parse(await host.weaveOk(...words, '--output=json'));
+  const first = await run();
+  const state = await readReplicatedState(host);
+  const second = await run();
+  const title = words.join(' ');
+  assert.deepEqual([title, first.changed, second.changed], [title, true, false]);
+  assert.deepEqual(Object.keys(second), Object.keys(first), title);
+  assert.deepEqual(await readReplicatedState(host), state, title);
+}
+
+e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
+  lab.hasDns = true;
+  const [h1] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  await h1.startRouter({ password: PASSWORD, args: ['--ipalloc-range', '10.36.0.0/16'] });
+  lab.ip(h1.netns, [
+    'link add lan type veth peer name lan-peer',
+    ...['link set lan up', 'link set lan-peer up'],
+    ...['addr add 192.168.7.1/24 dev lan', 'addr add 192.168.8.1/24 dev lan'],
+  ]);
+  h1.givesGateway = true;
+  const workload = lab.addNetns('w1');
+  const rules = join(lab.folder, 'rules');
+  writeFileSync(rules, 'web db:5432\nmail db:25\n');
+  const split = (line: string): string[] =>
+    line.replace('$WORKLOAD', workload).replace('$RULES', rules).split(' ');
+
+  for (const line of REPEATED_COMMANDS) await runTwice(h1, split(line));
+
+  // Something that is missing again is restored, and counts as a change.
+  await runTwice(h1, split('attach 10.98.0.1/24 $WORKLOAD'));
+  lab.ip(workload, ['route del 224.0.0.0/4']);
+  await runTwice(h1, split('attach 10.98.0.1/24 $WORKLOAD'));
+
+  // A typo must not pass for a repetition.
+  for (const [line, error] of Object.entries({
+    'allow --yes --remove mail db:26': /no such rule/,
+    'route remove 192.168.9.0/24': /does not advertise/,
+    'route revoke 192.168.9.0/24 host1': /is not approved/,
+    'detach 10.98.0.1/16 $WORKLOAD': /is not attached/,
+    'detach nowhere': /nowhere/,
+  })) {
+    const { code, stdout, stderr } = await h1.weave(...split(line), '--output=json');
+    const { exitCode, error: message, ...rest } = JSON.parse(stderr);
+    assert.deepEqual([code === 0, exitCode, stdout, rest], [false, code, '', {}], line);
+    assert.match(message, error);
+  }
+  const { stderr } = await h1.weave('detach', workload);
+  assert.match(stderr, /it is still attached with 10\.98\.0\.1\/24/);
+});
