@@ -65,6 +65,16 @@ export const DOCKER_PLUGIN_SOCKET_PATHS = {
 export const isWeaveRouterUnit = (unitFile: string): boolean =>
   /^ExecStart=.*(\/weaver|\/router\/main\.js)\b/m.test(unitFile);
 
+/** Matches the paths that the unit's `ProtectHome` and `PrivateTmp` hide from the router. */
+const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
+
+/** Returns an error message if an option names a path that the systemd service cannot access. */
+export function findOptionHiddenFromService(options: readonly string[]): string | null {
+  const hidden = options.find((option) => HIDDEN.test(option));
+  if (hidden === undefined) return null;
+  return `${hidden} is not accessible to the systemd service, which cannot read /home, /root or /tmp; put the files in /etc/weave`;
+}
+
 /** Names of the router's state files. Each path is `--db-prefix` followed by the name. */
 export const StateFileName = {
   lock: 'lock',

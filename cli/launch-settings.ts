@@ -2,25 +2,16 @@
  * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
  * a later `weave launch` starts the router with the same settings.
  */
+import { findOptionHiddenFromService } from '../api/host-resource-names.js';
 import { NETWORK_WIDE_OPTION_NAMES } from '../api/join/join-endpoints.js';
 import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
-
-/**
- * Matches file paths that the router cannot see when it runs under systemd, because its unit sets
- * `ProtectHome` and `PrivateTmp`.
- */
-const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
 
 /**
  * Throws a `CliCommandError` if an option refers to a path that the systemd service cannot access.
  */
 export function checkPathsAccessibleToService(options: readonly string[]): void {
-  const hidden = options.find((option) => HIDDEN.test(option));
-  if (hidden === undefined) return;
-  throw new CliCommandError(
-    EXIT_CODES.badInput,
-    `${hidden} is not accessible to the systemd service, which cannot read /home, /root or /tmp; put the files in /etc/weave`,
-  );
+  const error = findOptionHiddenFromService(options);
+  if (error !== null) throw new CliCommandError(EXIT_CODES.badInput, error);
 }
 
 /**

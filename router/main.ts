@@ -42,13 +42,10 @@ import { writeToStandardError } from './process/standard-error.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
-import { createInstallationFeature } from './upgrade/installation-feature.js';
+import { createInstallationFeature, isRunByService } from './upgrade/installation-feature.js';
 import { SuccessorProcess } from './upgrade/successor-process.js';
 
-/**
- * The exit code that is used when a new router process has taken over from this one. It tells
- * systemd not to restart this process.
- */
+/** The exit code that is used when a new router process has taken over from this one. */
 const HANDED_OVER_EXIT_CODE = 4;
 /**
  * The shutdown timeout. The process exits after this time even if the shutdown has not finished.
@@ -123,6 +120,9 @@ async function run(first: LoadedConfig): Promise<void> {
       isHandingOver = true;
       log.info('stopping the router so that a new router process can take over');
       node?.handOver();
+      // If a router outside the service takes over, systemd must not restart the service, which
+      // would take the host back with its own settings.
+      const isLeavingService = successor.pid === null && isRunByService();
       // Clear the exit reason now, because the file belongs to the successor from here on.
       exitReason.recordExit(null);
       const exit = (): void => {
@@ -130,7 +130,7 @@ async function run(first: LoadedConfig): Promise<void> {
         // a child of this process, and would not restart the service.
         const pid = successor.handleTakeOver();
         if (pid !== null) started.notifyReplacedBy(pid);
-        process.exit(HANDED_OVER_EXIT_CODE);
+        process.exit(isLeavingService ? 0 : HANDED_OVER_EXIT_CODE);
       };
       const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
       const hasSuccessorDied = await started.handOver();

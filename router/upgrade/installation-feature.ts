@@ -5,6 +5,7 @@
 import { readFileSync, statSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
 import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
+import { findOptionHiddenFromService } from '../../api/host-resource-names.js';
 import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../api/io/service-unit.js';
 import type { RouterFeature } from '../../api/router-feature.js';
 import type { LoadedConfig, StartupAction } from '../options/router-config.js';
@@ -20,14 +21,17 @@ export interface InstallationDeps {
   readonly readSavedConfig: () => StartupAction;
 }
 
+/** Reports whether this process belongs to `weave.service`. */
+export const isRunByService = (): boolean =>
+  readOrNull(() => readFileSync('/proc/self/cgroup', 'utf8'))?.includes(`/${SERVICE_UNIT}\n`) ??
+  false;
+
 export function createInstallationFeature(
   { passwordFile }: LoadedConfig,
   deps: InstallationDeps,
 ): RouterFeature {
   const { runningVersion, successor } = deps;
-  const isService = readOrNull(() => readFileSync('/proc/self/cgroup', 'utf8'))
-    ?.split('\n')
-    .some((line) => line.endsWith(`/${SERVICE_UNIT}`));
+  const isService = isRunByService();
   let cached: { readonly key: string; readonly check: SettingsCheck } | null = null;
   // Parsing is slow, so repeat it only if a file has changed or may since have been supplied.
   const checkSettings = (): SettingsCheck => {
@@ -35,7 +39,7 @@ export function createInstallationFeature(
       .map((path) => readOrNull(() => statSync(path).ctimeMs))
       .join();
     if (cached?.key !== key || cached.check.errors !== null)
-      cached = { key, check: compareSettings(deps, isService === true) };
+      cached = { key, check: compareSettings(deps, isService) };
     return cached.check;
   };
   return {
@@ -45,7 +49,7 @@ export function createInstallationFeature(
         installedVersion: successor.readInstalledVersion(),
         isReplacing: successor.pid !== null,
         unit: readOrNull(readServiceUnit),
-        isService: isService === true,
+        isService,
         isPackaged: process.execPath.startsWith(`${PACKAGE_HOME}/`),
         checkSettings,
       });
@@ -59,9 +63,16 @@ function compareSettings(deps: InstallationDeps, isService: boolean): SettingsCh
   // The service may get settings from its unit, such as a credential.
   const atBoot = isService ? own : deps.readSavedConfig();
   return {
-    errors: atBoot.kind === 'exit' ? atBoot.stderr.trim().replace(/\s*\n\s*/g, '; ') : null,
+    errors: findErrors(atBoot, isService),
     hasUnsavedSettings: !isDeepStrictEqual(listSettings(own), listSettings(atBoot)),
   };
+}
+
+function findErrors(action: StartupAction, isService: boolean): string | null {
+  if (action.kind === 'exit') return action.stderr.trim().replace(/\s*\n\s*/g, '; ');
+  if (action.kind !== 'run' || isService) return null;
+  const { args, passwordFile } = action.loaded;
+  return findOptionHiddenFromService([...args, `--password-file=${passwordFile ?? ''}`]);
 }
 
 /** Returns the settings that must survive a restart, or null if the configuration is invalid. */

@@ -5,7 +5,6 @@ import type { InstallationReport } from '../../api/status-report.js';
 import {
   createFault,
   createWarning,
-  type Fix,
   fixByCommand,
   fixByRunning,
   type Problem,
@@ -46,11 +45,13 @@ export function assessInstallation(facts: InstallationFacts): {
   if (unit === null || state === null || state === 'missing')
     return { report, problems: findVersionProblem(facts) };
   const { errors, hasUnsavedSettings } = checkSettings();
+  let preparation = errors === null ? null : `correct ${DEFAULT_CONFIG_PATH}`;
+  if (hasUnsavedSettings) preparation ??= `add the router's options to ${DEFAULT_CONFIG_PATH}`;
   return {
     report: { ...report, IsAdoptable: !isService && !hasUnsavedSettings },
     problems: [
       ...(isService ? findVersionProblem(facts) : []),
-      ...findUnitProblem(unit, isService, hasUnsavedSettings),
+      ...findUnitProblem(unit, isService, preparation),
       ...(errors === null ? [] : [explainInvalidSettings(errors)]),
     ],
   };
@@ -73,16 +74,15 @@ function findVersionProblem(facts: InstallationFacts): Problem[] {
   return [createFault('version-differs', 'installation', text, fixByCommand(command, advice))];
 }
 
+/** @param preparation What the user must do before the service can replace this router. */
 function findUnitProblem(
   { state, path, overridesPackage }: ServiceUnit,
   isService: boolean,
-  hasUnsavedSettings: boolean,
+  preparation: string | null,
 ): Problem[] {
   const warn = (code: string, text: string, command: string): Problem[] => {
-    const fix: Fix | string =
-      hasUnsavedSettings && !isService
-        ? `add the router's options to ${DEFAULT_CONFIG_PATH}, then run '${command}'`
-        : fixByRunning(command);
+    const fix =
+      preparation === null ? fixByRunning(command) : `${preparation}, then run '${command}'`;
     return [createWarning(code, 'installation', text, fix)];
   };
   if (overridesPackage) {

@@ -235,6 +235,22 @@ test('what is installed is what runs', async (t) => {
     await reachesPeer();
   });
 
+  await t.test('the service does not undo a take-over by a clone, which is reported', async () => {
+    await p1.ok(`cp -p /etc/weave/password /root; cp ${SETTINGS} /root/settings
+      echo 'password-file: /root/password' >> ${SETTINGS}
+      systemd-run node ${CLONE}/dist/router/main.js --take-over`);
+    await waitFor('the take-over', DEADLINE_MS, async () => (await report()).Version === VERSION);
+    assert.equal(await unitState(), 'inactive enabled');
+    const [outside, invalid] = await problems();
+    assert.deepEqual([outside?.code, outside?.fix?.command], ['outside-service', null]);
+    assert.match(
+      invalid?.message ?? '',
+      /\/root\/password is not accessible to the systemd service/,
+    );
+    await p1.ok(`cp /root/settings ${SETTINGS}; systemctl start weave`);
+    await expectService(`9.${VERSION}`);
+  });
+
   await t.test('after a removal or a purge, a new installation waits for a launch', async () => {
     for (const action of ['remove', 'purge']) {
       await p1.ok(`dpkg --${action} weave-net; ${install}`);
