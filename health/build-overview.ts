@@ -12,11 +12,7 @@ import {
   type PeerConnectionSummary,
   type WorkloadSummary,
 } from '../api/network-overview.js';
-import type {
-  MembershipReport,
-  PeerStatusReport,
-  RouterStatusReport,
-} from '../api/status-report.js';
+import type { PeerStatusReport, RouterStatusReport } from '../api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
@@ -31,6 +27,7 @@ import {
   type HostHealth,
   isUnencryptedConnection,
   levelOf,
+  listRemovals,
 } from './host-health.js';
 import { problemsOf } from './problem-list.js';
 import { summarizeHealth } from './summarize-health.js';
@@ -175,13 +172,6 @@ function hostsOf(
         connectionIndex === null ? null : pathOf(report, connectionIndex, traffic.get(name ?? '')),
     };
   });
-}
-
-/** Returns the revocations of the hosts that were removed and have not rejoined. */
-function listRemovals({ WeaveNet: extras }: RouterStatusReport): MembershipReport['Removed'] {
-  const { Hosts = [], Removed = [] } = extras?.Members ?? {};
-  const present = new Set(Hosts.map(({ Peer }) => Peer));
-  return Removed.filter(({ Peer, Reason }) => Reason === 'removed' && !present.has(Peer));
 }
 
 function removedHosts(report: RouterStatusReport): string[] {

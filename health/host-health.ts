@@ -7,6 +7,7 @@ import type { HealthLevel, HostState } from '../api/host-state.js';
 import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
+  MembershipReport,
   RouterStatusReport,
 } from '../api/status-report.js';
 import { nameSuffixOf } from '../core/domain-name.js';
@@ -111,12 +112,13 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   };
   const peers = router.Peers ?? [];
   const present = new Set(peers.map(({ Name }) => Name));
+  const removed = new Set(listRemovals(report).map(({ Peer }) => Peer));
   const hosts = [
     ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
     // Add the unreachable peers. They are no longer in the mesh topology, but the IP address
     // allocator (IPAM) still lists them because they own address ranges.
     ...(weaveNet?.Ipam?.Owners ?? [])
-      .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
+      .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer) && !removed.has(Peer))
       .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
         const host = assess(Peer, NickName, UnreachableSeconds);
         // If the host announced a clean shutdown, report it as stopped. If it has responded to a
@@ -172,6 +174,18 @@ function assessUnreachable(
     ...direct,
     problem: { ...direct.problem, message: `${text}: ${direct.problem.message}` },
   };
+}
+
+/** Returns the revocations of the hosts that were removed and have not returned. */
+export function listRemovals({
+  WeaveNet: extras,
+}: RouterStatusReport): MembershipReport['Removed'] {
+  const { Hosts = [], Removed = [] } = extras?.Members ?? {};
+  const present = new Set(Hosts.map(({ Peer }) => Peer));
+  const latest = new Map(Removed.map((revocation) => [revocation.Peer, revocation]));
+  return [...latest.values()].filter(
+    ({ Peer, Reason }) => Reason !== 'replaced' && !present.has(Peer),
+  );
 }
 
 export function getMembershipState({

@@ -16,7 +16,7 @@ import type { AllocationPauseReason } from './allocator-types.js';
 export interface AllocationPauseInputs {
   /** Whether another host may have the same peer name. */
   readonly isCloned: boolean;
-  /** Peers that own ranges in the IPAM ring. */
+  /** Peers that own ranges in the IPAM ring and are not revoked. */
   readonly rangeOwners: ReadonlySet<PeerName>;
   /**
    * How long a peer must be unreachable before its ranges are taken over automatically, or null if

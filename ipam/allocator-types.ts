@@ -113,9 +113,21 @@ export interface IpamMeshView {
   admitsLegacyPeers(): boolean;
 }
 
+/** The allocator's read-only view of the trust store. Call `handlePeersChanged` if it changes. */
+export interface IpamMembershipView {
+  /** Returns whether an admin has removed the host, and the host has not joined again. */
+  isRevoked(peer: PeerName): boolean;
+  /** Returns the admins, including offline ones, unless they are known to be permanently gone. */
+  admins(): readonly PeerName[];
+  /** Returns the admin that certified a current or former member, or null if it is unknown. */
+  admitterOf(peer: PeerName): PeerName | null;
+}
+
 export interface IpamDeps {
   readonly random: Random;
   readonly mesh: IpamMeshView;
+  /** The trust store, or null if the network has no password. */
+  readonly membership?: IpamMembershipView | null | undefined;
   /**
    * Returns whether the workload has exited and its addresses are about to be released. If such a
    * workload has an address outside the allocation range, another workload may claim that address

@@ -152,7 +152,7 @@ export class Allocator implements IpamStateMachine {
     const outbox = this.#outbox;
     const universe = cidrToRange(options.universe);
     const signatures = new IpamSignatures(localPeer, deps);
-    const peers = new IpamPeerTable(options, mesh);
+    const peers = new IpamPeerTable(options, mesh, deps.membership);
     const claims = new ClaimTable(universe);
     const pauseTracker = new AllocationPauseTracker(localPeer);
     const ringConsensus = this.#createRingConsensus();
@@ -423,6 +423,7 @@ export class Allocator implements IpamStateMachine {
     this.#peers.prune(owners);
     this.#handshakes.updateTopology(this.#peers.knownPeers, nowMs);
     this.#updatePause(nowMs);
+    this.#releaseRevokedRanges(nowMs);
   }
 
   handleStall(nowMs: number, isCertain: boolean): void {
@@ -465,6 +466,7 @@ export class Allocator implements IpamStateMachine {
     this.#ringConsensus.handleTimeout(nowMs);
     this.#handshakes.handleTimeout(nowMs);
     this.#updatePause(nowMs);
+    this.#releaseRevokedRanges(nowMs);
     if (nowMs < this.#tickAtMs) return;
     this.#tickAtMs = nowMs + IPAM_TICK_INTERVAL_MS;
     this.handlePeersChanged(nowMs);
@@ -481,7 +483,11 @@ export class Allocator implements IpamStateMachine {
 
   nextTimeout(): TimerDeadline | null {
     if (this.#tickAtMs === null) return null;
-    const others = Math.min(this.#ringConsensus.nextRepeatMs, this.#handshakes.nextTimeoutMs());
+    const others = Math.min(
+      this.#ringConsensus.nextRepeatMs,
+      this.#handshakes.nextTimeoutMs(),
+      this.#departures.releaser.nextTimeoutMs,
+    );
     const next = this.#requests.nextTimeout(Math.min(this.#tickAtMs, others));
     return earliestTimeout(next, this.#conflictCheck.nextTimeout());
   }
@@ -619,7 +625,7 @@ export class Allocator implements IpamStateMachine {
     const isChanged = this.#pauseTracker.update(
       {
         isCloned: peers.isCloned(),
-        rangeOwners: this.#allocationState.ring.owners(),
+        rangeOwners: peers.votingOwners(this.#allocationState.ring.owners()),
         reclaimAfterMs: this.#announcedReclaimMs,
         unconfirmedPeers: this.#handshakes.unconfirmedPeers,
         hasConfirmed: (peer) => this.#handshakes.hasConfirmed(peer),
@@ -759,8 +765,15 @@ export class Allocator implements IpamStateMachine {
     this.#finishInput(nowMs);
   }
 
+  #releaseRevokedRanges(nowMs: number): void {
+    const isRingCurrent =
+      this.#pauseTracker.reason === null && this.#handshakes.unconfirmedPeers.size === 0;
+    this.#departures.releaser.poll(isRingCurrent && !this.#localRanges.isLeaving, nowMs);
+  }
+
   #finishInput(nowMs: number): void {
     this.#updatePause(nowMs);
+    this.#releaseRevokedRanges(nowMs);
     if (!this.#localRanges.isLeaving && this.#allocationState.updateFreeCounts(nowMs))
       this.#outbox.requestSave();
   }

@@ -106,7 +106,7 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason }: IpamStatus): Pr
       ];
     case 'isolated': {
       const { allocationState, peers, options } = inputs;
-      const missing = [...allocationState.ring.owners()]
+      const missing = [...peers.votingOwners(allocationState.ring.owners())]
         .filter((peer) => peer !== options.localPeer && !peers.isReachable(peer))
         .map((peer) => peers.describe(peer));
       return [

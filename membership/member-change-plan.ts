@@ -70,6 +70,8 @@ export interface MemberChangePlan {
   readonly removedNames: readonly PeerName[];
   /** The join tokens to revoke if the change has no rotation. */
   readonly tokenIds: readonly string[];
+  /** The removed hosts that run Weave Net 2. */
+  readonly removedLegacyPeers: readonly PeerName[];
   /** The other hosts that are still members of the network after the change. */
   readonly remainingHosts: ReadonlyMap<PeerName, ListedHost>;
 }
@@ -100,7 +102,7 @@ export function planChange(
   const keyless = [...peersToRemove].filter(
     (name) =>
       members.store.holderOf(name) === null &&
-      (members.revocationReasonOf(name) !== 'removed' || directory.legacyPeers.includes(name)),
+      (!members.isRevoked(name) || directory.legacyPeers.includes(name)),
   );
   const rotates =
     intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...peersToRemove]);
@@ -198,6 +200,7 @@ export function planChange(
     keptEntries,
     removedNames: [...removedNames],
     tokenIds: tokensToRevoke.map(({ id }) => id),
+    removedLegacyPeers: keyless,
     remainingHosts,
   };
 }
@@ -241,10 +244,14 @@ function describeRenames(
   });
 }
 
+/** Lists the hosts that will miss a change. The route to a stopped router briefly outlasts it. */
 export const listUnreachable = (
   hosts: MemberChangePlan['remainingHosts'],
-  mesh: Pick<MemberChangePlanDeps['mesh'], 'canReach'>,
-): ListedHost[] => [...hosts].flatMap(([name, host]) => (mesh.canReach(name) ? [] : host));
+  mesh: Pick<MemberChangePlanDeps['mesh'], 'canReach' | 'isExpectedAbsent'>,
+): ListedHost[] =>
+  [...hosts].flatMap(([name, host]) =>
+    mesh.canReach(name) && !mesh.isExpectedAbsent(name) ? [] : host,
+  );
 
 function describeEntry(entry: MemberOrPolicy, directory: MemberDirectory): ListedEntry {
   if (isHost(entry)) return describeKey(entry, directory);

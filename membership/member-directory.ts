@@ -7,11 +7,11 @@ import { computeHostId, formatFingerprint } from '../core/crypto/host-key.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import { toSafeWord } from '../core/untrusted-text.js';
+import type { IpamClient } from '../ipam/io/ipam-client.js';
 import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { AuthenticatedHost, MemberSummary } from '../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { PolicyEntry } from '../mesh/members/trust-record.js';
-import type { RemovePeerDeps } from './remove-peer.js';
 import type { StoredMembershipState } from './state.js';
 
 /**
@@ -19,9 +19,14 @@ import type { StoredMembershipState } from './state.js';
  */
 const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
-export interface MemberDirectoryDeps extends Pick<RemovePeerDeps, 'ipam'> {
+export interface MemberDirectoryDeps {
+  /** The IPAM service, or null if it is disabled. */
+  readonly ipam: { readonly client: Pick<IpamClient, 'status'> } | null;
   readonly members: NetworkMembership;
-  readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'hasLeftPermanently'>;
+  readonly mesh: Pick<
+    MeshRunner,
+    'status' | 'canReach' | 'isExpectedAbsent' | 'hasLeftPermanently'
+  >;
   readonly store: Pick<StoredState<StoredMembershipState>, 'state' | 'update'>;
 }
 
@@ -58,7 +63,7 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   const revoked = new Set([...members.store.revocations.values()].map(({ name }) => name));
   // An offline Weave Net 2 host has no certificate and is not in the topology. It can only be found
   // among the owners of IPAM address ranges.
-  const unremoved = owners.filter(({ name }) => members.revocationReasonOf(name) !== 'removed');
+  const unremoved = owners.filter(({ name }) => !members.isRevoked(name));
   const offline = protocolMinVersion === 3 ? [] : unremoved;
   const legacyPeers = [...new Set([...peers, ...offline].map(({ name }) => name))].filter(
     (name) => !certified.has(name),

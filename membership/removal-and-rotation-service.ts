@@ -12,6 +12,7 @@ import { joinLabels } from '../api/host-labels.js';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
+  ListedHost,
   MembersChangePreview,
   MembersChangeResult,
 } from '../api/membership-endpoints.js';
@@ -21,6 +22,7 @@ import { errorText, RequestError } from '../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
 import { formatProblem } from '../core/problem.js';
 import { explainLocalMemberStatus } from '../health/connection-problems.js';
+import type { RangeOwnerStatus } from '../ipam/allocator-types.js';
 import type { MemberSummary, PolicySummary } from '../mesh/members/membership-types.js';
 import {
   formatEntryId,
@@ -32,32 +34,27 @@ import {
 } from './member-change-plan.js';
 import { readMemberDirectory } from './member-directory.js';
 import type { MembershipStore } from './membership-store.js';
-import { type RemovePeerDeps, removePeer } from './remove-peer.js';
 
 const POLL_MS = 50;
 /** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
 const CONFIRMATION_TIMEOUT_MS = 5_000;
-/**
- * How long to wait for a removed host to disappear from the topology, so that its addresses can be
- * released.
- */
+/** How long to wait for IPAM to release the addresses of removed hosts, so as to report them. */
 const RELEASE_TIMEOUT_MS = 5_000;
 /** Maximum number of previews that can await confirmation. The oldest one is discarded. */
 const MAX_PREVIEWS = 8;
 const MAX_NAMED_ADMINS = 5;
 
-export type RemovalAndRotationServiceDeps = MemberChangePlanDeps &
-  RemovePeerDeps & {
-    readonly env: Pick<Env, 'clock' | 'random'>;
-    readonly membersStore: Pick<MembershipStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
-    /** Returns the neighbours that have confirmed the last change made on this host. */
-    readonly confirmations: () => readonly PeerName[];
-    /**
-     * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a
-     * description of the Secret. The rotation must not happen if this fails.
-     */
-    readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
-  };
+export type RemovalAndRotationServiceDeps = MemberChangePlanDeps & {
+  readonly env: Pick<Env, 'clock' | 'random'>;
+  readonly membersStore: Pick<MembershipStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
+  /** Returns the neighbours that have confirmed the last change made on this host. */
+  readonly confirmations: () => readonly PeerName[];
+  /**
+   * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a
+   * description of the Secret. The rotation must not happen if this fails.
+   */
+  readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
+};
 
 /** How a rotation treats this host's own certificate. */
 interface OwnCertificateChange {
@@ -75,8 +72,6 @@ export class RemovalAndRotationService {
   });
   /** This host's name at the time of each preview, whose entries list only the other hosts. */
   readonly #previewedOwnNames = new WeakMap<KeptTrustEntries, string | null>();
-  /** The removed Weave Net 2 hosts that still own addresses. No revocation records them. */
-  readonly #removedPeersWithAddresses = new Set<PeerName>();
 
   constructor(deps: RemovalAndRotationServiceDeps) {
     this.#deps = deps;
@@ -133,7 +128,7 @@ export class RemovalAndRotationService {
       cutoffMs: Number.POSITIVE_INFINITY,
       approvedEntries: null,
     };
-    this.#rotate(planChange(intent, this.#deps).keptEntries, password);
+    this.#rotate(planChange(intent, this.#deps), password);
   }
 
   /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
@@ -157,37 +152,6 @@ export class RemovalAndRotationService {
       `${displayNameOf(members.name)} is a worker. ${advice}`,
       403,
     );
-  }
-
-  /**
-   * Retries releasing the addresses of the hosts that this host removed. The first attempt fails if
-   * too many other hosts are offline.
-   */
-  async releasePendingAddresses(): Promise<void> {
-    const { members, mesh, ipam } = this.#deps;
-    // A host that has been given the new password is no longer removed.
-    for (const name of this.#removedPeersWithAddresses)
-      if (mesh.canReach(name)) this.#removedPeersWithAddresses.delete(name);
-    if (!members.isAdmin) return;
-    const names = new Set([...this.#listRemovedHere(), ...this.#removedPeersWithAddresses]);
-    for (const { peer } of ipam?.client.status().owners ?? []) {
-      // A removed host may have rejoined with a new key, and then keeps its addresses.
-      if (!names.has(peer) || members.store.holderOf(peer) !== null) continue;
-      // Ignore failures, because this method runs periodically.
-      await this.#takeOverAddresses(peer).catch(() => {});
-    }
-  }
-
-  /**
-   * Returns the hosts whose latest revocation is a removal by this host. A later one shows that the
-   * host has returned, perhaps to run Weave Net 2 without a certificate.
-   */
-  #listRemovedHere(): PeerName[] {
-    const { members } = this.#deps;
-    const latest = new Map(members.revocations().map((entry) => [entry.name, entry]));
-    return [...latest.values()]
-      .filter(({ author, reason }) => author === members.name && reason === 'removed')
-      .map(({ name }) => name);
   }
 
   #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
@@ -230,7 +194,9 @@ export class RemovalAndRotationService {
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
   async #apply(plan: MemberChangePlan, own: OwnCertificateChange): Promise<MembersChangeResult> {
     const { members, membersStore, mesh, storeInSecret } = this.#deps;
-    const { summary, keptEntries, removedNames, remainingHosts } = plan;
+    const { summary, removedNames, remainingHosts } = plan;
+    const removed = new Set(removedNames);
+    const addresses = countAddresses(this.#listOwners(removed));
     const faults: string[] = [];
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
@@ -241,26 +207,27 @@ export class RemovalAndRotationService {
       const password = members.generatePassword();
       const secret =
         storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
-      this.#rotate(keptEntries, password, own);
+      this.#rotate(plan, password, own);
       const passwordFile = secret ?? membersStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
-    // After a forced rotation, this host is alone and cannot safely take over any addresses.
+    // After a forced rotation, this host is alone.
     const isAlone = summary.rotation?.isNewCa === true;
     const confirmations = isAlone ? 0 : await this.#awaitConfirmations(remainingHosts);
-    const released = isAlone ? [] : await this.#releaseAddressesOfAll(removedNames);
+    const pending = await this.#awaitRelease(removed);
+    const unreachable = listUnreachable(remainingHosts, mesh);
     return {
       ...summary,
       ...saved,
       isApplied: true,
-      unreachable: listUnreachable(remainingHosts, mesh),
+      unreachable,
       members: remainingHosts.size + 1,
       confirmations,
-      addresses: released.reduce<number>(
-        (sum, result) => sum + (typeof result === 'number' ? result : 0),
-        0,
-      ),
-      faults: [...faults, ...released.filter((result) => typeof result === 'string')],
+      addresses: Math.max(0, addresses - countAddresses(pending)),
+      faults: [
+        ...faults,
+        ...pending.map((owner) => this.#explainPendingRelease(owner, unreachable)),
+      ],
     };
   }
 
@@ -274,7 +241,8 @@ export class RemovalAndRotationService {
     }
   }
 
-  #rotate(kept: KeptTrustEntries, password: string, own?: OwnCertificateChange): void {
+  #rotate(plan: MemberChangePlan, password: string, own?: OwnCertificateChange): void {
+    const { keptEntries: kept, removedLegacyPeers } = plan;
     const { members, membersStore } = this.#deps;
     const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
     const hostNameOf = (member: MemberSummary): string | null => {
@@ -287,6 +255,7 @@ export class RemovalAndRotationService {
         keepsMember: keeps,
         keepsPolicy: keeps,
         hostNameOf,
+        removedLegacyPeers,
         resetsOwnCertificate: own?.force === true,
         password,
       }),
@@ -309,53 +278,36 @@ export class RemovalAndRotationService {
     }
   }
 
-  /** Releases the addresses of removed hosts. Only hosts that were ever seen need any work. */
-  #releaseAddressesOfAll(names: readonly PeerName[]): Promise<(number | string)[]> {
-    const { mesh, ipam } = this.#deps;
-    const { peers, connections } = mesh.status();
-    // A stolen admin can certify thousands of hosts that never existed.
-    const seen = new Set([
-      ...(ipam?.client.status().owners ?? []).map(({ peer }) => peer),
-      ...peers.map(({ name }) => name),
-      ...connections.flatMap(({ peer }) => peer?.name ?? []),
-    ]);
-    return Promise.all(
-      names.filter((name) => seen.has(name)).map((name) => this.#releaseAddressesOf(name)),
-    );
+  /** Returns the ring's owners among the given hosts. */
+  #listOwners(names: ReadonlySet<PeerName>): readonly RangeOwnerStatus[] {
+    return (this.#deps.ipam?.client.status().owners ?? []).filter(({ peer }) => names.has(peer));
   }
 
-  /**
-   * Tries to take over a removed peer's IP addresses, retrying for up to RELEASE_TIMEOUT_MS.
-   * Returns the number of addresses on success, and otherwise a message for the user. It never
-   * throws, because the reply may carry the only readable copy of the new password.
-   */
-  async #releaseAddressesOf(name: PeerName): Promise<number | string> {
-    const { env } = this.#deps;
-    const peer = formatPeerName(name);
-    for (const untilMs = env.clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
-      try {
-        return await this.#takeOverAddresses(name);
-      } catch (error) {
-        if (env.clock.nowMs() < untilMs) continue;
-        if (!this.#listRemovedHere().includes(name)) this.#removedPeersWithAddresses.add(name);
-        return error instanceof RequestError
-          ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
-          : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;
-      }
+  /** Waits for IPAM to release the ranges of revoked hosts, and returns those that remain. */
+  async #awaitRelease(names: ReadonlySet<PeerName>): Promise<readonly RangeOwnerStatus[]> {
+    const { clock } = this.#deps.env;
+    for (const untilMs = clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+      const owners = this.#listOwners(names);
+      if (owners.length === 0 || clock.nowMs() >= untilMs) return owners;
     }
   }
 
-  /**
-   * Transfers a removed peer's IP address ranges to this host, and returns the number of addresses.
-   * @throws {RequestError} If other hosts can still reach the peer.
-   */
-  async #takeOverAddresses(name: PeerName): Promise<number> {
-    const removal = { force: false, isDeleted: true };
-    const { addresses } = await removePeer(formatPeerName(name), removal, this.#deps);
-    this.#removedPeersWithAddresses.delete(name);
-    return addresses;
+  #explainPendingRelease({ peer }: RangeOwnerStatus, unreachable: readonly ListedHost[]): string {
+    const subject = `the addresses of ${formatPeerName(peer)} will be released`;
+    const admins = unreachable.filter((host) => {
+      return this.#deps.members.hasAdminCertificate(parsePeerName(host.peer));
+    });
+    if (admins.length === 0) return `${subject} once the other hosts have replied`;
+    const labels = joinLabels(
+      admins.map(({ label }) => label),
+      MAX_NAMED_ADMINS,
+    );
+    return `${subject} once more admins are reachable (${labels}); remove any that are permanently gone with 'weave remove'`;
   }
 }
+
+const countAddresses = (owners: readonly RangeOwnerStatus[]): number =>
+  owners.reduce((sum, { addresses }) => sum + addresses, 0);
 
 function parseName(text: string): PeerName {
   try {

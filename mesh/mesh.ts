@@ -295,7 +295,7 @@ export class Mesh {
       nowMs,
       records,
       uidOf: (peer) => peerTable.peers.get(peer)?.uid ?? 0n,
-      isRevoked: (peer) => members?.revocationReasonOf(peer) === 'removed' && this.isRemoved(peer),
+      isRevoked: (peer) => members?.isRevoked(peer) === true,
       onChange: () => onEvent({ type: 'peer-states-changed' }),
     });
     this.#neighbours = new NeighbourManager(this.#options, {
@@ -374,8 +374,12 @@ export class Mesh {
     if (members === null) return false;
     const reason = members.revocationReasonOf(peer);
     const holder = members.store.holderOf(peer);
-    if (holder !== null && !members.store.denylist.has(holder.keyId))
-      return reason === 'removed' && keyId !== null && members.store.denylist.has(keyId);
+    if (holder !== null && !members.store.denylist.has(holder.keyId)) {
+      if (keyId === null || !members.store.denylist.has(keyId)) return false;
+      return members
+        .revocations()
+        .some((entry) => entry.name === peer && entry.reason !== 'replaced');
+    }
     // A rotation drops, without a revocation, any certificate that its author had not seen.
     return reason !== null || (members.rotatedBy !== null && this.isMembershipSynced());
   }
@@ -779,8 +783,7 @@ export class Mesh {
         if (!this.topology.peers.has(event.peer)) this.#forgetPeer(event.peer);
         break;
       case 'peer-states-changed':
-        this.#relayedPeers.holePuncher?.retainPeers((peer) => !this.isExpectedAbsent(peer));
-        this.#neighbours.dialer.scheduleTargetRefresh(nowMs);
+        this.#handlePeerStatesChanged();
         break;
       case 'avoided-links-changed':
         this.#relayedPeers.handleAvoidedChanged();
@@ -827,6 +830,12 @@ export class Mesh {
     };
   }
 
+  /** Stops dialling the hosts that have left or were removed. */
+  #handlePeerStatesChanged(): void {
+    this.#relayedPeers.holePuncher?.retainPeers((peer) => !this.isExpectedAbsent(peer));
+    this.#neighbours.dialer.scheduleTargetRefresh(this.#nowMs);
+  }
+
   #handleMembersChanged(): void {
     this.#actions.push({ type: 'members-changed' });
     this.topology.refreshNicknames();
@@ -834,6 +843,7 @@ export class Mesh {
     this.#relayedPeers.handleMembersChanged();
     this.records.scheduleRecheck();
     this.#compareAfterRelease();
+    this.#handlePeerStatesChanged();
     this.#stopIfIdentityLost('records-changed');
   }
 

@@ -27,7 +27,7 @@ export function tallySupport(evidence: RangeEvidence, nowMs: number): OwnershipS
   let voters = 1;
   let agree = 1;
   let disagree = 0;
-  for (const peer of localRanges.ring.owners()) {
+  for (const peer of peers.votingOwners(localRanges.ring.owners())) {
     if (peer === localRanges.localPeer) continue;
     const handshake = handshakes.get(peer);
     const isPresent =

@@ -1,10 +1,10 @@
 /**
  * Tracks what the allocator knows about other peers: their nicknames, which of them are v3 peers,
- * how long range owners have been absent, and the automatic takeover delay.
+ * how long range owners have been absent, which are revoked, and the automatic takeover delay.
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { IpamMeshView } from '../allocator-types.js';
+import type { IpamMembershipView, IpamMeshView } from '../allocator-types.js';
 
 /**
  * Minimum delay before an unreachable peer's ranges are taken over automatically. The delay must be
@@ -27,6 +27,8 @@ export interface IpamPeerTableOptions {
 export class IpamPeerTable {
   readonly #options: IpamPeerTableOptions;
   readonly #mesh: IpamMeshView;
+  readonly #membership: IpamMembershipView | null;
+  #revokedOwners: ReadonlySet<PeerName> = new Set();
   /** Nicknames of the peers in the topology or the IPAM ring. Holds at most MAX_PEERS entries. */
   readonly #nicknames = new Map<PeerName, string>();
   /**
@@ -77,7 +79,12 @@ export class IpamPeerTable {
   #revision = 0;
   #byNickname = { revision: -1, peers: new Map<string, PeerName[]>() };
 
-  constructor(options: IpamPeerTableOptions, mesh: IpamMeshView) {
+  constructor(
+    options: IpamPeerTableOptions,
+    mesh: IpamMeshView,
+    membership: IpamMembershipView | null = null,
+  ) {
+    this.#membership = membership;
     this.#options = options;
     this.#mesh = mesh;
     this.#knownPeers = new Set([options.localPeer]);
@@ -101,6 +108,40 @@ export class IpamPeerTable {
   /** The peers in the topology, including the local peer. */
   get knownPeers(): ReadonlySet<PeerName> {
     return this.#knownPeers;
+  }
+
+  /** The revoked hosts that still own ranges. The set is replaced, not modified, if they change. */
+  get revokedOwners(): ReadonlySet<PeerName> {
+    return this.#revokedOwners;
+  }
+
+  /** Returns whether an admin has removed the peer, and the peer has left the topology. */
+  isRevoked(peer: PeerName): boolean {
+    return !this.#knownPeers.has(peer) && this.#membership?.isRevoked(peer) === true;
+  }
+
+  /** Returns the range owners that count towards a majority, which revoked hosts do not. */
+  votingOwners(owners: ReadonlySet<PeerName>): ReadonlySet<PeerName> {
+    if (this.#revokedOwners.size === 0) return owners;
+    return new Set([...owners].filter((peer) => !this.#revokedOwners.has(peer)));
+  }
+
+  /** Returns the admins, including offline ones, sorted by peer name. */
+  admins(): PeerName[] {
+    return [...(this.#membership?.admins() ?? [])].sort((a, b) => a - b);
+  }
+
+  /**
+   * Returns whether enough admins are connected to release a revoked host's ranges. That takes more
+   * than half of them, or half including the one that admitted the host (failing that, the first).
+   * At most one side of a partition qualifies, whichever workers the sides have revoked.
+   */
+  reachesAdminQuorum(target: PeerName, admins = this.admins()): boolean {
+    const reached = admins.filter((admin) => this.#knownPeers.has(admin));
+    if (2 * reached.length !== admins.length) return 2 * reached.length > admins.length;
+    const admitter = this.#membership?.admitterOf(target);
+    const tieBreaker = admins.find((admin) => admin === admitter) ?? admins[0];
+    return tieBreaker !== undefined && reached.includes(tieBreaker);
   }
 
   /** This peer's own `--ipalloc-reclaim-after` delay, or null if the option is not set. */
@@ -129,6 +170,7 @@ export class IpamPeerTable {
   }
 
   isAbsenceExpected(peer: PeerName): boolean {
+    if (this.isRevoked(peer)) return true;
     return !this.#knownPeers.has(peer) && this.#mesh.isAbsenceExpected(peer);
   }
 
@@ -267,6 +309,10 @@ export class IpamPeerTable {
       if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#setNickname(name, nickname);
     }
     this.#knownPeers = known;
+    const revoked = [...owners].filter((peer) => this.isRevoked(peer));
+    const before = this.#revokedOwners;
+    if (revoked.length !== before.size || !revoked.every((peer) => before.has(peer)))
+      this.#revokedOwners = new Set(revoked);
     if (owners.size > 0) this.#firstRingMs ??= nowMs;
     for (const owner of owners) {
       if (!this.#ownerSinceMs.has(owner)) this.#ownerSinceMs.set(owner, nowMs);
@@ -280,7 +326,7 @@ export class IpamPeerTable {
       if (owners.has(peer)) continue;
       this.#ownerSinceMs.delete(peer);
       const isRoom = this.#formerOwners.size < MAX_PEERS;
-      if (isRoom) this.#formerOwners.set(peer, { sinceMs, untilMs: nowMs });
+      if (isRoom && !before.has(peer)) this.#formerOwners.set(peer, { sinceMs, untilMs: nowMs });
     }
     if (this.#goneSinceMs.size === 0) this.#formerOwners.clear();
   }
@@ -323,6 +369,6 @@ export class IpamPeerTable {
     for (const [peer, { sinceMs, untilMs }] of this.#formerOwners) {
       if (age(sinceMs) <= atMs && untilMs > atMs) voters.add(peer);
     }
-    return [...voters];
+    return [...voters].filter((peer) => !this.isRevoked(peer));
   }
 }

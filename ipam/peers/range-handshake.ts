@@ -213,7 +213,9 @@ export class RangeHandshakeManager {
     this.#donation.forgetUnknown(before, nowMs - UNKNOWN_PEER_GRACE_MS);
     this.#claims.updateTopology(known, (peer) => this.#deps.signatures.hasKey(peer), nowMs);
     for (const [peer, { heardAtMs }] of this.#handshakes) {
-      if (!known.has(peer) && nowMs - heardAtMs >= UNKNOWN_PEER_GRACE_MS) this.#forget(peer);
+      if (known.has(peer)) continue;
+      if (nowMs - heardAtMs >= UNKNOWN_PEER_GRACE_MS || this.#deps.peers.isRevoked(peer))
+        this.#forget(peer);
     }
     for (const peer of known) {
       if (peer === this.#localRanges.localPeer || before.has(peer)) continue;

@@ -19,7 +19,7 @@ export interface RangeEvidence {
   readonly handshakes: ReadonlyMap<PeerName, PeerHandshakeView>;
   readonly transfers: Pick<TransferLedger, 'isUnclaimed'>;
   readonly mesh: Pick<IpamMeshView, 'uidOf' | 'admitsLegacyPeers'>;
-  readonly peers: Pick<IpamPeerTable, 'isV3Peer'>;
+  readonly peers: Pick<IpamPeerTable, 'isV3Peer' | 'isRevoked' | 'votingOwners'>;
   /** A peer that has a host key is a member, which means that it has not been removed. */
   readonly signatures: Pick<IpamSignatures, 'hasKey'>;
   /** The takeovers that this peer has started or agreed to. See removal/departure-handler.ts. */

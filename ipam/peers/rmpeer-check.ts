@@ -66,7 +66,8 @@ export function findReasonToRefusePeerRemoval(
   if (!force && peers.knownPeers.size <= 1) return { kind: 'alone' };
   const absentMs = peers.absentForMs(target, nowMs);
   if (absentMs < MIN_DOWNTIME_BEFORE_REMOVAL_MS) return { kind: 'recent', absentMs };
-  const reached = [...rangeOwners].filter((peer) => peers.knownPeers.has(peer)).length;
-  if (force || 2 * reached > rangeOwners.size) return null;
-  return { kind: 'minority', reached, owners: rangeOwners.size };
+  const voters = peers.votingOwners(rangeOwners);
+  const reached = [...voters].filter((peer) => peers.knownPeers.has(peer)).length;
+  if (force || 2 * reached > voters.size) return null;
+  return { kind: 'minority', reached, owners: voters.size };
 }

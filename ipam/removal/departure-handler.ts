@@ -1,6 +1,6 @@
 /**
  * Transfers all of a peer's address ranges in one step. This happens in two cases: when this peer
- * takes over the ranges of a dead peer, and when this peer leaves the network permanently.
+ * takes over the ranges of a dead or revoked peer, and when it leaves the network permanently.
  */
 
 import { formatDuration } from '../../core/duration.js';
@@ -20,9 +20,10 @@ import {
   type PeerRemovalRefusalReason,
 } from '../peers/rmpeer-check.js';
 import type { RingView } from '../ring/ring.js';
-import { PEER_LEAVE_VERSION_INCREMENT } from '../ring/ring.js';
+import { PEER_LEAVE_VERSION_INCREMENT, RELEASE_VERSION_INCREMENT } from '../ring/ring.js';
 import { rangeSize } from '../space/address-range.js';
 import { RangeTakeover } from './range-takeover.js';
+import { RevokedRangeReleaser } from './revoked-range-releaser.js';
 
 export interface PeerDepartureHandlerOptions {
   readonly localPeer: PeerName;
@@ -48,6 +49,7 @@ export class PeerDepartureHandler {
   readonly #options: PeerDepartureHandlerOptions;
   readonly #deps: PeerDepartureHandlerDeps;
   readonly #takeOver: RangeTakeover;
+  readonly releaser: RevokedRangeReleaser;
 
   constructor(options: PeerDepartureHandlerOptions, deps: PeerDepartureHandlerDeps) {
     this.#options = options;
@@ -61,6 +63,7 @@ export class PeerDepartureHandler {
       onAgreed: (target, request) => this.#takeRanges(target, request),
       onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
     });
+    this.releaser = new RevokedRangeReleaser(options.localPeer, deps.peers, this.#takeOver);
   }
 
   /**
@@ -80,7 +83,7 @@ export class PeerDepartureHandler {
       return;
     }
     const { peer } = found;
-    const skipsChecks = isDeleted || peers.knownPeers.has(peer);
+    const skipsChecks = isDeleted || peers.knownPeers.has(peer) || peers.isRevoked(peer);
     const view = { peers, rangeOwners: allocationState.ring.owners() };
     const objection = skipsChecks ? null : findReasonToRefusePeerRemoval(peer, view, force, nowMs);
     if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
@@ -121,7 +124,10 @@ export class PeerDepartureHandler {
   #takeRanges(target: PeerName, request: IpamRequestId | null): void {
     const { peers, allocationState, outbox, onRangesTakenOver } = this.#deps;
     const { localPeer, takeoverVersionIncrement } = this.#options;
-    const taken = allocationState.transferAll(target, localPeer, takeoverVersionIncrement);
+    const increment = peers.isRevoked(target)
+      ? RELEASE_VERSION_INCREMENT
+      : takeoverVersionIncrement;
+    const taken = allocationState.transferAll(target, localPeer, increment);
     const addresses = taken.reduce((sum, range) => sum + rangeSize(range), 0);
     if (addresses > 0) {
       onRangesTakenOver();

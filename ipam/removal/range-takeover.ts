@@ -8,6 +8,7 @@
  *
  * An automatic takeover (`--ipalloc-reclaim-after`) also requires a majority of all range owners.
  * The target must have set that option too, because only then does it stop allocating in time.
+ * The takeover of a revoked host requires a quorum of the admins instead.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -39,6 +40,8 @@ const RETRY_MS = 60_000;
  */
 const RESTART_MS = 30_000;
 const MAX_PROMISES = 1024;
+const NO_ADMIN_QUORUM =
+  "too many admins are unreachable, and one of them may be taking over these ranges; if they are permanently down, remove them with 'weave remove'";
 
 interface TakeoverAttempt {
   readonly round: bigint;
@@ -48,6 +51,8 @@ interface TakeoverAttempt {
    */
   readonly requestId: IpamRequestId | null;
   readonly force: boolean;
+  /** Whether the target was revoked when the takeover started. */
+  readonly isRelease: boolean;
   readonly waitingFor: Set<PeerName>;
   readonly agreedPeers: Set<PeerName>;
   readonly deadlineMs: number;
@@ -108,17 +113,24 @@ export class RangeTakeover {
       (peer) => peer !== this.#localPeer && peers.v3Peers.has(peer),
     );
     const round = random.uint64();
+    const isRelease = peers.isRevoked(target);
     this.#attempts.set(target, {
       round,
       requestId,
       force,
+      isRelease,
       waitingFor: new Set(others),
       agreedPeers: new Set([this.#localPeer]),
       deadlineMs: nowMs + ANSWER_MS,
     });
-    const step = requestId === null ? 'ask-if-gone' : 'ask';
+    const step = requestId === null && !isRelease ? 'ask-if-gone' : 'ask';
     sender.sendBallot(others, { step, target, round, reason: '' }, nowMs);
     this.#approveIfAllAgreed(target);
+  }
+
+  /** Starts taking over a revoked host's ranges, unless an attempt is in progress. */
+  beginRelease(target: PeerName, nowMs: number): void {
+    if (!this.#attempts.has(target)) this.begin(target, null, false, nowMs);
   }
 
   handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
@@ -152,7 +164,11 @@ export class RangeTakeover {
       const silent = [...attempt.waitingFor]
         .slice(0, 8)
         .map((peer) => this.#deps.peers.describe(peer));
-      if (attempt.force) this.#approveAttempt(target, attempt);
+      // Workers that have just lost power are still in the topology, and must not delay a release.
+      const hasAdminVotes =
+        attempt.isRelease &&
+        !this.#deps.peers.admins().some((peer) => attempt.waitingFor.has(peer));
+      if (attempt.force || hasAdminVotes) this.#approveAttempt(target, attempt);
       else
         this.#failAttempt(
           target,
@@ -161,7 +177,8 @@ export class RangeTakeover {
         );
     }
     for (const [target, { promisedAtMs }] of this.#promises) {
-      if (nowMs - promisedAtMs > SPREAD_MS) this.#promises.delete(target);
+      if (nowMs - promisedAtMs > SPREAD_MS && !this.#deps.peers.revokedOwners.has(target))
+        this.#promises.delete(target);
     }
     for (const [target, atMs] of this.#retryAtMs) if (atMs <= nowMs) this.#retryAtMs.delete(target);
     this.#startAutomaticTakeovers(nowMs);
@@ -192,7 +209,7 @@ export class RangeTakeover {
     const { peers, ring } = this.#deps;
     const afterMs = peers.reclaimAfterMs;
     if (afterMs === null) return;
-    const all = ring.owners();
+    const all = peers.votingOwners(ring.owners());
     const able = [...all].filter((peer) => peers.knownPeers.has(peer) && peers.v3Peers.has(peer));
     if (!all.has(this.#localPeer)) return;
     const staggerMs = RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
@@ -239,7 +256,7 @@ export class RangeTakeover {
     }
     const promise = this.#promises.get(target);
     const promised = promise !== undefined && nowMs - promise.promisedAtMs < PROMISE_MS;
-    if (promised && promise.candidate !== from) {
+    if ((promised && promise.candidate !== from) || this.#isPromisedToAbsentAdmin(target)) {
       return 'promised';
     }
     if (!this.#attempts.has(target)) {
@@ -254,6 +271,17 @@ export class RangeTakeover {
   }
 
   /**
+   * Returns whether this peer let an admin take over a revoked host's ranges, and that admin
+   * disappeared before the result arrived. It may be allocating from them behind a partition.
+   */
+  #isPromisedToAbsentAdmin(target: PeerName): boolean {
+    const { peers } = this.#deps;
+    const candidate = this.#promises.get(target)?.candidate;
+    if (candidate === undefined || peers.knownPeers.has(candidate)) return false;
+    return peers.revokedOwners.has(target) && peers.admins().includes(candidate);
+  }
+
+  /**
    * Checks whether this peer can start taking over the address ranges of `target`. Returns null if
    * it can, or otherwise a message that explains why not.
    */
@@ -263,8 +291,10 @@ export class RangeTakeover {
       return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;
     }
     if (this.#attempts.has(target)) return 'a takeover of this peer is already in progress';
+    if (this.#isPromisedToAbsentAdmin(target)) return TAKEOVER_REFUSALS.promised;
     if (!needsOwners) return null;
-    const others = [...ring.owners()].filter((peer) => peer !== target);
+    if (peers.isRevoked(target)) return peers.reachesAdminQuorum(target) ? null : NO_ADMIN_QUORUM;
+    const others = [...peers.votingOwners(ring.owners())].filter((peer) => peer !== target);
     const missing = others.filter((peer) => !peers.knownPeers.has(peer));
     if (2 * missing.length < others.length || others.length === 0) return null;
     const names = missing.slice(0, 8).map((peer) => peers.describe(peer));
@@ -274,7 +304,7 @@ export class RangeTakeover {
   #approveIfAllAgreed(target: PeerName): void {
     const attempt = this.#attempts.get(target);
     if (attempt === undefined || attempt.waitingFor.size > 0) return;
-    if (attempt.requestId !== null) {
+    if (attempt.requestId !== null || attempt.isRelease) {
       this.#approveAttempt(target, attempt);
       return;
     }
@@ -294,7 +324,7 @@ export class RangeTakeover {
   #approveAttempt(target: PeerName, attempt: TakeoverAttempt): void {
     this.#attempts.delete(target);
     const { peers, onAgreed, onRefused } = this.#deps;
-    if (peers.knownPeers.has(target)) {
+    if (peers.knownPeers.has(target) || (attempt.isRelease && !peers.isRevoked(target))) {
       onRefused(target, attempt.requestId, 'the peer to be removed has just reconnected');
     } else onAgreed(target, attempt.requestId);
   }

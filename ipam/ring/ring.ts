@@ -28,6 +28,12 @@ export const MAX_RING_ENTRY_VERSION = 2 ** 32 - 1;
  */
 export const TAKEOVER_VERSION_INCREMENT = 2 ** 20;
 /**
+ * The version increment for a takeover from a revoked host, whose updates are no longer accepted.
+ * It is smaller because an entry may be taken back from thousands of hosts in turn, and
+ * TAKEOVER_VERSION_INCREMENT would exhaust its version after 4,096 of them.
+ */
+export const RELEASE_VERSION_INCREMENT = 2 ** 12;
+/**
  * The amount by which a departing peer increments the versions of its IPAM ring entries when it
  * transfers them. Weave Net 2 uses the same value.
  */

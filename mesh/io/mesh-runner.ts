@@ -151,6 +151,11 @@ export class MeshRunner {
     return wasKnown;
   }
 
+  /** Returns true if the peer is absent because it was stopped, has left or was removed. */
+  isExpectedAbsent(peer: PeerName): boolean {
+    return this.#deps.mesh.isExpectedAbsent(peer);
+  }
+
   /** Makes the router announce on shutdown that this host is leaving permanently. */
   leave(): void {
     this.#deps.mesh.leave();

@@ -184,6 +184,8 @@ export interface RotationOptions {
   readonly resetsOwnCertificate?: boolean;
   /** Returns whether to keep an active access rule or route approval after the rotation. */
   readonly keepsPolicy?: (policy: PolicySummary) => boolean;
+  /** The Weave Net 2 hosts that the rotation removes. */
+  readonly removedLegacyPeers?: readonly PeerName[];
   /** The new password, which must come from `generatePassword`. If omitted, one is generated. */
   readonly password?: string;
 }

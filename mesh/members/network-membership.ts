@@ -47,6 +47,7 @@ import {
   decodeTrustRecord,
   type HostCertificate,
   hasUnknownCriticalFlag,
+  KEY_ID_BYTES,
   type KeyRevocation,
   type PolicyEntry,
   signCaKeyLink,
@@ -304,14 +305,23 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return this.#store.acceptedKeyOf(name)?.isAdmin === true;
   }
 
-  /** Returns why keys of a peer name were revoked, or null if none was. A removal wins. */
+  /** Returns the reason of the latest revocation for a peer name, or null if there is none. */
   revocationReasonOf(peer: PeerName): KeyRevocation['reason'] | null {
     if (this.#revokedNames === null) {
       this.#revokedNames = new Map();
       for (const { name, reason } of this.#store.revocations.values())
-        if (this.#revokedNames.get(name) !== 'removed') this.#revokedNames.set(name, reason);
+        this.#revokedNames.set(name, reason);
     }
     return this.#revokedNames.get(peer) ?? null;
+  }
+
+  /**
+   * Returns whether an admin has removed a host, and the host has not returned. A host that joined
+   * again has a new key, and one that returned with Weave Net 2 has a later `replaced` revocation.
+   */
+  isRevoked(peer: PeerName): boolean {
+    const reason = this.revocationReasonOf(peer);
+    return reason !== null && reason !== 'replaced' && this.#store.holderOf(peer) === null;
   }
 
   /** Returns the other unrevoked keys that are certified for this host's peer name. */
@@ -511,9 +521,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Revokes the keys of a peer that has authenticated with the password in a Weave Net 2 handshake.
-   * That host has been downgraded and no longer signs its messages.
+   * That host has been downgraded and no longer signs its messages. If the host had been removed,
+   * an operator has given it the current password, which ends the removal.
    */
   admitLegacyPeer(name: PeerName): void {
+    if (this.#canSign && this.isRevoked(name)) this.#sign([this.#revokeKeyless(name, 'replaced')]);
     const keys = name === this.name ? [] : this.#store.unrevokedKeysOf(name);
     if (!this.#canSign || keys.length === 0) return;
     const revoked = keys.slice(0, MAX_REPLACED_KEYS).map((key) => this.#revoke(key, 'replaced'));
@@ -644,6 +656,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const revocations = [
       ...this.revocations(),
       ...rejected.filter(({ keyId }) => !keptKeyIds.has(keyId)),
+      ...(options.removedLegacyPeers ?? []).map((name) => this.#revokeKeyless(name, 'removed')),
     ];
     const policies = [...this.policies('rule'), ...this.policies('route')]
       .filter((policy) => policy.isActive && keepsPolicy(policy))
@@ -753,6 +766,12 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   #revoke({ name, keyId }: CertifiedHostKey, reason: KeyRevocation['reason']): KeyRevocation {
+    return { type: 'revocation', name, keyId, reason, author: this.name };
+  }
+
+  /** Records a change for a Weave Net 2 host, which has no key that could be revoked. */
+  #revokeKeyless(name: PeerName, reason: KeyRevocation['reason']): KeyRevocation {
+    const keyId = toHex(this.#deps.random.bytes(KEY_ID_BYTES));
     return { type: 'revocation', name, keyId, reason, author: this.name };
   }
 

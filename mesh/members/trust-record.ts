@@ -54,7 +54,7 @@ const MAX_ENTRIES = 32_768;
 export const MAX_TRUST_RECORDS_PER_MESSAGE = 16;
 const RECORD_LABEL = 'weave-net 3 trust record';
 const LINK_LABEL = 'weave-net 3 CA link';
-const KEY_ID_BYTES = 16;
+export const KEY_ID_BYTES = 16;
 const RECORD_ID_BYTES = 16;
 const NO_TOKEN = '00'.repeat(8);
 const ENTRY_TYPE = {
@@ -114,9 +114,9 @@ export const hasUnknownCriticalFlag = ({ unknown }: HostCertificate): boolean =>
  */
 export interface KeyRevocation {
   readonly type: 'revocation';
-  /** The peer name of the host whose key was revoked. It is only informational. */
+  /** The peer name of the host whose key was revoked. The key is refused under any name. */
   readonly name: PeerName;
-  /** The ID of the revoked key (see `computeHostKeyId`). */
+  /** The ID of the revoked key (see `computeHostKeyId`), or a random ID for a Weave Net 2 host. */
   readonly keyId: string;
   /**
    * Why the key was revoked: an operator removed the host (`removed`), or the host was reinstalled

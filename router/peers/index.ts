@@ -183,10 +183,7 @@ export function startMembership(
       hostNaming.confirmOwnName();
   });
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
-  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
-    monitor.updateWarnings();
-    return service.releasePendingAddresses();
-  });
+  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => monitor.updateWarnings());
   return {
     service,
     monitor,

@@ -25,7 +25,6 @@ import {
 import { IpamClient } from '../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
-import type { MemberKeyring } from '../../mesh/members/keyring.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
@@ -38,6 +37,7 @@ import {
   getStoredAddressOwners,
 } from './addresses-in-use.js';
 import type { ArpAddressProber } from './arp-address-prober.js';
+import { createIpamMembershipView } from './ipam-membership-view.js';
 import type { IpamOperations } from './ipam-operations.js';
 import type { IpamReportInput } from './ipam-report.js';
 import { IpamFileStore } from './ipam-store.js';
@@ -66,8 +66,8 @@ export interface AddressServiceOptions {
 export interface AddressServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
-  /** The members' keys and this host's status, or null if the network has no password. */
-  readonly members: (MemberKeyring & Pick<NetworkMembership, 'status'>) | null;
+  /** The members and their keys, or null if the network has no password. */
+  readonly members: NetworkMembership | null;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly workloads: WorkloadRegistryRunner;
@@ -141,6 +141,7 @@ export class AddressService implements IpamOperations {
         random,
         mesh: view,
         keys: deps.members,
+        membership: deps.members && createIpamMembershipView(deps.members, mesh),
         hasWorkloadExited: (ident) => workloads.registry.isResting(ident),
       },
     );
@@ -192,14 +193,16 @@ export class AddressService implements IpamOperations {
     // Defer the call, because the mesh invokes this callback while it is still updating its state.
     // One call covers a burst of changes, because the allocator rereads the whole topology.
     let isScheduled = false;
-    mesh.onPeersChanged(() => {
+    const scheduleRefresh = (): void => {
       if (isScheduled) return;
       isScheduled = true;
       setImmediate(() => {
         isScheduled = false;
         this.runner.handlePeersChanged();
       });
-    });
+    };
+    mesh.onPeersChanged(scheduleRefresh);
+    this.#deps.members?.subscribe(scheduleRefresh);
     this.#stopChecks = scheduler.every(5000, 'address check', () => this.#check());
   }
 

@@ -76,13 +76,13 @@ async function issueToken(admin: Host, ...options: string[]): Promise<string> {
 }
 
 /** Joins a host whose router is not running. The caller must run `weave stop` at the end. */
-async function joinAndLaunch(host: Host, admin: Host, token: string): Promise<void> {
+async function joinAndLaunch(host: Host, admin: Host, token: string, range = ''): Promise<void> {
   // Without --config, the command would save its options in the test machine's /etc/weave.
   const config = join(host.folder, 'empty.yaml');
   writeFileSync(config, '');
   await host.weaveOk(
     ...['join', admin.address, token, '--name', host.name, '--nickname', host.nickname],
-    ...['--socket', host.socketPath, '--docker-api=', '--ipalloc-range=', '--no-expose'],
+    ...['--socket', host.socketPath, '--docker-api=', `--ipalloc-range=${range}`, '--no-expose'],
     ...['--no-dns', '--db-prefix', `${host.folder}/db`, '--log-file', `${host.folder}/log`],
     ...['--password-file', passwordFile(host), '--config', config, '--lanes=0'],
     ...['--plugin-mesh-socket=', '--plugin-socket=', '--proxy=false'],
@@ -187,6 +187,64 @@ e2e('removing a worker keeps the password, and only an admin can do it', [], asy
   assert.equal((await worker.api('DELETE', '/peer')).status, 204);
   for (const host of [worker, stolen]) await host.weaveOk('stop');
 });
+
+e2e(
+  'removing three dead hosts out of five frees their addresses on every host',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 5).hosts as [Host, Host, Host, Host, Host];
+    const [h1, h2, ...dead] = hosts;
+    const launch = async (host: Host): Promise<void> => {
+      await host.startRouter({
+        args: ['--password-file', passwordFile(host), '--ipalloc-range', '10.32.0.0/24'],
+        peers: hosts.filter((other) => other !== host).map(({ address }) => address),
+      });
+    };
+    const owners = async (host: Host): Promise<string[]> =>
+      ((await host.report()).WeaveNet?.Ipam?.Owners ?? []).map(({ Peer }) => Peer).sort();
+    const waitForgotten = (host: Host) =>
+      waitFor(`${host.label} to forget the removed hosts`, KNOWN_DEADLINE_MS, async () => {
+        assert.deepEqual(await owners(host), [h1.name, h2.name]);
+        assert.deepEqual((await host.report()).Router.Targets?.length, 1);
+        for (const view of [[], ['ipam'], ['connections'], ['peers']])
+          assert.doesNotMatch(
+            await host.weaveOk('status', ...view),
+            /host[345]|unreachable|failed/,
+          );
+        return true;
+      });
+    for (const host of hosts) writeFileSync(passwordFile(host), PASSWORD, { mode: 0o600 });
+    await Promise.all(hosts.map(launch));
+    for (const host of hosts) await waitNeighbours(host, hosts);
+    for (const host of hosts)
+      assert.equal((await host.api('POST', `/ip/${host.label}`)).status, 200);
+    await waitFor('five owners', KNOWN_DEADLINE_MS, async () => (await owners(h2)).length === 5);
+    for (const host of dead) await host.stopRouter('SIGKILL');
+
+    // The first removal rotates the password, which makes the others workers. h2 misses the last.
+    for (const host of dead) {
+      if (host === dead.at(-1)) await h2.stopRouter('SIGKILL');
+      await h1.weaveOk('remove', '--yes', host.nickname);
+      await waitFor('the release', KNOWN_DEADLINE_MS, async () => {
+        return !(await owners(h1)).includes(host.name);
+      });
+    }
+    await launch(h2);
+    for (const host of [h1, h2]) await waitForgotten(host);
+    for (const host of [h1, h2]) await host.stopRouter();
+    await Promise.all([h1, h2].map(launch));
+    for (const host of [h1, h2]) await waitForgotten(host);
+
+    // A host that joins again under its peer name keeps its new addresses during an outage.
+    const [back] = dead;
+    await joinAndLaunch(back, h1, await issueToken(h1), '10.32.0.0/24');
+    assert.equal((await back.api('POST', '/ip/new')).status, 200);
+    await back.weaveOk('stop');
+    await waitNeighbours(h1, [h1, h2]);
+    assert.match(await h1.weaveOk('status', 'ipam'), /host3/);
+    assert.deepEqual(await owners(h1), [h1.name, h2.name, back.name]);
+  },
+);
 
 e2e('--since drops a second host that an attacker joined with the password', [], async (lab) => {
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];

@@ -11,6 +11,7 @@ import type {
   ExistingAllocation,
   IpamAction,
   IpamInitMode,
+  IpamMembershipView,
   IpamMeshView,
   IpamRequestId,
   IpamSnapshot,
@@ -34,6 +35,7 @@ export interface IpamHostOptions {
 export interface IpamHostDeps extends IpamSignaturesDeps {
   readonly random: SeededRandom;
   readonly mesh: IpamMeshView;
+  readonly membership: IpamMembershipView;
   readonly nowMs: () => number;
   readonly onUnicast: (to: PeerName, payload: Uint8Array) => void;
   readonly onBroadcast: (payload: Uint8Array) => void;
@@ -70,6 +72,8 @@ export class IpamHost {
   readonly waiting = new Map<IpamRequestId, string>();
   readonly #settling = new Map<IpamRequestId, (refusal: string | null) => void>();
   readonly refusals: string[] = [];
+  /** The hosts whose revocation this host has received. They survive a crash. */
+  readonly revoked = new Set<PeerName>();
   /** Number of actions to perform before crashing, or null if no crash is scheduled. */
   crashAfter: number | null = null;
   onDrained: () => void = () => {};
@@ -95,7 +99,7 @@ export class IpamHost {
   start(): void {
     this.starts += 1;
     const { name, universe, init, reclaimAfterMs, tuning } = this.#options;
-    const { random, mesh, nowMs, keys, verifySignature } = this.#deps;
+    const { random, mesh, membership, nowMs, keys, verifySignature } = this.#deps;
     this.allocator = new Allocator(
       {
         localPeer: name,
@@ -106,7 +110,7 @@ export class IpamHost {
         init,
         reclaimAfterMs,
       },
-      { random, mesh, keys, verifySignature },
+      { random, mesh, membership, keys, verifySignature },
       tuning,
     );
     const { prefixLength } = universe;

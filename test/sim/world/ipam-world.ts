@@ -52,6 +52,10 @@ export interface IpamWorldOptions {
   readonly tuning?: IpamTuning;
   /** Host keys, to simulate a network with a password. */
   readonly keys?: HostKeys;
+  /** The hosts that are admins. */
+  readonly admins?: readonly number[];
+  /** The admin that has admitted the workers. */
+  readonly admitter?: number;
 }
 
 export interface ForgedIpamMessage {
@@ -193,8 +197,29 @@ export class IpamWorld {
     this.#peersChanged();
   }
 
-  split(parts: number): void {
-    for (const { name } of this.hosts) this.#parts.set(name, this.#random.below(parts));
+  /** Signs a dead host's revocation on `admin`. It spreads to the hosts that `admin` can reach. */
+  revoke(admin: IpamHost, target: IpamHost): void {
+    this.#trace(`host${admin.name} revokes host${target.name}`);
+    admin.revoked.add(target.name);
+    this.#peersChanged();
+  }
+
+  /** Passes the host's revocations on, with the delay of any other message. */
+  #spreadRevocations(host: IpamHost): void {
+    for (const other of host.revoked.size === 0 ? [] : this.up) {
+      const news = [...host.revoked].filter((name) => !other.revoked.has(name));
+      const deliver = (): void => {
+        if (news.every((name) => other.revoked.has(name))) return;
+        for (const name of news) other.revoked.add(name);
+        other.allocator?.handlePeersChanged(this.nowMs);
+        this.#spreadRevocations(other);
+      };
+      if (news.length > 0) this.#send(host.name, other.name, deliver, true);
+    }
+  }
+
+  split(parts: number, partOf = (_host: PeerName) => this.#random.below(parts)): void {
+    for (const { name } of this.hosts) this.#parts.set(name, partOf(name));
     this.#trace(`parts ${[...this.#parts.values()].join(' ')}`);
     this.#peersChanged();
     for (const host of this.up) this.#connect(host);
@@ -270,10 +295,19 @@ export class IpamWorld {
     const tuning = this.#isLegacy(name)
       ? LEGACY_IPAM_TUNING
       : (this.options.tuning ?? DEFAULT_IPAM_TUNING);
-    const host = new IpamHost(
+    const keyring = (!this.#isLegacy(name) && this.options.keys?.of(name)) || null;
+    const host: IpamHost = new IpamHost(
       { name, universe, init, reclaimAfterMs, tuning },
       {
-        keys: (!this.#isLegacy(name) && this.options.keys?.of(name)) || null,
+        keys: keyring && {
+          hostKey: keyring.hostKey,
+          keyOf: (peer) => (host.revoked.has(peer) ? null : keyring.keyOf(peer)),
+        },
+        membership: {
+          isRevoked: (peer) => host.revoked.has(peer),
+          admins: () => (this.options.admins ?? []) as PeerName[],
+          admitterOf: () => (this.options.admitter ?? null) as PeerName | null,
+        },
         verifySignature: this.options.keys?.isSigned,
         random: this.#random,
         nowMs: () => this.nowMs,
@@ -422,6 +456,7 @@ export class IpamWorld {
     );
     for (const host of this.up) {
       if (host.isSuspended) continue;
+      this.#spreadRevocations(host);
       host.allocator?.handlePeersChanged(this.nowMs);
       host.drain();
     }

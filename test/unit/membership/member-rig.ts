@@ -73,6 +73,8 @@ export class MemberRig {
   readonly online = new Map([[nameOf(1), 'host1']]);
   /** The online hosts that do not confirm changes. */
   readonly silent = new Set<PeerName>();
+  /** The hosts that have announced a shutdown, and may still be in the topology. */
+  readonly stopping = new Set<PeerName>();
   readonly departed = new Set<PeerName>();
   /** The hosts that own addresses. Each owns 256. */
   readonly owners = new Set<PeerName>();
@@ -80,7 +82,8 @@ export class MemberRig {
   readonly nodes = new Set<string>();
   /** Returns the join tokens that host 1 has issued. */
   listTokens = (): readonly ListedJoinToken[] => [];
-  takeOverError: Error | null = null;
+  /** Whether IPAM releases the addresses of revoked hosts. */
+  releasesAddresses = true;
   diskError: Error | null = null;
   passwordFile: string | null = '/etc/weave/password';
   saved: StoredMembershipState | null = null;
@@ -152,14 +155,18 @@ export class MemberRig {
       if (this.diskError !== null) throw this.diskError;
       this.saved = content;
     };
-    const owners = () => [...this.owners].map((peer) => ({ peer, nickname: '', addresses: 256 }));
+    const keepsAddresses = (peer: PeerName): boolean =>
+      !this.releasesAddresses || !this.members.isRevoked(peer);
+    const owners = () =>
+      [...this.owners]
+        .filter(keepsAddresses)
+        .map((peer) => ({ peer, nickname: '', addresses: 256 }));
     return {
       env: this.env,
       members: this.members,
       store: {
         state,
         update: (changes) => void Object.assign(state, changes),
-        flush: async () => {},
       },
       mesh: {
         status: () =>
@@ -176,17 +183,12 @@ export class MemberRig {
               .map((peer) => connection({ peer })),
           }),
         canReach: (name) => this.online.has(name),
+        isExpectedAbsent: (name) => this.stopping.has(name),
         hasLeftPermanently: (name) => this.departed.has(name),
-        removePeer: () => false,
       },
       ipam: {
         client: {
           status: () => ({ owners: owners(), entries: this.ringEntries }) as unknown as IpamStatus,
-          takeOver: async (peer) => {
-            if (this.takeOverError !== null) throw this.takeOverError;
-            const owner = [...this.owners].find((name) => formatPeerName(name) === peer);
-            return owner !== undefined && this.owners.delete(owner) ? 256 : 0;
-          },
         },
       },
       membersStore: {

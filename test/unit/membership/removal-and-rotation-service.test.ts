@@ -7,7 +7,6 @@ import type {
   MembersChangePreview,
   MembersChangeResult,
 } from '../../../api/membership-endpoints.js';
-import { RequestError } from '../../../core/errors.js';
 import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 
 const WORKER = { isAdmin: false, tokenId: null };
@@ -254,24 +253,36 @@ test('if the disk fails, a rotation changes nothing and a revocation takes effec
   assert.deepEqual(rig.acceptedHosts(), [1]);
 });
 
-test('addresses that cannot be released immediately are released later, but only by an admin', async () => {
+test('a removal names the unreachable admins if the addresses are not released in time', async () => {
   const rig = new MemberRig();
-  const admin = rig.addAdmin(2);
-  for (const host of [3, 4]) rig.addWorker(host);
-  rig.owners.add(nameOf(3)).add(nameOf(4));
-  rig.takeOverError = new RequestError('ipam-take-over-refused', 'most owners are unreachable');
-  const { faults } = await apply(rig, { remove: [peerOf(3), peerOf(4)] });
-  assert.match(faults[0] ?? '', /will be released once most other hosts are reachable/);
-  rig.takeOverError = null;
-  // Host 4 rejoins with a new key, and keeps its addresses.
-  rig.members.admit(identityOf(4, 40), WORKER);
-  await rig.service.releasePendingAddresses();
-  assert.deepEqual([...rig.owners], [nameOf(4)]);
+  rig.addAdmin(2);
+  rig.addWorker(3);
   rig.owners.add(nameOf(3));
-  replicate(rig.members, admin);
-  rig.rotateOn(admin);
-  await rig.service.releasePendingAddresses();
-  assert.ok(rig.owners.has(nameOf(3)));
+  rig.monitor.updateWarnings();
+  rig.online.delete(nameOf(2));
+  rig.releasesAddresses = false;
+  const { faults, addresses } = await apply(rig, { remove: [peerOf(3)] });
+  assert.match(faults.join(), /will be released once more admins are reachable \(host2\)/);
+  assert.equal(addresses, 0);
+});
+
+test('an admin that has just stopped is reported as unreachable, although its route remains', async () => {
+  const rig = new MemberRig();
+  rig.addAdmin(2);
+  rig.stopping.add(nameOf(2));
+  assert.deepEqual(names((await apply(rig, { remove: [] })).unreachable), ['host2']);
+});
+
+test('a removed host stays revoked across a rotation, until it joins with a new key', async () => {
+  const rig = new MemberRig();
+  rig.addWorker(2);
+  rig.members.admit(identityOf(2, 20), WORKER);
+  assert.equal(rig.members.isRevoked(nameOf(2)), false, 'its key was only replaced');
+  await apply(rig, { remove: [peerOf(2)] });
+  await apply(rig, { remove: [] });
+  assert.equal(rig.members.isRevoked(nameOf(2)), true);
+  rig.members.admit(identityOf(2, 21), WORKER);
+  assert.equal(rig.members.isRevoked(nameOf(2)), false);
 });
 
 test('a rotation undoes a rename that a stolen admin makes after the preview', async () => {
@@ -307,36 +318,27 @@ test('removing an offline worker that went back to Weave Net 2 rotates the passw
   rig.online.delete(nameOf(2));
   rig.owners.add(nameOf(2));
   assert.deepEqual(names((await preview(rig, { remove: [] })).rotation?.disconnected), ['host2']);
-  rig.takeOverError = new RequestError('ipam-take-over-refused', 'most owners are unreachable');
   const { caKey } = rig.members;
-  await apply(rig, { remove: [peerOf(2)] });
+  assert.equal((await apply(rig, { remove: [peerOf(2)] })).addresses, 256);
   assert.notEqual(rig.members.caKey, caKey);
-  rig.takeOverError = null;
-  await rig.service.releasePendingAddresses();
-  assert.deepEqual([...rig.owners], []);
 });
 
-test('a removed Weave Net 2 host that has returned keeps its addresses during a later outage', async () => {
+test('a removed Weave Net 2 host is revoked until it returns with the new password', async () => {
   const rig = new MemberRig();
   rig.owners.add(nameOf(2));
-  rig.takeOverError = new RequestError('ipam-take-over-refused', 'not safe');
-  await apply(rig, { remove: [peerOf(2)] });
-  rig.online.set(nameOf(2), 'old2');
-  await rig.service.releasePendingAddresses();
-  rig.online.delete(nameOf(2));
-  rig.takeOverError = null;
-  await rig.service.releasePendingAddresses();
-  assert.deepEqual([...rig.owners], [nameOf(2)]);
+  for (let round = 0; round < 2; round++) {
+    await apply(rig, { remove: [peerOf(2)] });
+    assert.equal(rig.members.isRevoked(nameOf(2)), true);
+    rig.members.admitLegacyPeer(nameOf(2));
+    assert.equal(rig.members.isRevoked(nameOf(2)), false);
+  }
 });
 
-test('a removed host that rejoined and went back to Weave Net 2 keeps its addresses in an outage', async () => {
+test('a removed host that rejoined and went back to Weave Net 2 is not revoked', async () => {
   const rig = new MemberRig();
   rig.addWorker(2);
   await apply(rig, { remove: [peerOf(2)] });
   rig.members.admit(identityOf(2, 20), WORKER);
   rig.members.admitLegacyPeer(nameOf(2));
-  rig.owners.add(nameOf(2));
-  rig.online.delete(nameOf(2));
-  await rig.service.releasePendingAddresses();
-  assert.deepEqual([...rig.owners], [nameOf(2)]);
+  assert.equal(rig.members.isRevoked(nameOf(2)), false);
 });

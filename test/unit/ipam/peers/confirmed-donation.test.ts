@@ -41,7 +41,7 @@ for (const [hosts, members, isAccepted] of [
       mesh,
       claims,
       localRanges: new LocalRanges(SELF, state, mesh),
-      peers: { isV3Peer: () => true },
+      peers: { isV3Peer: () => true, isRevoked: () => false, votingOwners: (owners) => owners },
       signatures: { hasKey: (peer) => peer <= members },
       departures: { mayConfirm: () => true },
       sender: {
