@@ -50,7 +50,7 @@ function renderChangelog(version: string): string {
   const date = epoch === undefined ? new Date() : new Date(Number(epoch) * 1000);
   return `${PACKAGE_NAME} (${version}) stable; urgency=medium
 
-  * Release ${version}. CHANGELOG.md in this directory lists the changes.
+  * CHANGELOG.md in this directory lists the changes.
 
  -- ${MAINTAINER}  ${date.toUTCString().replace('GMT', '+0000')}
 `;
