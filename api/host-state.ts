@@ -20,6 +20,8 @@ export const HOST_STATES = [
    * treated as a fault during the first hour.
    */
   'stopped',
+  /** An ephemeral host that cannot be reached and will be removed. This is not a fault. */
+  'absent',
   'unreachable',
 ] as const;
 export type HostState = (typeof HOST_STATES)[number];

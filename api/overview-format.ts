@@ -11,6 +11,7 @@ export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   lossy: 'lossy',
   connecting: 'connecting',
   stopped: 'stopped',
+  absent: 'absent',
   unreachable: 'unreachable',
 };
 

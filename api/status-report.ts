@@ -294,7 +294,14 @@ export interface MembershipReport {
   readonly Fingerprint: string;
   readonly Role: MemberRole;
   /** Whether the signed records make this host a member, and if not, the reason. */
-  readonly Status: 'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced' | 'unsupported';
+  readonly Status:
+    | 'member'
+    | 'uncertified'
+    | 'shadowed'
+    | 'removed'
+    | 'replaced'
+    | 'expired'
+    | 'unsupported';
   /**
    * Peer name of the admin that last changed the password, if this host is a worker because of a
    * password change. Otherwise it is null.
@@ -320,6 +327,8 @@ export interface MembershipReport {
      * the next password change revokes such an admin.
      */
     readonly HasLeft: boolean;
+    /** How long an ephemeral member may be absent before it is removed. Null if it is permanent. */
+    readonly RemoveAfterSeconds: number | null;
   }[];
   /**
    * The Weave Net 2 peers. They have no certificate, and are admins because they know the password.
@@ -335,8 +344,11 @@ export interface MembershipReport {
     readonly NickName: string;
     /** The key's fingerprint, or null if a password change has discarded its certificate. */
     readonly Fingerprint: string | null;
-    /** `replaced` means that the host was reinstalled or downgraded to Weave Net 2. */
-    readonly Reason: 'removed' | 'replaced';
+    /**
+     * `replaced` means that the host was reinstalled or downgraded to Weave Net 2, and `expired`
+     * that it was ephemeral. Only recent expiries are listed.
+     */
+    readonly Reason: 'removed' | 'replaced' | 'expired';
     readonly RemovedBy: string;
   }[];
 }

@@ -19,9 +19,9 @@ const TTL_UNITS = [
 export const formatTokenTable = (tokens: readonly ListedJoinToken[]): string[] =>
   formatTable(
     COLUMNS,
-    tokens.map(({ id, role, state, expires, uses, maxUses, members }) => [
+    tokens.map(({ id, role, state, expires, uses, maxUses, members, removeAfterSeconds }) => [
       id,
-      role ?? '-',
+      removeAfterSeconds ? 'ephemeral' : (role ?? '-'),
       state,
       formatLocalTime(Date.parse(expires)),
       maxUses === null ? `${uses}` : `${uses}/${maxUses}`,
@@ -29,16 +29,25 @@ export const formatTokenTable = (tokens: readonly ListedJoinToken[]): string[] =
     ]),
   );
 
+/** Formats a duration as the value of an option, such as `30d`. */
+function formatSeconds(seconds: number): string {
+  const [unit, unitSeconds] = TTL_UNITS.find(([, size]) => seconds % size === 0) ?? ['s', 1];
+  return `${seconds / unitSeconds}${unit}`;
+}
+
 /** Returns a sentence that tells how to issue a token with the same limits. */
 export function describeTokenReplacement({ issuer, details }: RevokedJoinToken): string {
   if (details === null) {
     return `If you still need it, run 'weave join-token' with the limits that 'weave join-token list' shows on ${issuer}.`;
   }
   const seconds = Math.round((Date.parse(details.expires) - Date.parse(details.issued)) / 1000);
-  const [unit, unitSeconds] = TTL_UNITS.find(([, size]) => seconds % size === 0) ?? ['s', 1];
+  const { removeAfterSeconds } = details;
   const options = [
     ...(details.role === 'admin' ? ['--admin'] : []),
-    `--ttl ${seconds / unitSeconds}${unit}`,
+    ...(removeAfterSeconds
+      ? [`--ephemeral --remove-after ${formatSeconds(removeAfterSeconds)}`]
+      : []),
+    `--ttl ${formatSeconds(seconds)}`,
     `--uses ${Math.min(details.maxUses ?? MAX_USES, MAX_USES)}`,
   ];
   return `To replace it, run 'weave join-token ${options.join(' ')}'.`;

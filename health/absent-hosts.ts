@@ -11,7 +11,7 @@ import type { UnmatchedRule } from '../api/allow-and-route-endpoints.js';
 import { joinLabels } from '../api/host-labels.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import { toDnsLabel } from '../core/domain-name.js';
-import { assessHostHealth } from './host-health.js';
+import { ABSENT_STATES, assessHostHealth } from './host-health.js';
 
 const MAX_NAMED_HOSTS = 3;
 
@@ -25,8 +25,7 @@ export interface AbsentHost {
 /** Lists the hosts that belong to the network, but that this host has no route to. */
 export function listAbsentHosts(report: RouterStatusReport): AbsentHost[] {
   return assessHostHealth(report).flatMap(({ name, nickname, state }) => {
-    const isAbsent = state === 'unreachable' || state === 'stopped' || state === 'connecting';
-    return name !== null && isAbsent
+    return name !== null && ABSENT_STATES.includes(state)
       ? { peer: name, nickname, isStopped: state === 'stopped' }
       : [];
   });

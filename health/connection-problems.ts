@@ -252,6 +252,7 @@ const NETWORK_REJECTION_CODES: readonly string[] = [
 const LOCAL_MEMBER_FAULTS = {
   removed: 'this host was removed from the network',
   replaced: "this host's key was revoked because another host took over its peer name",
+  expired: 'this ephemeral host expired, because it had shut down or was absent for too long',
   uncertified: 'this host has no certificate for the network',
   unsupported: "this host's certificate has a restriction that this version cannot enforce",
   shadowed: "this host's peer name is registered to a different host key",
@@ -263,7 +264,7 @@ const notAMember = (message: string, fix = rejoinThisHost()): Problem =>
 
 /** Returns whether a signed record has revoked this host's key. Its address ranges are then lost. */
 export const isRevokedStatus = (status: MembershipReport['Status'] | undefined): boolean =>
-  status === 'removed' || status === 'replaced';
+  status === 'removed' || status === 'replaced' || status === 'expired';
 
 /** Returns why this host is not a member, or null if it is a member. */
 export function explainLocalMemberStatus(
@@ -273,6 +274,10 @@ export function explainLocalMemberStatus(
   if (status === 'member') return null;
   const message = LOCAL_MEMBER_FAULTS[status];
   if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
+  if (status === 'expired') {
+    const fix = `repeat the command with which this host joined; if its token is no longer valid, ${rejoinWith('weave join-token --ephemeral')}`;
+    return notAMember(message, fix);
+  }
   return notAMember(
     message,
     former && !isRevokedStatus(status) ? replaceMember(former) : undefined,

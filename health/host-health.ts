@@ -63,6 +63,14 @@ const SLOW_MS = 300;
 /** Compares names in natural order, so that `node-9` sorts before `node-10`. */
 export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
 
+/** The states in which a remote host cannot exchange traffic with this host. */
+export const ABSENT_STATES: readonly HostState[] = [
+  'connecting',
+  'stopped',
+  'absent',
+  'unreachable',
+];
+
 const ok = (state: HostState): HostAssessment => ({ state, problem: null });
 
 const adviseMeasuringLoss = (host: string): string =>
@@ -150,10 +158,15 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     const fix = `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
     return { ...host, problem: createFault(problem.code, problem.subject, message, fix) };
   };
+  const ephemeral = new Set<string | null>(
+    weaveNet?.Members?.Hosts.flatMap((host) => (host.RemoveAfterSeconds ? host.Peer : [])),
+  );
+  const isAbsentEphemeral = ({ name, state }: HostHealth): boolean =>
+    ephemeral.has(name) && ABSENT_STATES.includes(state) && !routes.has(name ?? '');
   return [
     ...hosts.map(withSuggestedFix),
     ...connections.assessUnknownTargets(new Set(hosts.map(({ name }) => name))),
-  ];
+  ].map((host) => (isAbsentEphemeral(host) ? { ...host, ...ok('absent') } : host));
 }
 
 /**

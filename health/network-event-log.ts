@@ -9,14 +9,13 @@
  * is logged only after two consecutive polls have seen it.
  */
 
-import type { HostState } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkEvent } from '../api/network-overview.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import { formatProblem, identifyProblem, type Problem } from '../core/problem.js';
 import type { HostRun, NetworkSnapshot } from './build-overview.js';
-import { levelOf } from './host-health.js';
+import { ABSENT_STATES, levelOf } from './host-health.js';
 
 const MAX_EVENTS = 50;
 /** If one poll finds more new hosts than this, they are reported in a single summary event. */
@@ -30,8 +29,6 @@ const GONE_AFTER_MS = 2 * 60_000;
 const PROBLEM_DEDUP_MS = 10 * 60_000;
 /** The problems that every start of a router causes briefly. They are not logged. */
 const TRANSIENT_CODES = new Set(['not-ready', 'allocation-delayed', 'no-owners', 'route-blocked']);
-/** The states in which a remote host cannot exchange traffic with this host. */
-const ABSENT: readonly HostState[] = ['connecting', 'stopped', 'unreachable'];
 
 /** The part of the event log that is persisted across restarts. */
 export interface StoredEventLog {
@@ -159,7 +156,7 @@ export class NetworkEventLog {
     for (const host of others) {
       const { name, state } = host;
       if (name === null) continue;
-      const hasJoined = !ABSENT.includes(state) || this.#departedPeers.has(name);
+      const hasJoined = !ABSENT_STATES.includes(state) || this.#departedPeers.has(name);
       if (!hasJoined && !this.#hosts.has(name)) continue;
       if (!this.#hosts.has(name)) newcomers.push(host.nickname);
       const nickname = (!hasNickname(host) && this.#hosts.get(name)?.nickname) || host.nickname;
@@ -234,7 +231,7 @@ export class NetworkEventLog {
     // failed.
     const isRelayed =
       host.state === 'relayed' && (hasDirectFailed || known?.loggedState === 'relayed');
-    const isHealthy = level === 'ok' && host.state !== 'stopped' && !isRelayed;
+    const isHealthy = level === 'ok' && !ABSENT_STATES.includes(host.state) && !isRelayed;
     const state = isHealthy ? '' : host.state;
     let { loggedState = '' } = known ?? {};
     // Log a new state only once two consecutive polls have seen it. Never log "connecting", because
@@ -242,7 +239,8 @@ export class NetworkEventLog {
     if (state !== loggedState && state === known?.state && state !== 'connecting') {
       const recovery = loggedState === 'relayed' ? 'is connected directly' : 'has recovered';
       const kind = isHealthy || problem ? undefined : isRelayed ? 'relayed' : 'stopped';
-      const outage = isRelayed ? 'is relayed through other hosts' : 'was stopped';
+      const absence = state === 'absent' ? 'is absent' : 'was stopped';
+      const outage = isRelayed ? 'is relayed through other hosts' : absence;
       const text = isHealthy ? recovery : problem || outage;
       if (loggedState !== null || !this.#isAlreadyLogged({ level, host: nickname, kind })) {
         add(level, nickname, text, kind);

@@ -69,7 +69,8 @@ export const formatProblemLines = (problem: Problem, label = labelProblem(proble
 
 /** Returns whether there are other hosts, and none of them can be reached. */
 export const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
-  others.length > 0 && others.every((host) => levelOf(host) === 'fault');
+  others.some((host) => levelOf(host) === 'fault') &&
+  others.every((host) => levelOf(host) === 'fault' || host.state === 'absent');
 
 /** Returns whether this host is isolated, or rejected by the network. */
 export const isCutOff = (report: RouterStatusReport, hosts = assessHostHealth(report)): boolean =>

@@ -70,7 +70,11 @@ function summarizeHosts(hosts: readonly HostHealth[], isReady: boolean): string 
   if (count === 1) return 'Ready; no other hosts have joined yet';
   // A host in the `stopped` state was shut down deliberately, so it does not count as a problem.
   const stopped = others.filter(({ state }) => state === 'stopped').length;
-  const running = count - stopped;
+  const absent = others.filter(({ state }) => state === 'absent').length;
+  const running = count - stopped - absent;
+  if (absent > 0) {
+    return `${running} of ${count} hosts connected; ${absent} ephemeral ${absent === 1 ? 'host is' : 'hosts are'} absent`;
+  }
   if (running === 1) {
     return stopped === 1 ? 'The other host is stopped' : `The ${stopped} other hosts are stopped`;
   }

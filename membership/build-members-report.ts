@@ -35,6 +35,7 @@ export function buildMembersReport(
       AdmittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
       FirstSeen: new Date(key.firstSeenMs).toISOString(),
       HasLeft: mesh.hasLeftPermanently(key.name),
+      RemoveAfterSeconds: key.removeAfterSeconds,
     })),
     LegacyPeers: legacyPeers.map((name) => ({ ...identify(name), Reachable: mesh.canReach(name) })),
     Removed: members.revocations().map((revocation) => {

@@ -1,6 +1,7 @@
 /** The entry point of the membership feature: what the router needs to run its services. */
 
 export { buildMembersReport } from './build-members-report.js';
+export { ExpiryService } from './expiry-service.js';
 export { HostNaming } from './host-naming.js';
 export { JoinService } from './join-service.js';
 export { createNodeMembership } from './kubernetes-node-membership.js';

@@ -73,6 +73,7 @@ const tokensSchema = z.array(
     isReusable: z.boolean(),
     isAdmin: z.boolean(),
     replaces: z.number().optional(),
+    removeAfterSeconds: z.number().optional(),
     epoch: z.string(),
   }),
 );
@@ -170,6 +171,12 @@ export class JoinService {
       throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
     }
     const { replaces } = limits;
+    if (limits.removeAfterSeconds !== undefined && (limits.isAdmin || members === null)) {
+      const text = limits.isAdmin
+        ? 'only workers can be ephemeral; omit --admin or --ephemeral'
+        : 'a network without a password has no members that could expire; omit --ephemeral';
+      throw new RequestError('join-token-invalid', text);
+    }
     if (replaces !== undefined && limits.uses !== 1) {
       throw new RequestError(
         'join-token-invalid',
@@ -232,6 +239,7 @@ export class JoinService {
         uses: token.useCount,
         maxUses: token.usesLeft === null ? null : token.useCount + token.usesLeft,
         replaces: token.replaces === undefined ? null : formatPeerName(token.replaces as PeerName),
+        removeAfterSeconds: token.removeAfterSeconds ?? null,
         members: this.#listMembersOf(used?.get(token.id)),
       }));
   }
@@ -477,7 +485,8 @@ export class JoinService {
       const label = members.chooseHostName(host.name, host.nickname, (candidate) =>
         this.#deps.isNameWithheld(candidate, host.name),
       );
-      const grant = members.admit(host, { isAdmin: token.isAdmin, tokenId: token.id, label });
+      const { isAdmin, id: tokenId, removeAfterSeconds } = token;
+      const grant = members.admit(host, { isAdmin, tokenId, label, removeAfterSeconds });
       saveMembers();
       return grant;
     } catch (error) {

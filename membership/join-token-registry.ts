@@ -36,6 +36,8 @@ export interface IssuedJoinToken {
   readonly isAdmin: boolean;
   /** The peer name of the member that the token replaces, if any. */
   readonly replaces?: number | undefined;
+  /** How long the token's hosts may be absent, if they are ephemeral. */
+  readonly removeAfterSeconds?: number | undefined;
   /** The membership's `tokenEpoch` when the token was issued. */
   readonly epoch: string;
 }
@@ -65,6 +67,7 @@ export interface JoinTokenLimits {
   readonly uses: number | null;
   readonly isAdmin?: boolean | undefined;
   readonly replaces?: PeerName | undefined;
+  readonly removeAfterSeconds?: number | undefined;
 }
 
 export class JoinTokenRegistry {
@@ -87,7 +90,7 @@ export class JoinTokenRegistry {
    * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
    */
   issue(
-    { validMs, uses, isAdmin = false, replaces }: JoinTokenLimits,
+    { validMs, uses, isAdmin = false, replaces, removeAfterSeconds }: JoinTokenLimits,
     context: JoinTokenContext,
   ): Pick<JoinToken, 'id' | 'secret'> {
     const { wallMs, epoch } = context;
@@ -111,6 +114,7 @@ export class JoinTokenRegistry {
       isReusable: uses !== 1,
       isAdmin,
       replaces,
+      removeAfterSeconds,
       epoch,
     });
     return { id, secret };

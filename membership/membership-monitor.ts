@@ -231,6 +231,7 @@ function findRenames({
 function findRemovals({
   before,
   after,
+  members,
   rotatedBy,
   displayNameOf,
 }: TrustStateComparison): MembershipChangeEvent[] {
@@ -239,12 +240,17 @@ function findRemovals({
     // A host that has just joined receives all earlier removals, but not the names of those hosts.
     .filter(({ name }) => before.keys.size > 1 || displayNameOf(name) !== formatPeerName(name))
     .map(({ name, reason, author }) => {
+      if (reason === 'expired') return { subject: name, text: 'expired', author };
       const action = reason === 'removed' ? 'was removed' : 'had its old key revoked';
       return { subject: name, text: `${action} by ${displayNameOf(author)}`, author };
     });
   const unlisted = [...before.keys.values()]
     .filter((key) => !after.keys.has(identify(key)) && !after.revocations.has(key.keyId))
-    .map(({ name }) => {
+    .map(({ name, keyId, admittedBy }) => {
+      // This host was offline for so long that the revocation has been discarded.
+      if (before.caKey === after.caKey || members.store.expiredKeys.has(keyId)) {
+        return { subject: name, text: 'expired', author: admittedBy };
+      }
       const text = `lost its certificate when ${displayNameOf(rotatedBy)} changed the password`;
       return { subject: name, text, author: rotatedBy };
     });

@@ -48,6 +48,10 @@ const fileSchema: z.ZodType<MembersFileContent> = z.object({
   tokenEpoch: z.string(),
   records: z.array(z.string()),
   denylist: z.array(z.string()),
+  expiredKeys: z.record(z.string(), z.number()).default({}),
+  deniedSerials: z
+    .array(z.object({ series: z.string(), first: z.number(), last: z.number() }))
+    .default([]),
   retiredCaKeys: z.array(z.string()),
   firstSeenMs: z.record(z.string(), z.number()),
   reusableToken: reusableTokenSchema.nullable().default(null),

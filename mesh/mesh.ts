@@ -376,6 +376,7 @@ export class Mesh {
     const holder = members.store.holderOf(peer);
     if (holder !== null && !members.store.denylist.has(holder.keyId)) {
       if (keyId === null || !members.store.denylist.has(keyId)) return false;
+      if (members.store.expiredKeys.has(keyId)) return true;
       return members
         .revocations()
         .some((entry) => entry.name === peer && entry.reason !== 'replaced');
@@ -384,10 +385,11 @@ export class Mesh {
     return reason !== null || (members.rotatedBy !== null && this.isMembershipSynced());
   }
 
-  /** Returns true if the peer is absent because it was stopped, has left or was removed. */
+  /** Returns true if the peer is absent and is ephemeral, was stopped, has left or was removed. */
   isExpectedAbsent(peer: PeerName): boolean {
     const state = this.peerState(peer);
-    return state !== 'here' && state !== 'missing';
+    if (state !== 'missing') return state !== 'here';
+    return this.#options.members?.store.holderOf(peer)?.ephemeral !== undefined;
   }
 
   /**
@@ -435,6 +437,11 @@ export class Mesh {
    */
   membershipConfirmations(): readonly PeerName[] {
     return this.#sessions.admission.membershipConfirmations();
+  }
+
+  /** Returns the neighbours that have not answered since this host last sent them a change. */
+  silentNeighbours(): readonly PeerName[] {
+    return this.#sessions.admission.silentNeighbours();
   }
 
   /** Returns whether the trust records have matched a neighbour's under the current CA key. */

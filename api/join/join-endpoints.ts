@@ -17,6 +17,8 @@ export interface JoinTokenRequest {
   readonly isAdmin?: boolean | undefined;
   /** The peer name of the member that the host replaces. `uses` must then be 1. */
   readonly replaces?: string | undefined;
+  /** Makes the hosts ephemeral workers, which are removed once they have been absent this long. */
+  readonly removeAfterSeconds?: number | undefined;
 }
 
 export interface JoinTokenReply {
@@ -50,6 +52,8 @@ export interface ListedJoinToken extends Pick<JoinTokenReply, 'id' | 'role' | 'e
   readonly maxUses: number | null;
   /** The peer name of the member that the token replaces, or null. */
   readonly replaces: string | null;
+  /** How long the token's hosts may be absent, or null if they are permanent. */
+  readonly removeAfterSeconds: number | null;
   /** The names of the current members that joined with the token since the last rotation. */
   readonly members: readonly string[];
 }
@@ -97,6 +101,9 @@ export interface RouterIdentityOutput {
   /** The path prefix of the state files. */
   readonly dbPrefix: string;
 }
+
+/** The limits of `removeAfterSeconds`. */
+export const REMOVE_AFTER_SECONDS = { min: 3, max: 30 * 86_400 } as const;
 
 /** Maximum token lifetime: one year. */
 export const MAX_JOIN_TOKEN_TTL_SECONDS = 366 * 86_400;

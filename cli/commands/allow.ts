@@ -294,7 +294,7 @@ async function warnIfUnconfirmed(
 
 function enforcementGaps(report: RouterStatusReport): string[] {
   const absent = assessHostHealth(report).filter(({ state }) =>
-    ['stopped', 'unreachable'].includes(state),
+    ['stopped', 'absent', 'unreachable'].includes(state),
   );
   return [
     ...listed('Not enforced on', report.WeaveNet?.Rules?.Unenforced ?? []),

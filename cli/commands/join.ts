@@ -10,6 +10,7 @@ import {
   JOIN_ENDPOINT,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   NETWORK_WIDE_OPTION_NAMES,
+  REMOVE_AFTER_SECONDS,
 } from '../../api/join/join-endpoints.js';
 import { parseJoinToken } from '../../api/join/token.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
@@ -45,6 +46,7 @@ import { findHost } from './members.js';
 
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
+const DEFAULT_REMOVE_AFTER = '30m';
 /** How long to wait for the first connection, which normally takes a second or two. */
 const CONNECT_TIMEOUT_MS = 15_000;
 
@@ -58,6 +60,20 @@ export const joinToken = defineCommand({
       .option(
         'admin',
         local(flag('add an admin, which receives the network password, instead of a worker')),
+      )
+      .option(
+        'ephemeral',
+        local(
+          flag('add workers that are removed automatically once they shut down or stay absent'),
+        ),
+      )
+      .option(
+        'remove-after',
+        local(
+          value(
+            `TIME: how long an ephemeral host may be absent (default: ${DEFAULT_REMOVE_AFTER})`,
+          ),
+        ),
       )
       .option(
         'replace',
@@ -76,6 +92,8 @@ export const joinToken = defineCommand({
   async handler({
     context,
     admin: isAdmin = false,
+    ephemeral: isEphemeral = false,
+    'remove-after': removeAfter,
     replace: replaced,
     ttl = DEFAULT_TTL,
     uses = DEFAULT_USES,
@@ -92,10 +110,17 @@ export const joinToken = defineCommand({
     if (isAdmin && uses !== '1') {
       throw new CommandUsageError('--uses: an admin token can be used by only one host');
     }
+    if (removeAfter !== undefined && !isEphemeral) {
+      throw new CommandUsageError(
+        '--remove-after: only ephemeral hosts are removed; add --ephemeral',
+      );
+    }
+    const timeout = removeAfter ?? DEFAULT_REMOVE_AFTER;
+    const removeAfterSeconds = isEphemeral ? parseRemoveAfter(timeout) : undefined;
     const replaces = replaced === undefined ? undefined : await findReplacedHost(replaced, context);
     const seconds = Math.floor(milliseconds / 1000);
     const issued = await requestJoinInvitation(
-      { seconds, uses: Number(uses), isAdmin, replaces },
+      { seconds, uses: Number(uses), isAdmin, replaces, removeAfterSeconds },
       context,
     );
     printResult(context, `${formatJoinCommand(issued, context)}\n`, issued);
@@ -103,6 +128,11 @@ export const joinToken = defineCommand({
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       context.printNote(
         `Run this command as root on the other host. The token has the ID ${issued.id}, is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
+      );
+    }
+    if (isEphemeral && !context.isJsonOutput) {
+      context.printNote(
+        `The hosts are ephemeral: each one is removed when it is powered off or reset, or after it has been absent for ${timeout}.`,
       );
     }
     await warnIfUnjoinable((await context.router.report()).Router.Port, context);
@@ -118,6 +148,14 @@ export const joinToken = defineCommand({
     }
   },
 });
+
+function parseRemoveAfter(text: string): number {
+  const seconds = Math.floor(parseDuration(text) / 1000);
+  if (seconds >= REMOVE_AFTER_SECONDS.min && seconds <= REMOVE_AFTER_SECONDS.max) return seconds;
+  throw new CommandUsageError(
+    `--remove-after: expected a duration from 3s to 30d, such as 10m, got ${text}`,
+  );
+}
 
 async function findReplacedHost(query: string, { router }: CommandContext): Promise<string> {
   const report = await router.report();

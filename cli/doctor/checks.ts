@@ -103,7 +103,8 @@ function describeHealthyHosts(report: RouterStatusReport): Problem[] {
     return [createPassedCheck('hosts', "no other hosts yet; run 'weave join-token' to add one")];
   const healthy = others.filter(({ problem }) => problem === null);
   const stopped = healthy.filter(({ state }) => state === 'stopped');
-  const connected = healthy.length - stopped.length;
+  const absent = healthy.filter(({ state }) => state === 'absent');
+  const connected = healthy.length - stopped.length - absent.length;
   const relayed = others.filter(({ state }) => state === 'relayed').length;
   const how =
     relayed === 0 ? '' : `, ${relayed} relayed; run 'weave status connections' to see why`;
@@ -111,10 +112,12 @@ function describeHealthyHosts(report: RouterStatusReport): Problem[] {
   return [
     ...(connected === 0 ? [] : [createPassedCheck('hosts', summary)]),
     ...stopped.map(({ nickname }) => createPassedCheck(`${HOST_AREA}/${nickname}`, STOPPED)),
+    ...absent.map(({ nickname }) => createPassedCheck(`${HOST_AREA}/${nickname}`, ABSENT)),
   ];
 }
 
 const STOPPED = 'the router on that host was stopped';
+const ABSENT = 'this ephemeral host is absent, and will be removed unless it returns';
 
 /**
  * The checks that `weave doctor` performs if a router is running, keyed by name. The name is shown
@@ -256,6 +259,7 @@ async function checkPeer(
   );
   if (known?.problem != null) return [known.problem];
   if (known?.state === 'stopped') return [createPassedCheck(subject, STOPPED)];
+  if (known?.state === 'absent') return [createPassedCheck(subject, ABSENT)];
   if (named !== undefined || known !== undefined)
     return [createPassedCheck(subject, 'the host is a member of this network')];
   const port = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);

@@ -56,8 +56,10 @@ export function listAdvertisedAddresses(configured: readonly Ip[], local: Ip): r
   const sameInterface = all
     .filter((own) => own.interfaceName === interfaceName)
     .map(({ ip }) => ip);
-  return [...new Set([...sameInterface, ...DEFAULT_ROUTE_PROBES.flatMap(sourceFor)])];
+  return [...new Set([...sameInterface, ...listDefaultRouteSources()])];
 }
+
+export const listDefaultRouteSources = (): Ip[] => DEFAULT_ROUTE_PROBES.flatMap(sourceFor);
 
 function sourceFor(remote: Ip): Ip[] {
   try {

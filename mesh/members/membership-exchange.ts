@@ -104,6 +104,8 @@ interface NeighbourExchangeState extends AuthenticatedHost {
   hasAccepted: boolean;
   /** The ID of the last record that the peer has confirmed. */
   confirmedRecordId: string | null;
+  /** Whether records have been sent to the peer since its last confirmation. */
+  isConfirmationDue: boolean;
   messageCount: number;
   readonly helloLimiter: TokenBucket;
 }
@@ -147,6 +149,7 @@ export class MembershipExchange {
       isAccepted: false,
       hasAccepted: false,
       confirmedRecordId: null,
+      isConfirmationDue: false,
       messageCount: 0,
       helloLimiter: new TokenBucket(HELLO_RATE, nowMs),
     };
@@ -173,6 +176,13 @@ export class MembershipExchange {
   confirmations(): PeerName[] {
     return [...this.#neighbours.values()].flatMap(({ name, confirmedRecordId }) =>
       confirmedRecordId !== null && confirmedRecordId === this.#lastSignedId ? [name] : [],
+    );
+  }
+
+  /** Returns the neighbours that have not answered since this host last sent them its records. */
+  silentNeighbours(): PeerName[] {
+    return [...this.#neighbours.values()].flatMap(({ name, isConfirmationDue }) =>
+      isConfirmationDue ? [name] : [],
     );
   }
 
@@ -216,6 +226,7 @@ export class MembershipExchange {
         break;
       case 'stored':
         if (!peer.isPending) peer.confirmedRecordId = message.recordId;
+        peer.isConfirmationDue = false;
         return;
     }
     this.checkNeighbour(connId, nowMs);
@@ -233,7 +244,9 @@ export class MembershipExchange {
     // Send this host's own changes directly to all neighbours, which confirm them.
     for (const records of batchTrustRecords(this.#unsentRecords.splice(0))) {
       for (const peer of this.#neighbours.values()) {
-        if (!peer.isPending) this.#send(peer, { kind: 'records', records });
+        if (peer.isPending) continue;
+        peer.isConfirmationDue = true;
+        this.#send(peer, { kind: 'records', records });
       }
     }
     if (nowMs < this.#nextDeadlineMs) return;
@@ -285,7 +298,7 @@ export class MembershipExchange {
       this.#sendCatchUp(peer, true);
     } else {
       if (peer.hasSentRecords) return 'other-ca';
-      this.#sendEmptyReply(peer);
+      this.#sendFinalReply(peer, []);
     }
     this.#setCertificateDeadline(peer, nowMs);
     return null;
@@ -303,20 +316,24 @@ export class MembershipExchange {
     const { store } = members;
     peer.verifiedRecords ??= hello.records.filter((record) => store.isAuthentic(record));
     const known = store.findCertificate(peer.name, peer.publicKey);
-    const certificates = [
+    const presented = [
       ...(known === null ? [] : [known]),
       ...peer.verifiedRecords.flatMap(({ entries }) =>
         entries.filter((entry) => entry.type === 'certificate'),
       ),
     ].filter(({ name, publicKey }) => name === peer.name && equalBytes(publicKey, peer.publicKey));
+    const certificates = presented.filter((certificate): boolean => !store.isVoid(certificate));
 
-    if (store.denylist.has(peer.keyId)) {
+    const isVoid = presented.length > 0 && certificates.length === 0;
+    if (isVoid || store.denylist.has(peer.keyId)) {
       // An admin certificate shows that the revoked host has the current password. Store it, so
       // that the status can ask for a rotation if the host was removed as a worker.
       const isAdmin = certificates.some((certificate) => certificate.isAdmin);
       if (isAdmin) members.receive(peer.verifiedRecords, 'session');
       const record = store.revocations.get(peer.keyId)?.record;
-      if (record !== undefined && (isAdmin || !record.isSnapshot)) {
+      if (record === undefined) {
+        if (store.voidRecords.length > 0) this.#sendRecords(peer, store.voidRecords);
+      } else if (isAdmin || !record.isSnapshot) {
         const rivals = isAdmin ? this.#recordsAboutName(peer) : [];
         this.#sendRecords(peer, [record, ...rivals]);
       }
@@ -324,7 +341,8 @@ export class MembershipExchange {
     }
     if (certificates.length === 0) {
       if (peer.hasSentRecords) return 'no-certificate';
-      this.#sendEmptyReply(peer);
+      // If the peer's certificate is in the snapshot and has expired, these records prove it.
+      this.#sendFinalReply(peer, store.voidRecords);
       return null;
     }
     if (certificates.some(hasUnknownCriticalFlag)) {
@@ -456,11 +474,11 @@ export class MembershipExchange {
       .filter(({ id }) => !hello?.records.some((record) => record.id === id));
   }
 
-  /** Tells the peer that no records will follow, so that it does not wait for them. */
-  #sendEmptyReply(peer: NeighbourExchangeState): void {
+  /** Tells the peer that no catch-up records will follow, so that it does not wait for them. */
+  #sendFinalReply(peer: NeighbourExchangeState, records: readonly TrustRecord[]): void {
     if (peer.reply !== 'nothing') return;
     peer.reply = 'empty';
-    this.#sendRecords(peer, []);
+    this.#sendRecords(peer, records);
   }
 
   /** Sends as many of the records as fit in one message. */

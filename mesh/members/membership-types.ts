@@ -4,6 +4,7 @@ import type { NetworkPassword } from '../../core/crypto/network-password.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { SignatureVerifier } from './keyring.js';
+import type { SerialRange } from './serial-ranges.js';
 import type { PolicyEntry, TrustRecord } from './trust-record.js';
 
 /** The peer name and public key of a host that has proved that it has the matching private key. */
@@ -25,6 +26,8 @@ export interface MemberSummary extends AuthenticatedHost {
   readonly admittedBy: PeerName;
   /** The ID of the join token that the host used, in hex, or null if it used none. */
   readonly tokenId: string | null;
+  /** How long an ephemeral member may be absent, or null if the member is permanent. */
+  readonly removeAfterSeconds: number | null;
   /**
    * The Unix time in milliseconds at which this host first saw the member's key. A password
    * rotation does not reset this time.
@@ -66,6 +69,7 @@ export interface PolicySummary extends PolicyEntry {
  *   because it sorts first in byte order.
  * - `removed`: The host's key was revoked because an operator removed the host.
  * - `replaced`: The host's key was revoked because the host was reinstalled with a new key.
+ * - `expired`: The host was ephemeral, and an admin revoked its key because it was absent.
  * - `unsupported`: The host's certificate has a critical flag that this version does not know.
  */
 export type LocalMemberStatus =
@@ -74,6 +78,7 @@ export type LocalMemberStatus =
   | 'shadowed'
   | 'removed'
   | 'replaced'
+  | 'expired'
   | 'unsupported';
 
 /**
@@ -113,6 +118,9 @@ export interface StoredMembershipState {
   readonly tokenEpoch: string;
   readonly records: readonly string[];
   readonly denylist: readonly string[];
+  /** The peer names of the keys that are on the denylist only because they expired, by key ID. */
+  readonly expiredKeys: Readonly<Record<string, number>>;
+  readonly deniedSerials: readonly SerialRange[];
   readonly retiredCaKeys: readonly string[];
   /**
    * The Unix time in milliseconds at which this host first saw each certificate and policy entry.

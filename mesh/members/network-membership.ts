@@ -41,6 +41,7 @@ import type {
   StoredMembershipState,
   UsedJoinToken,
 } from './membership-types.js';
+import { type CertificateSerial, SerialRanges, toSerialRange } from './serial-ranges.js';
 import {
   type CertifiedName,
   computeHostKeyId,
@@ -50,6 +51,7 @@ import {
   KEY_ID_BYTES,
   type KeyRevocation,
   type PolicyEntry,
+  SERIES_BYTES,
   signCaKeyLink,
   signTrustRecord,
   type TrustEntry,
@@ -58,6 +60,7 @@ import {
 import {
   type CertifiedHostKey,
   formatPolicyKey,
+  isVoidRecord,
   MAX_CA_KEY_LINKS,
   TRUST_STORE_LIMITS,
   TrustStore,
@@ -82,12 +85,20 @@ const MAX_SNAPSHOT_REVOCATIONS = 10_000;
 const MAX_POLICIES = 2_000;
 /** Maximum number of earlier keys that one certificate replaces. */
 const MAX_REPLACED_KEYS = 64;
+/**
+ * Number of recent expiries whose records are kept, so that hosts can still show them. Older ones
+ * are discarded once there are as many again.
+ */
+const KEPT_EXPIRIES = 32;
+/** Maximum number of expiries in one record, and of ranges in a void record. */
+const MAX_EXPIRIES_PER_RECORD = 1_000;
+const MAX_VOID_RANGES = 32_000;
 const MAX_POLICY_VERSION = 2 ** 48 - 1;
 const MAX_NAME_TIME_MS = 2 ** 48 - 1;
 /** The host name for a nickname that has no letters or digits. */
 const FALLBACK_HOST_NAME = 'host';
 
-type IssuedFields = Pick<HostCertificate, 'isAdmin' | 'tokenId' | 'hostName'>;
+type IssuedFields = Pick<HostCertificate, 'isAdmin' | 'tokenId' | 'hostName' | 'ephemeral'>;
 
 /** A password together with the CA key that it yields. */
 interface CaCredentials extends Pick<NetworkPassword, 'text' | 'caSeed'> {
@@ -113,6 +124,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** The credentials of the current CA key, or null on a worker. */
   #ca: CaCredentials | null = null;
   #tokenEpoch: string;
+  /** The serial of the last ephemeral certificate that this process has issued. */
+  #lastSerial: CertificateSerial | null = null;
   /** The cached result of `list`, or null after a change. */
   #cachedMemberSummaries: readonly MemberSummary[] | null = null;
   /** The cached results of `revocationReasonOf`, or null after a change. */
@@ -144,7 +157,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#tokenEpoch = state?.tokenEpoch ?? this.#newTokenEpoch();
     this.#firstSeenMsById = new Map(Object.entries(state?.firstSeenMs ?? {}));
     const records = state === null ? [] : restoreRecords(state, state.keyId !== this.#keyId);
-    this.#store = new TrustStore({ ...state, caKey, records }, deps.verifySignature ?? isSignedBy);
+    this.#store = new TrustStore(
+      { ...state, caKey, records, localKeyId: this.#keyId },
+      deps.verifySignature ?? isSignedBy,
+    );
     this.store = this.#store;
     if (state?.password) {
       const { text, caSeed } = state.password;
@@ -183,6 +199,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   get status(): LocalMemberStatus {
     const revocation = this.#store.revocations.get(this.#keyId);
     if (revocation !== undefined) return revocation.reason;
+    if (this.#store.expiredKeys.has(this.#keyId)) return 'expired';
     if (this.#ownCertificate === null) return 'uncertified';
     if (hasUnknownCriticalFlag(this.#ownCertificate)) return 'unsupported';
     return this.#store.holderOf(this.name)?.keyId === this.#keyId ? 'member' : 'shadowed';
@@ -193,14 +210,20 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    * cannot recover without an operator. `name` means both the peer name and the host key.
    */
   get identityToReplace(): 'key' | 'name' | null {
+    const { status } = this;
     const revocation = this.#store.revocations.get(this.#keyId);
-    if (revocation === undefined) return null;
+    if (status === 'expired' ? !this.isAdmin : revocation === undefined) return null;
     // A removal in the snapshot is older than the current password. If this host has that password,
     // an operator has provided it on purpose.
-    const isForgiven = revocation.record.isSnapshot && this.isAdmin;
-    if (revocation.reason === 'removed' && !isForgiven) return null;
+    const isForgiven = revocation?.record.isSnapshot === true && this.isAdmin;
+    if (status === 'removed' && !isForgiven) return null;
     if (this.#store.holderOf(this.name) !== null) return 'name';
     return this.isAdmin ? 'key' : null;
+  }
+
+  /** Whether this host's certificate lets admins remove it automatically. */
+  get isEphemeral(): boolean {
+    return this.#ownCertificate?.ephemeral !== undefined;
   }
 
   /** Whether this host certified itself with the password, so that no admin checked its name. */
@@ -309,6 +332,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   revocationReasonOf(peer: PeerName): KeyRevocation['reason'] | null {
     if (this.#revokedNames === null) {
       this.#revokedNames = new Map();
+      // An expiry is remembered for a while after its revocation has been discarded.
+      for (const name of this.#store.expiredKeys.values()) this.#revokedNames.set(name, 'expired');
       for (const { name, reason } of this.#store.revocations.values())
         this.#revokedNames.set(name, reason);
     }
@@ -378,6 +403,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       tokenEpoch: this.#tokenEpoch,
       records: [...this.#store.records.values()].map(({ bytes }) => toHex(bytes)),
       denylist: [...this.#store.denylist],
+      expiredKeys: Object.fromEntries(this.#store.expiredKeys),
+      deniedSerials: this.#store.deniedSerials.ranges,
       retiredCaKeys: [...this.#store.retiredCaKeys],
       firstSeenMs: Object.fromEntries(this.#firstSeenMsById),
     };
@@ -465,12 +492,16 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /**
    * Certifies a host that has redeemed a join token, and revokes all other keys for its name.
    * @param options `label` is the result of `chooseHostName`. A host that joins again or replaces
-   *   a member keeps that member's host name instead.
+   *   a member keeps that member's host name instead. `removeAfterSeconds` makes a new key
+   *   ephemeral. Without it, the key is permanent from now on.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
   admit(
     host: AuthenticatedHost,
-    options: Pick<HostCertificate, 'isAdmin' | 'tokenId'> & { readonly label?: string },
+    options: Pick<HostCertificate, 'isAdmin' | 'tokenId'> & {
+      readonly label?: string;
+      readonly removeAfterSeconds?: number | undefined;
+    },
   ): JoinGrant {
     const isAtLimit =
       this.#store.certificates.size >= MAX_PEERS &&
@@ -482,9 +513,12 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     }
     this.#assertStoreHasRoom();
     const hostName = options.label === undefined ? undefined : this.#stampName(options.label);
+    const ephemeral = options.isAdmin
+      ? undefined
+      : this.#chooseTerms(host, options.removeAfterSeconds);
     const record = this.#certify(
       host,
-      { ...options, hostName },
+      { ...options, hostName, ephemeral },
       this.#store.unrevokedKeysOf(host.name),
     );
     return {
@@ -561,6 +595,63 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    */
   revokeToken(tokenId: string): void {
     this.#sign([{ type: 'revokedToken', tokenId }]);
+  }
+
+  /**
+   * Revokes ephemeral keys because their hosts have left or stayed absent, and returns those hosts.
+   * It skips permanent keys, and does nothing on a worker or if the store is full.
+   */
+  expire<Host extends AuthenticatedHost>(hosts: readonly Host[]): Host[] {
+    if (!this.#canSign) return [];
+    const expiries = hosts
+      .flatMap((host) => {
+        const key = this.#store.findCertificate(host.name, host.publicKey);
+        if (key?.ephemeral === undefined || this.#store.revocations.has(key.keyId)) return [];
+        return { host, entry: { ...this.#revoke(key, 'expired'), serial: key.ephemeral.serial } };
+      })
+      .slice(0, MAX_EXPIRIES_PER_RECORD);
+    if (expiries.length === 0) return [];
+    // The expiries get a record of their own, so that it can be discarded.
+    const heirs = this.#certifySuffixedNames(expiries.map(({ host }) => host.name));
+    if (heirs.length > 0) this.#sign(heirs);
+    if (!this.#canSign) return [];
+    this.#sign(expiries.map(({ entry }) => entry));
+    return expiries.map(({ host }) => host);
+  }
+
+  /**
+   * Replaces the certificates and revocations of hosts that expired a while ago with void ranges,
+   * if there are enough of them. It does nothing on a worker or if the store is full.
+   * @param rangeOwners The hosts that own address ranges. Releasing these takes their revocations.
+   */
+  discardExpiredRecords(rangeOwners: ReadonlySet<PeerName>): void {
+    const store = this.#store;
+    const expiries = [...store.revocations.values()].filter(({ reason }) => reason === 'expired');
+    if (!this.#canSign || expiries.length < 2 * KEPT_EXPIRIES) return;
+    // A route approval ends with a key ID, and must not apply again if that key is forgotten.
+    const gateways = new Set(
+      this.policies('route').flatMap(({ text, isActive }) => (isActive ? text.split(' ') : [])),
+    );
+    // A name whose latest revocation is `replaced` would seem to belong to a Weave Net 2 host.
+    const replaced = new Set(
+      this.revocations().flatMap(({ name, reason }) => (reason === 'replaced' ? name : [])),
+    );
+    const latest = new Map(expiries.map((expiry) => [expiry.name, expiry]));
+    const discarded = expiries.slice(0, -KEPT_EXPIRIES).flatMap((expiry) => {
+      const { name, keyId, serial } = expiry;
+      const key = store.findRevokedCertificate(expiry);
+      const isNeeded =
+        (rangeOwners.has(name) && store.holderOf(name) === null) ||
+        gateways.has(keyId) ||
+        (replaced.has(name) && latest.get(name) === expiry) ||
+        // Another admin made the key permanent while it expired.
+        (key !== null && key.ephemeral === undefined);
+      return isNeeded || serial === undefined ? [] : toSerialRange(serial);
+    });
+    if (discarded.length < KEPT_EXPIRIES) return;
+    const { ranges } = new SerialRanges([...store.voidSerials.ranges, ...discarded]);
+    if (ranges.length > MAX_VOID_RANGES) return;
+    this.#sign(ranges.map((range) => ({ type: 'void', ...range })));
   }
 
   /**
@@ -717,6 +808,20 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     });
   }
 
+  /** Returns the ephemeral part of a joining host's certificate. A member keeps the one it has. */
+  #chooseTerms(host: AuthenticatedHost, removeAfterSeconds?: number): IssuedFields['ephemeral'] {
+    if (removeAfterSeconds === undefined) return undefined;
+    const known = this.#store.findCertificate(host.name, host.publicKey);
+    if (known !== null) return known.ephemeral;
+    const next = this.#lastSerial && { ...this.#lastSerial, number: this.#lastSerial.number + 1 };
+    // Only a stolen admin voids serials that have not been issued yet.
+    this.#lastSerial =
+      next === null || this.#store.deniedSerials.has(next)
+        ? { series: toHex(this.#deps.random.bytes(SERIES_BYTES)), number: 0 }
+        : next;
+    return { serial: this.#lastSerial, removeAfterSeconds };
+  }
+
   #selfIssuedFields(): IssuedFields {
     const { nickname } = this;
     const label = nickname === undefined ? null : (toDnsLabel(nickname) ?? FALLBACK_HOST_NAME);
@@ -737,7 +842,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Issues this host's admin certificate if the host has the password and lacks one. */
   #certifySelf(): void {
-    const isRevoked = this.#store.revocations.has(this.#keyId);
+    const isRevoked = this.#store.revocations.has(this.#keyId) || this.status === 'expired';
     if (!this.#canSign || isRevoked || this.#ownCertificate?.isAdmin === true) return;
     const self = { name: this.name, publicKey: this.hostKey.publicKey };
     this.#certify(self, this.#selfIssuedFields(), []);
@@ -745,7 +850,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   #certify(
     { name, publicKey }: AuthenticatedHost,
-    { isAdmin, tokenId, hostName }: IssuedFields,
+    { isAdmin, tokenId, hostName, ephemeral }: IssuedFields,
     knownKeys: readonly CertifiedHostKey[],
   ): TrustRecord {
     const keyId = computeHostKeyId(publicKey);
@@ -760,7 +865,16 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       unknown: previous.find((key) => key?.unknown !== undefined)?.unknown,
     };
     return this.#sign([
-      { type: 'certificate', name, publicKey, isAdmin, tokenId, author: this.name, ...inherited },
+      {
+        type: 'certificate',
+        name,
+        publicKey,
+        isAdmin,
+        tokenId,
+        author: this.name,
+        ephemeral,
+        ...inherited,
+      },
       ...replaced.map((key) => this.#revoke(key, 'replaced')),
     ]);
   }
@@ -813,6 +927,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     }
     const entries = change.records.flatMap((record) => record.entries);
     this.#noteFirstSeen(entries, change.caKeyChange === 'followed');
+    // A stolen admin may have voided the rest of the series.
+    if (change.caKeyChange !== null) this.#lastSerial = null;
+    if (change.records.some(isVoidRecord)) this.#forgetDiscardedCertificates();
     for (const listener of this.#listeners) listener(change);
   }
 
@@ -825,13 +942,20 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     if (isComplete) this.#firstSeenMsById.clear();
     const nowMs = Math.floor(this.#deps.wallMs());
     for (const entry of entries) {
-      if (entry.type === 'link' || entry.type === 'revocation' || entry.type === 'revokedToken')
-        continue;
+      if (entry.type !== 'certificate' && entry.type !== 'rule' && entry.type !== 'route') continue;
       const isHost = entry.type === 'certificate';
       const key = isHost ? formatCertificateKey(entry) : formatPolicyKey(entry);
       const isActive = isHost || this.#store.policies.get(key)?.isActive === true;
       if (isActive) this.#firstSeenMsById.set(key, before.get(key) ?? nowMs);
       else this.#firstSeenMsById.delete(key);
+    }
+  }
+
+  #forgetDiscardedCertificates(): void {
+    const { certificates, policies } = this.#store;
+    const stored = new Set([...certificates.values()].flat().map(formatCertificateKey));
+    for (const key of this.#firstSeenMsById.keys()) {
+      if (!stored.has(key) && !policies.has(key)) this.#firstSeenMsById.delete(key);
     }
   }
 
@@ -842,7 +966,19 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const hostName = rank > 0 ? (key.hostName?.label ?? null) : this.hostNames.nameOf(name);
     const status = rank > 0 ? 'shadowed' : this.#store.denylist.has(keyId) ? 'denied' : usable;
     const firstSeenMs = this.#firstSeenMsById.get(formatCertificateKey(key)) ?? 0;
-    return { name, hostName, publicKey, keyId, isAdmin, admittedBy, tokenId, firstSeenMs, status };
+    const removeAfterSeconds = key.ephemeral?.removeAfterSeconds ?? null;
+    return {
+      name,
+      hostName,
+      publicKey,
+      keyId,
+      isAdmin,
+      admittedBy,
+      tokenId,
+      removeAfterSeconds,
+      firstSeenMs,
+      status,
+    };
   }
 
   #newTokenEpoch(): string {

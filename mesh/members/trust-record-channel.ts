@@ -23,6 +23,7 @@ import {
   encodeTrustRecordList,
   type TrustRecord,
 } from './trust-record.js';
+import { isVoidRecord } from './trust-store.js';
 
 /**
  * How long to wait after a membership change before comparing digests with the neighbours. The
@@ -78,7 +79,10 @@ export class TrustRecordChannel implements PartialGossipChannel {
         this.#isSynced = false;
         this.#unsentRecords = [];
       }
-      this.#addDigests(records);
+      // A void record makes the store discard other records.
+      const isCompacted = records.some(isVoidRecord);
+      if (isCompacted) this.#digests.clear();
+      this.#addDigests(isCompacted ? this.#records() : records);
       this.#hasChanged = true;
       this.#hasNewCertificate ||= records.some(({ entries }) =>
         entries.some(({ type }) => type === 'certificate'),

@@ -6,9 +6,12 @@
  *   entry         type 1 ‖ length 2 ‖ content
  *
  *   certificate   peer name 6 ‖ host key 64 ‖ flags 1 ‖ token ID 8 ‖ author 6 ‖ [host name] ‖
- *                 extension
+ *                 [ephemeral] ‖ extension
  *   host name     time 6 ‖ length 1 ‖ text
- *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6
+ *   ephemeral     serial ‖ timeout in seconds 4
+ *   serial        series 8 ‖ number 6
+ *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6 ‖ [serial]
+ *   void range    series 8 ‖ first number 6 ‖ last number 6
  *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
  *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
  *   revoked token token ID 8
@@ -42,10 +45,11 @@ import { isCertifiableHostName } from '../../core/domain-name.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
+import type { CertificateSerial, SerialRange } from './serial-ranges.js';
 
 /**
  * Maximum size of a trust record. The largest valid record, a snapshot of the complete membership
- * state, is about 3.9 MB.
+ * state, is about 4.1 MB.
  */
 const MAX_RECORD_BYTES = 4 * 1024 * 1024;
 /** Maximum number of entries in a record, which bounds the time needed to parse it. */
@@ -64,9 +68,13 @@ const ENTRY_TYPE = {
   route: 4,
   link: 5,
   revokedToken: 6,
+  void: 7,
 } as const;
 
-const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02 } as const;
+const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02, ephemeral: 0x04 } as const;
+const KNOWN_FLAGS = CERTIFICATE_FLAG.admin | CERTIFICATE_FLAG.named | CERTIFICATE_FLAG.ephemeral;
+const REVOCATION_REASONS = ['removed', 'replaced', 'expired'] as const;
+export const SERIES_BYTES = 8;
 /** The certificate flags that a router must understand in order to accept the host. */
 const CRITICAL_FLAGS = 0xf0;
 /** Maximum size of a certificate's extension. It ensures that all members fit in a snapshot. */
@@ -90,6 +98,13 @@ export interface UnknownCertificateFields {
   readonly extension: string;
 }
 
+/** The part of a certificate that lets any admin remove the host automatically. */
+export interface EphemeralTerms {
+  readonly serial: CertificateSerial;
+  /** How long the host may be absent. */
+  readonly removeAfterSeconds: number;
+}
+
 /** A certificate that binds a host's public key to a peer name and makes the host a member. */
 export interface HostCertificate {
   readonly type: 'certificate';
@@ -102,6 +117,7 @@ export interface HostCertificate {
   readonly tokenId: string | null;
   readonly author: PeerName;
   readonly hostName?: CertifiedName | undefined;
+  readonly ephemeral?: EphemeralTerms | undefined;
   readonly unknown?: UnknownCertificateFields | undefined;
 }
 
@@ -119,11 +135,21 @@ export interface KeyRevocation {
   /** The ID of the revoked key (see `computeHostKeyId`), or a random ID for a Weave Net 2 host. */
   readonly keyId: string;
   /**
-   * Why the key was revoked: an operator removed the host (`removed`), or the host was reinstalled
-   * with a new key (`replaced`).
+   * Why the key was revoked: an operator removed the host (`removed`), the host was reinstalled
+   * with a new key (`replaced`), or it was ephemeral and has left or stayed absent (`expired`).
    */
-  readonly reason: 'removed' | 'replaced';
+  readonly reason: (typeof REVOCATION_REASONS)[number];
   readonly author: PeerName;
+  /** The serial of the expired certificate. It is present only if the reason is `expired`. */
+  readonly serial?: CertificateSerial | undefined;
+}
+
+/**
+ * Declares that the ephemeral certificates with these serials have expired. It takes the place of
+ * those certificates and of their revocations, which every host then discards.
+ */
+interface VoidRange extends SerialRange {
+  readonly type: 'void';
 }
 
 /** Adds or removes an access rule or a route approval. This module does not interpret the text. */
@@ -166,7 +192,8 @@ export type TrustEntry =
   | KeyRevocation
   | PolicyEntry
   | CaKeyLink
-  | TokenRevocation;
+  | TokenRevocation
+  | VoidRange;
 
 export interface TrustRecordContent {
   /**
@@ -322,7 +349,11 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
       break;
     case 'revocation':
       writer.u48be(entry.name).bytes(fromHex(entry.keyId));
-      writer.u8(Number(entry.reason === 'replaced')).u48be(entry.author);
+      writer.u8(REVOCATION_REASONS.indexOf(entry.reason)).u48be(entry.author);
+      if (entry.serial !== undefined) writeSerial(writer, entry.serial);
+      break;
+    case 'void':
+      writer.bytes(fromHex(entry.series)).u48be(entry.first).u48be(entry.last);
       break;
     case 'link':
       writer.bytes(fromHex(entry.from)).bytes(fromHex(entry.to)).bytes(entry.signature);
@@ -351,8 +382,15 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     case ENTRY_TYPE.revocation: {
       const name = readName(reader);
       const keyId = toHex(reader.bytes(KEY_ID_BYTES));
-      const reason = reader.u8() === 1 ? 'replaced' : 'removed';
-      return { type: 'revocation', name, keyId, reason, author: readName(reader) };
+      const reason = REVOCATION_REASONS[reader.u8()] ?? 'removed';
+      const entry = { type: 'revocation', name, keyId, reason, author: readName(reader) } as const;
+      return reason === 'expired' ? { ...entry, serial: readSerial(reader) } : entry;
+    }
+    case ENTRY_TYPE.void: {
+      const { series, number: first } = readSerial(reader);
+      const last = reader.u48be();
+      if (last < first) throw invalid('a range of serials is empty');
+      return { type: 'void', series, first, last };
     }
     case ENTRY_TYPE.rule:
     case ENTRY_TYPE.route: {
@@ -378,13 +416,19 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
 }
 
 function writeCertificate(writer: ByteWriter, certificate: HostCertificate): void {
-  const { name, publicKey, isAdmin, tokenId, author, hostName, unknown } = certificate;
-  const flags = (isAdmin ? CERTIFICATE_FLAG.admin : 0) | (hostName ? CERTIFICATE_FLAG.named : 0);
+  const { name, publicKey, isAdmin, tokenId, author, hostName, ephemeral, unknown } = certificate;
+  const flags =
+    (isAdmin ? CERTIFICATE_FLAG.admin : 0) |
+    (hostName ? CERTIFICATE_FLAG.named : 0) |
+    (ephemeral ? CERTIFICATE_FLAG.ephemeral : 0);
   writer.u48be(name).bytes(publicKey);
   writer.u8(flags | (unknown?.flags ?? 0));
   writer.bytes(fromHex(tokenId ?? NO_TOKEN)).u48be(author);
   if (hostName !== undefined) {
     writer.u48be(hostName.signedAtMs).u8(hostName.label.length).bytes(encodeUtf8(hostName.label));
+  }
+  if (ephemeral !== undefined) {
+    writeSerial(writer, ephemeral.serial).u32be(ephemeral.removeAfterSeconds);
   }
   writer.bytes(fromHex(unknown?.extension ?? ''));
 }
@@ -396,8 +440,12 @@ function readCertificate(reader: ByteReader): HostCertificate {
   const token = toHex(reader.bytes(NO_TOKEN.length / 2));
   const author = readName(reader);
   const hostName = (allFlags & CERTIFICATE_FLAG.named) === 0 ? null : readHostName(reader);
+  const ephemeral =
+    (allFlags & CERTIFICATE_FLAG.ephemeral) === 0
+      ? null
+      : { serial: readSerial(reader), removeAfterSeconds: reader.u32be() };
   if (reader.remainingBytes > MAX_EXTENSION_BYTES) throw invalid('a certificate is too long');
-  const flags = allFlags & ~(CERTIFICATE_FLAG.admin | CERTIFICATE_FLAG.named);
+  const flags = allFlags & ~KNOWN_FLAGS;
   const extension = toHex(reader.rest());
   return {
     type: 'certificate',
@@ -407,6 +455,7 @@ function readCertificate(reader: ByteReader): HostCertificate {
     tokenId: token === NO_TOKEN ? null : token,
     author,
     ...(hostName !== null && { hostName }),
+    ...(ephemeral !== null && { ephemeral }),
     ...((flags !== 0 || extension !== '') && { unknown: { flags, extension } }),
   };
 }
@@ -418,6 +467,12 @@ function readHostName(reader: ByteReader): CertifiedName {
   return { label, signedAtMs };
 }
 
+const writeSerial = (writer: ByteWriter, { series, number }: CertificateSerial): ByteWriter =>
+  writer.bytes(fromHex(series)).u48be(number);
+const readSerial = (reader: ByteReader): CertificateSerial => ({
+  series: toHex(reader.bytes(SERIES_BYTES)),
+  number: reader.u48be(),
+});
 const readName = (reader: ByteReader): PeerName => reader.u48be() as PeerName;
 const readFlag = (reader: ByteReader): boolean => (reader.u8() & 1) === 1;
 const invalid = (reason: string): DecodeError =>

@@ -8,22 +8,26 @@
  * 2. No record can make the store accept a host key that was revoked earlier, or revert to a
  *    previous CA key.
  *
- * The records form a grow-only set, so hosts with the same CA key converge regardless of the order
- * in which records arrive.
+ * The records form a set that only grows, except that a record is discarded once void ranges have
+ * taken its place. The void serials only grow too, so hosts with the same CA key converge
+ * regardless of the order in which records arrive.
  */
 import { equalBytes, fromHex } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
+import { type SerialRange, SerialRanges } from './serial-ranges.js';
 import {
   type CaKeyLink,
   type CertifiedName,
   computeHostKeyId,
+  type EphemeralTerms,
   type HostCertificate,
   hasUnknownCriticalFlag,
   isCaKeyLinkValid,
   isTrustRecordSignedBy,
   type KeyRevocation,
   type PolicyEntry,
+  type TrustEntry,
   type TrustRecord,
   type UnknownCertificateFields,
 } from './trust-record.js';
@@ -39,6 +43,11 @@ export const TRUST_STORE_LIMITS = { records: 32_000, bytes: 32 * 1024 * 1024 } a
  * oldest keys are evicted first.
  */
 const MAX_REMEMBERED_KEYS = 100_000;
+/**
+ * Number of expired keys that stay on the denylist. An older key leaves it once its records have
+ * been discarded, because its void serial then keeps it out.
+ */
+export const MAX_EXPIRED_KEYS = 1_000;
 /**
  * Maximum number of past CA key changes that a snapshot record lists. An offline host can miss this
  * many password rotations and still verify the current CA key.
@@ -71,6 +80,10 @@ export interface TrustStoreContent {
   readonly records?: readonly TrustRecord[];
   readonly denylist?: readonly string[];
   readonly retiredCaKeys?: readonly string[];
+  readonly expiredKeys?: Readonly<Record<string, number>>;
+  readonly deniedSerials?: readonly SerialRange[];
+  /** The ID of this host's own key. If that key expires, the store never forgets it. */
+  readonly localKeyId?: string;
 }
 
 export interface TrustStoreUpdate {
@@ -86,6 +99,11 @@ export class TrustStore {
    * before a password rotation. This set is never sent to peers.
    */
   readonly denylist: Set<string>;
+  /**
+   * The keys that are on the denylist only because they expired, oldest first, with their peer
+   * names. BOUNDED by MAX_EXPIRED_KEYS, plus the keys that the records still mention.
+   */
+  readonly expiredKeys: Map<string, PeerName>;
   /** The CA keys that password rotations have replaced. This set is never sent to peers. */
   readonly retiredCaKeys: Set<string>;
   /** The records signed with the current CA key, in order of arrival and keyed by record ID. */
@@ -111,7 +129,12 @@ export class TrustStore {
    * and ID, one that grants the admin role is preferred.
    */
   readonly #certificatesByKeyId = new Map<string, CertifiedHostKey>();
+  /** The records that consist of void ranges. None of them covers another. */
+  readonly #voidRecords = new Map<TrustRecord, SerialRanges>();
   readonly #isSigned: SignatureVerifier;
+  readonly #localKeyId: string | undefined;
+  #voidSerials = new SerialRanges();
+  #deniedSerials: SerialRanges;
   #caKey: string;
   #caKeyBytes: Uint8Array;
   #totalBytes = 0;
@@ -122,7 +145,30 @@ export class TrustStore {
     this.#caKeyBytes = fromHex(content.caKey);
     this.denylist = new Set(content.denylist);
     this.retiredCaKeys = new Set(content.retiredCaKeys);
+    const expiredKeys = Object.entries(content.expiredKeys ?? {}) as [string, PeerName][];
+    this.expiredKeys = new Map(expiredKeys);
+    this.#deniedSerials = new SerialRanges(content.deniedSerials);
+    this.#localKeyId = content.localKeyId;
     for (const record of content.records ?? []) this.#add(record);
+    if (this.#voidRecords.size > 0) this.#compact();
+  }
+
+  /** The serials that the current CA key has declared void. */
+  get voidSerials(): SerialRanges {
+    return this.#voidSerials;
+  }
+
+  /**
+   * The serials that this host has seen declared void, under any CA key. They complement the
+   * denylist, and are never sent to peers either.
+   */
+  get deniedSerials(): SerialRanges {
+    return this.#deniedSerials;
+  }
+
+  /** The records that prove `voidSerials`. */
+  get voidRecords(): TrustRecord[] {
+    return [...this.#voidRecords.keys()];
   }
 
   /** The public CA key that this host trusts, in hex. */
@@ -149,12 +195,22 @@ export class TrustStore {
   receive(records: readonly TrustRecord[]): TrustStoreUpdate {
     if (this.#followRotation(records) === 'forged') return { added: [], isForged: true };
     const added: TrustRecord[] = [];
+    let isForged = false;
     for (const record of records) {
       if (record.caKey !== this.#caKey || this.records.has(record.id)) continue;
-      if (!this.isAuthentic(record)) return { added, isForged: true };
+      if (this.#isObsolete(record)) continue;
+      isForged = !this.isAuthentic(record);
+      if (isForged) break;
       if (this.#add(record)) added.push(record);
     }
-    return { added, isForged: false };
+    if (added.some(isVoidRecord)) this.#compact();
+    return { added: added.filter(({ id }) => this.records.has(id)), isForged };
+  }
+
+  /** Returns whether an entry is the certificate or the expiry of a void serial. */
+  isVoid(entry: TrustEntry): entry is HostCertificate | KeyRevocation {
+    if (entry.type === 'certificate') return this.#voidSerials.has(entry.ephemeral?.serial);
+    return entry.type === 'revocation' && this.#voidSerials.has(entry.serial);
   }
 
   /** Returns whether the current CA key signed the record. The record is not stored. */
@@ -176,7 +232,9 @@ export class TrustStore {
       this.#switchTo(caKey);
     }
     this.denylist.clear();
-    for (const keyId of this.revocations.keys()) this.denylist.add(keyId);
+    this.expiredKeys.clear();
+    this.#deniedSerials = this.#voidSerials;
+    for (const revocation of this.revocations.values()) this.#deny(revocation);
     return true;
   }
 
@@ -274,7 +332,13 @@ export class TrustStore {
   #switchTo(caKey: string): void {
     this.#caKey = caKey;
     this.#caKeyBytes = fromHex(caKey);
+    this.#voidSerials = new SerialRanges();
+    this.#clearRecords();
+  }
+
+  #clearRecords(): void {
     this.#totalBytes = 0;
+    this.#voidRecords.clear();
     this.records.clear();
     this.certificates.clear();
     this.#certificatesByKeyId.clear();
@@ -286,18 +350,18 @@ export class TrustStore {
 
   /** Stores an authentic record. Returns false if the store is full. */
   #add(record: TrustRecord): boolean {
+    const entries = record.entries.filter((entry): boolean => !this.isVoid(entry));
     // Revocations take effect even if the store is full.
-    for (const entry of record.entries) {
-      if (entry.type === 'revocation') remember(this.denylist, entry.keyId);
-    }
+    for (const entry of entries) if (entry.type === 'revocation') this.#deny(entry);
     if (this.isFull) return false;
     this.records.set(record.id, record);
     this.#totalBytes += record.bytes.length;
-    for (const entry of record.entries) {
+    if (isVoidRecord(record)) this.#voidRecords.set(record, readVoidSerials(record));
+    for (const entry of entries) {
       if (entry.type === 'certificate') this.#addCertificate(entry, record);
       else if (entry.type === 'revocation') this.#addRevocation({ ...entry, record });
       else if (entry.type === 'revokedToken') this.revokedTokens.add(entry.tokenId);
-      else if (entry.type !== 'link') this.#addPolicy(entry);
+      else if (entry.type === 'rule' || entry.type === 'route') this.#addPolicy(entry);
     }
     const links = listCaKeyLinks([record]);
     if (record.isSnapshot) this.rotationRecords.unshift(record);
@@ -312,6 +376,52 @@ export class TrustStore {
     return true;
   }
 
+  #deny({ keyId, name, reason }: Pick<KeyRevocation, 'keyId' | 'name' | 'reason'>): void {
+    if (reason !== 'expired') this.expiredKeys.delete(keyId);
+    else if (!this.denylist.has(keyId)) this.expiredKeys.set(keyId, name);
+    const evicted = remember(this.denylist, keyId);
+    if (evicted !== null) this.expiredKeys.delete(evicted);
+  }
+
+  /** Returns whether the stored void ranges have taken the place of everything in a record. */
+  #isObsolete(record: TrustRecord): boolean {
+    if (!isVoidRecord(record)) {
+      return isDiscardable(record) && record.entries.every((entry) => this.isVoid(entry));
+    }
+    const serials = this.#voidRecords.get(record) ?? readVoidSerials(record);
+    for (const [other, otherSerials] of this.#voidRecords) {
+      if (other === record || !otherSerials.covers(serials)) continue;
+      // Two admins can sign the same ranges, and every host must keep the same one of the two.
+      if (other.id < record.id || !serials.covers(otherSerials)) return true;
+    }
+    return false;
+  }
+
+  /** Applies the void records: discards what they replace, and derives the state from the rest. */
+  #compact(): void {
+    const ranges = [...this.#voidRecords.values()].flatMap((serials) => serials.ranges);
+    this.#voidSerials = new SerialRanges(ranges);
+    const denied = new SerialRanges([...this.#deniedSerials.ranges, ...ranges]);
+    this.#deniedSerials = denied.ranges.length > MAX_REMEMBERED_KEYS ? this.#voidSerials : denied;
+    const formerKeys = [...this.certificates.values()].flat();
+    const kept = [...this.records.values()].filter((record) => !this.#isObsolete(record));
+    this.#clearRecords();
+    for (const record of kept) this.#add(record);
+    // A host that was offline may never see the revocations of the certificates that it has lost.
+    for (const key of formerKeys) {
+      if (this.findCertificate(key.name, key.publicKey) === null) {
+        this.#deny({ ...key, reason: 'expired' });
+      }
+    }
+    for (const [keyId, name] of [...this.expiredKeys].slice(0, -MAX_EXPIRED_KEYS)) {
+      const isMentioned =
+        this.revocations.has(keyId) || this.#certificatesByKeyId.has(`${name} ${keyId}`);
+      if (isMentioned || keyId === this.#localKeyId) continue;
+      this.expiredKeys.delete(keyId);
+      this.denylist.delete(keyId);
+    }
+  }
+
   #addCertificate(entry: HostCertificate, record: TrustRecord): void {
     const known = this.findCertificate(entry.name, entry.publicKey);
     // An admin host can have both a self-issued certificate and one from the host that admitted it.
@@ -323,10 +433,14 @@ export class TrustStore {
       ...(isMoreInformative ? entry : known),
       isAdmin: entry.isAdmin || known?.isAdmin === true,
       hostName: latestHostName(entry.hostName, known?.hostName),
+      ephemeral: known === null ? entry.ephemeral : mergeTerms(entry.ephemeral, known.ephemeral),
       unknown: mergeUnknownFields(entry.unknown, known?.unknown),
       keyId: computeHostKeyId(entry.publicKey),
       records: record.isSnapshot || records.at(-1) === record ? records : [...records, record],
     };
+    // An admin that missed the expiry has copied the certificate into its snapshot.
+    if (this.#deniedSerials.has(entry.ephemeral?.serial))
+      this.#deny({ ...merged, reason: 'expired' });
     const keys = this.certificates.get(entry.name) ?? [];
     keys.splice(findSortedPosition(keys, entry.publicKey), known === null ? 0 : 1, merged);
     this.certificates.set(entry.name, keys);
@@ -379,6 +493,12 @@ function latestHostName(a?: CertifiedName, b?: CertifiedName): CertifiedName | u
   return a.label < b.label ? a : b;
 }
 
+/** Combines two certificates of one key. The key is ephemeral only if both certificates are. */
+function mergeTerms(a?: EphemeralTerms, b?: EphemeralTerms): EphemeralTerms | undefined {
+  if (a === undefined || b === undefined) return undefined;
+  return JSON.stringify(a) < JSON.stringify(b) ? a : b;
+}
+
 /** Combines two certificates of one key, so that neither lifts a restriction of the other. */
 function mergeUnknownFields(
   a?: UnknownCertificateFields,
@@ -393,16 +513,30 @@ const isSelfIssued = ({ author, name }: HostCertificate): boolean => author === 
 
 /**
  * Returns the priority of a revocation, which decides between several revocations of the same key.
- * From lowest to highest, the order is: a key replacement, a host removal recorded in a password
- * rotation's snapshot, and a host removal since that rotation.
+ * From lowest to highest, the order is: an expiry, a key replacement, a host removal recorded in a
+ * password rotation's snapshot, and a host removal since that rotation.
  */
 const severityOf = ({ reason, record }: StoredKeyRevocation): number =>
-  reason === 'replaced' ? 0 : record.isSnapshot ? 1 : 2;
+  ({ expired: 0, replaced: 1, removed: record.isSnapshot ? 2 : 3 })[reason];
+
+const isDiscardable = ({ isSnapshot, entries, unknownEntryCount }: TrustRecord): boolean =>
+  !isSnapshot && unknownEntryCount === 0 && entries.length > 0;
+
+/** Returns whether a record consists of void ranges. In any other record, they have no effect. */
+export const isVoidRecord = (record: TrustRecord): boolean =>
+  isDiscardable(record) && record.entries.every(({ type }) => type === 'void');
+
+const readVoidSerials = ({ entries }: TrustRecord): SerialRanges =>
+  new SerialRanges(entries.filter((entry) => entry.type === 'void'));
 
 const listCaKeyLinks = (records: readonly TrustRecord[]): CaKeyLink[] =>
   records.flatMap(({ entries }) => entries.filter((entry) => entry.type === 'link'));
 
-function remember(keys: Set<string>, key: string): void {
+/** Adds a key to a bounded set. Returns the key that had to make room, if any. */
+function remember(keys: Set<string>, key: string): string | null {
   keys.add(key);
-  if (keys.size > MAX_REMEMBERED_KEYS) keys.delete(keys.values().next().value as string);
+  if (keys.size <= MAX_REMEMBERED_KEYS) return null;
+  const oldest = keys.values().next().value as string;
+  keys.delete(oldest);
+  return oldest;
 }

@@ -6,6 +6,7 @@ import {
   JOIN_TOKEN_ENDPOINT,
   LIST_JOIN_TOKENS_ENDPOINT,
   MAX_JOIN_TOKEN_TTL_SECONDS,
+  REMOVE_AFTER_SECONDS,
   REVOKE_JOIN_TOKEN_ENDPOINT,
 } from '../../api/join/join-endpoints.js';
 import { TOKEN_ID_PATTERN } from '../../api/join/token.js';
@@ -56,6 +57,11 @@ const joinTokenRequest = z.strictObject({
     .max(1_000_000)
     .nullable(),
   isAdmin: z.boolean('expected true or false').optional(),
+  removeAfterSeconds: z
+    .int('expected a number of seconds')
+    .min(REMOVE_AFTER_SECONDS.min, `expected at least ${REMOVE_AFTER_SECONDS.min} seconds`)
+    .max(REMOVE_AFTER_SECONDS.max, 'expected at most 30 days')
+    .optional(),
   replaces: z
     .string('expected a peer name')
     .regex(/^([\da-f]{2}:){5}[\da-f]{2}$/, 'expected a peer name')

@@ -13,6 +13,7 @@ import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import {
   buildMembersReport,
   createNodeMembership,
+  ExpiryService,
   findForkWarning,
   HostNaming,
   JoinService,
@@ -24,6 +25,7 @@ import {
 } from '../../membership/index.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
+import { isUnderlayLinkUp } from './expiry-probes.js';
 import {
   findUnderlayOverlapWarning,
   updateForwardingLoopWarning,
@@ -53,6 +55,7 @@ export interface PeerManagementFeature extends RouterFeature {
   /** The list of hosts that are members of the network, or null if the network has no password. */
   readonly members: NetworkMembership | null;
   readonly routerInfo: RouterInfoExchange;
+  readonly liveness: PeerLivenessChecker;
   readonly joinService: JoinService;
   /** Null if the network has no password, and therefore no certified host names. */
   readonly hostNaming: HostNaming | null;
@@ -114,6 +117,7 @@ export function createPeerManagementFeature(
     connectionService,
     members,
     routerInfo,
+    liveness,
     joinService,
     hostNaming,
     routes: [createGetRoute(LIVENESS_ENDPOINT, () => liveness.check(), { mayBlock: true })],
@@ -146,8 +150,8 @@ export interface MembershipFeature extends RouterFeature {
 
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
-  { env, store, members: membersStore }: PeerManagementContext,
-  { members, hostNaming, connectionService, joinService }: PeerManagementFeature,
+  { config, env, store, members: membersStore }: PeerManagementContext,
+  { members, hostNaming, connectionService, joinService, liveness }: PeerManagementFeature,
   {
     ipam,
     ...cluster
@@ -172,6 +176,15 @@ export function startMembership(
     listTokens: () => joinService.listTokens(),
   });
   const monitor = new MembershipMonitor(deps);
+  const expiry = new ExpiryService({
+    env,
+    members,
+    mesh: connectionService.mesh,
+    isLinkUp: () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]),
+    checkLiveness: () => liveness.check(),
+    rangeOwners: () => new Set(ipam?.client.status().owners.map(({ peer }) => peer)),
+  });
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);
   let pollsWithPeers = 0;
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'name of this host', () => {
     // A host that has peers waits for them, so that it cannot take a name that it has not seen.

@@ -107,10 +107,10 @@ export class PeerCommands {
     await ipam?.client.leave();
   }
 
-  issueJoinToken({ seconds, uses, isAdmin, replaces: peer }: JoinTokenRequest): JoinTokenReply {
+  issueJoinToken({ seconds, replaces: peer, ...rest }: JoinTokenRequest): JoinTokenReply {
     this.#deps.assertAdmin();
     const replaces = peer === undefined ? undefined : parsePeerName(peer);
-    const limits = { validMs: seconds * 1000, uses, isAdmin, replaces };
+    const limits = { ...rest, validMs: seconds * 1000, replaces };
     const { expiresAtMs, ...issued } = this.#deps.joinService.issueToken(limits);
     return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
   }

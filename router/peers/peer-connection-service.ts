@@ -31,6 +31,7 @@ import type { RouterConfig } from '../options/router-config.js';
 import type { Linger } from '../upgrade/lingering-router.js';
 import type { IdentityChange } from './change-identity.js';
 import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-initial-peers.js';
+import { isPoweringOff } from './expiry-probes.js';
 import { MACHINE_POLL_INTERVAL_MS, MachineBinding } from './host-key-machine-binding.js';
 import { chooseMinProtocolVersion } from './min-protocol-version.js';
 import { NatPmpPortMapper } from './nat-pmp-port-mapper.js';
@@ -162,7 +163,8 @@ export class PeerConnectionService {
   }
 
   async #stop(): Promise<void> {
-    const { linger } = this.#context;
+    const { linger, members } = this.#context;
+    if (members.members?.isEphemeral === true && (await isPoweringOff())) this.runner.leave();
     if (!linger.isEnabled) return await this.runner.stop();
     // Freeze the data plane first, because stopping the mesh would remove its links and routes.
     this.#deps.dataPlane.sleeve.freeze();

@@ -23,6 +23,7 @@ import type {
   RoundTripTimeReport,
   RouterStatusReport,
 } from '../../api/status-report.js';
+import { formatDuration } from '../../core/duration.js';
 import { areaOf, formatProblem, type Problem } from '../../core/problem.js';
 import { HOST_AREA } from '../../health/host-health.js';
 import { labelProblem } from '../../health/problem-list.js';
@@ -360,6 +361,9 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
           ? 'joined with the password'
           : `admitted by ${labelOf(host.AdmittedBy)}`,
         `first seen ${formatLocalTime(Date.parse(host.FirstSeen))}`,
+        ...(host.RemoveAfterSeconds
+          ? [`ephemeral (removed if absent for ${formatDuration(1000 * host.RemoveAfterSeconds)})`]
+          : []),
         ...(host.HasLeft ? ['has left'] : []),
         ...KEY_STATUS_NOTES[host.Status],
       ]),
@@ -371,7 +375,7 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
       line(host, 'revoked', [
         // A host that has rejoined with a new key must not look as if it were still removed.
         ...(current.has(host.Peer) ? ['former key'] : []),
-        `${host.Reason} by ${labelOf(host.RemovedBy)}`,
+        host.Reason === 'expired' ? 'expired' : `${host.Reason} by ${labelOf(host.RemovedBy)}`,
       ]),
     ),
   ]);

@@ -18,7 +18,14 @@ interface PlantedBug {
   readonly violation: RegExp;
   /** The seed at which the search starts. It only saves time, for bugs that few histories show. */
   readonly firstSeed?: number;
+  readonly hasEphemeralHosts?: boolean;
 }
+
+/** Makes hosts discard records and forget expired keys after two expiries, instead of dozens. */
+const HASTY_DISCARDING: readonly CodePatch[] = [
+  ['network-membership', 'KEPT_EXPIRIES = 32', 'KEPT_EXPIRIES = 1'],
+  ['trust-store', 'MAX_EXPIRED_KEYS = 1_000', 'MAX_EXPIRED_KEYS = 1'],
+];
 
 const BUGS: Readonly<Record<string, PlantedBug>> = {
   'a former CA key still signs': {
@@ -79,6 +86,15 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
       ],
     ],
   },
+  'a rotation forgets the void serials': {
+    hasEphemeralHosts: true,
+    firstSeed: 17,
+    violation: /expired key came back/,
+    patches: [
+      ...HASTY_DISCARDING,
+      ['trust-store', 'this.#deniedSerials.has(entry.ephemeral?.serial)', 'false'],
+    ],
+  },
   'sessions span two CA keys': {
     violation: /different CA keys/,
     patches: [['membership-exchange', 'hello.caKey === members.caKey', 'true']],
@@ -104,12 +120,25 @@ test('membership keeps its invariants, converges and is recoverable under random
   for (const [event, total] of [...counts].sort()) t.diagnostic(`${event}: ${total}`);
 });
 
-for (const [title, { patches, violation, firstSeed = 1 }] of Object.entries(BUGS)) {
+test('membership keeps its invariants while ephemeral hosts expire and their records are discarded', async () => {
+  const code = await loadPatchedCode(HASTY_DISCARDING);
+  let voidRecords = 0;
+  const count = (event: string): void => {
+    if (event === 'void records') voidRecords++;
+  };
+  forSeeds(1, searchSize(30, 1_000), (random) => {
+    new MembershipHistory(code, random, count, true).run();
+  });
+  assert.ok(voidRecords > 30, `only ${voidRecords} void records were signed`);
+});
+
+for (const [title, bug] of Object.entries(BUGS)) {
+  const { patches, violation, firstSeed = 1, hasEphemeralHosts } = bug;
   test(`the membership invariant checker finds the injected bug "${title}"`, async (t) => {
     const code = await loadPatchedCode(patches);
     for (let seed = firstSeed; seed < firstSeed + MAX_SEARCH; seed++) {
       try {
-        new MembershipHistory(code, new SeededRandom(seed), () => {}).run();
+        new MembershipHistory(code, new SeededRandom(seed), () => {}, hasEphemeralHosts).run();
       } catch (error) {
         if (!(error instanceof AssertionError)) throw error;
         // A bug can violate other invariants too, so the search continues in that case.

@@ -336,3 +336,54 @@ e2e(
     assert.equal(await isAdmin(h2), false);
   },
 );
+
+e2e(
+  'an admin expires ephemeral hosts unless it is cut off, and an expired host can repeat its join',
+  [],
+  async (lab) => {
+    const [h1, h2, h3] = await foundNetwork(lab);
+    const members = async () => (await h1.report()).WeaveNet?.Members;
+    const waitExpiries = (count: number): Promise<unknown> =>
+      waitFor(`${count} expiries`, 2 * DEADLINE_MS, async () => {
+        const removed = (await members())?.Removed ?? [];
+        return removed.filter(({ Reason }) => Reason === 'expired').length === count;
+      });
+    assert.match((await h1.weave('join-token', '--ephemeral', '--admin')).stderr, /only workers/);
+    const token = await issueToken(h1, '--ephemeral', '--remove-after=5s', '--uses=2');
+    await joinWith(h2, h1, await issueToken(h1, '--ephemeral'));
+    await joinWith(h3, h1, token);
+    await waitConnections(h3, 2);
+    assert.match(await h2.weaveOk('status', 'members'), /ephemeral \(removed if absent for 30 min/);
+
+    h1.block(h2, h3);
+    h3.block(h1, h2);
+    await waitStatus(h1, /not removing absent ephemeral hosts/);
+    assert.deepEqual((await members())?.Removed, []);
+    h1.heal();
+    await waitExpiries(1);
+    const name = await nameOf(h3);
+    await waitFor('the release of its addresses', DEADLINE_MS, async () =>
+      (await h1.report()).WeaveNet?.Ipam?.Owners.every(({ Peer }) => Peer !== name),
+    );
+
+    h3.heal();
+    await waitStatus(h3, /this ephemeral host expired/);
+    assert.match((await h3.weave('expose', 'net:10.50.7.0/24')).stderr, /expired/);
+    const key = hostKeyOf(h3);
+    await h3.weaveOk('join', h1.address, token);
+    await waitConnections(h1, 2);
+    assert.notEqual(hostKeyOf(h3), key);
+
+    // A stopped router keeps its membership, and is no fault. A host that is reset does not wait.
+    await h2.weaveOk('stop');
+    await waitConnections(h1, 1);
+    await waitFor('no problems', DEADLINE_MS, async () => {
+      assert.deepEqual((await h1.report()).WeaveNet?.Problems, []);
+      return true;
+    });
+    await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
+    await waitConnections(h1, 2);
+    await h2.weaveOk('reset');
+    await waitExpiries(2);
+  },
+);

@@ -45,6 +45,7 @@ interface JoinOptions {
   readonly token?: ModelToken;
   /** The name of a newly installed host. */
   readonly name?: PeerName;
+  readonly removeAfterSeconds?: number;
 }
 
 export class MembershipHistory {
@@ -55,12 +56,19 @@ export class MembershipHistory {
   readonly #invariants = new MembershipInvariants(isSigned);
   readonly #attacker: MembershipAttacker;
   readonly #backups: [host: CheckedHost, backup: CheckedHost][] = [];
+  readonly #hasEphemeralHosts: boolean;
   #hosts: CheckedHost[] = [];
   #lastName = 0;
   #lastKey: number;
   #tokenCount = 0;
 
-  constructor(code: MembershipCode, random: SeededRandom, count: (event: string) => void) {
+  constructor(
+    code: MembershipCode,
+    random: SeededRandom,
+    count: (event: string) => void,
+    hasEphemeralHosts = false,
+  ) {
+    this.#hasEphemeralHosts = hasEphemeralHosts;
     this.#code = code;
     this.#random = random;
     this.#count = count;
@@ -115,6 +123,7 @@ export class MembershipHistory {
       [1, (host) => this.#rotateLeakedPassword(host)],
       [3, (host) => this.#removeAnyHost(host)],
       [this.#kind === 'hostile' ? 12 : 0, (host) => this.#attack(host)],
+      [this.#hasEphemeralHosts ? 30 : 0, (host) => this.#turnOverEphemeralHosts(host)],
     ];
   }
 
@@ -205,6 +214,27 @@ export class MembershipHistory {
     }
   }
 
+  /** Expires an ephemeral member, which then disappears, or lets a new one join. */
+  #turnOverEphemeralHosts(host: CheckedHost): void {
+    const { members } = host;
+    if (!host.isAdmin || members.status !== 'member') return;
+    const ephemeral = members.list().filter(({ removeAfterSeconds }) => removeAfterSeconds);
+    if (ephemeral.length < 2 && this.#hosts.length < MAX_HOSTS) {
+      this.#join(this.#newHost(), host, { removeAfterSeconds: 60 });
+    } else if (ephemeral.length > 0) {
+      const [expired] = members.expire([this.#random.pick(ephemeral)]);
+      const gone = this.#hosts.filter((other) => other !== host && other.keyId === expired?.keyId);
+      if (this.#kind === 'hostile')
+        for (const { name, publicKey } of gone) this.#attacker.identities.push({ name, publicKey });
+      this.#hosts = this.#hosts.filter((other) => !gone.includes(other));
+      this.#observe(host);
+      const before = members.store.voidSerials;
+      members.discardExpiredRecords(new Set());
+      if (members.store.voidSerials !== before) this.#count('void records');
+      this.#observe(host);
+    }
+  }
+
   #attack(target: CheckedHost): void {
     const attacker = this.#attacker;
     attacker.attack(target, this.#hosts);
@@ -249,7 +279,7 @@ export class MembershipHistory {
 
   /** Runs `weave join` on a new or existing host. Returns false if the token is refused. */
   #join(host: CheckedHost, issuer: CheckedHost | undefined, options: JoinOptions): boolean {
-    const { isAdmin = false, token } = options;
+    const { isAdmin = false, token, removeAfterSeconds } = options;
     if (!issuer?.isAdmin || (token !== undefined && !issuer.acceptsToken(token))) {
       return false;
     }
@@ -261,7 +291,7 @@ export class MembershipHistory {
     if (check() === 'key-revoked') key = this.#newKey();
     if (check() === 'name-held' && token !== undefined) name = this.#newName();
     const identity = { name, publicKey: key.publicKey };
-    const grant = issuer.members.admit(identity, { isAdmin, tokenId: null });
+    const grant = issuer.members.admit(identity, { isAdmin, tokenId: null, removeAfterSeconds });
     this.#observe(issuer);
     if (former?.name === name && former.hostKey === key) former.join(grant);
     else host.start(name, key, { state: former?.state() ?? null, grant });
@@ -411,7 +441,9 @@ const listPairs = (hosts: readonly CheckedHost[]): [CheckedHost, CheckedHost][] 
   hosts.flatMap((a, i) => hosts.slice(i + 1).map((b): [CheckedHost, CheckedHost] => [a, b]));
 
 const summarise = (hosts: readonly CheckedHost[]): string =>
-  hosts.map(({ caKey, keyId, members }) => caKey + keyId + members.store.records.size).join();
+  hosts
+    .map(({ caKey, keyId, members }) => caKey + keyId + [...members.store.records.keys()])
+    .join();
 
 const listRules = ({ members }: CheckedHost): string[] =>
   members.policies('rule').flatMap(({ text, isActive }) => (isActive ? [text] : []));

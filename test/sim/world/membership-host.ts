@@ -13,6 +13,7 @@ import type {
   MembershipOptions,
 } from '../../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
+import type { SerialRange } from '../../../mesh/members/serial-ranges.js';
 import { computeHostKeyId } from '../../../mesh/members/trust-record.js';
 import type { MembershipCode } from './membership-code.js';
 
@@ -29,6 +30,8 @@ export interface HostObservations {
   readonly records: Set<string>;
   /** The host keys that the host has seen revoked since root last chose its CA key. */
   readonly revokedKeys: Set<string>;
+  /** The serials that the host has seen expire since then. */
+  readonly voidRanges: SerialRange[];
   /** The CA keys that the host has left by following a rotation. */
   readonly formerCaKeys: Set<string>;
   /** The token epochs that ended because the host changed its CA key. */
@@ -55,6 +58,7 @@ export class CheckedHost {
     caKey: null,
     records: new Set(),
     revokedKeys: new Set(),
+    voidRanges: [],
     formerCaKeys: new Set(),
     voidEpochs: new Set(),
     revokedTokens: [],
@@ -124,6 +128,15 @@ export class CheckedHost {
   accepts({ name, publicKey }: AuthenticatedHost): boolean {
     const key = this.members.keyOf(name);
     return key !== null && Buffer.compare(key, publicKey) === 0;
+  }
+
+  /** Returns whether this host has seen the certificate expire that now holds a name. */
+  hasSeenExpire(name: PeerName): boolean {
+    const serial = this.members.store.holderOf(name)?.ephemeral?.serial;
+    return this.seen.voidRanges.some(
+      ({ series, first, last }) =>
+        series === serial?.series && first <= serial.number && serial.number <= last,
+    );
   }
 
   openSession(peer: AuthenticatedHost): void {

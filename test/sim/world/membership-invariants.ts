@@ -1,6 +1,7 @@
 /** Tracks what really happened in a history, and checks each host's state against it. */
 import assert from 'node:assert/strict';
 import type { SignatureVerifier } from '../../../mesh/members/keyring.js';
+import { toSerialRange } from '../../../mesh/members/serial-ranges.js';
 import {
   type CaKeyLink,
   computeHostKeyId,
@@ -46,6 +47,7 @@ export class MembershipInvariants {
     const password = members.password();
     if (password !== null) seen.passwords.add(password);
     if (isRepinned) seen.revokedKeys.clear();
+    if (isRepinned) seen.voidRanges.length = 0;
     if (isRepinned || caKey !== seen.caKey) seen.records.clear();
     const added = [...members.store.records.values()].filter(({ id }) => !seen.records.has(id));
     for (const record of added) this.#publish(record);
@@ -59,7 +61,10 @@ export class MembershipInvariants {
         const isApproved = this.#approved.has(`${caKey} ${formatFact(entry)}`);
         const isExcused = this.stolenCaKeys.has(caKey);
         assert(isApproved || isExcused, 'an entry is in force that no admin approved');
-        if (entry.type === 'revocation') seen.revokedKeys.add(entry.keyId);
+        if (entry.type === 'void') seen.voidRanges.push(entry);
+        if (entry.type === 'revocation' && entry.serial)
+          seen.voidRanges.push(toSerialRange(entry.serial));
+        else if (entry.type === 'revocation') seen.revokedKeys.add(entry.keyId);
         if (entry.type === 'revokedToken')
           seen.revokedTokens.push({ id: entry.tokenId, epoch: members.tokenEpoch });
       }
@@ -68,6 +73,7 @@ export class MembershipInvariants {
       for (const name of members.store.certificates.keys()) {
         const key = members.keyOf(name);
         assert(!(key && seen.revokedKeys.has(computeHostKeyId(key))), 'a revoked key came back');
+        assert(!(key && host.hasSeenExpire(name)), 'an expired key came back');
       }
     }
     if (areTokensVoid && seen.tokenEpoch !== null) seen.voidEpochs.add(seen.tokenEpoch);
@@ -109,6 +115,8 @@ function formatFact(entry: TrustEntry): string {
       return `revocation ${entry.keyId}`;
     case 'revokedToken':
       return `revoked token ${entry.tokenId}`;
+    case 'void':
+      return `void ${entry.series} ${entry.first} ${entry.last}`;
     case 'link':
       return `link ${entry.to}`;
     default:

@@ -68,6 +68,7 @@ test('the event log records that a host joined once it has exchanged data, even 
     lossy: true,
     connecting: false,
     stopped: false,
+    absent: false,
     unreachable: false,
   };
   const [self, other] = buildNetworkSnapshot(syntheticReport(2)).hosts;

@@ -50,6 +50,7 @@ export const listedToken = (
   uses: 2,
   maxUses: 5000,
   replaces: null,
+  removeAfterSeconds: null,
   members: ['host3', 'host4'],
   ...fields,
 });
