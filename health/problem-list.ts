@@ -22,7 +22,6 @@ const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
   'allocation-delayed',
   'cut-off',
   'no-owners',
-  'none-free',
   'not-told',
   'owner-gone',
 ]);

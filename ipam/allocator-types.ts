@@ -109,6 +109,8 @@ export interface IpamMeshView {
    * the network.
    */
   isAbsenceExpected(peer: PeerName): boolean;
+  /** Returns whether a peer is expected to disappear, so that it must not hold much free space. */
+  isEphemeral?(peer: PeerName): boolean;
   /** Returns whether the mesh accepts Weave Net 2 peers, which have no host key. */
   admitsLegacyPeers(): boolean;
 }

@@ -24,7 +24,13 @@ import {
 import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
 import type { IpamPeerTable } from './peers/peer-table.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
-import { cidrSize, rangeSize } from './space/address-range.js';
+import {
+  cidrSize,
+  cidrToHostRange,
+  cidrToRange,
+  intersectRanges,
+  rangeSize,
+} from './space/address-range.js';
 import type { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 
 export interface IpamStatusInputs {
@@ -127,11 +133,44 @@ function summarize(inputs: IpamStatusInputs): string {
     // other peers. That is the only pause that persists and needs an operator's attention.
     if (pauseTracker.reason === 'isolated')
       return 'allocation paused: most range owners are unreachable';
-    return requests.allocateRequests.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
+    if (requests.allocateRequests.size > 0) return 'waiting for IP(s) to become available';
+    const { obtainable } = countFreeSpace(inputs, inputs.options.defaultSubnet);
+    return obtainable > 0 ? 'ready' : "no free addresses - see 'weave ipam check'";
   }
   if (!ringConsensus.isAwaitingResult) return 'idle';
   if (!ringConsensus.isElector) return 'priming';
   return `awaiting consensus (quorum: ${ringConsensus.quorum}, known: ${ringConsensus.knownNodeCount})`;
+}
+
+export interface FreeSpaceCounts {
+  /** Number of free addresses on this host and on the peers that it can reach. */
+  readonly obtainable: number;
+  /** The unreachable peers that had free addresses when last seen, those with the most first. */
+  readonly unreachable: readonly { readonly peer: PeerName; readonly free: number }[];
+}
+
+/** Counts the free addresses in a subnet. The counts of other peers are estimates from the ring. */
+export function countFreeSpace(
+  { options, peers, allocationState, requests }: IpamStatusInputs,
+  subnet: NumericIpv4Cidr,
+): FreeSpaceCounts {
+  const { ring, space } = allocationState;
+  const hosts = cidrToHostRange(subnet);
+  let obtainable = space.countFree(hosts);
+  const unreachable = new Map<PeerName, number>();
+  for (const range of ring.ranges()) {
+    const { peer } = range;
+    if (peer === options.localPeer) continue;
+    // The published count includes the subnet's network and broadcast addresses.
+    const inSubnet = rangeSize(intersectRanges(range, cidrToRange(subnet)));
+    const unusable = inSubnet - rangeSize(intersectRanges(range, hosts));
+    const free = Math.min(ring.entryAt(range.start)?.free ?? inSubnet, inSubnet) - unusable;
+    if (free <= 0) continue;
+    if (!peers.knownPeers.has(peer)) unreachable.set(peer, (unreachable.get(peer) ?? 0) + free);
+    else if (!requests.hasDenied(subnet, peer)) obtainable += free;
+  }
+  const list = [...unreachable].map(([peer, free]) => ({ peer, free }));
+  return { obtainable, unreachable: list.sort((a, b) => b.free - a.free) };
 }
 
 function listOwners(

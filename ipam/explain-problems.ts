@@ -9,11 +9,20 @@ import {
   type NumericIpv4Cidr,
 } from '../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { createFault, type Problem } from '../core/problem.js';
+import { createFault, createWarning, type Problem } from '../core/problem.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { IpamStatus } from './allocator-types.js';
-import { describeDuplicateAddressUser, type IpamStatusInputs } from './build-ipam-status.js';
-import { findReasonNotToSuggestRemoval } from './peers/rmpeer-check.js';
+import {
+  countFreeSpace,
+  describeDuplicateAddressUser,
+  type FreeSpaceCounts,
+  type IpamStatusInputs,
+} from './build-ipam-status.js';
+import {
+  findReasonNotToSuggestRemoval,
+  findReasonToRefusePeerRemoval,
+  MIN_DOWNTIME_BEFORE_REMOVAL_MS,
+} from './peers/rmpeer-check.js';
 import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/address-range.js';
 
 /** Maximum number of problems of each kind that `weave ipam check` lists. */
@@ -41,7 +50,8 @@ export function explainIpamProblems(
     ...explainPause(inputs, status),
     ...explainOwners(inputs, status, nowMs),
     ...explainFullRing(inputs),
-    ...explainAllocates(inputs, status),
+    ...explainAllocates(inputs, status, nowMs),
+    ...explainFreeSpace(inputs, status, nowMs),
     ...explainClaims(inputs, status),
     ...explainConflicts(inputs, status),
     ...explainRefusals(inputs, nowMs),
@@ -178,7 +188,61 @@ function explainFullRing({ allocationState }: IpamStatusInputs): Problem[] {
   ];
 }
 
-function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): Problem[] {
+/** Reports that the default subnet has no obtainable address, or is at risk of having none. */
+function explainFreeSpace(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): Problem[] {
+  if (status.entries.length === 0 || status.pauseReason !== null) return [];
+  const { peers, requests } = inputs;
+  const key = formatIpv4Cidr(status.defaultSubnet);
+  // `explainAllocates` reports a subnet for which requests are waiting.
+  if (status.pendingAllocates.some(({ subnet }) => formatIpv4Cidr(subnet) === key)) return [];
+  const counts = countFreeSpace(inputs, status.defaultSubnet);
+  const { obtainable, unreachable } = counts;
+  const lost = unreachable.reduce((sum, { free }) => sum + free, 0);
+  const [largest] = unreachable;
+  const names = unreachable.slice(0, 3).map(({ peer }) => escapeUnprintable(peers.describe(peer)));
+  const holders = `unreachable hosts (${names.join(', ')}${unreachable.length > 3 ? ', …' : ''})`;
+  if (obtainable === 0) {
+    const cause = lost > 0 ? `all ${lost} free addresses belong to ${holders}` : 'all are in use';
+    const text = `no address can be allocated in ${key}: ${cause}`;
+    return [
+      createFault('none-free', `addresses/${key}`, text, adviseOnSpace(inputs, counts, nowMs)),
+    ];
+  }
+  if (largest === undefined || lost <= obtainable) return [];
+  // One host normally holds most of the free space, and the reserves outlast its reboot.
+  // `explainOwners` reports a long absence, unless the host was stopped on purpose.
+  const isLongStopped =
+    peers.isAbsenceExpected(largest.peer) &&
+    peers.absentForMs(largest.peer, nowMs) >= MIN_DOWNTIME_BEFORE_REMOVAL_MS;
+  if (!isLongStopped && !requests.isRunningLow(status.defaultSubnet)) return [];
+  const text = `only ${obtainable} addresses can still be allocated in ${key}: another ${lost} free addresses belong to ${holders}`;
+  return [
+    createWarning('few-free', `addresses/${key}`, text, adviseOnSpace(inputs, counts, nowMs)),
+  ];
+}
+
+/** Returns the advice for a subnet in which this host lacks free addresses. */
+function adviseOnSpace(
+  { peers, allocationState }: IpamStatusInputs,
+  { unreachable: [largest] }: FreeSpaceCounts,
+  nowMs: number,
+): string {
+  if (largest === undefined)
+    return 'detach unused workloads, or attach the new ones to another subnet';
+  const { peer } = largest;
+  if (peers.isRevoked(peer))
+    return 'start or reconnect the admins, which release the addresses of removed hosts';
+  const reconnect = `start or reconnect ${escapeUnprintable(peers.describe(peer))}`;
+  const view = { peers, rangeOwners: allocationState.ring.owners() };
+  // The command would be refused until the peer has been absent for long enough.
+  if (findReasonToRefusePeerRemoval(peer, view, true, nowMs) !== null) return reconnect;
+  const name = formatPeerName(peer);
+  return findReasonToRefusePeerRemoval(peer, view, false, nowMs) === null
+    ? `${reconnect}; if it is permanently gone, run 'weave rmpeer ${name}' on an admin`
+    : `${reconnect}; only if you are sure that it is permanently down and not just disconnected, run 'weave rmpeer --force ${name}' on an admin`;
+}
+
+function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): Problem[] {
   if (status.entries.length === 0 || status.pauseReason !== null) return [];
   const waiting = new Map<string, { subnet: NumericIpv4Cidr; idents: string[] }>();
   for (const { ident, subnet } of status.pendingAllocates) {
@@ -194,7 +258,7 @@ function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): Problem
       'none-free',
       `addresses/${key}`,
       `${text}: ${describeDistribution(inputs, subnet)}`,
-      'detach unused workloads, or attach the new ones to another subnet',
+      adviseOnSpace(inputs, countFreeSpace(inputs, subnet), nowMs),
     );
   });
 }

@@ -51,6 +51,11 @@ export interface IpamTuning {
    */
   readonly claimBlockSize: number;
   /**
+   * Whether space is transferred in bounded blocks, and requested ahead of need. If not, a donor
+   * gives away half of its free space, as in Weave Net 2. See allocation/blocks.ts.
+   */
+  readonly blocksEnabled: boolean;
+  /**
    * The amount that is added to the version of each IPAM ring entry that is taken over from a dead
    * peer.
    */
@@ -69,6 +74,7 @@ export const DEFAULT_IPAM_TUNING: IpamTuning = {
   askInsteadAfterMs: 1_500,
   maxRecentlyFreedAddresses: 1024,
   claimBlockSize: 16,
+  blocksEnabled: true,
   takeoverVersionIncrement: TAKEOVER_VERSION_INCREMENT,
   resolveRingConflict: resolveRingConflictBetweenV3Peers,
 };

@@ -16,9 +16,15 @@ import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../alloca
 import { MAX_RING_ENTRIES } from '../peers/message-codec.js';
 import type { ClaimView } from '../peers/range-claim-table.js';
 import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
-import { MAX_RING_ENTRY_VERSION, Ring, type RingView } from '../ring/ring.js';
+import {
+  MAX_RING_ENTRY_VERSION,
+  Ring,
+  type RingView,
+  TAKEOVER_VERSION_INCREMENT,
+} from '../ring/ring.js';
 import {
   type AddressRange,
+  intersectRanges,
   MIN_SUBNET_ADDRESSES,
   rangeContains,
   rangeSize,
@@ -28,6 +34,10 @@ import { AllocationTable } from '../space/allocation-table.js';
 import { LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
 import type { UnmanagedAddresses } from '../space/unmanaged-addresses.js';
 import type { IpamTuning } from '../tuning.js';
+import { findBlockAtEntry, nextBlockSize } from './blocks.js';
+
+/** The highest version at which an entry is donated. It leaves room to take the entry back. */
+const MAX_DONATED_VERSION = MAX_RING_ENTRY_VERSION - 16 * TAKEOVER_VERSION_INCREMENT;
 
 export interface AllocationStateOptions {
   readonly localPeer: PeerName;
@@ -223,20 +233,38 @@ export class AllocationState {
   donate(range: AddressRange, to: PeerName): AddressRange | null {
     if (this.isRingFull) return null;
     const isSubnet = rangeSize(range) >= MIN_SUBNET_ADDRESSES;
-    const inner = { start: range.start + 1, end: range.end - 1 };
-    // Transferring an entry increments its version, which is impossible once a forged update has
-    // raised it to the maximum. Keep the first address of such an entry, and donate around it.
+    const inner = isSubnet ? { start: range.start + 1, end: range.end - 1 } : range;
+    // Transferring an entry increments its version, which a forged update or thousands of takeovers
+    // can exhaust. Keep the first address of such an entry, and donate around it.
     const pinned = this.#ring.entries
-      .filter(({ version }) => version === MAX_RING_ENTRY_VERSION)
+      .filter(({ version }) => version > MAX_DONATED_VERSION)
       .map(({ token }) => ({ start: token, end: token + 1 }));
     const parts = subtractRanges(this.#undisputedParts(range), pinned);
     const blocked = [...this.#blockedRanges, ...pinned];
-    const useful = parts.filter((part) => !isSubnet || this.#hasFree(part, inner));
+    const useful = parts
+      .map((part) => ({ ...part, free: this.#space.countFree(intersectRanges(part, inner)) }))
+      .filter(({ free }) => free > 0)
+      .sort((a, b) => b.free - a.free);
+    const narrow = (largest: AddressRange): AddressRange => {
+      const { localPeer, tuning } = this.#options;
+      if (!tuning.blocksEnabled) return largest;
+      const size = Math.min(rangeSize(largest), nextBlockSize(this.#ring, range, to));
+      // This peer keeps the address that it would allocate next, so its own use stays contiguous.
+      const [next = 0] = this.#space.nextFree((inner.start - 1) as Ipv4, 1);
+      const isAvailable = (block: AddressRange): boolean =>
+        block.start > next &&
+        block.start < inner.end &&
+        block.end <= range.end &&
+        !this.#space.isInUse(block) &&
+        !blocked.some((other) => rangesOverlap(other, block));
+      const block = findBlockAtEntry(this.#ring, localPeer, size, isAvailable);
+      return block ?? { start: largest.start, end: largest.start + size };
+    };
     for (const part of useful) {
       const given =
         rangeSize(part) === 1
           ? this.#space.donateAround(part.start as Ipv4, this.#donationBlockSize(), blocked)
-          : this.#space.donate(part, isSubnet ? inner : part);
+          : this.#space.donate(part, inner, narrow);
       if (given === null) continue;
       this.#ring.grantRange(given, to);
       this.#syncWithRing();
@@ -315,12 +343,6 @@ export class AllocationState {
   #donationBlockSize(): number {
     const most = this.#options.tuning.claimBlockSize;
     return Math.max(1, Math.min(most, 2 ** Math.floor(Math.log2(this.#space.freeCount / 16 + 1))));
-  }
-
-  #hasFree(part: AddressRange, inner: AddressRange): boolean {
-    const start = Math.max(part.start, inner.start);
-    const end = Math.min(part.end, inner.end);
-    return start < end && this.#space.countFree({ start, end }) > 0;
   }
 
   #reportStranded(addresses: readonly Ipv4[]): void {

@@ -33,12 +33,20 @@ import {
   cidrToHostRange,
   cidrToRange,
   formatRangeAsCidr,
+  intersectRanges,
+  isSameRange,
   rangeSize,
   rangesOverlap,
 } from '../space/address-range.js';
 import { isAddressInRanges } from '../space/local-address-space.js';
-import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
+import { IPAM_TICK_INTERVAL_MS, type IpamTuning } from '../tuning.js';
 import type { AllocationState } from './allocation-state.js';
+import {
+  findLegacyRequestRange,
+  listPeersWithSurplus,
+  nextBlockSize,
+  reserveSize,
+} from './blocks.js';
 import { FreeSpaceRequestTracker } from './free-space-request-tracker.js';
 
 const MAX_REQUESTS = 20_000;
@@ -52,6 +60,7 @@ const MAX_CLAIM_TRIES = 6;
  * when a local workload uses an address in a range that another peer owns.
  */
 const MAX_STRANDED_REQUESTS_PER_TICK = 64;
+const MAX_LOW_SUBNETS = 64;
 
 export interface PendingAllocationRequest {
   readonly ident: string;
@@ -77,7 +86,8 @@ export interface PendingAddressRequestsDeps {
   /** The vote that divides the allocation range. It is started by the first request. */
   readonly ringConsensus: Pick<InitialRingConsensus, 'start'>;
   readonly pauseTracker: Pick<AllocationPauseTracker, 'reason'>;
-  readonly localRanges: Pick<LocalRanges, 'isLeaving'>;
+  readonly localRanges: Pick<LocalRanges, 'isLeaving' | 'localPeer'>;
+  readonly tuning: Pick<IpamTuning, 'blocksEnabled'>;
   /** Returns the range that may be allocated from although allocation is paused, or null. */
   readonly rangeExemptFromPause: () => AddressRange | null;
   /** Returns whether to ask another peer for space although allocation is paused. */
@@ -100,6 +110,13 @@ export class PendingAddressRequests {
   readonly claimRequests = new Map<IpamRequestId, PendingClaimRequest>();
   readonly allocateRequests = new Map<IpamRequestId, PendingAllocationRequest>();
   readonly #searches = new FreeSpaceRequestTracker();
+  /**
+   * The subnets in which an allocation has left less than the reserve, keyed by CIDR. Holds at most
+   * MAX_LOW_SUBNETS entries.
+   */
+  readonly #lowSubnets = new Map<string, AddressRange>();
+  /** The last request that asked a Weave Net 2 peer for only a part of a subnet. */
+  #legacyRequest: { peer: PeerName; part: AddressRange; subnet: AddressRange } | null = null;
   /**
    * The number of addresses that this peer owned when `retry` last ran. An increase shows that
    * another peer has donated addresses.
@@ -229,6 +246,10 @@ export class PendingAddressRequests {
     for (const claim of this.claimRequests.values()) claim.attemptCount++;
     this.retry(nowMs);
     this.claimStranded(nowMs);
+    for (const [key, subnet] of this.#lowSubnets) {
+      if (this.#hasReserve(subnet)) this.#lowSubnets.delete(key);
+      else this.#requestReserve(subnet, nowMs);
+    }
   }
 
   /** Returns whether a peer has refused to donate addresses for the requests in a subnet. */
@@ -236,8 +257,20 @@ export class PendingAddressRequests {
     return this.#searches.hasDenied(cidrToRange(subnet), peer);
   }
 
+  /** Returns whether this peer is trying to refill its reserve in a subnet. */
+  isRunningLow(subnet: NumericIpv4Cidr): boolean {
+    const range = cidrToRange(subnet);
+    return this.#lowSubnets.has(formatRangeAsCidr(range)) && !this.#hasReserve(range);
+  }
+
   handleDenied(range: AddressRange, peer: PeerName, nowMs: number): void {
     const { allocationState } = this.#deps;
+    const asked = this.#legacyRequest;
+    if (asked?.peer === peer && isSameRange(asked.part, range)) {
+      this.#legacyRequest = null;
+      this.#requestSpaceFrom(peer, asked.subnet, nowMs);
+      return;
+    }
     this.#searches.handleDenied(range, peer);
     if (rangeSize(range) === 1 && allocationState.ring.ownerOf(range.start) === peer) {
       for (const [id, { cidr }] of this.claimRequests) {
@@ -327,7 +360,44 @@ export class PendingAddressRequests {
     if (isPaused) this.#deps.countEvent('ipam-allocations-confirmed-by-donor');
     outbox.requestSave();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
+    this.#checkReserve(cidrToRange(subnet), nowMs);
     return true;
+  }
+
+  #hasReserve(subnet: AddressRange): boolean {
+    const { ring, space } = this.#deps.allocationState;
+    return space.countFree(subnet) >= reserveSize(ring, subnet);
+  }
+
+  /** Requests space when the reserve first runs low. `handleTick` repeats the request. */
+  #checkReserve(subnet: AddressRange, nowMs: number): void {
+    if (!this.#deps.tuning.blocksEnabled) return;
+    const key = formatRangeAsCidr(subnet);
+    if (this.#hasReserve(subnet)) this.#lowSubnets.delete(key);
+    else if (!this.#lowSubnets.has(key) && this.#lowSubnets.size < MAX_LOW_SUBNETS) {
+      // A waiting request asks for space itself, and checks the reserve when it is granted.
+      if (this.#isAwaited(subnet)) return;
+      this.#lowSubnets.set(key, subnet);
+      this.#requestReserve(subnet, nowMs);
+    }
+  }
+
+  /**
+   * Asks for a block ahead of need. Only a peer with a surplus is asked, because hosts would
+   * otherwise keep taking the last free addresses from each other.
+   */
+  #requestReserve(subnet: AddressRange, nowMs: number): void {
+    const { allocationState, peers, random, localRanges } = this.#deps;
+    if (this.#isPaused || localRanges.isLeaving || this.#isAwaited(subnet)) return;
+    const donors = listPeersWithSurplus(allocationState.ring, subnet, random);
+    const donor = donors.find((peer) => peers.isReachable(peer));
+    if (donor !== undefined) this.#requestBlockFrom(donor, subnet, nowMs);
+  }
+
+  #isAwaited(range: AddressRange): boolean {
+    for (const { subnet } of this.allocateRequests.values())
+      if (isSameRange(cidrToRange(subnet), range)) return true;
+    return false;
   }
 
   #markWorkloadWatched(ident: string): void {
@@ -342,20 +412,34 @@ export class PendingAddressRequests {
     if (!this.#isPaused) return range;
     const exempt = this.#deps.rangeExemptFromPause();
     if (exempt === null || !rangesOverlap(exempt, range)) return null;
-    return { start: Math.max(range.start, exempt.start), end: Math.min(range.end, exempt.end) };
+    return intersectRanges(range, exempt);
   }
 
   /**
    * Asks another peer to donate free addresses within the range. Only one peer is asked at a time.
    */
   #searchForFreeSpace(range: AddressRange, nowMs: number): void {
-    const { allocationState, peers, random } = this.#deps;
+    const { allocationState, peers, random, tuning } = this.#deps;
+    const { ring } = allocationState;
+    const preferred = (): PeerName[] =>
+      tuning.blocksEnabled ? listPeersWithSurplus(ring, range, random) : [];
     const candidates = {
       isReachable: (peer: PeerName) => peers.isReachable(peer),
-      rank: () => allocationState.ring.peersToAsk(range, random),
+      rank: () => [...new Set([...preferred(), ...ring.peersToAsk(range, random)])],
     };
     const peer = this.#searches.chooseDonor(range, candidates, nowMs);
-    if (peer !== null) this.#requestSpaceFrom(peer, range, nowMs);
+    if (peer !== null) this.#requestBlockFrom(peer, range, nowMs);
+  }
+
+  /** A v3 donor chooses the block's size. For a legacy donor, the requested range limits it. */
+  #requestBlockFrom(peer: PeerName, subnet: AddressRange, nowMs: number): void {
+    const { allocationState, peers, localRanges, tuning } = this.#deps;
+    const { ring } = allocationState;
+    const size = nextBlockSize(ring, subnet, localRanges.localPeer);
+    const isLegacy = tuning.blocksEnabled && !peers.v3Peers.has(peer);
+    const part = isLegacy ? findLegacyRequestRange(ring, subnet, peer, size) : null;
+    if (part !== null) this.#legacyRequest = { peer, part, subnet };
+    this.#requestSpaceFrom(peer, part ?? subnet, nowMs);
   }
 
   #requestSpaceFrom(peer: PeerName, range: AddressRange, nowMs: number): void {

@@ -34,6 +34,8 @@ export interface InitialRingConsensusDeps {
    * this broadcast to prompt other peers to send it their IPAM ring.
    */
   readonly onBroadcastNeeded: () => void;
+  /** Chooses the voters among which this peer proposes to divide the allocation range. */
+  readonly selectOwners: (voters: readonly PeerName[]) => readonly PeerName[];
   readonly onAgreed: (peers: readonly PeerName[]) => void;
   readonly onQuorumAssumed: (quorum: number) => void;
   /** Returns the monotonic time in milliseconds. */
@@ -77,7 +79,7 @@ export class InitialRingConsensus {
     if (init.mode === 'observer') return;
     const stored = votes === null ? [] : (decodeIpamState(Buffer.from(votes, 'hex')).paxos ?? []);
     this.#electors.add(localPeer);
-    this.#paxosNode = new PaxosNode({ name: localPeer, uid });
+    this.#paxosNode = new PaxosNode({ name: localPeer, uid }, this.#deps.selectOwners);
     this.#paxosNode.restore(stored);
   }
 

@@ -174,6 +174,12 @@ export class IpamPeerTable {
     return !this.#knownPeers.has(peer) && this.#mesh.isAbsenceExpected(peer);
   }
 
+  /** Leaves out the ephemeral peers, unless there are no others. */
+  preferPermanent(candidates: readonly PeerName[]): readonly PeerName[] {
+    const permanent = candidates.filter((peer) => this.#mesh.isEphemeral?.(peer) !== true);
+    return permanent.length > 0 ? permanent : candidates;
+  }
+
   /** Returns how long an owner has been absent from the topology, or 0 if it is present. */
   absentForMs(peer: PeerName, nowMs: number): number {
     const since = this.#goneSinceMs.get(peer);
@@ -328,7 +334,12 @@ export class IpamPeerTable {
       const isRoom = this.#formerOwners.size < MAX_PEERS;
       if (isRoom && !before.has(peer)) this.#formerOwners.set(peer, { sinceMs, untilMs: nowMs });
     }
-    if (this.#goneSinceMs.size === 0) this.#formerOwners.clear();
+    // When hosts keep coming and going, some owner is always absent. Keep only the former owners
+    // that can still vote on one of the absent ones.
+    const firstLossMs = Math.min(...this.#goneSinceMs.values());
+    for (const [peer, { untilMs }] of this.#formerOwners) {
+      if (untilMs <= firstLossMs - COMMON_KNOWLEDGE_MS) this.#formerOwners.delete(peer);
+    }
   }
 
   #checkForRestart(peer: PeerName): void {

@@ -168,9 +168,9 @@ function formatObjection(objection: PeerRemovalRefusalReason, name: string): str
 
 /**
  * Chooses the peer that inherits this peer's address ranges when it leaves the network. Connected
- * peers are preferred to disconnected peers. Within each group, peers that already own ranges are
- * preferred. Returns null if no other peer is known.
- * Source: docs/reference/ipam.md 12.2.
+ * peers are preferred to disconnected peers. Within each group, permanent peers are preferred, and
+ * then those that own the most addresses, so that free space collects in one place. Returns null if
+ * no other peer is known. Source: docs/reference/ipam.md 12.2.
  */
 function chooseSuccessor(
   localPeer: PeerName,
@@ -179,10 +179,13 @@ function chooseSuccessor(
 ): PeerName | null {
   const others = (list: Iterable<PeerName>): PeerName[] =>
     [...list].filter((peer) => peer !== localPeer && peer !== 0);
-  const owners = others(ring.owners());
+  const sizeOf = (peer: PeerName): number =>
+    ring.rangesOf(peer).reduce((sum, range) => sum + rangeSize(range), 0);
+  const owners = others(ring.owners()).sort((a, b) => sizeOf(b) - sizeOf(a));
   const named = others(peers.nicknames.keys());
-  const isHere = (peer: PeerName): boolean => peers.knownPeers.has(peer);
-  return owners.find(isHere) ?? named.find(isHere) ?? owners[0] ?? named[0] ?? null;
+  const all = [...owners, ...named];
+  const connected = all.filter((peer) => peers.knownPeers.has(peer));
+  return peers.preferPermanent(connected.length > 0 ? connected : all)[0] ?? null;
 }
 
 type FoundPeer =

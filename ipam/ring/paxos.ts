@@ -77,7 +77,11 @@ export class PaxosNode {
    */
   readonly #nodes = new Map<string, PaxosNodeEntry>();
 
-  constructor(self: PaxosNodeId) {
+  readonly #selectPeers: (known: readonly PeerName[]) => readonly PeerName[];
+
+  /** @param selectPeers Chooses which of the known nodes this node proposes. */
+  constructor(self: PaxosNodeId, selectPeers = (known: readonly PeerName[]) => known) {
+    this.#selectPeers = selectPeers;
     this.#localNodeId = self;
   }
 
@@ -218,7 +222,7 @@ export class PaxosNode {
   /**
    * Chooses the value for this node's Paxos proposal, once a quorum of nodes has promised to
    * support the proposal. If any of those nodes has already accepted a value, the most recent such
-   * value is used. Otherwise, the value is the list of all known nodes.
+   * value is used. Otherwise, the value is a selection of the known nodes.
    */
   #chooseValue(claims: PaxosAcceptorState): PaxosAcceptorState {
     const { promise } = claims;
@@ -232,7 +236,7 @@ export class PaxosNode {
       if (compare(theirs.accepted, latest.accepted) > 0) latest = theirs;
     }
     if (this.#quorum === 0 || count < this.#quorum) return claims;
-    const names = [...nodes.values()].map(({ node }) => node.name);
+    const names = this.#selectPeers([...nodes.values()].map(({ node }) => node.name));
     const acceptedValue =
       latest.accepted.round > 0n ? latest.acceptedValue : { value: names, origin: promise };
     return { ...claims, accepted: promise, acceptedValue };

@@ -60,6 +60,12 @@ export function rangesOverlap(a: AddressRange, b: AddressRange): boolean {
   return a.start < b.end && b.start < a.end;
 }
 
+/** Returns the addresses that are in both ranges. The result is empty if they do not overlap. */
+export function intersectRanges(a: AddressRange, b: AddressRange): AddressRange {
+  const start = Math.max(a.start, b.start);
+  return { start, end: Math.max(start, Math.min(a.end, b.end)) };
+}
+
 /** Formats a range with inclusive bounds, such as `10.32.0.0-10.32.0.9`. */
 export function formatRange(range: AddressRange): string {
   return `${formatIpv4(range.start as Ipv4)}-${formatIpv4((range.end - 1) as Ipv4)}`;
@@ -93,7 +99,8 @@ export function parseSubnet(text: string): NumericIpv4Cidr {
   return cidr;
 }
 
-function powerBelow(value: number): number {
+/** Rounds down to a power of two. */
+export function powerBelow(value: number): number {
   return 2 ** Math.floor(Math.log2(value));
 }
 

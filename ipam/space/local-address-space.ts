@@ -172,8 +172,13 @@ export class LocalAddressSpace {
    * addresses is chosen. If the block contains more than half of the range's free addresses, only
    * its upper half is given away.
    * @param useful A range that the block must overlap.
+   * @param narrow Returns the free block to give away in place of the chosen one.
    */
-  donate(range: AddressRange, useful: AddressRange = range): AddressRange | null {
+  donate(
+    range: AddressRange,
+    useful: AddressRange = range,
+    narrow = (largest: AddressRange): AddressRange => largest,
+  ): AddressRange | null {
     let best: AddressRange | null = null;
     for (const chunk of this.#free.within(range)) {
       if (best !== null && rangeSize(chunk) < rangeSize(best)) continue;
@@ -188,8 +193,9 @@ export class LocalAddressSpace {
     if (rangeSize(best) > half) {
       best = { start: best.start + Math.floor(rangeSize(best) / 2), end: best.end };
     }
-    this.remove(best);
-    return best;
+    const given = narrow(best);
+    this.remove(given);
+    return given;
   }
 
   /**

@@ -10,5 +10,6 @@ export const LEGACY_IPAM_TUNING: IpamTuning = {
   handshakeEnabled: false,
   maxRecentlyFreedAddresses: 0,
   claimBlockSize: 1,
+  blocksEnabled: false,
   takeoverVersionIncrement: PEER_LEAVE_VERSION_INCREMENT,
 };

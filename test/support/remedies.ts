@@ -274,6 +274,7 @@ const REMEDIES: Remedies = {
   'cut-off': 'the suggested commands are only diagnostic; sim/ipam-golden covers the fault',
   'owner-gone': 'the fault takes minutes to appear; sim/ipam-arrival runs this fix',
   'none-free': 'the fix requires an operator who knows the workloads',
+  'few-free': 'the fix takes minutes to be allowed; unit/ipam/blocks runs it',
   'ring-full': 'the fault requires forged gossip, which unit/ipam/healing sends',
   'range-disputed': 'it needs a Weave Net 2 router',
   'ranges-differ': {

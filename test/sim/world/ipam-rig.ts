@@ -42,6 +42,7 @@ export interface IpamRigOptions {
   readonly reclaimAfterMs?: number;
   /** Peers that behave like Weave Net 2 and send no v3 fields. */
   readonly legacyPeers?: readonly number[];
+  readonly ephemeralPeers?: readonly number[];
   /** Host keys. Omit to simulate a network without a password. */
   readonly keys?: HostKeys;
   /** Whether the mesh has routes to the fake peers in `invented`. They still never answer. */
@@ -54,6 +55,8 @@ export class IpamRig {
   readonly peers = new Map<PeerName, RigPeer>();
   readonly sent: SentIpamMessage[] = [];
   readonly down = new Set<PeerName>();
+  /** The peers in `down` that shut down cleanly. */
+  readonly stopped = new Set<PeerName>();
   /** Peers whose name is also in use by another host. */
   readonly cloned = new Set<PeerName>();
   /** Fake peers that appear in the topology but do not exist. */
@@ -112,7 +115,8 @@ export class IpamRig {
           : this.peers.has(peer) && !this.down.has(peer),
       targetCount: () => 0,
       isCloned: () => this.cloned.has(localPeer),
-      isAbsenceExpected: () => false,
+      isAbsenceExpected: (peer: PeerName) => this.stopped.has(peer),
+      isEphemeral: (peer: PeerName) => this.#options.ephemeralPeers?.includes(peer) === true,
       admitsLegacyPeers: () => true,
     };
     // Use a different random seed after a restart.

@@ -121,14 +121,6 @@ test('a peer does not donate a range that contains only the network or broadcast
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.4 2']);
 });
 
-test("a new peer that asks for address space receives half of the donor's free addresses", () => {
-  const rig = new IpamRig([1, 2], { init: { mode: 'seed', peers: [1] as never } });
-  rig.allocate(1, 'c1');
-  rig.allocate(2, 'd1');
-  rig.deliver();
-  assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
-});
-
 test('claiming several adjacent addresses from another peer needs only one range transfer', () => {
   const rig = new IpamRig([1, 2]);
   for (let last = 192; last < 200; last++) {

@@ -1,0 +1,108 @@
+/** Tests that the address range and the IPAM ring last when hosts keep coming and going. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { AllocationState } from '../../ipam/allocation/allocation-state.js';
+import { reserveSize } from '../../ipam/allocation/blocks.js';
+import { MAX_RING_ENTRIES } from '../../ipam/peers/message-codec.js';
+import { MAX_RING_ENTRY_VERSION, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
+import { cidrToRange, rangeSize } from '../../ipam/space/address-range.js';
+import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
+import { searchSize } from '../support/thoroughness.js';
+import { IpamRig } from './world/ipam-rig.js';
+import { SeededRandom } from './world/seeded-random.js';
+
+const UNIVERSE = '10.32.0.0/12';
+const RANGE = cidrToRange(parseIpv4Cidr(UNIVERSE));
+const ADMINS = [1, 2] as PeerName[];
+const PEAK_WORKERS = 4;
+
+test('the ring and the stored state stop growing while workers join, lose power and are reclaimed', () => {
+  const random = new SeededRandom(1);
+  const rig = new IpamRig(ADMINS, { universe: UNIVERSE });
+  for (const admin of ADMINS) rig.allocate(admin, 'host');
+  const workers: PeerName[] = [];
+  const reclaim = (worker: PeerName): void => {
+    rig.peers.delete(worker);
+    rig.introduce();
+    const admin = rig.get(random.pick(ADMINS));
+    admin.allocator.takeOver(`host${worker}`, { force: false, isDeleted: true }, rig.nowMs);
+    rig.drain(admin);
+    rig.deliver();
+    rig.pass(5_000);
+    rig.gossip();
+  };
+  for (let i = 0; i < searchSize(60, 10_000); i++) {
+    const worker = (100 + i) as PeerName;
+    workers.push(worker);
+    rig.add(worker, null);
+    rig.introduce();
+    const count = random.chance(0.05) ? 400 : 3;
+    for (let j = 0; j < count; j++) rig.allocate(worker, `c${j}`);
+    rig.deliver();
+    assert.equal(rig.addressesOf(worker).length, count, `worker ${i} lacks addresses`);
+    const all = [...rig.peers.keys()].flatMap((host) => rig.addressesOf(host));
+    assert.equal(new Set(all).size, all.length, 'an address is in use twice');
+    if (workers.length === PEAK_WORKERS)
+      reclaim(workers.splice(random.below(PEAK_WORKERS), 1)[0] as PeerName);
+    for (const admin of ADMINS) {
+      const { allocator, disk } = rig.get(admin);
+      const { ringEntries } = allocator.gauges();
+      assert.ok(ringEntries <= 10 * PEAK_WORKERS, `${ringEntries} entries after ${i} workers`);
+      const [gossip] = allocator.completeState().encode();
+      assert.ok((gossip?.length ?? Infinity) < 3_000 && JSON.stringify(disk).length < 5_000);
+    }
+  }
+  for (const worker of workers) reclaim(worker);
+  const { owners, summary } = rig.get(1).allocator.status(rig.nowMs);
+  assert.deepEqual([summary, owners.map(({ peer }) => peer)], ['ready', ADMINS]);
+});
+
+/** Creates the state of a host that owns the whole range, without any messaging. */
+function createDonor(): AllocationState {
+  const localPeer = 1 as PeerName;
+  const state = new AllocationState(
+    { localPeer, universe: RANGE, tuning: DEFAULT_IPAM_TUNING },
+    {
+      claims: { blockedRanges: [] },
+      unmanagedAddresses: { ranges: [] },
+      outbox: { log: () => {} },
+      countEvent: () => {},
+    },
+  );
+  state.createRing([localPeer]);
+  return state;
+}
+
+test("each block doubles a host's space, up to 1,024 addresses at a time", () => {
+  const donor = createDonor();
+  const sizes = Array.from({ length: 6 }, () =>
+    rangeSize(donor.donate(RANGE, 2 as PeerName) ?? RANGE),
+  );
+  assert.deepEqual(sizes, [256, 256, 512, 1024, 1024, 1024]);
+});
+
+test('an entry is no longer donated once takeovers have nearly exhausted its version', () => {
+  const donor = createDonor();
+  for (let i = 0; i < 20_000; i++) {
+    const worker = (100 + i) as PeerName;
+    assert.equal(rangeSize(donor.donate(RANGE, worker) ?? RANGE), 256);
+    donor.transferAll(worker, 1 as PeerName, TAKEOVER_VERSION_INCREMENT);
+  }
+  assert.ok(donor.ring.entries.every(({ version }) => version < MAX_RING_ENTRY_VERSION));
+  assert.ok(donor.ring.entries.length < 10);
+});
+
+test('thousands of hosts with 110 pods each fit into the default range and the ring', () => {
+  const donor = createDonor();
+  const hosts = searchSize(1_200, 5_000);
+  for (let i = 0; i < hosts; i++) {
+    for (let owned = 0; owned < 111 + reserveSize(donor.ring, RANGE); ) {
+      const block = donor.donate(RANGE, (100 + i) as PeerName);
+      assert.ok(block !== null, `no space is left for host ${i}`);
+      owned += rangeSize(block);
+    }
+  }
+  assert.ok(donor.ring.entries.length < Math.min(3 * hosts, MAX_RING_ENTRIES / 4));
+});
