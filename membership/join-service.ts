@@ -52,6 +52,7 @@ import {
  * rate-limited, this timeout bounds the number of joins in progress.
  */
 const EXCHANGE_TIMEOUT_MS = 10_000;
+const SYNC_POLL_MS = 100;
 /** How long an expired token stays in the list. */
 const LISTED_AFTER_EXPIRY_MS = 7 * 86_400_000;
 
@@ -95,6 +96,8 @@ export interface JoinServiceDeps {
   readonly isNameWithheld: (label: string, peer: PeerName) => boolean;
   /** Returns whether a running host with this peer name is connected to the mesh. */
   readonly isReachable: (name: PeerName) => boolean;
+  /** Returns whether the router's peers have had time to send their records since it started. */
+  readonly isSynced: () => boolean;
 }
 
 export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port'> {
@@ -142,6 +145,20 @@ export class JoinService {
       { path: `${options.dbPrefix}${StateFileName.joinTokens}`, schema: tokensSchema },
       deps.env,
     );
+    let epoch = deps.members?.tokenEpoch ?? '';
+    deps.members?.subscribe(({ caKeyChange }) => {
+      if (caKeyChange === null) return;
+      const context = this.#readTokenContext();
+      this.#logVoidedTokens({ ...context, epoch });
+      epoch = context.epoch;
+    });
+  }
+
+  /** Reports the tokens that a password change has ended. On Kubernetes, no command reports it. */
+  #logVoidedTokens(before: JoinTokenContext): void {
+    const tokens = this.#tokenFile.peek() ?? [];
+    if (!tokens.some((token) => getTokenState(token, before) === 'valid')) return;
+    this.#deps.env.log.warn('the password change has revoked the join tokens of this host');
   }
 
   get counters(): Readonly<Record<string, number>> {
@@ -346,6 +363,10 @@ export class JoinService {
     const nowMs = this.#deps.env.clock.nowMs();
     if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
     this.#acceptTimer = null;
+    if (this.#rateLimiter.waitingCount > 0 && this.#mayLackRevocations()) {
+      this.#acceptTimer = setTimeout(() => this.#startQueuedConnections(), SYNC_POLL_MS).unref();
+      return;
+    }
     for (
       let next = this.#rateLimiter.take(nowMs);
       next !== null;
@@ -362,6 +383,16 @@ export class JoinService {
       () => this.#startQueuedConnections(),
       Math.ceil(next.atMs - nowMs),
     ).unref();
+  }
+
+  /**
+   * Returns whether another admin may have revoked a token while this router was stopped. A removed
+   * host could otherwise keep trying, and join in the moment before that revocation arrives.
+   */
+  #mayLackRevocations(): boolean {
+    const { members, isSynced } = this.#deps;
+    if (members === null || isSynced()) return false;
+    return members.list().some(({ name, isAdmin }) => isAdmin && name !== members.name);
   }
 
   /**
@@ -424,7 +455,12 @@ export class JoinService {
     if (typeof token === 'number') return token;
     // Token IDs are not secret, so only a client that has proved the secret may learn the state.
     const state = getTokenState(token, this.#readTokenContext());
-    if (state !== 'valid') return REJECTION_CODES[state];
+    if (state !== 'valid') {
+      const text = 'a host tried to join with a token that is no longer valid';
+      const fields = { tokenId: token.id, state, remoteAddr };
+      this.#log.warn('invalid', text, fields, this.#deps.env.clock.nowMs());
+      return REJECTION_CODES[state];
+    }
     if (this.#deps.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
     const refusal = this.#checkIdentity(host, token);
     if (refusal !== null) return refusal;

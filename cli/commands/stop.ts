@@ -1,5 +1,6 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
 
+import { LIST_JOIN_TOKENS_ENDPOINT } from '../../api/join/join-endpoints.js';
 import { errorText } from '../../core/errors.js';
 import { isRevokedStatus } from '../../health/connection-problems.js';
 import { getMembershipState } from '../../health/host-health.js';
@@ -45,6 +46,7 @@ export const reset = defineCommand({
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     if (router !== null) {
+      await warnAboutJoinTokens(context);
       // Transfer this host's IP address ranges to another peer first, while the connections are
       // still open.
       await context.router.leaveRing();
@@ -103,6 +105,18 @@ export const reset = defineCommand({
     printResult(context, '', { reset: true });
   },
 });
+
+/** Warns if a reset ends reusable tokens, on which a script or a launch template may depend. */
+async function warnAboutJoinTokens({ router, printNote }: CommandContext): Promise<void> {
+  // A worker refuses the request, and no failure here may prevent the reset.
+  const tokens = await router.call(LIST_JOIN_TOKENS_ENDPOINT, {}).catch(() => []);
+  for (const { id, state, maxUses } of tokens) {
+    if (state !== 'valid' || maxUses === 1) continue;
+    printNote(
+      `Warning: the join token ${id} stops working, because this host issued it. To replace it, run 'weave join-token' on an admin.`,
+    );
+  }
+}
 
 /**
  * Warns if any containers are attached through the Docker network plugin. Docker needs the router

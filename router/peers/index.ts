@@ -108,6 +108,7 @@ export function createPeerManagementFeature(
       isNameWithheld: (label, peer) => hostNaming?.isNameWithheld(label, peer) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
+      isSynced: () => connectionService.isInitialSyncDone(),
     },
   );
   runner.acceptJoinClients(joinService.protocol);

@@ -110,6 +110,10 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   const restore = copyDisk(stolen);
   await off.stopRouter();
   await waitNeighbours(h1, [h1, h2, stolen]);
+  // Until the other hosts have announced the closed links, host4 seems reachable through them.
+  await waitFor('host4 to leave the topology', KNOWN_DEADLINE_MS, async () =>
+    ((await h1.report()).Router.Peers ?? []).every(({ Name }) => Name !== off.name),
+  );
   const { code, stdout, stderr } = await h1.weave('remove', '--yes', stolen.nickname);
   assert.equal(code, 0, stderr);
   assert.match(
@@ -245,6 +249,21 @@ e2e(
     assert.deepEqual(await owners(h1), [h1.name, h2.name, back.name]);
   },
 );
+
+e2e('removing a worker revokes its token even while the issuer is stopped', [], async (lab) => {
+  const [issuer, other, worker] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  await startAll([issuer, other]);
+  const token = await issueToken(issuer, '--uses', '9');
+  const unrelated = await issueToken(issuer);
+  await joinAndLaunch(worker, issuer, token);
+  await waitForOutput(other, 'status members', /host3/);
+  await issuer.stopRouter();
+  assert.match(await other.weaveOk('remove', '--yes', 'host3'), /Revoked the join token .* host1/);
+  await start(issuer, [other], PASSWORD);
+  assert.match((await worker.weave('join', issuer.address, token)).stderr, /an admin revoked it/);
+  await worker.weaveOk('join', issuer.address, unrelated);
+  await worker.weaveOk('stop');
+});
 
 e2e('--since drops a second host that an attacker joined with the password', [], async (lab) => {
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];

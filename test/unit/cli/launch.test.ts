@@ -18,6 +18,7 @@ import { assertRouterNotRunning } from '../../../cli/commands/launch.js';
 import { launchDaemon } from '../../../cli/io/launch-daemon.js';
 import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
+import { listedToken } from '../membership/member-rig.js';
 import { FakeHost, fixture, setRouterPid } from './fixture.js';
 
 test('weave launch starts the router and waits for it to respond', async (t) => {
@@ -287,6 +288,13 @@ test('weave reset on an isolated host explains how peers can reclaim its address
     /^Warning: no other host could be notified .* 'weave rmpeer 82:00:00:00:00:01'/,
   );
   assert.equal(code, 0);
+});
+
+test('weave reset names the reusable join tokens that it ends', async (t) => {
+  const { control, weave } = await fixture(t);
+  setRouterPid(control, 42);
+  control.peers.joinTokens = [listedToken('aa'), listedToken('bb', { state: 'expired' })];
+  assert.match((await weave(['reset'])).stderr, /^Warning: the join token aa stops working.*\n$/);
 });
 
 test('weave reset on a removed host does not advise reclaiming its addresses', async (t) => {

@@ -42,8 +42,9 @@ const HOST = peerNameFromNumber(2);
 function serve(t: TestContext, name = ISSUER) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const time = { nowMs: 1000, wallMs: 1_700_000_000_000 };
+  const time = { nowMs: 1000, wallMs: 1_700_000_000_000, isSynced: true };
   const lines: string[] = [];
+  const record = (text: string): void => void lines.push(text);
   const identity = { name, hostKey: newKey() };
   const membersOf = (password: string): NetworkMembership =>
     new NetworkMembership(
@@ -59,7 +60,7 @@ function serve(t: TestContext, name = ISSUER) {
       {
         env: testEnv({
           clock: { ...systemClock, nowMs: () => time.nowMs, wallMs: () => time.wallMs },
-          log: { ...silentLogger, info: (text: string) => void lines.push(text) },
+          log: { ...silentLogger, info: record, warn: record },
         }),
         members: known,
         isNameWithheld: () => false,
@@ -67,6 +68,7 @@ function serve(t: TestContext, name = ISSUER) {
           saved.state = known.state();
         },
         isReachable: (name) => reachable.has(name),
+        isSynced: () => time.isSynced,
       },
     );
   const restart = (): JoinService =>
@@ -175,6 +177,23 @@ test('another admin revokes a token once a host has used it, and that survives a
   assert.equal(issuer.service.revokeToken(id).changed, false);
   assert.throws(() => startJoin(t, issuer.restart(), token).proceed(), /an admin revoked it/);
   assert.notEqual(issuer.members.keyOf(HOST), null);
+});
+
+test('an issuer that has just started waits for revocations if there is another admin', (t) => {
+  const { service, members, time } = serve(t);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const token = tokenOf(service, ANY);
+  time.isSynced = false;
+  assert.ok(startJoin(t, service, token).proceed()?.grant);
+  const other = serve(t, HOST).members;
+  replicate(other, members);
+  const early = startJoin(t, service, token);
+  assert.equal(early.proceed(), null);
+  other.revokeToken(toHex(token.id));
+  replicate(other, members);
+  time.isSynced = true;
+  t.mock.timers.tick(1000);
+  assert.throws(() => early.proceed(), /an admin revoked it/);
 });
 
 test('a revoked token stays invalid when its issuer discards the revocation', (t) => {
@@ -338,11 +357,12 @@ test('a single-use token admits only one host, even with concurrent joins or aft
 });
 
 test('rejects a token that has expired or was issued before a password rotation', (t) => {
-  const { service, time, members } = serve(t);
+  const { service, time, members, lines } = serve(t);
   const early = tokenOf(service);
   const late = tokenOf(service);
   const waiting = startJoin(t, service, early);
   members.prepareRotation().apply();
+  assert.deepEqual(lines, ['the password change has revoked the join tokens of this host']);
   assert.throws(() => waiting.proceed(), /the token is no longer valid/);
   assert.throws(() => startJoin(t, service, late).proceed(), /the token is no longer valid/);
   const last = tokenOf(service);

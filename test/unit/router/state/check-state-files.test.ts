@@ -80,6 +80,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
       isNameWithheld: () => false,
       saveMembers: () => {},
       isReachable: () => false,
+      isSynced: () => true,
     },
   ).issueToken({
     validMs: 60_000,
