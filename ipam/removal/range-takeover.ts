@@ -203,7 +203,7 @@ export class RangeTakeover {
   /**
    * Starts taking over the address ranges of peers that have been unreachable for too long. To
    * avoid competing attempts, the peer with the lowest name tries first, and each of the other
-   * peers waits RETRY_MS longer than the one before it.
+   * peers waits RETRY_MS longer than the one before it. Ephemeral peers come last.
    */
   #startAutomaticTakeovers(nowMs: number): void {
     const { peers, ring } = this.#deps;
@@ -212,7 +212,9 @@ export class RangeTakeover {
     const all = peers.votingOwners(ring.owners());
     const able = [...all].filter((peer) => peers.knownPeers.has(peer) && peers.v3Peers.has(peer));
     if (!all.has(this.#localPeer)) return;
-    const staggerMs = RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
+    able.sort((a, b) => a - b);
+    const order = [...new Set([...peers.preferPermanent(able), ...able])];
+    const staggerMs = RETRY_MS * order.indexOf(this.#localPeer);
     for (const target of all) {
       const waitMs = Math.max(afterMs, peers.reclaimDelayMsOf(target) ?? Infinity) + staggerMs;
       if (target === this.#localPeer || peers.absentForMs(target, nowMs) < waitMs) continue;

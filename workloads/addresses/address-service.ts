@@ -123,6 +123,8 @@ export class AddressService implements IpamOperations {
       targetCount: deps.dialTargetCount,
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
+      isEphemeral: (peer) =>
+        deps.members?.store.certificates.get(peer)?.[0]?.ephemeral !== undefined,
       admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
     };
     const { universe, defaultSubnet, init, reclaimAfterMs } = config;

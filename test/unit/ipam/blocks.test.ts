@@ -152,3 +152,12 @@ test('a leaving host leaves its ranges to the permanent host that owns the most'
   rig.deliver();
   assert.deepEqual([ownedBy(rig, 2), ownedBy(rig, 3), ownedBy(rig, 1)], [1024, 256, 0]);
 });
+
+test('a permanent host reclaims the ranges of a dead host before an ephemeral one does', () => {
+  const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE, ephemeralPeers: [1] });
+  const [first, second, third] = [ownedBy(rig, 1), ownedBy(rig, 2), ownedBy(rig, 3)];
+  rig.pass(3 * MINUTE);
+  powerOff(rig, 3);
+  rig.pass(7 * MINUTE);
+  assert.deepEqual([ownedBy(rig, 1), ownedBy(rig, 2)], [first, second + third]);
+});
