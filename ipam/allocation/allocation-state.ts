@@ -34,7 +34,7 @@ import { AllocationTable } from '../space/allocation-table.js';
 import { LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
 import type { UnmanagedAddresses } from '../space/unmanaged-addresses.js';
 import type { IpamTuning } from '../tuning.js';
-import { findBlockAtEntry, nextBlockSize } from './blocks.js';
+import { findBlock, nextBlockSize } from './blocks.js';
 
 /** The highest version at which an entry is donated. It leaves room to take the entry back. */
 const MAX_DONATED_VERSION = MAX_RING_ENTRY_VERSION - 16 * TAKEOVER_VERSION_INCREMENT;
@@ -257,7 +257,7 @@ export class AllocationState {
         block.end <= range.end &&
         !this.#space.isInUse(block) &&
         !blocked.some((other) => rangesOverlap(other, block));
-      const block = findBlockAtEntry(this.#ring, localPeer, size, isAvailable);
+      const block = findBlock(this.#ring, localPeer, { subnet: range, size }, isAvailable);
       return block ?? { start: largest.start, end: largest.start + size };
     };
     for (const part of useful) {

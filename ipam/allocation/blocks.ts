@@ -25,8 +25,8 @@ const RECLAIMED_BLOCKS = 8;
  * network, so that the first blocks of all hosts leave room for the hosts that need more.
  */
 function firstBlockSize(ring: RingView, subnet: AddressRange): number {
-  const share = rangeSize(intersectRanges(subnet, ring.range)) / Math.max(ring.owners().size, 4);
-  return Math.max(MIN_SUBNET_ADDRESSES, Math.min(powerBelow(share / 4), MAX_FIRST_BLOCK_SIZE));
+  const share = rangeSize(intersectRanges(subnet, ring.range)) / Math.max(ring.owners().size, 2);
+  return Math.max(MIN_SUBNET_ADDRESSES, Math.min(powerBelow(share / 8), MAX_FIRST_BLOCK_SIZE));
 }
 
 /** Returns the size of a peer's next block. A peer only asks when it has used most of its space. */
@@ -43,16 +43,35 @@ export function reserveSize(ring: RingView, subnet: AddressRange): number {
 }
 
 /**
+ * Finds an aligned block of local addresses to donate, or returns null if no entry offers one. A
+ * block that adds no entry to the ring is preferred even if it is smaller than `size`.
+ */
+export function findBlock(
+  ring: RingView,
+  localPeer: PeerName,
+  { subnet, size }: { readonly subnet: AddressRange; readonly size: number },
+  isAvailable: (block: AddressRange) => boolean,
+): AddressRange | null {
+  const wanted = findBlockAtEntry(ring, localPeer, size, isAvailable);
+  if (wanted?.added === 0) return wanted.block;
+  for (let smaller = size / 2; smaller >= firstBlockSize(ring, subnet); smaller /= 2) {
+    const found = findBlockAtEntry(ring, localPeer, smaller, isAvailable);
+    if (found?.added === 0) return found.block;
+  }
+  return wanted?.block ?? null;
+}
+
+/**
  * Finds the aligned block of local addresses whose transfer adds the fewest entries to the ring.
  * Only the first block of each entry is considered. Among equals, the entry with the lowest version
  * wins, which has changed owner least often. Returns null if no such block is available.
  */
-export function findBlockAtEntry(
+function findBlockAtEntry(
   ring: RingView,
   localPeer: PeerName,
   size: number,
   isAvailable: (block: AddressRange) => boolean,
-): AddressRange | null {
+): { block: AddressRange; added: number } | null {
   const isBoundary = (address: number): boolean =>
     ring.entryAt(address === ring.range.end ? ring.range.start : address) !== undefined;
   let best: { block: AddressRange; added: number; version: number } | null = null;
@@ -65,7 +84,7 @@ export function findBlockAtEntry(
     if (best === null || (added - best.added || version - best.version) < 0)
       best = { block, added, version };
   }
-  return best?.block ?? null;
+  return best;
 }
 
 /** A part of a remote peer's range, and the number of addresses that must be free in it. */
