@@ -38,6 +38,8 @@ test('the ring and the stored state stop growing while workers join, lose power 
     workers.push(worker);
     rig.add(worker, null);
     rig.introduce();
+    // As in the real mesh, the worker receives the current ring when it connects.
+    rig.gossip();
     const count = random.chance(0.05) ? 400 : 3;
     for (let j = 0; j < count; j++) rig.allocate(worker, `c${j}`);
     rig.deliver();
