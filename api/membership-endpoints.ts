@@ -24,11 +24,15 @@ export interface RenameHostRequest {
   readonly peer: string;
   /** The new host name. */
   readonly name: string;
+  /** A name that the host must have had. The client sets it if no host has that name any more. */
+  readonly formerName?: string | undefined;
   /** Takes the name even if it has DNS records, which then stop resolving. */
   readonly force?: boolean | undefined;
 }
 
 export interface RenameHostReply {
+  /** False if the host already had the name. */
+  readonly changed: boolean;
   /** The host's former name if access rules still use it, and otherwise null. */
   readonly formerNameInRules: string | null;
 }
@@ -144,6 +148,8 @@ export interface MembersChangePreview extends MembersChangeSummary {
 /** The reply once the change is on disk, and the neighbours have confirmed it or timed out. */
 export interface MembersChangeResult extends MembersChangeSummary {
   readonly isApplied: true;
+  /** False if the hosts had already been removed, and their tokens revoked or kept as requested. */
+  readonly changed: boolean;
   /** The number of members after the change, including this host. */
   readonly members: number;
   /** The number of remaining neighbours that have confirmed the change. */

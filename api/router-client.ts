@@ -160,17 +160,17 @@ export class RouterClient {
 
   /**
    * Adds peers for the router to dial. With `replace`, all existing targets are removed first, even
-   * if `peers` is empty.
+   * if `peers` is empty. Returns whether the list of targets changed.
    */
   async connect(
     peers: readonly string[],
     { replace }: { readonly replace: boolean },
-  ): Promise<void> {
+  ): Promise<boolean> {
     const form: KeyValuePairs = [
       ...peerPairs(peers),
       ...(replace ? ([['replace', 'true']] as const) : []),
     ];
-    await this.#sendWithWriteTimeout({ method: 'POST', path: ApiPath.connect, form });
+    return (await this.#sendChange({ method: 'POST', path: ApiPath.connect, form })).changed;
   }
 
   /**
@@ -178,8 +178,8 @@ export class RouterClient {
    * these peers that was not in the router's peer list. A Weave Net 2 router always returns an
    * empty string.
    */
-  async forget(peers: readonly string[]): Promise<string> {
-    return await this.#sendWithWriteTimeout({
+  async forget(peers: readonly string[]): Promise<TextChangeReply> {
+    return await this.#sendChange({
       method: 'POST',
       path: ApiPath.forget,
       form: peerPairs(peers),
@@ -191,24 +191,22 @@ export class RouterClient {
     return await this.#get(ApiPath.policies, POLICIES_DISABLED_MESSAGE);
   }
 
-  /** Waits until IPAM is ready to allocate addresses. */
-  async waitForAllocator(): Promise<void> {
-    await this.#sendRequest(
-      { method: 'GET', path: ApiPath.ring, ...FOREVER },
-      IPAM_DISABLED_MESSAGE,
-    );
+  /** Waits until IPAM is ready to allocate addresses. Returns false if it already was. */
+  async waitForAllocator(): Promise<boolean> {
+    const request = { method: 'GET', path: ApiPath.ring, ...FOREVER } as const;
+    return (await this.#sendChange(request, IPAM_DISABLED_MESSAGE)).changed;
   }
 
   /**
    * Takes over the address ranges of a dead peer. Returns a message that states how many addresses
    * were reclaimed. The router rejects the request if the peer may still be running.
    */
-  async removePeer(name: string, options: RemovePeerOptions): Promise<string> {
+  async removePeer(name: string, options: RemovePeerOptions): Promise<TextChangeReply> {
     const query: KeyValuePairs = [
       ...(options.force ? [['force', 'true'] as const] : []),
       ...(options.isDeleted === true ? [['deleted', 'true'] as const] : []),
     ];
-    return await this.#sendWithWriteTimeout({
+    return await this.#sendChange({
       method: 'DELETE',
       path: fillPathPlaceholders(ApiPath.peer, name),
       query,

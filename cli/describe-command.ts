@@ -14,6 +14,8 @@ export interface CommandDescription {
   readonly usage: readonly string[];
   readonly options: readonly ArgumentDescription[];
   readonly subcommands: readonly CommandDescription[];
+  /** The keys of the JSON result, or null if the command changes no state. */
+  readonly resultFields: readonly string[] | null;
 }
 
 export const withDashes = (name: string): string => (name.length === 1 ? `-${name}` : `--${name}`);
@@ -54,8 +56,18 @@ export function describeCommand(command: Command, parent = 'weave'): CommandDesc
   });
   if (typeof command.builder === 'function') command.builder(recorder);
   if (usage.length === 0) usage.push(`${parent} ${command.command}`);
-  return { name, summary: command.describe, usage, options, subcommands };
+  const resultFields = command.resultFields ? ['changed', ...command.resultFields] : null;
+  return { name, summary: command.describe, usage, options, subcommands, resultFields };
 }
+
+/** Describes commands and their subcommands, each under its full name, such as `route add`. */
+export const describeAllCommands = (commands: readonly Command[]): CommandDescription[] =>
+  commands
+    .map((command) => describeCommand(command))
+    .flatMap((parent) => [
+      parent,
+      ...parent.subcommands.map((child) => ({ ...child, name: `${parent.name} ${child.name}` })),
+    ]);
 
 /** Describes the subcommand that `words` select, or else the command itself. */
 export function describeSelectedCommand(

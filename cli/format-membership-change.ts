@@ -28,6 +28,13 @@ const inflect = (hosts: readonly ListedHost[], singular: string, plural: string)
 const sentence = (hosts: readonly ListedHost[], text: (names: string) => string): string[] =>
   hosts.length === 0 ? [] : [text(listLabels(hosts))];
 
+export const isNothingToDo = ({
+  removed,
+  revokedTokens,
+  rotation,
+}: MembersChangeSummary): boolean =>
+  removed.length + revokedTokens.length === 0 && rotation === null;
+
 export function formatChangePreview(summary: MembersChangeSummary): string[] {
   const { removed, departed, sameToken, unreachable, rotation } = summary;
   return [
@@ -86,8 +93,8 @@ function formatRotationPreview(
 export function formatChangeResult(result: MembersChangeResult): string[] {
   const { removed, unreachable, rotation, members, confirmations, addresses, faults } = result;
   const { revokedTokens } = result;
-  if (removed.length + revokedTokens.length === 0 && rotation === null)
-    return ['Those hosts were already removed.'];
+  const warnings = faults.map((fault) => `Warning: ${fault}`);
+  if (isNothingToDo(result)) return ['Those hosts were already removed.', ...warnings];
   const isNewCa = rotation?.isNewCa === true;
   const isUnconfirmed = !isNewCa && members > 1 && confirmations === 0;
   return [
@@ -104,7 +111,7 @@ export function formatChangeResult(result: MembersChangeResult): string[] {
           'Warning: no other host has confirmed the change. Keep this router running until another host connects, or the change may be lost.',
         ]
       : []),
-    ...faults.map((fault) => `Warning: ${fault}`),
+    ...warnings,
   ];
 }
 

@@ -59,7 +59,7 @@ export interface HostActions {
   installCniPlugin(
     pluginDir: string | null,
     options: { readonly hairpin: boolean },
-  ): readonly string[];
+  ): CniInstallResult;
   /**
    * Lists the resources, such as interfaces, that a stopped router left on this host. Each entry
    * has the form `KIND: NAME`.
@@ -83,9 +83,10 @@ export interface HostActions {
   launch(request: LaunchRequest): LaunchedRouter;
   /**
    * Removes the settings that `weave launch` saved in the config file. The password file is kept
-   * for the next launch. Returns the path of the password file, or null if there is no such file.
+   * for the next launch. Returns whether there were any settings, and the path of the password
+   * file, or null if there is no such file.
    */
-  removeLaunchSettings(): string | null;
+  removeLaunchSettings(): { readonly changed: boolean; readonly passwordFile: string | null };
   isProcessAlive(pid: number): boolean;
   /** Reports whether the process is a router that belongs to the current user. */
   isRouterProcess(pid: number): boolean;
@@ -198,4 +199,11 @@ export interface HostInspector {
   listeningPorts(family: Family): readonly number[];
   /** Reports whether ufw is enabled for this address family. */
   hasUfw(family: Family): boolean;
+}
+
+export interface CniInstallResult {
+  /** False if all files were already up to date. */
+  readonly changed: boolean;
+  /** The messages for the user. */
+  readonly notes: readonly string[];
 }

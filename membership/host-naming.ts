@@ -1,7 +1,8 @@
 /** Decides which host names an admin certifies, and implements `weave rename`. */
+import { quoteNickname } from '../api/host-labels.js';
 import type { RenameHostReply, RenameHostRequest } from '../api/membership-endpoints.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
-import { isCertifiableHostName } from '../core/domain-name.js';
+import { isCertifiableHostName, nameSuffixOf } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
 import { isHostAddressEntry } from '../dns/host-name-guard.js';
@@ -40,11 +41,15 @@ export class HostNaming {
    * Certifies a new name for a member. The caller must save the membership afterwards.
    * @throws {RequestError} With code `rename-refused`, `not-admin` or `membership-full`.
    */
-  rename({ peer: peerText, name, force = false }: RenameHostRequest): RenameHostReply {
+  rename({ peer: peerText, name, formerName, force = false }: RenameHostRequest): RenameHostReply {
     const members = this.#members;
     const peer = parsePeerName(peerText);
     const refuse = (reason: string) =>
       new RequestError('rename-refused', `cannot rename ${formatPeerName(peer)}: ${reason}`, 409);
+    if (formerName !== undefined && !this.#wasNamed(peer, formerName)) {
+      const text = `no host ${quoteNickname(formerName)} in this network; 'weave status members' lists them`;
+      throw new RequestError('rename-refused', text, 409);
+    }
     if (members.store.holderOf(peer) === null) {
       throw refuse('it has no certificate; rename a Weave Net 2 host with its --nickname option');
     }
@@ -57,14 +62,29 @@ export class HostNaming {
     if (holder !== peer) {
       throw refuse(`${formatPeerName(holder)} is named ${name}; rename or remove that host first`);
     }
-    if (members.hostNames.ownerOf(name) === peer) return { formerNameInRules: null };
+    if (members.hostNames.ownerOf(name) === peer)
+      return { changed: false, formerNameInRules: null };
     if (!force && this.#isInUse(name, peer)) {
       throw refuse(`'weave status dns' lists records for ${name}; to override them, add --force`);
     }
     const former = members.hostNames.nameOf(peer);
     members.rename(peer, name);
     const hasRules = former !== null && former !== name && this.#isUsedInAccessRules(former);
-    return { formerNameInRules: hasRules ? former : null };
+    return { changed: true, formerNameInRules: hasRules ? former : null };
+  }
+
+  /** Returns whether a host has been certified with this name since the last password rotation. */
+  #wasNamed(peer: PeerName, label: string): boolean {
+    // A host gets a suffix if another host already has its name.
+    const requested = label.replace(new RegExp(`-${nameSuffixOf(formatPeerName(peer))}$`), '');
+    return [...this.#members.store.records.values()].some(({ entries }) =>
+      entries.some(
+        (entry) =>
+          entry.type === 'certificate' &&
+          entry.name === peer &&
+          [label, requested].includes(entry.hostName?.label ?? ''),
+      ),
+    );
   }
 
   #isInUse(label: string, peer: PeerName): boolean {

@@ -63,6 +63,8 @@ export interface MemberChangePlanDeps extends MemberDirectoryDeps {
 export interface MemberChangePlan {
   readonly summary: MembersChangeSummary;
   readonly keptEntries: KeptTrustEntries;
+  /** Whether the hosts were already removed, so that at most their tokens are left to revoke. */
+  readonly isRepeat: boolean;
   /**
    * The peer names of all hosts that this change removes: members that are left without a valid
    * key, and removed Weave Net 2 hosts, which have no key.
@@ -107,6 +109,7 @@ export function planChange(
   const rotates =
     intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...peersToRemove]);
   const keys = directory.certifiedKeys.filter(({ name }) => name !== members.name);
+  const isRepeat = !rotates && !keys.some(({ name }) => peersToRemove.has(name));
   const policies = rotates
     ? [...members.policies('rule'), ...members.policies('route')].filter(
         (policy) => policy.isActive,
@@ -119,7 +122,7 @@ export function planChange(
     if (isHost(entry) && peersToRemove.has(entry.name)) return 'removed';
     // An admin host that has left the network still knows the password, so it can only be removed
     // by rotating the password.
-    const hasLeft = isHost(entry) && mesh.hasLeftPermanently(entry.name);
+    const hasLeft = !isRepeat && isHost(entry) && mesh.hasLeftPermanently(entry.name);
     if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
     if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
     if (entry.firstSeenMs > intent.cutoffMs) return 'too-new';
@@ -198,6 +201,7 @@ export function planChange(
       rotation: rotates ? rotation : null,
     },
     keptEntries,
+    isRepeat,
     removedNames: [...removedNames],
     tokenIds: tokensToRevoke.map(({ id }) => id),
     removedLegacyPeers: keyless,

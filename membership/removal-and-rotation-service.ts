@@ -28,6 +28,7 @@ import {
   formatEntryId,
   type KeptTrustEntries,
   listUnreachable,
+  type MemberChangeIntent,
   type MemberChangePlan,
   type MemberChangePlanDeps,
   planChange,
@@ -97,10 +98,8 @@ export class RemovalAndRotationService {
       approvedEntries !== null ||
       !members.isAdmin;
     const cutoffMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
-    const plan = planChange(
-      { peersToRemove, mustRotate, cutoffMs, approvedEntries, keepToken },
-      this.#deps,
-    );
+    const intent = { peersToRemove, mustRotate, cutoffMs, approvedEntries, keepToken };
+    const plan = this.#planRepeat(intent) ?? planChange(intent, this.#deps);
     if (keepToken === true && plan.summary.rotation !== null) {
       const text =
         'nothing was changed, because this removal changes the password, which revokes all join tokens; omit --keep-token';
@@ -112,7 +111,9 @@ export class RemovalAndRotationService {
       force,
       hostName: (approvedEntries && this.#previewedOwnNames.get(approvedEntries)) ?? null,
     };
-    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan, own);
+    return dryRun || isRotationUnconfirmed
+      ? this.#preview(plan)
+      : await this.#apply(plan, peersToRemove, own);
   }
 
   /**
@@ -154,6 +155,29 @@ export class RemovalAndRotationService {
     );
   }
 
+  /**
+   * Returns the plan for hosts that were already removed, or null if they were not. Such a plan
+   * never changes the password, although `--since` or an earlier preview asks for that.
+   * @throws {RequestError} With code `member-invalid` if `--since` still has entries to drop.
+   */
+  #planRepeat(intent: MemberChangeIntent): MemberChangePlan | null {
+    const { peersToRemove, cutoffMs, approvedEntries } = intent;
+    if (peersToRemove.size === 0 || !this.#deps.members.isAdmin) return null;
+    // A stolen admin must not be able to cancel a confirmed `--since` by removing the hosts first.
+    if (approvedEntries !== null && Number.isFinite(cutoffMs)) return null;
+    const unforced = {
+      mustRotate: false,
+      cutoffMs: Number.POSITIVE_INFINITY,
+      approvedEntries: null,
+    };
+    const plan = planChange({ ...intent, ...unforced }, this.#deps);
+    if (!plan.isRepeat) return null;
+    if (!planChange(intent, this.#deps).summary.rotation?.tooNew.length) return plan;
+    const text =
+      "nothing was changed, because those hosts were already removed; to drop the entries that are newer than the --since time, run 'weave password rotate' with that option";
+    throw new RequestError('member-invalid', text, 409);
+  }
+
   #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
     const { members, kubernetesNodeOf } = this.#deps;
     if (remove.has(members.name)) {
@@ -192,11 +216,16 @@ export class RemovalAndRotationService {
   }
 
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
-  async #apply(plan: MemberChangePlan, own: OwnCertificateChange): Promise<MembersChangeResult> {
+  async #apply(
+    plan: MemberChangePlan,
+    requested: ReadonlySet<PeerName>,
+    own: OwnCertificateChange,
+  ): Promise<MembersChangeResult> {
     const { members, membersStore, mesh, storeInSecret } = this.#deps;
     const { summary, removedNames, remainingHosts } = plan;
-    const removed = new Set(removedNames);
+    const removed = new Set([...removedNames, ...requested]);
     const addresses = countAddresses(this.#listOwners(removed));
+    const changed = !plan.isRepeat || plan.tokenIds.length > 0;
     const faults: string[] = [];
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
@@ -213,13 +242,14 @@ export class RemovalAndRotationService {
     }
     // After a forced rotation, this host is alone.
     const isAlone = summary.rotation?.isNewCa === true;
-    const confirmations = isAlone ? 0 : await this.#awaitConfirmations(remainingHosts);
+    const confirmations = isAlone || !changed ? 0 : await this.#awaitConfirmations(remainingHosts);
     const pending = await this.#awaitRelease(removed);
     const unreachable = listUnreachable(remainingHosts, mesh);
     return {
       ...summary,
       ...saved,
       isApplied: true,
+      changed,
       unreachable,
       members: remainingHosts.size + 1,
       confirmations,

@@ -3,25 +3,31 @@
  * stop dialling that peer.
  */
 
-import { parsePeerName } from '../core/peer-name.js';
+import { type PeerName, parsePeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import { createValidatorFromParser } from '../core/truncate-and-escape.js';
 import type { PeerRemovalOptions } from '../ipam/allocator-types.js';
 import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { AddressService } from '../workloads/index.js';
+import type { StoredMembershipState } from './state.js';
+
+/** Maximum number of removed peers whose names are remembered. The oldest one is forgotten. */
+const MAX_REMOVED_PEERS = 256;
 
 export interface PeerRemovalResult {
   /** The number of addresses that this host took over. */
   readonly addresses: number;
-  /** Whether the removed peer was on the list of peers that this router was told to connect to. */
-  readonly wasTarget: boolean;
+  /** Whether the name belongs to a host that has been in the network, and is now absent. */
+  readonly isKnown: boolean;
+  /** False if the peer is unknown, or had already been removed. */
+  readonly changed: boolean;
 }
 
 export interface RemovePeerDeps {
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: { readonly client: Pick<AddressService['client'], 'status' | 'takeOver'> } | null;
-  readonly mesh: Pick<MeshRunner, 'removePeer'>;
-  readonly store: Pick<StoredState<unknown>, 'flush'>;
+  readonly mesh: Pick<MeshRunner, 'removePeer' | 'canReach'>;
+  readonly store: Pick<StoredState<StoredMembershipState>, 'state' | 'update' | 'flush'>;
 }
 
 /**
@@ -37,12 +43,27 @@ export async function removePeer(
 ): Promise<PeerRemovalResult> {
   // Convert the nickname to a peer name first. IPAM forgets the nickname as soon as the peer's
   // address ranges have been transferred.
-  const owner = ipam?.client.status().owners.find(({ nickname }) => nickname === nameOrNickname);
-  const peer = createValidatorFromParser(parsePeerName)(nameOrNickname)
-    ? parsePeerName(nameOrNickname)
-    : (owner?.peer ?? null);
+  const isPeerName = createValidatorFromParser(parsePeerName)(nameOrNickname);
+  const given = isPeerName ? parsePeerName(nameOrNickname) : null;
+  const isNamed = (host: { readonly peer: PeerName; readonly nickname: string }): boolean =>
+    given === null ? host.nickname === nameOrNickname : host.peer === given;
+  const owner = ipam?.client.status().owners.find(isNamed);
+  const members = Object.entries(store.state.memberNicknames)
+    .map(([name, nickname]) => ({ peer: parsePeerName(name), nickname }))
+    .filter(isNamed);
+  const member = members.length === 1 ? members[0] : undefined;
+  const known = owner ?? member ?? store.state.removedPeers.findLast(isNamed);
+  const peer = given ?? known?.peer ?? null;
   const addresses = (await ipam?.client.takeOver(nameOrNickname, options)) ?? 0;
   const wasTarget = peer !== null && mesh.removePeer(peer);
+  const isAbsent = known !== undefined && !mesh.canReach(known.peer);
+  const others = store.state.removedPeers.filter((host) => host.peer !== peer);
+  const isNew = isAbsent && others.length === store.state.removedPeers.length;
+  const changed = addresses > 0 || wasTarget || isNew;
+  if (changed && peer !== null) {
+    const removedPeers = [...others, { peer, nickname: known?.nickname ?? '' }];
+    store.update({ removedPeers: removedPeers.slice(-MAX_REMOVED_PEERS) });
+  }
   await store.flush();
-  return { addresses, wasTarget };
+  return { addresses, changed, isKnown: changed || isAbsent };
 }

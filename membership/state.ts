@@ -1,5 +1,6 @@
 /** The keys of `state.json` that concern this host's membership of the network. */
 import * as z from 'zod';
+import type { PeerName } from '../core/peer-name.js';
 
 export const membershipStateSchema = z.object({
   /**
@@ -7,6 +8,15 @@ export const membershipStateSchema = z.object({
    * forgets offline hosts.
    */
   memberNicknames: z.record(z.string(), z.string()).default({}),
+  /**
+   * The peers that were last removed here with `weave rmpeer`. They tell a repeated command from a
+   * mistyped one, because IPAM forgets a peer that owns no addresses.
+   */
+  removedPeers: z
+    .array(
+      z.object({ peer: z.number().transform((peer) => peer as PeerName), nickname: z.string() }),
+    )
+    .default([]),
   /**
    * The last public CA key for which this host had the password, or null if it has never been an
    * admin. If that key is retired, a rotation has made this host a worker.

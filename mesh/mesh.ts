@@ -628,11 +628,12 @@ export class Mesh {
   /**
    * Implements `weave forget`. In addition to what `forget` does, this router and a connected peer
    * stop remembering each other as neighbours. Automatic callers must use `forget` instead, because
-   * redialling former neighbours is what heals a partition.
+   * redialling former neighbours is what heals a partition. Returns whether any connected peer was
+   * still remembered.
    */
-  forgetMutually(texts: readonly string[], nowMs: number): void {
+  forgetMutually(texts: readonly string[], nowMs: number): boolean {
     this.#nowMs = nowMs;
-    this.#neighbours.forgetMutually(texts, nowMs);
+    return this.#neighbours.forgetMutually(texts, nowMs);
   }
 
   /**

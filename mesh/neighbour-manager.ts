@@ -111,14 +111,17 @@ export class NeighbourManager {
 
   /**
    * Removes configured peers like `forget`. If such a peer is connected, both routers also stop
-   * remembering each other, so that neither redials the other as a former neighbour.
+   * remembering each other, so that neither redials the other as a former neighbour. Returns
+   * whether any connected peer was still remembered.
    */
-  forgetMutually(texts: readonly string[], nowMs: number): void {
+  forgetMutually(texts: readonly string[], nowMs: number): boolean {
+    const forgottenBefore = this.#forgottenPeers.size;
     for (const session of this.#sessionsAt(texts)) {
       this.#forgottenPeers.add(session.introduction.name);
       this.#sendForget(session, FORGET, nowMs);
     }
     this.forget(texts, nowMs);
+    return this.#forgottenPeers.size > forgottenBefore;
   }
 
   /** Handles a forget message, which affects only the entry of the neighbour that sent it. */

@@ -1,23 +1,26 @@
 /**
  * `npm run docs`: generates the command and option tables in docs/ from the `--help` texts. Each
- * table goes between `<!-- commands: GROUP -->` or `<!-- options: GROUP -->` and `<!-- end -->`.
+ * table goes between `<!-- commands: GROUP -->`, `<!-- options: GROUP -->` or
+ * `<!-- results: all -->`, and `<!-- end -->`.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { pathToFileURL } from 'node:url';
 import { commandName } from '../cli/command-interface.js';
-import { COMMAND_GROUPS } from '../cli/command-list.js';
+import { COMMAND_GROUPS, COMMANDS } from '../cli/command-list.js';
+import { describeAllCommands } from '../cli/describe-command.js';
 import { listDocumentPaths } from '../deploy/package/document-paths.js';
 import { optionGroups } from '../router/options/option-table.js';
 
-const TABLE = /<!-- (commands|options): ([\w ]+?) -->\n[\s\S]*?<!-- end -->/g;
+const TABLE = /<!-- (commands|options|results): ([\w ]+?) -->\n[\s\S]*?<!-- end -->/g;
+const ROWS = { commands: commandRows, options: optionRows, results: resultRows };
 
 /**
  * Regenerates the command and option tables in a Markdown document, and returns the new text.
  * Throws if a table names an unknown group of commands or options.
  */
 export function regenerateDocumentTables(document: string): string {
-  return document.replace(TABLE, (_, kind: string, group: string) => {
-    const rows = kind === 'commands' ? commandRows(group) : optionRows(group);
+  return document.replace(TABLE, (_, kind: keyof typeof ROWS, group: string) => {
+    const rows = ROWS[kind](group);
     const table = rows.map((cells) => `| ${cells.map(inCell).join(' | ')} |\n`).join('');
     return `<!-- ${kind}: ${group} -->\n${table}<!-- end -->`;
   });
@@ -30,6 +33,18 @@ function commandRows(group: string): string[][] {
   if (commands === undefined) throw new Error(`unknown command group "${group}"`);
   const rows = commands.map((command) => [`\`weave ${commandName(command)}\``, command.describe]);
   return [['command', 'what it does'], ['---', '---'], ...rows];
+}
+
+/** Lists the JSON keys of the commands that change state. Commands with equal keys share a row. */
+function resultRows(): string[][] {
+  const namesByFields = new Map<string, string[]>();
+  for (const { name, resultFields } of describeAllCommands(COMMANDS)) {
+    const fields = resultFields?.map((field) => `\`${field}\``).join(', ');
+    if (fields !== undefined)
+      namesByFields.set(fields, [...(namesByFields.get(fields) ?? []), `\`${name}\``]);
+  }
+  const rows = [...namesByFields].map(([fields, names]) => [names.join(', '), fields]);
+  return [['command', 'keys'], ['---', '---'], ...rows];
 }
 
 function optionRows(group: string): string[][] {

@@ -45,12 +45,11 @@ async function purge(): Promise<number> {
     );
     return await dispatchCommand([reset], ['reset', '--force'], context);
   }
-  const removeLaunchSettings = (): null => {
-    context.host.removeLaunchSettings();
-    // Return null instead of the password file's path, so that `reset` does not report that the
-    // file was kept.
-    return null;
-  };
+  // Hide the password file's path, so that `reset` does not report that the file was kept.
+  const removeLaunchSettings = () => ({
+    ...context.host.removeLaunchSettings(),
+    passwordFile: null,
+  });
   await dispatchCommand([reset], ['reset', '--force'], {
     ...context,
     host: { ...context.host, removeLaunchSettings },

@@ -1,10 +1,11 @@
 /** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
+import type { TextChangeReply } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { formatProblem } from '../../core/problem.js';
 import { flag, list } from '../argument-types.js';
 import { awaitAddressAllocation } from '../await-address-allocation.js';
-import { defineCommand, printResult } from '../command-interface.js';
+import { defineChangeCommand, defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES, toCliCommandError } from '../exit-codes-and-errors.js';
 
 const OWNS_NOTHING =
@@ -28,16 +29,17 @@ export const ipam = defineCommand({
   handler: () => {},
 });
 
-export const prime = defineCommand({
+export const prime = defineChangeCommand({
   command: 'prime',
   describe: 'wait until IPAM is ready to allocate IP addresses',
+  resultFields: [],
   async handler({ context }) {
-    await awaitAddressAllocation(context, context.router.waitForAllocator());
-    printResult(context, '', { ready: true });
+    const changed = await awaitAddressAllocation(context, context.router.waitForAllocator());
+    return { changed, text: '', fields: {} };
   },
 });
 
-export const rmpeer = defineCommand({
+export const rmpeer = defineChangeCommand({
   command: 'rmpeer <PEER..>',
   describe: 'reclaim the IP addresses of peers that have permanently left the network',
   builder: (yargs) =>
@@ -49,20 +51,25 @@ export const rmpeer = defineCommand({
           'proceed even if this host cannot confirm that the peer is down; use only as a last resort',
         ),
       ),
+  resultFields: [],
   async handler({ context, PEER: peers, force = false }) {
+    const replies: TextChangeReply[] = [];
     const failures = new Set<string>();
     for (const peer of peers) {
       try {
-        const text = await context.router.removePeer(peer, { force });
-        if (text.startsWith('0 IPs')) failures.add(`${peer} ${OWNS_NOTHING}`);
-        else printResult(context, text, { peer, answer: text.trimEnd() });
+        const reply = await context.router.removePeer(peer, { force });
+        if (reply.text.startsWith('0 IPs')) failures.add(`${peer} ${OWNS_NOTHING}`);
+        else replies.push(reply);
       } catch (error) {
         const failure = toCliCommandError(error);
         if (failure === null) throw error;
         failures.add(failure.message.trimEnd());
       }
     }
-    if (failures.size === 0) return;
+    const text = replies.map((reply) => reply.text).join('');
+    if (failures.size === 0)
+      return { changed: replies.some(({ changed }) => changed), text, fields: {} };
+    if (!context.isJsonOutput) context.stdout(text);
     throw new CliCommandError(EXIT_CODES.failed, [...failures].join('\n'));
   },
 });

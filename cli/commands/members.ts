@@ -17,16 +17,18 @@ import { parseDuration } from '../../core/duration.js';
 import { flag, list, required, value } from '../argument-types.js';
 import {
   type ArgsOf,
+  type ChangeOutcome,
   type CommandContext,
+  defineChangeCommand,
   defineCommand,
   type HandlerArgs,
   joinLines,
-  printResult,
 } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import {
   formatChangePreview,
   formatChangeResult,
+  isNothingToDo,
   listLabels,
 } from '../format-membership-change.js';
 
@@ -50,7 +52,23 @@ type ChangeArgs = ArgsOf<typeof declareChangeOptions>;
 /** Matches a date with an optional time of day and an optional time zone. */
 const TIMESTAMP = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?)(Z|[+-]\d\d:\d\d)?)?$/;
 
-export const remove = defineCommand({
+const RESULT_FIELDS = [
+  'removed',
+  'departed',
+  'sameToken',
+  'revokedTokens',
+  'unreachable',
+  'addresses',
+  'members',
+  'confirmations',
+  'rotation',
+  'passwordFile',
+  'password',
+  'aftermath',
+  'faults',
+] as const;
+
+export const remove = defineChangeCommand({
   command: 'remove <HOST..>',
   describe: 'permanently remove hosts from the network',
   builder: (yargs) =>
@@ -67,16 +85,17 @@ export const remove = defineCommand({
           'do not revoke the token with which the worker joined; anyone who has its disk can then join again',
         ),
       ),
+  resultFields: RESULT_FIELDS,
   async handler(args) {
     const { context, HOST: hosts, yes = false, 'keep-token': keepToken } = args;
     const options = readOptions(args);
     const report = await context.router.report();
-    const peers = new Set(hosts.map((query) => findHost(query, report)));
-    await changeMembers({ remove: [...peers], keepToken, ...options }, yes, context);
+    const peers = new Set(hosts.flatMap((query) => findHostsToRemove(query, report)));
+    return await changeMembers({ remove: [...peers], keepToken, ...options }, yes, context);
   },
 });
 
-export const rename = defineCommand({
+export const rename = defineChangeCommand({
   command: 'rename <HOST> <NAME>',
   describe: "change the name in a host's certificate",
   builder: (yargs) =>
@@ -87,25 +106,35 @@ export const rename = defineCommand({
       )
       .positional('NAME', required('the new name for DNS, rules and commands'))
       .option('force', flag('take the name even if it has DNS records, which then stop resolving')),
+  resultFields: ['peer', 'formerNameInRules'],
   async handler({ context, HOST: host, NAME: name, force = false }) {
     const report = await context.router.report();
-    // Without members, the router's error explains how to rename a host.
-    const peer = report.WeaveNet?.Members ? findHost(host, report) : host;
-    const reply = await context.router.call(RENAME_HOST_ENDPOINT, { peer, name, force });
-    printResult(context, `${peer} is now named ${name}.\n`, reply);
-    if (reply.formerNameInRules !== null) {
-      context.printNote(
-        `The rules for ${reply.formerNameInRules} still protect this host, but no longer let it reach others. Add rules for ${name} with 'weave allow', then remove the old ones.`,
-      );
-    }
+    const members = report.WeaveNet?.Members;
+    const renamed = members?.Hosts.find(({ NickName }) => NickName === name)?.Peer;
+    // If the command is repeated, no host has the former name any more. In a network without
+    // members, the router's error explains how to rename a host.
+    const target =
+      renamed !== undefined && matchHost(host, report).peer === null
+        ? { peer: renamed, formerName: host }
+        : { peer: members ? findHost(host, report) : host };
+    const reply = await context.router.call(RENAME_HOST_ENDPOINT, { ...target, name, force });
+    const { changed, formerNameInRules } = reply;
+    const note = `The rules for ${formerNameInRules} still protect this host, but no longer let it reach others. Add rules for ${name} with 'weave allow', then remove the old ones.`;
+    return {
+      changed,
+      text: `${target.peer} is ${changed ? 'now' : 'already'} named ${name}.\n`,
+      fields: { peer: target.peer, formerNameInRules },
+      notes: formerNameInRules === null ? [] : [note],
+    };
   },
 });
 
-const rotate = defineCommand({
+const rotate = defineChangeCommand({
   command: 'rotate',
   describe:
     'generate a new password; connections stay up, the other admins become workers, and join tokens are revoked',
   builder: declareChangeOptions,
+  resultFields: RESULT_FIELDS,
   handler: (args) =>
     changeMembers({ remove: [], ...readOptions(args) }, args.yes ?? false, args.context),
 });
@@ -148,16 +177,40 @@ function parseSinceMs(text: string): number {
   return Math.max(sinceMs, 0);
 }
 
+const fail = (text: string) => new CliCommandError(EXIT_CODES.failed, text);
+
 /**
  * Returns the peer name of the one host that matches `query`.
  * @param removedAdvice The advice to print if that host has already been removed.
  */
 export function findHost(
   query: string,
-  { WeaveNet: extras }: RouterStatusReport,
-  removedAdvice = "if it was an admin and the password has not changed since, run 'weave password rotate', because an admin can revoke its own key and keep the password",
+  report: RouterStatusReport,
+  removedAdvice = "'weave status members' lists the current hosts",
 ): string {
-  const fail = (text: string) => new CliCommandError(EXIT_CODES.failed, text);
+  const { peer, revoked } = matchHost(query, report);
+  if (peer !== null) return peer;
+  const shown = quoteNickname(query);
+  throw fail(
+    revoked.length > 0
+      ? `${shown} has already been removed; ${removedAdvice}`
+      : `no host ${shown} in this network; 'weave status members' lists them`,
+  );
+}
+
+/**
+ * Like `findHost`, but also returns hosts whose keys are all revoked. Only the router can tell
+ * whether their removal is complete, because a stolen admin can revoke its own key and keep the
+ * password.
+ */
+function findHostsToRemove(query: string, report: RouterStatusReport): string[] {
+  const { peer, revoked } = matchHost(query, report);
+  const gone = revoked.filter(({ hasReturned }) => !hasReturned).map((host) => host.peer);
+  return peer === null && gone.length > 0 ? gone : [findHost(query, report)];
+}
+
+/** Returns the current host that matches `query`, if any, and the revoked keys that match it. */
+function matchHost(query: string, { WeaveNet: extras }: RouterStatusReport) {
   const members = extras?.Members ?? null;
   if (members === null) {
     throw fail(
@@ -180,28 +233,14 @@ export function findHost(
   const matches = [...hosts, ...members.Removed].some(isIdentified)
     ? hosts.filter(isIdentified)
     : hosts.filter(({ Peer, NickName }) => NickName === query || addressed.has(Peer));
-  const [first] = matches;
-  const shown = quoteNickname(query);
-  if (first === undefined) {
-    const revoked = members.Removed.filter((host) => isIdentified(host) || host.NickName === query);
-    // A stolen admin can revoke its own key with the reason `replaced`. It still knows the
-    // password, so it must remain possible to remove that host.
-    const peer = revoked[0]?.Peer;
-    const isOnlyReplaced = revoked.every(
-      (host) => host.Peer === peer && host.Reason === 'replaced',
-    );
-    const isKeyless = hosts.every(({ Peer }) => Peer !== peer);
-    if (peer !== undefined && isOnlyReplaced && isKeyless) return peer;
-    throw fail(
-      revoked.length > 0
-        ? `${shown} has already been removed; ${removedAdvice}`
-        : `no host ${shown} in this network; 'weave status members' lists them`,
-    );
-  }
-  if (matches.every(({ Peer }) => Peer === first.Peer)) return first.Peer;
+  const revoked = members.Removed.filter(
+    (host) => isIdentified(host) || host.NickName === query,
+  ).map(({ Peer }) => ({ peer: Peer, hasReturned: hosts.some((host) => host.Peer === Peer) }));
+  const peer = matches[0]?.Peer ?? null;
+  if (matches.every(({ Peer }) => Peer === peer)) return { peer, revoked };
   const choices = matches.map(({ Peer, Fingerprint }) => `${Peer} (${Fingerprint ?? 'no key'})`);
   throw fail(
-    `several hosts are named ${shown}; choose one by peer name or fingerprint, which 'weave status' shows on each host: ${choices.join(', ')}`,
+    `several hosts are named ${quoteNickname(query)}; choose one by peer name or fingerprint, which 'weave status' shows on each host: ${choices.join(', ')}`,
   );
 }
 
@@ -209,20 +248,26 @@ async function changeMembers(
   request: ChangeMembersRequest,
   isConfirmed: boolean,
   context: CommandContext,
-): Promise<void> {
+): Promise<ChangeOutcome<(typeof RESULT_FIELDS)[number]>> {
   const { router, printNote } = context;
   let reply = await router.call(CHANGE_MEMBERS_ENDPOINT, { ...request, dryRun: true });
   // The router returns a second preview if a worker has become an admin since the first one.
   while (!reply.isApplied) {
-    for (const line of formatChangePreview(reply)) printNote(line);
-    if (!isConfirmed) await confirm(reply, context);
+    if (!isNothingToDo(reply)) {
+      for (const line of formatChangePreview(reply)) printNote(line);
+      if (!isConfirmed) await confirm(reply, context);
+    }
     reply = await router.call(CHANGE_MEMBERS_ENDPOINT, { ...request, previewId: reply.previewId });
   }
-  printResult(context, joinLines(formatChangeResult(reply)), reply);
+  return { changed: reply.changed, text: joinLines(formatChangeResult(reply)), fields: reply };
 }
 
-async function confirm({ removed }: MembersChangePreview, { host }: CommandContext): Promise<void> {
-  const question = removed.length === 0 ? 'Change the password?' : `Remove ${listLabels(removed)}?`;
+async function confirm(
+  { removed, rotation }: MembersChangePreview,
+  { host }: CommandContext,
+): Promise<void> {
+  const otherwise = rotation === null ? 'Revoke the join token?' : 'Change the password?';
+  const question = removed.length === 0 ? otherwise : `Remove ${listLabels(removed)}?`;
   const answer = await host.confirm(question);
   if (answer === true) return;
   const hint = answer === null ? '; add --yes to confirm without a terminal' : '';

@@ -1,13 +1,14 @@
 /** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
-import { defineCommand, printResult } from '../command-interface.js';
+import { defineChangeCommand } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
-export const setup = defineCommand({
+export const setup = defineChangeCommand({
   command: 'setup',
   aliases: ['setup-cni'],
   describe: "install the CNI plugin for this host's container runtimes",
+  resultFields: [],
   async handler({ context }) {
-    const { host, env, printNote } = context;
+    const { host, env } = context;
     if (!host.isRoot) {
       throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
@@ -20,8 +21,6 @@ export const setup = defineCommand({
       );
     }
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;
-    const notes = host.installCniPlugin(pluginDir, { hairpin });
-    for (const text of notes) printNote(text);
-    printResult(context, '', { notes });
+    return { ...host.installCniPlugin(pluginDir, { hairpin }), text: '', fields: {} };
   },
 });

@@ -5,12 +5,7 @@ import { errorText } from '../../core/errors.js';
 import { isRevokedStatus } from '../../health/connection-problems.js';
 import { getMembershipState } from '../../health/host-health.js';
 import { flag } from '../argument-types.js';
-import {
-  type CommandContext,
-  defineChangeCommand,
-  defineCommand,
-  printResult,
-} from '../command-interface.js';
+import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
@@ -38,13 +33,15 @@ export const stop = defineChangeCommand({
   },
 });
 
-export const reset = defineCommand({
+export const reset = defineChangeCommand({
   command: 'reset',
   describe: 'stop the router and remove everything it created on this host',
   builder: (yargs) => yargs.option('force', flag('clean up even if no router is running')),
+  resultFields: [],
   async handler({ context, force }) {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
+    let changed = router !== null;
     if (router !== null) {
       await warnAboutJoinTokens(context);
       // Transfer this host's IP address ranges to another peer first, while the connections are
@@ -76,7 +73,8 @@ export const reset = defineCommand({
       }
       // No router is running. If the host is already clean, succeed without --force, because
       // scripts often run `weave reset` on such a host.
-      if (!force && context.host.findLeftovers().length > 0) {
+      changed = hasLeftovers(context);
+      if (!force && changed) {
         throw new CliCommandError(
           EXIT_CODES.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +
@@ -88,7 +86,11 @@ export const reset = defineCommand({
     let password: string | null = null;
     try {
       // Keep the settings after a failure, because the next attempt needs their `db-prefix`.
-      if (problems.length === 0) password = context.host.removeLaunchSettings();
+      if (problems.length === 0) {
+        const settings = context.host.removeLaunchSettings();
+        changed ||= settings.changed;
+        password = settings.passwordFile;
+      }
     } catch (error) {
       problems.push(errorText(error));
     }
@@ -102,7 +104,7 @@ export const reset = defineCommand({
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
       throw new CliCommandError(EXIT_CODES.failed, text);
     }
-    printResult(context, '', { reset: true });
+    return { changed, text: '', fields: {} };
   },
 });
 
@@ -115,6 +117,16 @@ async function warnAboutJoinTokens({ router, printNote }: CommandContext): Promi
     printNote(
       `Warning: the join token ${id} stops working, because this host issued it. To replace it, run 'weave join-token' on an admin.`,
     );
+  }
+}
+
+/** A failed search counts as a find, so that `--force` still removes what it can. */
+function hasLeftovers({ host }: CommandContext): boolean {
+  try {
+    return host.findLeftovers().length > 0;
+  } catch (error) {
+    if (error instanceof CliCommandError) return true;
+    throw error;
   }
 }
 

@@ -10,6 +10,7 @@ import {
   readFileSync,
   renameSync,
   rmSync,
+  statSync,
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
@@ -20,6 +21,7 @@ import {
   updateConflist,
 } from '../../api/cni-conflist-update.js';
 import { resolvePackageFile } from '../../core/io/package-file.js';
+import type { CniInstallResult } from '../host-actions.js';
 
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.cjs. */
 const PLUGIN = resolvePackageFile(import.meta.url, 'dist/cni/plugin/weave-net.cjs');
@@ -48,19 +50,25 @@ export const CNI_INSTALL_DIRECTORIES: CniInstallDirectories = {
 
 /**
  * Installs the CNI plugin, and writes its network configuration (.conflist) unless that file has
- * been edited. Returns messages for the user.
+ * been edited. Returns whether any file changed, and messages for the user.
  */
 export function installCniPlugin(
   { binDir, confDir }: CniInstallDirectories,
   settings: ConflistSettings,
-): readonly string[] {
+): CniInstallResult {
   mkdirSync(binDir, { recursive: true });
-  for (const name of CNI_PLUGIN_NAMES) replace(join(binDir, name), SCRIPT, 0o755);
+  const outdated = CNI_PLUGIN_NAMES.map((name) => join(binDir, name)).filter(
+    (path) => !isCurrentScript(path),
+  );
+  for (const path of outdated) replace(path, SCRIPT, 0o755);
   const installed = `Installed the weave-net CNI plugin in ${binDir}`;
   if (!existsSync(confDir)) {
-    return [`${installed}. ${confDir} does not exist, so no configuration was written.`];
+    const note = `${installed}. ${confDir} does not exist, so no configuration was written.`;
+    return { changed: outdated.length > 0, notes: [note] };
   }
-  rmSync(join(confDir, LEGACY_CNI_CONFIG_FILE), { force: true });
+  const legacyPath = join(confDir, LEGACY_CNI_CONFIG_FILE);
+  const hadLegacyFile = existsSync(legacyPath);
+  rmSync(legacyPath, { force: true });
   const path = join(confDir, CONFLIST_FILE);
   const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
   const text = updateConflist(existing, settings);
@@ -75,7 +83,13 @@ export function installCniPlugin(
       `Warning: the configuration also requires the portmap plugin, which is missing from ${binDir}.`,
     );
   }
-  return notes;
+  return { changed: outdated.length > 0 || hadLegacyFile || text !== existing, notes };
+}
+
+function isCurrentScript(path: string): boolean {
+  const stats = statSync(path, { throwIfNoEntry: false });
+  if (stats?.size !== Buffer.byteLength(SCRIPT) || (stats.mode & 0o777) !== 0o755) return false;
+  return readFileSync(path, 'utf8') === SCRIPT;
 }
 
 /**

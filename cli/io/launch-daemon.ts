@@ -240,14 +240,18 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
 
 /**
  * Removes the settings that `weave launch` saved in the config file, and keeps any that were added
- * by hand. Returns the path of the password file, or null if it is missing or empty.
+ * by hand. Returns whether there were any, and the path of the password file, or null if it is
+ * missing or empty.
  */
-export function removeLaunchSettings(): string | null {
-  if (!inInitialNamespace()) return null;
+export function removeLaunchSettings(): { changed: boolean; passwordFile: string | null } {
+  if (!inInitialNamespace()) return { changed: false, passwordFile: null };
   const before = readSettings();
   const after = before === null ? null : stripLaunchSettings(before);
   if (after === null) rmSync(DEFAULT_CONFIG_PATH, { force: true });
   else if (after !== before) writeFileSync(DEFAULT_CONFIG_PATH, after);
   const passwordBytes = statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size ?? 0;
-  return passwordBytes > 0 ? DEFAULT_PASSWORD_PATH : null;
+  return {
+    changed: after !== before,
+    passwordFile: passwordBytes > 0 ? DEFAULT_PASSWORD_PATH : null,
+  };
 }

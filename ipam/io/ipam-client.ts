@@ -282,8 +282,10 @@ export class IpamClient {
    * Resolves once the allocation range has been divided among peers.
    * @throws {RequestError} If the request is cancelled.
    */
-  async prime(options: IpamRequestOptions = {}): Promise<void> {
+  async prime(options: IpamRequestOptions = {}): Promise<boolean> {
+    const hadRing = this.status().entries.length > 0;
     await this.#request((nowMs) => this.#allocator.prime(nowMs), options.signal);
+    return !hadRing;
   }
 
   /**

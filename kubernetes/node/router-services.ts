@@ -47,11 +47,8 @@ interface ProbeResult {
 }
 
 export interface RouterPeerOperations {
-  /**
-   * Adds or replaces the peer addresses that the router dials. Returns an error message for each
-   * invalid address.
-   */
-  connect(peers: readonly string[], replace: boolean): Promise<readonly string[]>;
+  /** Adds or replaces the peer addresses that the router dials. */
+  connect(peers: readonly string[], replace: boolean): Promise<unknown>;
   /** Takes over the address ranges of a peer that has been permanently removed. */
   removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
 }

@@ -136,9 +136,13 @@ export class MeshRunner {
   }
 
   /** Implements `weave forget`. See `Mesh.forgetMutually`. */
-  forgetMutually(texts: readonly string[]): void {
+  forgetMutually(texts: readonly string[]): boolean {
     const { mesh, clock } = this.#deps;
-    this.#deliverInput(() => mesh.forgetMutually(texts, clock.nowMs()));
+    let wasRemembered = false;
+    this.#deliverInput(() => {
+      wasRemembered = mesh.forgetMutually(texts, clock.nowMs());
+    });
+    return wasRemembered;
   }
 
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */

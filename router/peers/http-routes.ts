@@ -33,6 +33,7 @@ import {
   isParameterTrue,
   parseBooleanParameter,
   type Route,
+  sendChangeText,
   sendText,
 } from '../../core/http/io/route-helpers.js';
 import { parsePeerName } from '../../core/peer-name.js';
@@ -43,6 +44,7 @@ import type { PeerCommands } from './peer-commands.js';
 const renameRequest = z.strictObject({
   peer: z.string().refine(createValidatorFromParser(parsePeerName), 'expected a peer name'),
   name: z.string().max(255),
+  formerName: z.string().max(255).optional(),
   force: z.boolean().optional(),
 });
 
@@ -103,9 +105,12 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
       parameters: ['peer', 'replace'],
       handle: async (request, reply) => {
         const peers = peersOf(request);
-        const errors = await commands.connect(peers, parseBooleanParameter(request, 'replace'));
+        const { changed, errors } = await commands.connect(
+          peers,
+          parseBooleanParameter(request, 'replace'),
+        );
         if (errors.length > 0) throw new RequestError('peer-invalid', errors.join('\n'));
-        return sendText(reply, 200, '');
+        return sendChangeText(reply, 200, '', changed);
       },
     },
     {
@@ -113,12 +118,9 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
       path: ApiPath.forget,
       parameters: ['peer'],
       handle: async (request, reply) => {
-        const unknown = await commands.forget(peersOf(request));
-        return sendText(
-          reply,
-          200,
-          unknown.map((peer) => `${peer} is not a connection target\n`).join(''),
-        );
+        const { changed, unknown } = await commands.forget(peersOf(request));
+        const text = unknown.map((peer) => `${peer} is not a connection target\n`).join('');
+        return sendChangeText(reply, 200, text, changed);
       },
     },
     createPostRoute(JOIN_TOKEN_ENDPOINT, joinTokenRequest, (request) =>
@@ -190,10 +192,14 @@ function peerRemovalRoutes(peers: PeerCommandHandlers): Route[] {
           force: isParameterTrue(request, 'force'),
           isDeleted: isParameterTrue(request, 'deleted'),
         };
-        const { addresses, wasTarget } = await peers.removePeer(name, options);
-        const isForgotten = addresses === 0 && wasTarget;
-        const taken = `${addresses} IPs taken over from ${name}\n`;
-        return sendText(reply, 200, isForgotten ? `no longer dialling ${name}\n` : taken);
+        const { addresses, changed, isKnown } = await peers.removePeer(name, options);
+        const text =
+          addresses > 0 || !isKnown
+            ? `${addresses} IPs taken over from ${name}`
+            : changed
+              ? `no longer dialling ${name}`
+              : `${name} was already removed`;
+        return sendChangeText(reply, 200, `${text}\n`, changed);
       },
     },
   ];

@@ -2,6 +2,8 @@
  * Implements the commands `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. It also
  * implements the operation with which this host leaves the network.
  */
+
+import { isDeepStrictEqual } from 'node:util';
 import type {
   JoinTokenReply,
   JoinTokenRequest,
@@ -53,10 +55,13 @@ export class PeerCommands {
    * Implements `weave connect`: adds peers to the list of peers that the router connects to.
    * @param peers The peers, each as `host[:port]`.
    * @param replace Whether to clear the existing list first, even if `peers` is empty.
-   * @returns An error message for each peer that is invalid or cannot be resolved. The other peers
-   *   are still added.
+   * @returns Whether the list changed, and an error message for each peer that is invalid or cannot
+   *   be resolved. The other peers are still added.
    */
-  async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
+  async connect(
+    peers: readonly string[],
+    replace: boolean,
+  ): Promise<{ readonly changed: boolean; readonly errors: readonly string[] }> {
     const { mesh, hostnameResolver } = this.#deps;
     const items: ResolvedTarget[] = [];
     const errors: string[] = [];
@@ -67,32 +72,46 @@ export class PeerCommands {
     }
     // If every entry in the new list is invalid, keep the existing targets.
     const replaces = replace && (items.length > 0 || peers.length === 0);
+    const before = this.#listTargets();
     if (replaces) hostnameResolver.forget(null);
     hostnameResolver.track(items);
     if (items.length > 0 || replaces) mesh.connect(items, replaces);
+    const changed = !isDeepStrictEqual(before, this.#listTargets());
     await this.#deps.store.flush();
-    return errors;
+    return { changed, errors };
   }
 
   /**
    * Implements `weave forget`: removes peers from the list of peers that the router connects to.
    * @param peers The peers as they were passed to `connect`, or the addresses of offline hosts.
-   * @returns The entries of `peers` that were not on the list.
+   * @returns Whether anything was forgotten, and the entries of `peers` that were not on the list.
    */
-  async forget(peers: readonly string[]): Promise<readonly string[]> {
+  async forget(
+    peers: readonly string[],
+  ): Promise<{ readonly changed: boolean; readonly unknown: readonly string[] }> {
     const { hostnameResolver, mesh, store } = this.#deps;
     const { targets: named, connections } = mesh.status();
     const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
     const targets = new Set([...named, ...hostnameResolver.texts, ...dialled]);
+    const before = this.#listTargets();
     // The mesh saves the list, including the unresolved hostnames, so remove those first.
     hostnameResolver.forget(peers);
-    mesh.forgetMutually(peers);
+    const wasRemembered = mesh.forgetMutually(peers);
     // A peer that was added by hostname can be forgotten by its IP address. Find the hostnames that
     // were removed in this way, and stop their periodic DNS lookups too.
     const left = new Set(mesh.status().targets);
     hostnameResolver.forget(named.filter((text) => !left.has(text)));
+    const changed =
+      wasRemembered ||
+      this.#listTargets().size < before.size ||
+      mesh.status().connections.length < connections.length;
     await store.flush();
-    return peers.filter((peer) => !targets.has(normalizeTargetAddress(peer)));
+    return { changed, unknown: peers.filter((peer) => !targets.has(normalizeTargetAddress(peer))) };
+  }
+
+  /** Returns the configured peers, including those whose hostnames do not resolve yet. */
+  #listTargets(): ReadonlySet<string> {
+    return new Set([...this.#deps.mesh.status().targets, ...this.#deps.hostnameResolver.texts]);
   }
 
   async removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {

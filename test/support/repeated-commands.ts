@@ -1,8 +1,16 @@
 /**
- * The command lines that e2e/router/repeat.test.ts runs twice each, in order. They run on host1
- * unless they start with `@2`. `$WORKLOAD` is a network namespace, and `$RULES` a rule file.
+ * The command lines that e2e/host/repeat.test.ts runs twice each, in order. `$WORKLOAD` is a
+ * network namespace, and `$RULES` a rule file. unit/cli/verbs.test.ts checks that no command is
+ * missing.
  */
-export const REPEATED_COMMANDS: readonly string[] = [
+
+/** The commands for host1, while it is alone. */
+export const SINGLE_HOST_COMMANDS: readonly string[] = [
+  'prime',
+  'connect 192.0.2.201',
+  'connect 192.0.2.201 192.0.2.202',
+  'connect --replace 192.0.2.202',
+  'forget 192.0.2.202',
   'expose',
   'expose --closed',
   'expose --closed -h gateway.weave.local',
@@ -33,4 +41,18 @@ export const REPEATED_COMMANDS: readonly string[] = [
   'route decline 192.168.9.0/24',
   'route accept 192.168.9.0/24',
   'route add default',
+];
+
+/** The commands for host2, once it has connected to host1. */
+export const SECOND_HOST_COMMANDS: readonly string[] = [
+  'route use host1',
+  'route use none',
+  'stop',
+];
+
+/** The commands for host1, once host2 has stopped and host3 is running. All three are admins. */
+export const ADMIN_COMMANDS: readonly string[] = [
+  'rename host2 spare',
+  'rmpeer spare',
+  'remove --yes spare host3',
 ];

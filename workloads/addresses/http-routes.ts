@@ -15,6 +15,7 @@ import {
   createGetRoute,
   isParameterTrue,
   type Route,
+  sendChangeText,
   sendJson,
   sendText,
 } from '../../core/http/io/route-helpers.js';
@@ -38,8 +39,7 @@ export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
       mayBlock: true,
       handle: async (_request, reply) => {
         const signal = createClientDisconnectSignal(reply);
-        await ipam.client.prime({ signal });
-        return sendText(reply, 200, '');
+        return sendChangeText(reply, 200, '', await ipam.client.prime({ signal }));
       },
     },
     {

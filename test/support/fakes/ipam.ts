@@ -76,8 +76,9 @@ export class FakeIpam implements IpamOperations {
     throw new RequestError('ipam-not-found', `Delete: no addresses for ${ident}`);
   }
 
-  async prime(): Promise<void> {
+  async prime(): Promise<boolean> {
     this.calls.push('prime');
+    return false;
   }
 
   async takeOver(peer: string, { force, isDeleted }: PeerRemovalOptions): Promise<number> {

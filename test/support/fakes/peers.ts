@@ -45,22 +45,24 @@ export class FakePeers implements PeerCommandHandlers {
     this.#ipam = ipam;
   }
 
-  async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
+  async connect(peers: readonly string[], replace: boolean) {
     const faults = peers.flatMap((peer) => parseTarget(peer) ?? []);
     const good = peers.filter((peer) => parseTarget(peer) === null);
     this.targets = [...new Set([...(replace ? [] : this.targets), ...good])];
-    return faults;
+    return { changed: true, errors: faults };
   }
 
-  async forget(peers: readonly string[]): Promise<readonly string[]> {
+  async forget(peers: readonly string[]) {
     const before = this.targets;
     this.targets = before.filter((target) => !peers.includes(target));
-    return peers.filter((peer) => !before.includes(peer));
+    const unknown = peers.filter((peer) => !before.includes(peer));
+    return { changed: unknown.length < peers.length, unknown };
   }
 
   async removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
     const addresses = (await this.#ipam()?.client.takeOver(peer, options)) ?? 0;
-    return { addresses, wasTarget: peer === 'neighbour' };
+    const changed = addresses > 0 || peer === 'neighbour';
+    return { addresses, changed, isKnown: changed };
   }
 
   async leave(): Promise<void> {
@@ -104,6 +106,7 @@ export class FakeMembers {
   /** Handles `POST /members`. A test can replace it with a real `RemovalAndRotationService`. */
   handle = async (_request: ChangeMembersRequest): Promise<ChangeMembersReply> => ({
     isApplied: true,
+    changed: true,
     removed: [],
     departed: [],
     sameToken: [],

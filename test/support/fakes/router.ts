@@ -62,7 +62,7 @@ export class FakeRouter {
       ...createReportRoutes(reporter),
       createEndpointLookupRoute(findEndpoint),
       ...createPeerApiRoutes(this.peers),
-      ...createMemberApiRoutes(this.members, () => ({ formerNameInRules: null })),
+      ...createMemberApiRoutes(this.members, () => ({ changed: true, formerNameInRules: null })),
       ...createWorkloadApiRoutes(this),
       ...createDashboardRoutes(sources, this.recorder),
       ...(policies === null ? [] : createPolicyRoutes(policies, findEndpoint)),

@@ -21,19 +21,24 @@ test('installing the CNI plugin creates weave-net and weave-ipam, replacing the 
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const folders = { binDir: join(folder, 'bin'), confDir: join(folder, 'net.d') };
-  const [note = ''] = installCniPlugin(folders, { hairpin: true });
+  const { changed, notes } = installCniPlugin(folders, { hairpin: true });
+  const [note = ''] = notes;
+  assert.deepEqual([changed, installCniPlugin(folders, { hairpin: true }).changed], [true, false]);
   assert.match(note, /no configuration was written/);
   mkdirSync(folders.confDir);
   writeFileSync(join(folders.binDir, 'weave-plugin-2.8.1'), 'old');
   rmSync(join(folders.binDir, 'weave-net'));
   symlinkSync('weave-plugin-2.8.1', join(folders.binDir, 'weave-net'));
-  installCniPlugin(folders, { hairpin: false });
+  assert.equal(installCniPlugin(folders, { hairpin: false }).changed, true);
   const path = join(folders.confDir, '10-weave.conflist');
   assert.match(readFileSync(path, 'utf8'), /"hairpinMode": false/);
   installCniPlugin(folders, { hairpin: true });
   assert.match(readFileSync(path, 'utf8'), /"hairpinMode": true/);
   writeFileSync(path, 'changed by another process');
-  assert.match(installCniPlugin(folders, { hairpin: false }).join(), /Warning: .* has been edited/);
+  assert.match(
+    installCniPlugin(folders, { hairpin: false }).notes.join(),
+    /Warning: .* has been edited/,
+  );
   assert.equal(readFileSync(path, 'utf8'), 'changed by another process');
   assert.deepEqual(readdirSync(folders.confDir), ['10-weave.conflist']);
   // The plugin must work even if Node is not on the runtime's PATH.

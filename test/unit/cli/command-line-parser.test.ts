@@ -4,11 +4,15 @@ import { test } from 'node:test';
 import { fixture } from './fixture.js';
 
 test('positional arguments reach the command as they were typed', async (t) => {
-  const { weave } = await fixture(t);
+  const { control, weave } = await fixture(t);
+  const forget = t.mock.method(control.peers, 'forget');
   const words = ['007', '1e3', '0x10', '-1', '-', 'false', 'a=b', 'help'];
-  const { stdout } = await weave(['--output=json', 'forget', ...words, '--', '-z', '--local', 'x']);
-  assert.deepEqual(JSON.parse(stdout), { forget: [...words, '-z', '--local', 'x'] });
-  assert.equal((await weave(['--output=json', 'forget', 'help'])).stdout, '{"forget":["help"]}\n');
+  await weave(['--output=json', 'forget', ...words, '--', '-z', '--local', 'x']);
+  await weave(['--output=json', 'forget', 'help']);
+  assert.deepEqual(
+    forget.mock.calls.map((call) => call.arguments[0]),
+    [[...words, '-z', '--local', 'x'], ['help']],
+  );
 });
 
 test('global options work before and after the command', async (t) => {

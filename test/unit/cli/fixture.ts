@@ -49,7 +49,7 @@ export class FakeHost implements HostActions {
 
   installCniPlugin(folder: string | null, { hairpin }: { readonly hairpin: boolean }) {
     this.installed.push(`${folder ?? 'usual folder'} hairpin=${hairpin}`);
-    return ['Installed.'];
+    return { changed: true, notes: ['Installed.'] };
   }
 
   /** Resources left behind by a previous router. */
@@ -82,7 +82,7 @@ export class FakeHost implements HostActions {
 
   removeLaunchSettings() {
     this.forgotten += 1;
-    return this.password;
+    return { changed: false, passwordFile: this.password };
   }
 
   isProcessAlive() {

@@ -314,7 +314,7 @@ test('weave reset names a file that it cannot remove and reports incomplete clea
   const { host, weave } = await fixture(t, false);
   host.removeLaunchSettings = () => {
     rmSync('/proc/version');
-    return null;
+    return { changed: true, passwordFile: null };
   };
   const { code, stderr } = await weave(['reset', '--force']);
   assert.match(stderr, /^Warning: E[A-Z]+: .*'\/proc\/version'\nCleanup is incomplete\./);

@@ -55,10 +55,9 @@ test('weave remove asks for confirmation, and lists the hosts that used the same
   assert.match(stderr, /joined with the same token.*\n.*\n.* host4 /);
   assert.equal(stdout, 'Removed host3.\n256 addresses were reclaimed.\n');
   rig.online.delete(nameOf(3));
-  assert.match(
-    (await run('remove', 'host3')).stderr,
-    /host3 has already been removed; .*'weave password rotate'/,
-  );
+  host.consent = null;
+  const again = await run('remove', 'host3');
+  assert.deepEqual(again, { code: 0, stdout: 'Those hosts were already removed.\n', stderr: '' });
   assert.match((await run('remove', 'host9')).stderr, /no host host9 in this network/);
 });
 
@@ -80,6 +79,48 @@ test('weave remove names the token that it revokes, and how to replace it', asyn
   ]);
   const rotated = await run('password', 'rotate', '--yes');
   assert.match(rotated.stdout, /^Revoked the join token 1{16}\. To replace it/m);
+});
+
+test('a repeated removal signs nothing, whatever its options', async (t) => {
+  const { rig, run } = await network(t);
+  rig.online.set(nameOf(6), 'old6');
+  const remove = async (...words: string[]) =>
+    JSON.parse((await run('remove', '--yes', '--output=json', ...words)).stdout).changed;
+  assert.equal(await remove('host2', 'old6'), true);
+  for (const host of [2, 6]) rig.online.delete(nameOf(host));
+  rig.departed.add(nameOf(4));
+  const before = rig.members.state();
+  for (const options of [[], ['--force'], ['--since', '1h']])
+    assert.equal(await remove('host2', peerOf(6), ...options), false);
+  const refused = await run('remove', '--yes', 'host2', '--since', '2019-01-01');
+  assert.match(refused.stderr, /already removed; to drop .* 'weave password rotate'/);
+  assert.deepEqual(rig.members.state(), before);
+  // A list that is partly done is completed, without a rotation.
+  assert.equal(await remove('host2', 'host3'), true);
+  assert.deepEqual([rig.acceptedHosts(), rig.members.caKey], [[1], before.caKey]);
+});
+
+test('two removals of an admin that were previewed together rotate the password once', async (t) => {
+  const { rig, host, run } = await network(t);
+  let caKey = '';
+  host.confirm = async () => {
+    await run('remove', '--yes', 'host2');
+    rig.online.delete(nameOf(2));
+    caKey = rig.members.caKey;
+    return true;
+  };
+  assert.match((await run('remove', 'host2')).stdout, /already removed/);
+  assert.equal(rig.members.caKey, caKey);
+});
+
+test('an admin that has revoked its own key does not count as removed', async (t) => {
+  const { rig, admin, run } = await network(t);
+  admin.needsRotationToRemove = () => false;
+  admin.removeWorkers([nameOf(2)]);
+  replicate(admin, rig.members);
+  rig.online.delete(nameOf(2));
+  assert.match((await run('remove', '--yes', peerOf(2))).stdout, /The new password is in/);
+  assert.match((await run('remove', '--yes', peerOf(2))).stdout, /already removed/);
 });
 
 test('removing an admin lists everything that stays, even with --yes', async (t) => {
@@ -172,7 +213,7 @@ test('a host cannot hide behind the nickname, peer name or fingerprint of anothe
   assert.match((await run('remove', '--yes', fingerprint)).stdout, /^Removed host3\./);
   rig.online.delete(nameOf(3));
   rig.online.set(nameOf(4), peerOf(3));
-  assert.match((await run('remove', '--yes', peerOf(3))).stderr, /already been removed/);
+  assert.match((await run('remove', '--yes', peerOf(3))).stdout, /already removed/);
   rig.online.set(nameOf(4), 'h\u043est2", \u001b');
   assert.match(
     (await run('remove', '--yes', peerOf(4))).stdout,

@@ -8,10 +8,17 @@ import { test } from 'node:test';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../../../api/router-address.js';
 import type { RouterStatusReport } from '../../../api/status-report.js';
+import { COMMANDS } from '../../../cli/command-list.js';
+import { describeAllCommands } from '../../../cli/describe-command.js';
 import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
 import { createFault } from '../../../core/problem.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
+import {
+  ADMIN_COMMANDS,
+  SECOND_HOST_COMMANDS,
+  SINGLE_HOST_COMMANDS,
+} from '../../support/repeated-commands.js';
 import { loadVectors } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 import { fixture } from './fixture.js';
@@ -103,9 +110,9 @@ test('commands print JSON with --output json', async (t) => {
       Process: { Pid: 1 },
     },
   };
-  assert.deepEqual(await json('connect', 'host2'), { connect: ['host2'], replace: false });
+  assert.deepEqual(await json('connect', 'host2'), { changed: true });
   assert.deepEqual(await json('status', 'targets'), ['host2']);
-  assert.deepEqual(await json('forget', 'host2'), { forget: ['host2'] });
+  assert.deepEqual(await json('forget', 'host2'), { changed: true });
   assert.deepEqual(await json('status', 'targets'), []);
   assert.equal(((await json('status')) as RouterStatusReport).Version, 'unreleased');
   const whole = await weave(['--output=json', 'status']);
@@ -457,4 +464,30 @@ test('a port that is out of range is reported as bad input', async (t) => {
     createHttpTransport(listCandidateApiAddresses(address, {}, httpAddress));
   const deps = { connect, host, env: {}, stdout() {}, stderr() {} };
   assert.equal(await runCli(['launch', '--http-addr=:99999'], deps), 2);
+});
+
+test('every command either changes no state, or reports "changed" and is tested twice in a row', () => {
+  const readOnly = [
+    ...['status', 'top', 'events', 'doctor', 'report', 'bugreport', 'version', 'ping', 'trace'],
+    ...['ps', 'ipam', 'ipam check', 'dns-lookup', 'dns-args', 'env', 'config', 'docker-bridge-ip'],
+    ...['bridge-type', 'route', 'npc', 'npc explain', 'password', 'join-token list'],
+  ];
+  const createsSecret = ['password rotate', 'join-token'];
+  const testedElsewhere = ['setup', 'reset', 'launch', 'join', 'join-token revoke'];
+  const lines = [...SINGLE_HOST_COMMANDS, ...SECOND_HOST_COMMANDS, ...ADMIN_COMMANDS];
+  for (const { name, resultFields } of describeAllCommands(COMMANDS)) {
+    if (['launch', 'join', 'join-token'].includes(name)) continue;
+    const isReadOnly = readOnly.includes(name) || name.startsWith('status ');
+    assert.equal(resultFields === null, isReadOnly, `does "weave ${name}" change state?`);
+    if (isReadOnly || [...createsSecret, ...testedElsewhere].includes(name)) continue;
+    const isTested = lines.some((line) => `${line} `.startsWith(`${name} `));
+    assert.ok(isTested, `add "weave ${name}" to repeated-commands.ts`);
+  }
+});
+
+test('weave reset reports a change only if there was something to remove', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  assert.deepEqual(await weave(['reset', '--force', '--output=json']), ok('{"changed":true}\n'));
+  host.leftovers = [];
+  assert.deepEqual(await weave(['reset', '--output=json']), ok('{"changed":false}\n'));
 });

@@ -10,33 +10,50 @@ import { StateFileName } from '../../../api/host-resource-names.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { REPEATED_COMMANDS } from '../../support/repeated-commands.js';
+import {
+  ADMIN_COMMANDS,
+  SECOND_HOST_COMMANDS,
+  SINGLE_HOST_COMMANDS,
+} from '../../support/repeated-commands.js';
+import { waitFor } from '../../support/wait.js';
 
 /** Returns the state that other hosts would receive again if a command rewrote it. */
 async function readReplicatedState(host: Host): Promise<unknown> {
   const path = join(host.folder, `db${StateFileName.router}`);
   const { signedRules, routeApprovals, routes } = JSON.parse(readFileSync(path, 'utf8')).state;
   assert.notEqual(signedRules, undefined);
-  const names = (await host.report()).DNS?.Entries ?? [];
+  const names = host.router?.running() ? ((await host.report()).DNS?.Entries ?? []) : [];
   const own = names.filter(({ Origin }) => Origin === host.name);
   return { signedRules, routeApprovals, routes, own };
 }
 
-async function runTwice(host: Host, words: readonly string[]): Promise<void> {
+async function readCaKey(host: Host): Promise<unknown> {
+  const path = join(host.folder, `db${StateFileName.members}`);
+  const { caKey } = JSON.parse(readFileSync(path, 'utf8')).state;
+  assert.notEqual(caKey, undefined);
+  return caKey;
+}
+
+async function runTwice(
+  host: Host,
+  words: readonly string[],
+  read = readReplicatedState,
+): Promise<void> {
   const run = async () => JSON.parse(await host.weaveOk(...words, '--output=json'));
   const first = await run();
-  const state = await readReplicatedState(host);
+  const state = await read(host);
   const second = await run();
   const title = words.join(' ');
   assert.deepEqual([title, first.changed, second.changed], [title, true, false]);
   assert.deepEqual(Object.keys(second), Object.keys(first), title);
-  assert.deepEqual(await readReplicatedState(host), state, title);
+  assert.deepEqual(await read(host), state, title);
 }
 
 e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
   lab.hasDns = true;
-  const [h1] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  await h1.startRouter({ password: PASSWORD, args: ['--ipalloc-range', '10.36.0.0/16'] });
+  const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const options = { password: PASSWORD, args: ['--ipalloc-range', '10.36.0.0/16'] };
+  await h1.startRouter(options);
   lab.ip(h1.netns, [
     'link add lan type veth peer name lan-peer',
     ...['link set lan up', 'link set lan-peer up'],
@@ -49,12 +66,39 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
   const split = (line: string): string[] =>
     line.replace('$WORKLOAD', workload).replace('$RULES', rules).split(' ');
 
-  for (const line of REPEATED_COMMANDS) await runTwice(h1, split(line));
+  for (const line of SINGLE_HOST_COMMANDS) await runTwice(h1, split(line));
 
   // Something that is missing again is restored, and counts as a change.
   await runTwice(h1, split('attach 10.98.0.1/24 $WORKLOAD'));
   lab.ip(workload, ['route del 224.0.0.0/4']);
   await runTwice(h1, split('attach 10.98.0.1/24 $WORKLOAD'));
+
+  await h2.startRouter({ ...options, peers: [h1.address] });
+  // host2 gets no address range, because `weave rmpeer` would then wait for five minutes.
+  await h1.weaveOk('expose', '10.97.0.1/24');
+  await h2.weaveOk('expose', '10.97.0.2/24');
+  await waitFor(
+    'the exit node',
+    20_000,
+    async () => (await h2.report()).WeaveNet?.ExitNodes !== undefined,
+  );
+  for (const line of SECOND_HOST_COMMANDS) await runTwice(h2, split(line));
+  await waitFor(
+    'host2 to be gone',
+    20_000,
+    async () => (await h1.report()).Router.Peers?.length === 1,
+  );
+  await h3.startRouter({ ...options, peers: [h1.address] });
+  await h1.waitEstablished(h3);
+  for (const line of ADMIN_COMMANDS) await runTwice(h1, split(line), readCaKey);
+
+  // What the router has removed is still known after a restart.
+  await h1.stopRouter();
+  await h1.startRouter(options);
+  for (const line of ['remove spare', 'rmpeer spare', 'route remove 192.168.8.0/24']) {
+    const { changed } = JSON.parse(await h1.weaveOk(...split(line), '--output=json'));
+    assert.equal(changed, false, line);
+  }
 
   // A typo must not pass for a repetition.
   for (const [line, error] of Object.entries({
@@ -63,6 +107,9 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
     'route revoke 192.168.9.0/24 host1': /is not approved/,
     'detach 10.98.0.1/16 $WORKLOAD': /is not attached/,
     'detach nowhere': /nowhere/,
+    'rename host9 host1': /no host host9/,
+    'rmpeer host9': /host9 owns no addresses/,
+    'remove --yes host9': /no host host9/,
   })) {
     const { code, stdout, stderr } = await h1.weave(...split(line), '--output=json');
     const { exitCode, error: message, ...rest } = JSON.parse(stderr);
