@@ -93,6 +93,8 @@ export const StateFileName = {
   members: 'members.json',
   /** The file that stores the result of `weave join` until the router has applied it. */
   pendingJoin: 'pending-join.json',
+  /** The file that makes `weave join` safe to repeat. See api/join/io/join-history.ts. */
+  joinHistory: 'join-history.json',
   /**
    * The file that stores the DNS names, attachments and addresses of local workloads. See
    * workloads/registry/workload-store.ts.

@@ -9,7 +9,7 @@ export const EXIT_CODES = {
   failed: 1,
   /** A value is malformed, or the router rejected the request as invalid. */
   badInput: 2,
-  /** `weave launch` found that a router is already running. */
+  /** A router is already running, and `weave launch` cannot apply the request to it. */
   alreadyRunning: 3,
   /** The required feature is disabled on the router. */
   absent: 4,
@@ -32,6 +32,13 @@ export class CliCommandError extends Error {
 export class CommandUsageError extends CliCommandError {
   constructor(message: string) {
     super(EXIT_CODES.failed, message);
+  }
+}
+
+/** The issuer of a join token did not answer, so a later attempt may succeed. */
+export class IssuerUnreachableError extends CliCommandError {
+  constructor(isTimeout: boolean, message: string) {
+    super(isTimeout ? EXIT_CODES.timeout : EXIT_CODES.refused, message);
   }
 }
 

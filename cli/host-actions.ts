@@ -4,6 +4,7 @@
  */
 
 import type { JoinTokenReply, NetworkWideOptions } from '../api/join/join-endpoints.js';
+import type { RequestedSettings } from '../api/settings-endpoint.js';
 import type { ContainerHostsFile } from '../core/etc-hosts/container-entries.js';
 import type { Family } from '../core/ip.js';
 import type { ConnectionError } from '../health/connection-problems.js';
@@ -24,10 +25,14 @@ export interface LaunchedRouter {
   readonly notes?: readonly string[];
   /** Returns the last lines of the log if the router has exited, or null while it is running. */
   logTailIfExited(): { readonly log: string } | null;
+  /** Restores the saved settings after the systemd service has failed to apply the new ones. */
+  readonly restoreSettings?: () => void;
 }
 
 /** The result of a join that the issuer of the token has accepted. */
 export interface AcceptedJoin {
+  /** The address at which the issuer answered. */
+  readonly peer: string;
   readonly role: JoinTokenReply['role'];
   /** The peer name that this host takes because its own is in use, or null if it keeps its name. */
   readonly newName: string | null;
@@ -77,6 +82,27 @@ export interface HostActions {
     readonly stderr: string;
   };
   /**
+   * Describes the router that a launch would start. This host is not changed.
+   * @throws {CliCommandError} If an option is invalid.
+   */
+  describeLaunch(request: LaunchRequest): RequestedSettings;
+  /**
+   * Makes the settings of a router that keeps running apply at its next start too, and enables or
+   * disables the start at boot. The notes say what could not be saved.
+   */
+  saveLaunchSettings(request: LaunchRequest): {
+    readonly changed: boolean;
+    readonly notes: readonly string[];
+  };
+  /** Reports whether a process writes its standard error to this file. */
+  isLoggingTo(pid: number, file: string): boolean;
+  /**
+   * Runs `work` while no other `weave launch` or `weave join` is changing this host, and once the
+   * systemd service is no longer starting.
+   * @throws {CliCommandError} If another such command does not finish in time.
+   */
+  withLaunchLock<T>(work: () => Promise<T>): Promise<T>;
+  /**
    * Starts the router in the background.
    * @throws {CliCommandError} If it could not be started.
    */
@@ -108,11 +134,8 @@ export interface HostActions {
   resolveAllAddresses(name: string): Promise<readonly string[]>;
   /** Returns the IPv4 address of a local interface, or null if it has none. */
   interfaceAddress(interfaceName: string): string | null;
-  /**
-   * Returns the address at which other hosts are most likely to reach this host, or null if
-   * unknown.
-   */
-  underlayAddress(): string | null;
+  /** Returns the addresses at which other hosts may reach this host, the most likely first. */
+  underlayAddresses(): readonly string[];
   /**
    * Reads a join token from a file, or from stdin if `file` is null.
    * @throws {CliCommandError} If the file cannot be read.
@@ -121,12 +144,17 @@ export interface HostActions {
   /** Reads a text file, or all of stdin if `file` is null. */
   readText(file: string | null): Promise<string>;
   /**
-   * Presents a join token to a remote router, and returns its reply. This host is not changed.
-   * @param peer The remote router, as `HOST[:PORT]`.
-   * @param request The options that the local router will be launched with.
-   * @throws {CliCommandError} If the join fails or the options are invalid.
+   * Presents a join token to its issuer, and returns the reply. This host does not join yet.
+   * @param addresses The addresses of the issuer, each as `HOST[:PORT]`.
+   * @param local The result of `describeLaunch`.
+   * @throws {CliCommandError} If the join fails. It is an `IssuerUnreachableError` if a later
+   *   attempt may succeed.
    */
-  askToJoin(peer: string, token: string, request: LaunchRequest): Promise<AcceptedJoin>;
+  askToJoin(
+    addresses: readonly string[],
+    token: string,
+    local: RequestedSettings,
+  ): Promise<AcceptedJoin>;
   /** Asks a yes/no question. Returns null if stdin is not a terminal. */
   confirm(question: string): Promise<boolean | null>;
   /** Read-only access to the host's state, for `weave doctor`. */
@@ -188,7 +216,7 @@ export interface HostInspector {
    */
   disabledForwardingSysctl(): string | null;
   hasDefaultRoute(): boolean;
-  /** Returns the address that `weave join-token` prints, in CIDR notation, or null if none. */
+  /** Returns the first address that `weave join-token` prints, in CIDR notation, or null. */
   underlayCidr(): string | null;
   /**
    * Reports whether strict reverse-path filtering (`rp_filter`) is enabled on the Weave bridge or

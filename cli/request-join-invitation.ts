@@ -11,29 +11,36 @@ import type { CommandContext } from './command-interface.js';
 import { shellQuote } from './shell-quote.js';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
-  /** The `HOST[:PORT]` at which other hosts can reach this host. */
+  /** The `PEER` argument of `weave join`: this host's addresses, separated by commas. */
   readonly peer: string;
+  /** The complete command for the new host. It contains the token. */
+  readonly command: string;
 }
 
+export const PUBLIC_ADDRESS_HINT =
+  'If the new host reaches this one only through NAT, put the public address or DNS name in place of the addresses in the command.';
+
+/** The token is piped from `echo`, a shell builtin, so it never appears in the process list. */
 export async function requestJoinInvitation(
   limits: JoinTokenRequest,
-  { router, host }: CommandContext,
+  context: CommandContext,
 ): Promise<JoinInvitation> {
-  const { port, ...issued } = await router.call(JOIN_TOKEN_ENDPOINT, limits);
-  const address = formatTargetHost(host.underlayAddress() ?? 'THIS_HOST');
-  return {
-    peer: port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port),
-    ...issued,
-  };
+  const { port, ...issued } = await context.router.call(JOIN_TOKEN_ENDPOINT, limits);
+  const command = `echo ${issued.token} | ${formatJoinCommand(port, context)}`;
+  return { peer: formatOwnAddresses(port, context), command, ...issued };
+}
+
+function formatOwnAddresses(port: number, { host }: CommandContext): string {
+  const addresses = host.underlayAddresses();
+  return (addresses.length > 0 ? addresses : ['THIS_HOST'])
+    .map(formatTargetHost)
+    .map((address) => (port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port)))
+    .join(',');
 }
 
 /**
- * Formats the command that a new host runs to join. The token is piped from `echo`, a shell
- * builtin, so it never appears in the process list. If this host runs Weave Net from a source
- * checkout, the command assumes that the new host does too.
+ * Formats the command that a new host runs to join, without a token. If this host runs Weave Net
+ * from a source checkout, the command assumes that the new host does too.
  */
-export const formatJoinCommand = (
-  { peer, token }: JoinInvitation,
-  { host }: CommandContext,
-): string =>
-  `echo ${token} | ${host.isCliOnPath ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;
+export const formatJoinCommand = (port: number, context: CommandContext): string =>
+  `${context.host.isCliOnPath ? 'weave' : 'npm start --'} join ${shellQuote(formatOwnAddresses(port, context))}`;

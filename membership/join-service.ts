@@ -71,6 +71,7 @@ const tokensSchema = z.array(
     expiresAtMs: z.number(),
     usesLeft: z.number().int().nullable(),
     useCount: z.number().int().default(0),
+    lastKeyId: z.string().optional(),
     isReusable: z.boolean(),
     isAdmin: z.boolean(),
     replaces: z.number().optional(),
@@ -316,6 +317,7 @@ export class JoinService {
     return {
       wallMs: env.clock.wallMs(),
       epoch: members?.tokenEpoch ?? '',
+      caKey: members?.caKey ?? null,
       revokedIds: members?.store.revokedTokens ?? new Set(),
     };
   }
@@ -453,8 +455,13 @@ export class JoinService {
   ): ReturnType<JoinTokenIssuer['admitHost']> {
     const token = this.#findToken(id);
     if (typeof token === 'number') return token;
+    const keyId = computeHostKeyId(host.publicKey);
+    const member = this.#deps.members?.list().find((known) => known.keyId === keyId);
+    // A host whose join was interrupted does not need another use.
+    const isRepeated = token.lastKeyId === keyId || member?.tokenId === token.id;
+    const usesLeft = isRepeated ? null : token.usesLeft;
     // Token IDs are not secret, so only a client that has proved the secret may learn the state.
-    const state = getTokenState(token, this.#readTokenContext());
+    const state = getTokenState({ ...token, usesLeft }, this.#readTokenContext());
     if (state !== 'valid') {
       const text = 'a host tried to join with a token that is no longer valid';
       const fields = { tokenId: token.id, state, remoteAddr };
@@ -466,7 +473,11 @@ export class JoinService {
     if (refusal !== null) return refusal;
     const tokens = this.#loadTokens();
     const unused = tokens.list();
-    tokens.consumeUse(id);
+    const certificate = this.#deps.members?.store.findCertificate(host.name, host.publicKey);
+    const becomesPermanent =
+      certificate?.ephemeral !== undefined && token.removeAfterSeconds === undefined;
+    const hasRole = member !== undefined && (member.isAdmin || !token.isAdmin) && !becomesPermanent;
+    if (!isRepeated && !hasRole) tokens.consumeUse(id, keyId);
     if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
     const grant = this.#certify(host, token);
     if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);

@@ -1,6 +1,7 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
 import type { JoinTokenState } from '../api/join/join-endpoints.js';
-import { type JoinToken, TOKEN_ID_BYTES, TOKEN_SECRET_BYTES } from '../api/join/token.js';
+import { deriveTokenId } from '../api/join/repeated-join.js';
+import { type JoinToken, TOKEN_SECRET_BYTES } from '../api/join/token.js';
 import { toHex } from '../core/bytes.js';
 import { RequestError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
@@ -30,6 +31,8 @@ export interface IssuedJoinToken {
   readonly usesLeft: number | null;
   /** The number of joins so far. */
   readonly useCount: number;
+  /** The key ID of the last host that used the token. That host may repeat its join. */
+  readonly lastKeyId?: string | undefined;
   /** Whether the token was issued for more than one host. */
   readonly isReusable: boolean;
   /** Whether the token makes a host an admin. */
@@ -48,6 +51,8 @@ export interface JoinTokenContext {
   readonly wallMs: number;
   readonly epoch: string;
   readonly revokedIds: ReadonlySet<string>;
+  /** The current public CA key, or null if the network is not encrypted. */
+  readonly caKey: string | null;
 }
 
 export function getTokenState(
@@ -93,7 +98,7 @@ export class JoinTokenRegistry {
     { validMs, uses, isAdmin = false, replaces, removeAfterSeconds }: JoinTokenLimits,
     context: JoinTokenContext,
   ): Pick<JoinToken, 'id' | 'secret'> {
-    const { wallMs, epoch } = context;
+    const { wallMs, epoch, caKey } = context;
     if (this.#tokens.size >= MAX_JOIN_TOKENS) {
       const invalid = this.list().find((token) => getTokenState(token, context) !== 'valid');
       if (invalid === undefined) {
@@ -102,8 +107,10 @@ export class JoinTokenRegistry {
       }
       this.#tokens.delete(invalid.id);
     }
-    const id = this.#random.bytes(TOKEN_ID_BYTES);
     const secret = this.#random.bytes(TOKEN_SECRET_BYTES);
+    const workerRole = removeAfterSeconds === undefined ? 'worker' : 'ephemeral';
+    const role = isAdmin ? 'admin' : workerRole;
+    const id = deriveTokenId(secret, caKey, caKey === null ? null : role);
     this.#tokens.set(toHex(id), {
       id: toHex(id),
       secret: toHex(secret),
@@ -126,10 +133,10 @@ export class JoinTokenRegistry {
   }
 
   /** Consumes one use of a valid token. */
-  consumeUse(id: Uint8Array): void {
+  consumeUse(id: Uint8Array, lastKeyId: string): void {
     const token = this.#tokens.get(toHex(id));
     if (token === undefined) return;
     const usesLeft = token.usesLeft === null ? null : token.usesLeft - 1;
-    this.#tokens.set(token.id, { ...token, usesLeft, useCount: token.useCount + 1 });
+    this.#tokens.set(token.id, { ...token, usesLeft, useCount: token.useCount + 1, lastKeyId });
   }
 }

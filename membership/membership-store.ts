@@ -8,7 +8,8 @@ import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import * as z from 'zod';
 import { StateFileName } from '../api/host-resource-names.js';
-import { storeHostKey } from '../api/join/io/host-key-file.js';
+import { readHostKey, storeHostKey } from '../api/join/io/host-key-file.js';
+import { readJoinHistory } from '../api/join/io/join-history.js';
 import {
   listMembershipFiles,
   type PendingJoin,
@@ -18,8 +19,14 @@ import {
   reusableTokenSchema,
   savePendingJoin,
 } from '../api/join/io/pending-join.js';
+import type { RouterSettings } from '../api/settings-endpoint.js';
 import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../core/bytes.js';
-import { HOST_KEY_SEED_BYTES, HostKey } from '../core/crypto/host-key.js';
+import {
+  computeHostId,
+  HOST_KEY_SEED_BYTES,
+  HostKey,
+  SigningKey,
+} from '../core/crypto/host-key.js';
 import { type NetworkPassword, parseNetworkPassword } from '../core/crypto/network-password.js';
 import type { Env } from '../core/env.js';
 import { DecodeError, errorText, RequestError, WeaveError } from '../core/errors.js';
@@ -169,6 +176,41 @@ export class MembershipStore {
       grant: readPendingJoin(this.#options.dbPrefix)?.grant ?? null,
     });
     return { psk: members.psk, text: members.passwordForLegacyPeers() };
+  }
+
+  /**
+   * Reads the stored membership of a stopped router, including a pending join. Returns null if
+   * there is none, or if it is corrupt. No file is changed.
+   */
+  peekMembers(name: PeerName): NetworkMembership | null {
+    const { dbPrefix } = this.#options;
+    const join = readPendingJoin(dbPrefix);
+    try {
+      const seed = join === null ? readHostKey(dbPrefix) : fromHex(join.hostKeySeed);
+      if (seed === null || join?.grant === null) return null;
+      const stored = { state: this.#file.peek(), grant: join?.grant ?? null };
+      return this.#create({ name, hostKey: new HostKey(seed), password: null, ...stored });
+    } catch {
+      return null;
+    }
+  }
+
+  /** Describes the configured password and the membership, without any secret. */
+  describe(members = this.members): Omit<RouterSettings, 'options'> {
+    const { lastJoin, unfinished } = readJoinHistory(this.#options.dbPrefix);
+    const role = members?.isAdmin ? 'admin' : 'worker';
+    return {
+      passwordCaKey: this.#password && toHex(new SigningKey(this.#password.caSeed).publicKey),
+      passwordFile: this.#passwordFile,
+      standing: {
+        role: members?.status === 'member' ? role : null,
+        isEphemeral: members?.isEphemeral === true,
+        caKeys: members === null ? [] : [members.caKey, ...members.store.retiredCaKeys],
+        hostId: members && toHex(computeHostId(members.name, members.hostKey.publicKey)),
+        lastJoin,
+        unfinishedTokenId: unfinished?.tokenId ?? null,
+      },
+    };
   }
 
   /**

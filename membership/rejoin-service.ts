@@ -4,14 +4,18 @@
  * trusts a different CA key. A VM that was cloned from a worker also uses the service
  * automatically, to get a certificate for its new host key.
  */
-import { readHostKey } from '../api/join/io/host-key-file.js';
+import { readJoinHistory, saveJoinHistory } from '../api/join/io/join-history.js';
 import {
   getRoleAfterJoin,
   type PendingJoin,
   type ReusableToken,
 } from '../api/join/io/pending-join.js';
 import { redeemJoinToken, requestJoin } from '../api/join/io/redeem-join-token.js';
-import type { JoinReply, JoinRequest } from '../api/join/join-endpoints.js';
+import {
+  type JoinReply,
+  type JoinRequest,
+  STATUS_BY_TRANSIENT_JOIN_ERROR,
+} from '../api/join/join-endpoints.js';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../api/join/token.js';
 import { equalBytes, fromHex, toHex } from '../core/bytes.js';
 import { computeHostId } from '../core/crypto/host-key.js';
@@ -90,13 +94,17 @@ export class RejoinService {
       return await this.#join(request, members);
     } catch (error) {
       if (!(error instanceof WeaveError) || error instanceof RequestError) throw error;
-      throw new RequestError(error.code, error.message, 409);
+      const status = STATUS_BY_TRANSIENT_JOIN_ERROR[error.code] ?? 409;
+      throw new RequestError(error.code, error.message, status);
     } finally {
       this.#isJoining = false;
     }
   }
 
-  async #join({ peer, token: text }: JoinRequest, members: NetworkMembership): Promise<JoinReply> {
+  async #join(
+    { addresses, token: text }: JoinRequest,
+    members: NetworkMembership,
+  ): Promise<JoinReply> {
     const { env, store, restart } = this.#deps;
     const { dbPrefix, isNameConfigured } = this.#options;
     const { name, hostKey, psk } = members;
@@ -107,30 +115,33 @@ export class RejoinService {
         'this host issued the token; run the command on the host that you want to add';
       throw new RequestError('join-own-token', message, 409);
     }
-    const hostKeySeed = readHostKey(dbPrefix);
     const applicant = {
       name,
       isNameConfigured,
-      hostKeySeed,
+      dbPrefix,
       nickname: members.nickname,
       runningNetwork: { psk },
     };
-    const { join } = await redeemJoinToken(peer, token, applicant, env.random);
+    const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, env.random);
+    const { peer } = lastJoin;
     if (join.grant?.psk !== toHex(psk)) {
       throw new WeaveError('join-invalid', `${peer} sent a certificate for another network`);
     }
     if (this.#isStopped) {
       throw new WeaveError(
         'join-interrupted',
-        'the router stopped during the join; try again with a new token',
+        'the router stopped during the join; run the command again',
       );
     }
     const isApplied = store.commitJoin(join);
+    // A running router keeps its options, so it does not copy those of the issuer.
+    const options = readJoinHistory(dbPrefix).lastJoin?.options ?? {};
+    saveJoinHistory(dbPrefix, { lastJoin: { ...lastJoin, options }, unfinished: null });
     env.log.info('joined the network with a token', { issuer: peer, peer: join.name });
     await this.#connect(peer);
     if (!isApplied) setTimeout(() => this.#isStopped || restart(join), RESTART_DELAY_MS);
     const isAdmin = getRoleAfterJoin(dbPrefix, join) === 'admin';
-    return { isAdmin, newName: join.isRenamed ? join.name : null };
+    return { peer, isAdmin, newName: join.isRenamed ? join.name : null };
   }
 
   /**
@@ -161,7 +172,8 @@ export class RejoinService {
     const token = parseJoinToken(stored.token);
     if (token === null) throw new WeaveError('join-token-invalid', INVALID_JOIN_TOKEN_MESSAGE);
     const identity = { name, hostKey, nickname: members.nickname, runningNetwork: { psk } };
-    const { grant } = await requestJoin(stored.issuerAddress, token, identity, env.random);
+    const { grant } = (await requestJoin([stored.issuerAddress], token, identity, env.random))
+      .secrets;
     if (this.#isStopped) return;
     // This join is automatic rather than requested by the operator, so it must not change which CA
     // key this host trusts. The certificate is verified like any record received from a peer.

@@ -3,6 +3,7 @@
  * features are created in router-instance.ts.
  */
 import type { RouterFeature } from '../api/router-feature.js';
+import type { RunningSettings } from '../api/settings-endpoint.js';
 import type { Env } from '../core/env.js';
 import type { HealthTracker } from '../core/health-tracker.js';
 import type { Logger } from '../core/log.js';
@@ -32,6 +33,8 @@ export interface RouterDeps {
   readonly onExit: (fault: string | null) => void;
   /** Called when a new router process asks this one to exit so that it can take over. */
   readonly onHandOver: () => void;
+  /** Describes the options in effect, which a configuration reload can change. */
+  readonly describeOptions: () => Pick<RunningSettings, 'options' | 'hasSuccessor'>;
   readonly health: HealthTracker;
 }
 

@@ -8,20 +8,22 @@ import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/default-addresses-and-paths.js';
 import { hasStoredMembership, readPendingJoin } from '../api/join/io/pending-join.js';
-import type { RouterIdentityOutput } from '../api/join/join-endpoints.js';
+import type { RequestedSettings } from '../api/settings-endpoint.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { HealthTracker } from '../core/health-tracker.js';
 import { editFile } from '../core/io/edit-file.js';
 import { readPackageVersion } from '../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../core/io/router-requirements.js';
+import { Scheduler } from '../core/io/scheduler.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
-import { formatPeerName } from '../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
 import { disableCoreDumps } from '../sys/core-dumps.js';
 import { LogFile } from '../sys/log-file.js';
 import { systemRandom } from '../sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
+import { describeOptions } from './options/describe-options.js';
 import { readLocalFile } from './options/read-local-file.js';
 import {
   type LoadedConfig,
@@ -163,10 +165,14 @@ async function run(first: LoadedConfig): Promise<void> {
       onHandOver: () => {
         if (!isHandingOver) handOver().catch(failToStart);
       },
+      describeOptions: () => ({
+        options: describeOptions(reload.options),
+        hasSuccessor: successor.pid !== null,
+      }),
       health,
     });
     router = started;
-    const reload = new ConfigReloader(loaded, {
+    const reload: ConfigReloader = new ConfigReloader(loaded, {
       readConfig,
       log,
       health,
@@ -209,11 +215,8 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
     { clock: systemClock, write: writeToStandardError },
   );
 
-/**
- * Returns the peer name that a router would use with this configuration, and where it would keep
- * its state. The host is not modified.
- */
-async function findIdentity({ config }: LoadedConfig): Promise<RouterIdentityOutput> {
+/** Returns the peer name that a router would use with this configuration. Nothing is modified. */
+async function findPeerName({ config }: LoadedConfig): Promise<PeerName> {
   const { dbPrefix } = config;
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');
@@ -227,10 +230,27 @@ async function findIdentity({ config }: LoadedConfig): Promise<RouterIdentityOut
     },
     systemRandom,
   );
+  return name;
+}
+
+/** Describes the router that this configuration would start. Nothing is modified. */
+async function describeRequest(loaded: LoadedConfig): Promise<RequestedSettings> {
+  const { config, password, passwordFile, givenOptions } = loaded;
+  const { dbPrefix, nickname, peers } = config;
+  const name = await findPeerName(loaded);
+  const { MembershipStore } = await import('../membership/index.js');
+  const base = { clock: systemClock, random: systemRandom, log: silentLogger };
+  const health = new HealthTracker(base);
+  const env = { ...base, health, scheduler: new Scheduler(health) };
+  const store = new MembershipStore({ dbPrefix, password, passwordFile }, env);
   return {
+    ...store.describe(store.peekMembers(name)),
+    options: describeOptions(loaded.options),
+    givenOptions,
+    peers,
     name: formatPeerName(name),
     isNameConfigured: config.name !== null,
-    nickname: config.nickname,
+    nickname,
     dbPrefix,
   };
 }
@@ -285,10 +305,10 @@ async function main(): Promise<void> {
       }
       return;
     case 'print-peer-name':
-      process.stdout.write(`${(await findIdentity(request.loaded)).name}\n`);
+      process.stdout.write(`${formatPeerName(await findPeerName(request.loaded))}\n`);
       return;
     case 'print-identity':
-      process.stdout.write(`${JSON.stringify(await findIdentity(request.loaded))}\n`);
+      process.stdout.write(`${JSON.stringify(await describeRequest(request.loaded))}\n`);
       return;
     case 'save-config':
       return saveConfig(request.path, request.text);

@@ -374,6 +374,10 @@ export class RouterInstance {
           linger.enable(config.socketPath);
         this.#deps.onHandOver();
       },
+      describeSettings: () => ({
+        ...this.#deps.describeOptions(),
+        ...this.context.members.describe(),
+      }),
     });
     await api.start([...lifecycle, ...this.#features.flatMap(({ routes = [] }) => routes)]);
 

@@ -14,7 +14,7 @@ import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
 import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
-import { formatJoinCommand, requestJoinInvitation } from '../cli/request-join-invitation.js';
+import { PUBLIC_ADDRESS_HINT, requestJoinInvitation } from '../cli/request-join-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
 import { parseCommandLineSettings } from '../router/options/option-sources.js';
@@ -33,11 +33,6 @@ const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
  * host.
  */
 const context = { ...checkout, host: { ...checkout.host, isCliOnPath: false } };
-/**
- * A context that discards stdout. This hides the peer name and PID that `weave launch` prints,
- * because `npm start` prints a summary instead.
- */
-const quiet = { ...context, stdout: () => {} };
 
 const createConfigInput = (argv: readonly string[]) => ({
   argv,
@@ -89,13 +84,11 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 
 async function joinInstructions(): Promise<string> {
   try {
-    const line = formatJoinCommand(
-      await requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: true }, context),
-      context,
-    );
+    const limits = { seconds: 3600, uses: 1, isAdmin: true };
+    const { command } = await requestJoinInvitation(limits, context);
     return (
       'To add a second admin, run this as root in a checkout on that host (the token is secret, single-use and valid for an hour):' +
-      `\n\n    ${line}`
+      `\n\n    ${command}\n\n${PUBLIC_ADDRESS_HINT}`
     );
   } catch (error) {
     if (!(error instanceof ApiResponseError)) throw error;
@@ -105,8 +98,7 @@ async function joinInstructions(): Promise<string> {
 
 /**
  * Prints this host's address, the join command and the dashboard URL.
- * @param routerArgs The arguments of the router that was just launched, or an empty list if it was
- *   already running.
+ * @param routerArgs The arguments of the router as the user gave them.
  */
 async function printSummary(headline: string, routerArgs: readonly string[]): Promise<number> {
   const address =
@@ -144,24 +136,20 @@ async function start(): Promise<number> {
   const [command, ...commandArgs] = args;
   if (command === 'join-token') return await dispatchCommand(COMMANDS, args, context);
   if (command === 'join') {
-    const code = await dispatchCommand(COMMANDS, args, quiet);
+    const code = await dispatchCommand(COMMANDS, args, context);
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
   }
   const { peers } = parseCommandLineSettings(args);
-  if (!args.includes('--take-over') && (await context.router.isRunning())) {
-    if (peers.length < args.length) {
-      const text = "Weave Net is already running. To change its options, run 'npm stop' first.";
-      throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
-    }
-    if (peers.length > 0) await dispatchCommand(COMMANDS, ['connect', ...peers], context);
-    await reportConnection();
-    return await printSummary('Weave Net is already running.', []);
-  }
-  const removeUnusedFile = preparePasswordFile(peers);
-  const code = await launchRouter(args, quiet).catch(addPurgeAdvice).finally(removeUnusedFile);
-  if (code !== EXIT_CODES.ok || args.includes('--check-config')) return code;
+  const isRunning = await context.router.isRunning();
+  const removeUnusedFile = isRunning ? () => {} : preparePasswordFile(peers);
+  const outcome = await context.host
+    .withLaunchLock(() => launchRouter(args, context))
+    .catch((error) => (isRunning ? Promise.reject(error) : addPurgeAdvice(error)))
+    .finally(removeUnusedFile);
+  if (outcome === null) return EXIT_CODES.ok;
   await reportConnection();
-  return await printSummary('Weave Net is running.', args);
+  const state = outcome.action === 'none' ? 'already running' : 'running';
+  return await printSummary(`Weave Net is ${state}.`, args);
 }
 
 await runMain(start);

@@ -72,16 +72,28 @@ export interface RevokeJoinTokenReply extends Pick<ListedJoinToken, 'id' | 'memb
 
 /** The timeout allows for three attempts, because a host may need a new key and a new name. */
 export const JOIN_ENDPOINT = definePostEndpoint<JoinRequest, JoinReply>('/join', {
-  timeoutMs: 40_000,
+  timeoutMs: 50_000,
 });
 
 export interface JoinRequest {
-  /** The `HOST[:PORT]` of the router that issued the token. */
-  readonly peer: string;
+  /** The addresses of the router that issued the token, each as `HOST[:PORT]`. */
+  readonly addresses: readonly string[];
   readonly token: string;
 }
 
+/** Maximum number of addresses at which a host looks for the issuer of its token. */
+export const MAX_ISSUER_ADDRESSES = 16;
+
+/** The HTTP status of `POST /join` for each error after which a later attempt may succeed. */
+export const STATUS_BY_TRANSIENT_JOIN_ERROR: Readonly<Record<string, number>> = {
+  'join-unreachable': 502,
+  'join-closed': 502,
+  'join-timeout': 504,
+};
+
 export interface JoinReply {
+  /** The address at which the issuer answered. */
+  readonly peer: string;
   readonly isAdmin: boolean;
   /**
    * The new peer name that this host will use because another host already has its current name, or
@@ -90,16 +102,28 @@ export interface JoinReply {
   readonly newName: string | null;
 }
 
-/** The output of `weaver --print-identity`, which `weave join` needs if the router is stopped. */
-export interface RouterIdentityOutput {
-  /** The peer name that the router would use, in MAC address format. */
-  readonly name: string;
-  /** Whether the peer name is set by the `name` option. */
-  readonly isNameConfigured: boolean;
-  /** The name that this host asks to have in its certificate. */
-  readonly nickname?: string | undefined;
-  /** The path prefix of the state files. */
-  readonly dbPrefix: string;
+/** The last join that this host completed. */
+export interface LastJoin {
+  readonly tokenId: string;
+  /** The network's public CA key at the time, or null if the network is not encrypted. */
+  readonly caKey: string | null;
+  /** The address at which the issuer answered. */
+  readonly peer: string;
+  /** The options that this host copied from the network. */
+  readonly options: NetworkWideOptions;
+}
+
+/** What this host knows about its own membership. Binary values are in hex. */
+export interface JoinStanding {
+  /** The role, or null if this host has no valid certificate. */
+  readonly role: JoinTokenReply['role'];
+  readonly isEphemeral: boolean;
+  /** The current public CA key, followed by the retired ones. Empty without a membership. */
+  readonly caKeys: readonly string[];
+  readonly hostId: string | null;
+  readonly lastJoin: LastJoin | null;
+  /** The ID of the token in a join that was interrupted, or null if there is none. */
+  readonly unfinishedTokenId: string | null;
 }
 
 /** The limits of `removeAfterSeconds`. */

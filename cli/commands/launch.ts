@@ -1,25 +1,34 @@
 /**
  * `weave launch` starts the router in the background and returns once the router responds. It
  * accepts the same options as `weaver`, the router executable. The password is never passed to
- * `weaver` on the command line.
+ * `weaver` on the command line. If a router is running, the command applies only what differs.
  * Source: docs/reference/cli.md 4 "launch".
  */
 import { DEFAULT_LOG_PATH } from '../../api/default-addresses-and-paths.js';
-import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
+import { type RunningSettings, SETTINGS_ENDPOINT } from '../../api/settings-endpoint.js';
+import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
+import { normalizeTargetAddress } from '../../core/peer-target-address.js';
 import { list, optional } from '../argument-types.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import { type CommandContext, defineChangeCommand } from '../command-interface.js';
+import { listSettingsToApply } from '../compare-launch-settings.js';
 import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
-import type { LaunchRequest } from '../host-actions.js';
-import { formatJoinCommand, requestJoinInvitation } from '../request-join-invitation.js';
+import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
+import {
+  formatJoinCommand,
+  PUBLIC_ADDRESS_HINT,
+  requestJoinInvitation,
+} from '../request-join-invitation.js';
 import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
 import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 
 const START_TIMEOUT_MS = 30_000;
+/** A take-over waits up to 75 s for its test connections. See router/upgrade/take-over.ts. */
+const TAKE_OVER_TIMEOUT_MS = 120_000;
+/** How long a reload may take to apply new settings or to start a new process for them. */
+const RELOAD_TIMEOUT_MS = 10_000;
 const POLL_MS = 100;
-/** The HTTP status with which a worker refuses a request that needs an admin. */
-const NOT_ADMIN_STATUS = 403;
 /** How long `weave launch` waits for the first peer connection when it is run on a terminal. */
 const CONNECT_TIMEOUT_MS = 5_000;
 
@@ -63,12 +72,23 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
   );
 }
 
-/** Throws a `CliCommandError` with the given message if a router is already running. */
-export async function assertRouterNotRunning(
-  { router }: Pick<CommandContext, 'router'>,
-  errorMessage: string,
-): Promise<void> {
-  if (await router.isRunning()) throw new CliCommandError(EXIT_CODES.alreadyRunning, errorMessage);
+/**
+ * Returns the settings of the running router.
+ * @throws {CliCommandError} If the router is too old to report them.
+ */
+export async function fetchRunningSettings({ router }: CommandContext): Promise<RunningSettings> {
+  try {
+    return await router.call(SETTINGS_ENDPOINT, {});
+  } catch (error) {
+    if (!(error instanceof ApiResponseError) || error.status !== ApiErrorStatus.absent) throw error;
+    const version = await router.renderReport('{{.Version}}');
+    const advice =
+      Number.parseInt(version, 10) < 3
+        ? "stop it with 'docker stop weave'"
+        : "replace it with 'weave launch --take-over'";
+    const text = `Weave Net is already running, in version ${version}; ${advice}`;
+    throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
+  }
 }
 
 /**
@@ -79,9 +99,10 @@ export function checkHostRequirements({ host }: Pick<CommandContext, 'host'>): v
   if (unmet !== null) throw new CliCommandError(EXIT_CODES.failed, unmet);
 }
 
-export const launch = defineCommand({
+export const launch = defineChangeCommand({
   command: 'launch [OPTION] [PEER..]',
   describe: 'start the router and wait until it responds',
+  resultFields: ['name', 'nickname', 'pid', 'restarted', 'joinCommand'],
   builder: (yargs) =>
     yargs
       .strict(false)
@@ -101,33 +122,66 @@ export const launch = defineCommand({
         describe: 'replace the running router; traffic pauses for about a second',
       })
       .option('no-restart', { type: 'boolean', describe: 'do not start the router at boot' }),
-  async handler({ context, setExitCode, rawArgs }) {
-    const exitCode = await launchRouter(rawArgs, context);
-    if (exitCode !== EXIT_CODES.ok || rawArgs.includes('--check-config'))
-      return setExitCode(exitCode);
-    const report = await context.router.report().catch((error: unknown) => {
-      // The router of a cloned VM restarts itself to take a new peer name.
-      if (error instanceof RouterUnreachableError) return null;
-      throw error;
-    });
-    if (report === null) return;
-    if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(report.Router.Port, context);
-    if (!context.host.isTerminal || context.isJsonOutput) return;
-    const { Targets: targets } = report.Router;
-    const hasPeers = targets !== null && targets.length > 0;
-    const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
-    if (fault === null) await showJoinLine(context);
-    else
-      context.printNote(`The router is running, but has not connected to any peer yet.\n${fault}`);
-    const thisHost = await waitAndDescribeOverlayAddress(context);
-    if (thisHost !== null) context.printNote(thisHost);
+  async handler({ context, rawArgs }) {
+    const outcome = await context.host.withLaunchLock(() => launchRouter(rawArgs, context));
+    if (outcome === null) {
+      const fields = { name: null, nickname: null, pid: null, restarted: false, joinCommand: null };
+      return { changed: false, text: '', fields };
+    }
+    const { router, action } = outcome;
+    const notes = action === 'none' ? ['Weave Net is already running; nothing was changed.'] : [];
+    const printNote = (text: string): void => void notes.push(text);
+    const joinCommand = await describeNextSteps(outcome, { ...context, printNote });
+    return {
+      changed: action !== 'none',
+      text: `${router.name}(${router.nickname}) pid ${router.pid}\n`,
+      fields: { ...router, restarted: action === 'restarted', joinCommand },
+      notes,
+    };
   },
 });
+
+/**
+ * Says how to add a host. A token is issued only when a person starts the router, because a
+ * script's output ends up in logs. Returns the join command without a token, or null on a worker.
+ */
+async function describeNextSteps(
+  { action }: LaunchOutcome,
+  context: CommandContext,
+): Promise<string | null> {
+  const report = await context.router.report().catch((error: unknown) => {
+    // The router of a cloned VM restarts itself to take a new peer name.
+    if (error instanceof RouterUnreachableError) return null;
+    throw error;
+  });
+  if (report === null) return null;
+  const { Port: port, Targets: targets } = report.Router;
+  if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(port, context);
+  const isWorker = report.WeaveNet?.Members?.Role === 'worker';
+  const joinCommand = isWorker ? null : formatJoinCommand(port, context);
+  if (context.isJsonOutput) return joinCommand;
+  if (!context.host.isTerminal || action !== 'started') {
+    if (joinCommand !== null) {
+      context.printNote(
+        `To add a host, get a secret token from 'weave join-token', and enter it into this command on the new host: ${joinCommand}`,
+      );
+    }
+    return joinCommand;
+  }
+  const hasPeers = targets !== null && targets.length > 0;
+  const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
+  if (fault !== null)
+    context.printNote(`The router is running, but has not connected to any peer yet.\n${fault}`);
+  else if (!isWorker) await showJoinLine(context);
+  const thisHost = await waitAndDescribeOverlayAddress(context);
+  if (thisHost !== null) context.printNote(thisHost);
+  return joinCommand;
+}
 
 async function showJoinLine(context: CommandContext): Promise<void> {
   try {
     const issued = await requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: true }, context);
-    const command = `    ${formatJoinCommand(issued, context)}\n`;
+    const command = `    ${issued.command}\n\n${PUBLIC_ADDRESS_HINT}`;
     context.printNote(
       issued.role === null
         ? `To add another host to this network, run this command on it as root within an hour:\n\n${command}`
@@ -136,17 +190,24 @@ async function showJoinLine(context: CommandContext): Promise<void> {
   } catch (error) {
     // The router is running, so failing to issue a token is not fatal.
     if (!(error instanceof ApiResponseError)) throw error;
-    // Only admins issue tokens, so there is nothing to show on a worker.
-    if (error.status === NOT_ADMIN_STATUS) return;
     context.printNote(`Failed to create a join token: ${error.message}`);
   }
 }
 
-/** Validates the options, starts the router, and returns the exit code. */
+interface LaunchOutcome {
+  readonly router: RunningRouter;
+  /** What was done. `updated` means that the router kept running, but something else changed. */
+  readonly action: 'started' | 'restarted' | 'updated' | 'none';
+}
+
+/**
+ * Validates the options, and makes sure that a router is running with them. Returns null after
+ * `--check-config`. The caller must hold the launch lock.
+ */
 export async function launchRouter(
   args: readonly string[],
   context: CommandContext,
-): Promise<number> {
+): Promise<LaunchOutcome | null> {
   const { host } = context;
   const request = parseLaunchRequest(args, context);
   // Check that the user is root before checking whether a router is already running, because the
@@ -155,29 +216,86 @@ export async function launchRouter(
     throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }
   const isCheckOnly = args.includes('--check-config');
-  if (!isCheckOnly && !args.includes('--take-over')) {
-    await assertRouterNotRunning(context, 'Weave Net is already running');
-  }
   if (!isCheckOnly) checkHostRequirements(context);
   const check = host.checkLaunchOptions(request);
+  if (check.exitCode !== 0) throw new CliCommandError(check.exitCode, check.stderr.trimEnd());
   if (check.stderr !== '') context.printNote(check.stderr.trimEnd());
-  if (check.exitCode !== 0 || isCheckOnly) return check.exitCode;
-  const router = await launchAndWait(request, context);
-  await connectGivenPeers(check.stdout.match(/(?<=^peer: ).+/gm) ?? [], context);
-  const text = `${router.name}(${router.nickname}) pid ${router.pid}\n`;
-  printResult(context, text, router);
-  return EXIT_CODES.ok;
+  if (isCheckOnly) return null;
+  const peers = (check.stdout.match(/(?<=^peer: ).+/gm) ?? []).map(normalizeTargetAddress);
+  const isRunning = await context.router.isRunning();
+  if (isRunning && !args.includes('--take-over'))
+    return await updateRouter(request, peers, context);
+  const timeoutMs = isRunning ? TAKE_OVER_TIMEOUT_MS : START_TIMEOUT_MS;
+  const router = await waitForRouter(startRouter(request, context), request, timeoutMs, context);
+  await connectGivenPeers(peers, context);
+  return { router, action: isRunning ? 'restarted' : 'started' };
+}
+
+/** Applies a launch request to the running router, and replaces the router only if it must. */
+async function updateRouter(
+  given: LaunchRequest,
+  peers: readonly string[],
+  context: CommandContext,
+): Promise<LaunchOutcome> {
+  const { host, printNote } = context;
+  const running = await fetchRunningSettings(context);
+  const requested = host.describeLaunch(given);
+  const settings = [...listSettingsToApply(requested, running)];
+  const { caKeys } = running.standing;
+  const isOutdated = given.password !== null && requested.passwordCaKey !== caKeys[0];
+  if (isOutdated) printNote('Warning: ignoring the given password, because it has been rotated.');
+  const request = isOutdated ? { ...given, password: null } : given;
+  const before = await findRouter(context);
+  if (before === null)
+    throw new CliCommandError(EXIT_CODES.failed, 'the router stopped; try again');
+  const { logFile } = request;
+  if (logFile !== DEFAULT_LOG_PATH && !host.isLoggingTo(before.pid, logFile))
+    settings.push('log-file');
+  if (settings.length === 0) {
+    const saved = host.saveLaunchSettings(request);
+    for (const text of saved.notes) printNote(text);
+    if (saved.changed) printNote('Saved the settings for the next start.');
+    // Keep the peers from `weave connect` unless the request is new.
+    const hasNewPeers = await connectGivenPeers(peers, context, { keepsOthers: !saved.changed });
+    if (hasNewPeers) printNote(`Connecting to ${peers.join(', ')}.`);
+    return { router: before, action: saved.changed || hasNewPeers ? 'updated' : 'none' };
+  }
+  printNote(
+    `Applying the new ${settings.map((name) => `--${name}`).join(', ')} to the running router. If it has to restart, traffic pauses for about a second.`,
+  );
+  if (settings.includes('nickname') && caKeys.length > 0)
+    printNote(
+      `This host keeps the name ${before.nickname} until you run 'weave rename' on an admin.`,
+    );
+  const launched = startRouter(
+    { ...request, options: ['--take-over', ...request.options] },
+    context,
+  );
+  if (launched.pid === null) {
+    const isApplied = (now: RunningSettings) => listSettingsToApply(requested, now).length === 0;
+    await waitForReload(launched, isApplied, context);
+  }
+  const router = await waitForRouter(launched, request, TAKE_OVER_TIMEOUT_MS, context);
+  await connectGivenPeers(peers, context);
+  return { router, action: router.pid === before.pid ? 'updated' : 'restarted' };
 }
 
 /**
- * Replaces the router's connection targets with the peers given on the command line. This is needed
- * when the same peers were given at the last launch, because the router then restores its saved
- * targets, which `weave connect` and `weave forget` may have changed.
+ * Replaces the router's connection targets with the peers given on the command line, and returns
+ * whether that changed them. After a start, this is needed when the same peers were given at the
+ * last launch, because the router then restores its saved targets, which `weave connect` and `weave
+ * forget` may have changed.
+ * @param keepsOthers Whether to do nothing if all peers are targets, even if there are others.
  */
-async function connectGivenPeers(peers: readonly string[], context: CommandContext): Promise<void> {
-  if (peers.length === 0) return;
+async function connectGivenPeers(
+  peers: readonly string[],
+  context: CommandContext,
+  { keepsOthers = false } = {},
+): Promise<boolean> {
+  if (peers.length === 0) return false;
   const targets = (await context.router.report()).Router.Targets ?? [];
-  if (targets.length === peers.length && targets.every((target) => peers.includes(target))) return;
+  const hasOthers = targets.some((target) => !peers.includes(target));
+  if (peers.every((peer) => targets.includes(peer)) && (keepsOthers || !hasOthers)) return false;
   try {
     // Add the peers before replacing the list. Adding fails if a hostname does not resolve yet,
     // whereas replacing would silently drop that peer.
@@ -188,13 +306,48 @@ async function connectGivenPeers(peers: readonly string[], context: CommandConte
     if (!(error instanceof ApiResponseError)) throw error;
     context.printNote(`Warning: the previous list of peers was not replaced: ${error.message}`);
   }
+  return true;
 }
 
-async function launchAndWait(request: LaunchRequest, context: CommandContext) {
-  const { host } = context;
+function startRouter(request: LaunchRequest, { host, printNote }: CommandContext): LaunchedRouter {
   const launched = host.launch(request);
-  for (const text of launched.notes ?? []) context.printNote(text);
-  const deadlineMs = host.nowMs() + START_TIMEOUT_MS;
+  for (const text of launched.notes ?? []) printNote(text);
+  return launched;
+}
+
+/** Waits for the systemd service to apply new settings, which `systemctl reload` does not do. */
+async function waitForReload(
+  launched: LaunchedRouter,
+  isApplied: (settings: RunningSettings) => boolean,
+  context: CommandContext,
+): Promise<void> {
+  const { host } = context;
+  const startMs = host.nowMs();
+  let busyAtMs = startMs;
+  while (host.nowMs() < Math.min(busyAtMs + RELOAD_TIMEOUT_MS, startMs + TAKE_OVER_TIMEOUT_MS)) {
+    const settings = await fetchRunningSettings(context).catch((error: unknown) => {
+      if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) return null;
+      throw error;
+    });
+    if (settings !== null && isApplied(settings)) return;
+    if (settings?.hasSuccessor !== false) busyAtMs = host.nowMs();
+    await host.sleep(POLL_MS);
+  }
+  launched.restoreSettings?.();
+  throw new CliCommandError(
+    EXIT_CODES.failed,
+    "the router failed to apply the new settings, so the previous ones were restored; see 'journalctl -u weave'",
+  );
+}
+
+async function waitForRouter(
+  launched: LaunchedRouter,
+  request: LaunchRequest,
+  timeoutMs: number,
+  context: CommandContext,
+): Promise<RunningRouter> {
+  const { host } = context;
+  const deadlineMs = host.nowMs() + timeoutMs;
   for (;;) {
     const exited = launched.logTailIfExited();
     if (exited !== null) {
@@ -211,7 +364,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
     if (host.nowMs() > deadlineMs) {
       throw new CliCommandError(
         EXIT_CODES.timeout,
-        `the router did not respond within ${START_TIMEOUT_MS / 1000} s; see ${request.logFile}`,
+        `the router did not respond within ${timeoutMs / 1000} s; see ${request.logFile}`,
       );
     }
     await host.sleep(POLL_MS);

@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/state-files.js';
-import type { RouterIdentityOutput } from '../../api/join/join-endpoints.js';
+import type { RequestedSettings } from '../../api/settings-endpoint.js';
 import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/container-types.js';
 import { findContainerHostsFile } from '../../core/etc-hosts/io/container-hosts-file.js';
@@ -25,12 +25,16 @@ import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './install-cni-plugin.js';
 import {
+  isLoggingTo,
   removeLaunchSettings,
+  saveLaunchSettings,
   saveSettingsAndStartRouter,
   usesHostConfigFile,
+  waitForStartingService,
 } from './launch-daemon.js';
+import { withLaunchLock } from './launch-lock.js';
 import { askToJoin, readToken as readJoinToken } from './request-join.js';
-import { detectUnderlayAddress } from './underlay-address.js';
+import { detectUnderlayAddresses } from './underlay-address.js';
 
 const DNS_TIMEOUT_MS = 2000;
 const DNS_TRIES = 2;
@@ -56,11 +60,15 @@ export function createHostActions(): HostActions {
     findLeftovers: findLeftoverResources,
     unmetRequirement: findUnmetRouterRequirement,
     checkLaunchOptions,
-    launch: (given) =>
-      saveSettingsAndStartRouter(
-        { ...given, options: makePathOptionsAbsolute(given.options, process.cwd()) },
-        WEAVER,
-      ),
+    describeLaunch: (request) => describeLaunch(withAbsolutePaths(request)),
+    saveLaunchSettings: (request) => saveLaunchSettings(withAbsolutePaths(request), WEAVER),
+    isLoggingTo,
+    withLaunchLock: (work) =>
+      withLaunchLock(() => {
+        waitForStartingService();
+        return work();
+      }),
+    launch: (request) => saveSettingsAndStartRouter(withAbsolutePaths(request), WEAVER),
     removeLaunchSettings,
     isProcessAlive,
     isRouterProcess,
@@ -81,13 +89,10 @@ export function createHostActions(): HostActions {
         () => [],
       ),
     interfaceAddress,
-    underlayAddress: detectUnderlayAddress,
+    underlayAddresses: detectUnderlayAddresses,
     readJoinToken,
     readText: (file) => readStream(file === null ? process.stdin : createReadStream(file)),
-    askToJoin: (peer, token, given) => {
-      const options = makePathOptionsAbsolute(given.options, process.cwd());
-      return askToJoin(peer, token, findLocalIdentity({ ...given, options }));
-    },
+    askToJoin,
     confirm,
     inspector: { ...hostInspector, configErrors },
     probePeer,
@@ -119,6 +124,11 @@ export function createHostActions(): HostActions {
   };
 }
 
+const withAbsolutePaths = (request: LaunchRequest): LaunchRequest => ({
+  ...request,
+  options: makePathOptionsAbsolute(request.options, process.cwd()),
+});
+
 function checkLaunchOptions(request: LaunchRequest): ReturnType<HostActions['checkLaunchOptions']> {
   // Pass --save-config if the options will be saved to the config file. Otherwise the check would
   // wrongly warn that the options override the config file.
@@ -145,14 +155,10 @@ function configErrors(): string | null {
     .join('; ');
 }
 
-/**
- * Returns the peer name and the state location that the router will use with these options.
- * @throws {CliCommandError} If an option is invalid.
- */
-function findLocalIdentity(request: LaunchRequest): RouterIdentityOutput {
+function describeLaunch(request: LaunchRequest): RequestedSettings {
   const { exitCode, stdout, stderr } = runWeaver(['--print-identity'], request);
   if (exitCode !== 0) throw new CliCommandError(exitCode, stderr.trimEnd());
-  return JSON.parse(stdout) as RouterIdentityOutput;
+  return JSON.parse(stdout) as RequestedSettings;
 }
 
 /**

@@ -28,7 +28,7 @@ import {
   SERVICE_UNIT as UNIT,
 } from '../../api/io/service-unit.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
-import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
+import type { HostActions, LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
   checkPathsAccessibleToService,
   listSettingsOnlyInConfigFile,
@@ -177,6 +177,49 @@ export function saveSettingsAndStartRouter(
   };
 }
 
+/** Implements `HostActions.saveLaunchSettings`. Paths in the request must be absolute. */
+export function saveLaunchSettings(
+  request: LaunchRequest,
+  program: string,
+): ReturnType<HostActions['saveLaunchSettings']> {
+  if (!usesHostConfigFile(request)) return { changed: false, notes: [] };
+  const isService = serviceIsInstalled();
+  if (isService) checkPathsAccessibleToService(request.options);
+  const startsAtBoot = (): boolean =>
+    isService && spawnSync('systemctl', ['is-enabled', '--quiet', UNIT]).status === 0;
+  const readState = (): string =>
+    JSON.stringify([readSettings(), readIfExists(DEFAULT_PASSWORD_PATH), startsAtBoot()]);
+  const before = readState();
+  const notes: string[] = [];
+  try {
+    save(request, program);
+  } catch (error) {
+    if (!(error instanceof CliCommandError)) throw error;
+    notes.push(`Warning: the settings could not be saved for the next start: ${error.message}`);
+  }
+  if (isService && startsAtBoot() !== request.startsAtBoot) notes.push(...setStartAtBoot(request));
+  return { changed: readState() !== before, notes };
+}
+
+/**
+ * Waits for a service that is starting, as at boot. It has already read its settings but does not
+ * answer yet, so it would otherwise count as stopped, and miss any new ones.
+ */
+export function waitForStartingService(): void {
+  const { state = 'missing' } = readServiceUnit() ?? {};
+  if (['missing', 'masked', 'foreign'].includes(state)) return;
+  const args = ['show', '--property=SubState', '--value', UNIT];
+  const { stdout } = spawnSync('systemctl', args, { encoding: 'utf8' });
+  if (/^start/.test(stdout ?? '')) spawnSync('systemctl', ['start', UNIT]);
+}
+
+export function isLoggingTo(pid: number, file: string): boolean {
+  const [actual, wanted] = [`/proc/${pid}/fd/2`, file].map((path) =>
+    statSync(path, { throwIfNoEntry: false }),
+  );
+  return wanted !== undefined && actual?.dev === wanted.dev && actual.ino === wanted.ino;
+}
+
 /** Snapshots the files, and returns a function that restores them. */
 export function snapshotFiles(paths: readonly string[]): () => void {
   const read = (path: string): Buffer | null => (existsSync(path) ? readFileSync(path) : null);
@@ -192,9 +235,10 @@ export function snapshotFiles(paths: readonly string[]): () => void {
   };
 }
 
-function readSettings(): string | null {
-  return existsSync(DEFAULT_CONFIG_PATH) ? readFileSync(DEFAULT_CONFIG_PATH, 'utf8') : null;
-}
+const readIfExists = (path: string): string | null =>
+  existsSync(path) ? readFileSync(path, 'utf8') : null;
+
+const readSettings = (): string | null => readIfExists(DEFAULT_CONFIG_PATH);
 
 /**
  * Saves the options and environment settings to the config file, and the password to its own file.
@@ -203,7 +247,8 @@ function readSettings(): string | null {
 function save({ options, password }: LaunchRequest, program: string): void {
   const args = ['--save-config', ...options];
   if (password !== null) {
-    savePassword(password, DEFAULT_PASSWORD_PATH);
+    const isSaved = readIfExists(DEFAULT_PASSWORD_PATH)?.replace(/\n$/, '') === password;
+    if (!isSaved) savePassword(password, DEFAULT_PASSWORD_PATH);
     args.splice(1, 0, `--password-file=${DEFAULT_PASSWORD_PATH}`);
   }
   const { WEAVE_PASSWORD: _given, ...env } = process.env;
@@ -228,14 +273,21 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
     const text = `${(result.stderr ?? '').trim()}\n${log}`.trimEnd();
     throw new CliCommandError(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
   }
-  const notes: string[] = [];
-  const verb = request.startsAtBoot ? 'enable' : 'disable';
-  const enabled = spawnSync('systemctl', [verb, UNIT], { encoding: 'utf8' });
-  if (enabled.status !== 0 && request.startsAtBoot) {
-    notes.push(`Warning: the router will not start at boot: ${enabled.stderr.trim()}`);
-  }
   // The unit has Type=notify, so `systemctl start` has waited until the router was ready.
-  return { pid: null, logTailIfExited: () => null, notes };
+  const notes = setStartAtBoot(request);
+  const restoreSettings = (): void => {
+    restore();
+    spawnSync('systemctl', ['reload', UNIT]);
+  };
+  return { pid: null, logTailIfExited: () => null, notes, restoreSettings };
+}
+
+/** Enables or disables the unit. Returns a warning if it could not be enabled. */
+function setStartAtBoot({ startsAtBoot }: LaunchRequest): string[] {
+  const verb = startsAtBoot ? 'enable' : 'disable';
+  const { status, stderr } = spawnSync('systemctl', [verb, UNIT], { encoding: 'utf8' });
+  const hasFailed = status !== 0 && startsAtBoot;
+  return hasFailed ? [`Warning: the router will not start at boot: ${stderr.trim()}`] : [];
 }
 
 /**

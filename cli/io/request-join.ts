@@ -3,19 +3,15 @@
 import { randomBytes } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
-import type { RouterIdentityOutput } from '../../api/join/join-endpoints.js';
+import { STATUS_BY_TRANSIENT_JOIN_ERROR } from '../../api/join/join-endpoints.js';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join/token.js';
-import { errorText, WeaveError } from '../../core/errors.js';
+import type { RequestedSettings } from '../../api/settings-endpoint.js';
+import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import { CliCommandError, EXIT_CODES, IssuerUnreachableError } from '../exit-codes-and-errors.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { savePassword } from './password-file.js';
-
-const EXIT_CODE_BY_ERROR: Readonly<Record<string, number>> = {
-  'join-timeout': EXIT_CODES.timeout,
-  'join-unreachable': EXIT_CODES.refused,
-};
 
 const random: Random = {
   bytes: (count) => new Uint8Array(randomBytes(count)),
@@ -39,29 +35,33 @@ export async function readToken(file: string | null): Promise<string> {
 }
 
 /**
- * Redeems a join token for a host whose router is stopped. Nothing on this host changes until the
- * caller saves the result.
+ * Redeems a join token for a host whose router is stopped. This host stays in its former network
+ * until the caller saves the result.
  * @throws {CliCommandError} If the join is rejected.
  */
 export async function askToJoin(
-  peer: string,
+  addresses: readonly string[],
   text: string,
-  { name, isNameConfigured, nickname, dbPrefix }: RouterIdentityOutput,
+  local: Pick<RequestedSettings, 'name' | 'isNameConfigured' | 'nickname' | 'dbPrefix'>,
 ): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
   // Load the crypto modules lazily, because no other command needs them.
   const { redeemJoinToken } = await import('../../api/join/io/redeem-join-token.js');
-  const { readHostKey } = await import('../../api/join/io/host-key-file.js');
+  const { saveJoinHistory } = await import('../../api/join/io/join-history.js');
   const { getRoleAfterJoin, removePendingJoin, savePendingJoin } = await import(
     '../../api/join/io/pending-join.js'
   );
-  const hostKeySeed = readHostKey(dbPrefix);
-  const applicant = { name: parsePeerName(name), isNameConfigured, nickname, hostKeySeed };
-  const { join, options } = await redeemJoinToken(peer, token, applicant, random).catch((error) => {
-    if (!(error instanceof WeaveError)) throw error;
-    throw new CliCommandError(EXIT_CODE_BY_ERROR[error.code] ?? EXIT_CODES.failed, error.message);
-  });
+  const { dbPrefix } = local;
+  const applicant = { ...local, name: parsePeerName(local.name) };
+  const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, random).catch(
+    (error) => {
+      if (!(error instanceof WeaveError)) throw error;
+      if (error.code in STATUS_BY_TRANSIENT_JOIN_ERROR)
+        throw new IssuerUnreachableError(error.code === 'join-timeout', error.message);
+      throw new CliCommandError(EXIT_CODES.failed, error.message);
+    },
+  );
   const { grant } = join;
   const save = (passwordFile: string): void => {
     let isSaved = false;
@@ -69,14 +69,20 @@ export async function askToJoin(
       savePendingJoin(dbPrefix, join);
       isSaved = true;
       if (grant !== null) savePassword(grant.password, passwordFile);
+      saveJoinHistory(dbPrefix, { lastJoin, unfinished: null });
     } catch (error) {
       if (isSaved) removePendingJoin(dbPrefix);
+      const advice =
+        errorCode(error) === 'ca-key-retired'
+          ? ''
+          : '\nFix the problem, then run the same command again';
       throw new CliCommandError(
         EXIT_CODES.failed,
-        `failed to complete the join: ${errorText(error)}\nThe join token has already been used, so you need a new token to try again`,
+        `failed to complete the join: ${errorText(error)}${advice}`,
       );
     }
   };
+  const { peer, options } = lastJoin;
   const role = getRoleAfterJoin(dbPrefix, join);
-  return { role, newName: join.isRenamed ? join.name : null, options, save };
+  return { peer, role, newName: join.isRenamed ? join.name : null, options, save };
 }

@@ -1,7 +1,4 @@
-/**
- * Chooses the IP address that new hosts should use to reach this host. `weave join-token` prints
- * this address.
- */
+/** Lists the IP addresses at which new hosts may reach this host, for `weave join-token`. */
 import { readFileSync } from 'node:fs';
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
 import { type Ip, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
@@ -9,7 +6,10 @@ import { parseStableIpv6Addresses } from '../../core/stable-ipv6-addresses.js';
 import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
 
 /** Interfaces whose addresses other hosts cannot reach, unless they have the default route. */
-const LOCAL_INTERFACES = /^(weave|docker|veth|br-|cni|virbr|podman|lxc)/;
+const LOCAL_INTERFACES =
+  /^(weave|docker|veth|br-|cni|virbr|podman|lx[cd]|incusbr|flannel|cali|cilium|kube-|tunl)/;
+/** Keeps the join command short on a host with many addresses. */
+const MAX_ADDRESSES = 8;
 
 /** The contents of /proc/net/route, /proc/net/ipv6_route and /proc/net/if_inet6. */
 export interface ProcNetFileContents {
@@ -18,7 +18,7 @@ export interface ProcNetFileContents {
   readonly if_inet6: string;
 }
 
-export function detectUnderlayAddress(): Ip | null {
+export function detectUnderlayAddresses(): Ip[] {
   const read = (name: keyof ProcNetFileContents): string => {
     try {
       return readFileSync(`/proc/net/${name}`, 'utf8');
@@ -33,12 +33,12 @@ export function detectUnderlayAddress(): Ip | null {
     ipv6_route: read('ipv6_route'),
     if_inet6: read('if_inet6'),
   };
-  return chooseUnderlayAddress(networkInterfaces(), tables);
+  return rankUnderlayAddresses(networkInterfaces(), tables);
 }
 
-/** Returns the result of `detectUnderlayAddress` with its prefix length. */
+/** Returns the first result of `detectUnderlayAddresses` with its prefix length. */
 export function detectUnderlayCidr(): string | null {
-  const ip = detectUnderlayAddress();
+  const [ip = null] = detectUnderlayAddresses();
   const addresses = Object.values(networkInterfaces()).flatMap((list = []) => list);
   return (
     addresses.find(({ address }) => ip !== null && parseIpOrNull(address) === ip)?.cidr ?? null
@@ -46,14 +46,14 @@ export function detectUnderlayCidr(): string | null {
 }
 
 /**
- * Returns the address at which other hosts are most likely to reach this host. The interface of the
- * default route is preferred, to avoid storage and management networks. IPv4 is preferred to IPv6,
- * because some hosts are IPv4-only.
+ * Returns the addresses at which other hosts may reach this host, the most likely first. The
+ * interface of the default route is preferred, to avoid storage and management networks. IPv4 is
+ * preferred to IPv6, because some hosts are IPv4-only.
  */
-export function chooseUnderlayAddress(
+export function rankUnderlayAddresses(
   interfaces: NodeJS.Dict<NetworkInterfaceInfo[]>,
   tables: ProcNetFileContents,
-): Ip | null {
+): Ip[] {
   const defaultDevice = findIpv4DefaultRouteDevice(tables.route);
   const defaultDevice6 = findIpv6DefaultRouteDevice(tables.ipv6_route);
   const isLocal = (device: string): boolean =>
@@ -69,11 +69,13 @@ export function chooseUnderlayAddress(
   const ipv6 = parseStableIpv6Addresses(tables.if_inet6).filter(
     ({ interfaceName: device }) => !isLocal(device),
   );
-  const chosen =
-    ipv4.find(({ device }) => device === defaultDevice) ??
-    ipv6.find(({ interfaceName: device }) => device === defaultDevice6) ??
-    ipv4.find(({ ip }) => !isLinkLocal({ address: ip })) ??
-    ipv6[0] ??
-    ipv4[0];
-  return chosen?.ip ?? null;
+  const ranked = [
+    ...ipv4.filter(({ device }) => device === defaultDevice).slice(0, 1),
+    ...ipv6.filter(({ interfaceName: device }) => device === defaultDevice6).slice(0, 1),
+    ...ipv4.filter(({ ip }) => !isLinkLocal({ address: ip })),
+    ...ipv6,
+  ];
+  // A link-local address is the last resort.
+  const addresses = (ranked.length > 0 ? ranked : ipv4).map(({ ip }) => ip);
+  return [...new Set(addresses)].slice(0, MAX_ADDRESSES);
 }

@@ -64,7 +64,8 @@ export function renderWeaveManPage(version: string): string {
     `.SH COMMANDS\n${commands.join('')}` +
     `.SH OPTIONS\n${shared.join('')}` +
     '.SH EXIT STATUS\n0 on success, 1 for usage errors and other failures, 2 for an invalid value, 3 if a\n' +
-    'router is already running, 4 if the required service is disabled, 7 if no router responds.\n' +
+    'running router cannot take the given options, 4 if the required service is disabled, 7 if no\n' +
+    'router responds.\n' +
     `${FILES}.SH SEE ALSO\n.BR weaver (8),\n.BR weave.yaml (5)\n`
   );
 }

@@ -126,7 +126,9 @@ const general = {
   ),
   'check-config': flagOption('validate the options and the configuration file, then exit'),
   'print-peer-name': flagOption('print the peer name that this router would use, then exit'),
-  'print-identity': flagOption('print the peer name and the state location as JSON, then exit'),
+  'print-identity': flagOption(
+    'print the identity, the settings and the membership as JSON, then exit',
+  ),
   'save-config': flagOption('save the given options to the configuration file, then exit'),
   'take-over': flagOption('replace the router running on this host with minimal interruption'),
 };

@@ -186,6 +186,8 @@ export interface LoadedConfig {
    * the new values to find out what changed.
    */
   readonly options: Readonly<Record<string, unknown>>;
+  /** The names of the options that any source sets. */
+  readonly givenOptions: readonly string[];
 }
 
 export interface ConfigInput {
@@ -368,6 +370,7 @@ function loadConfig(
     optionsForLog,
     args,
     options,
+    givenOptions: settings.map(({ option }) => option),
   });
   return { loaded, errors };
 }

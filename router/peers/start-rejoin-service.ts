@@ -3,7 +3,7 @@
  * up its API route and its periodic certificate check.
  */
 import * as z from 'zod';
-import { JOIN_ENDPOINT } from '../../api/join/join-endpoints.js';
+import { JOIN_ENDPOINT, MAX_ISSUER_ADDRESSES } from '../../api/join/join-endpoints.js';
 import type { RouterFeature } from '../../api/router-feature.js';
 import { createPostRoute } from '../../core/http/io/route-helpers.js';
 import { RejoinService } from '../../membership/index.js';
@@ -16,7 +16,11 @@ import type {
 const CLONE_CHECK_INTERVAL_MS = 1_000;
 
 const joinRequestSchema = z.strictObject({
-  peer: z.string('expected HOST[:PORT]').max(300, 'expected HOST[:PORT]'),
+  addresses: z
+    .array(z.string('expected HOST[:PORT]').max(300, 'expected HOST[:PORT]'))
+    .min(1)
+    .max(MAX_ISSUER_ADDRESSES)
+    .readonly(),
   token: z.string('expected a join token'),
 });
 

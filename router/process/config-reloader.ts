@@ -52,14 +52,15 @@ export interface ConfigReloaderDeps {
 }
 
 export class ConfigReloader {
-  readonly #startupConfig: LoadedConfig;
+  /** The values of the options in effect: those at startup, and later changes to live options. */
+  readonly options: Record<string, unknown>;
   readonly #deps: ConfigReloaderDeps;
   #lastReload: Promise<void>;
   #unblockReloads: () => void = () => {};
 
   /** Creates the reloader. `started` is the configuration with which the router was started. */
   constructor(started: LoadedConfig, deps: ConfigReloaderDeps) {
-    this.#startupConfig = started;
+    this.options = { ...started.options };
     this.#deps = deps;
     this.#warnAboutOverrides(started);
     this.#lastReload = new Promise((resolve) => {
@@ -115,6 +116,7 @@ export class ConfigReloader {
     this.#warnAboutOverrides(loaded);
     await router.setPeers(loaded.config.peers);
     router.sampleFlows(loaded.config.sampleFlows);
+    for (const name of LIVE) this.options[name] = loaded.options[name];
     for (const warning of loaded.warnings) log.warn(warning);
     const waiting = this.#optionsNeedingRestart(loaded);
     if (!router.reloadPassword(loaded)) waiting.push('password');
@@ -149,12 +151,9 @@ export class ConfigReloader {
   /** Returns the names of the changed options that require a restart, except for the password. */
   #optionsNeedingRestart(loaded: LoadedConfig): string[] {
     const { options } = loaded;
-    const before = this.#startupConfig;
     return Object.keys(options).filter(
       (name) =>
-        !LIVE.has(name) &&
-        !name.startsWith('password') &&
-        !isDeepStrictEqual(options[name], before.options[name]),
+        !name.startsWith('password') && !isDeepStrictEqual(options[name], this.options[name]),
     );
   }
 }

@@ -1,11 +1,14 @@
 /**
  * The HTTP routes that stop the daemon: `weave reset`, `weave stop` and the take-over during an
- * upgrade.
+ * upgrade. Another route tells `weave launch` whether the daemon has to be replaced.
  */
+import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
 import type { ResetReply } from '../../api/router-client.js';
+import { type RunningSettings, SETTINGS_ENDPOINT } from '../../api/settings-endpoint.js';
 import type { HttpRequest } from '../../core/http/io/http-routes.js';
 import {
+  createPostRoute,
   getParameterValues,
   type Route,
   sendJson,
@@ -26,6 +29,7 @@ export interface RouterLifecycleHandlers {
    * (see lingering-router.ts).
    */
   handOver(mayLinger: boolean): void;
+  describeSettings(): RunningSettings;
 }
 
 export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route[] => [
@@ -34,6 +38,7 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
     path: ApiPath.reset,
     handle: async (_request, reply) => sendJson(reply, await lifecycle.reset()),
   },
+  createPostRoute(SETTINGS_ENDPOINT, z.strictObject({}), () => lifecycle.describeSettings()),
   shutdownRoute(ApiPath.stop, () => lifecycle.stop()),
   shutdownRoute(ApiPath.handOver, (request) =>
     lifecycle.handOver(getParameterValues(request, 'linger').includes('true')),

@@ -45,6 +45,18 @@ test('weave launch configures the systemd service, and the settings persist acro
   assert.match(await machine.ok('weave status'), /Encryption: enabled/);
   assert.match(await machine.ok('ss -Htln'), /:7000 /);
 
+  const repeat = async (options: string): Promise<boolean[]> => {
+    const result = JSON.parse(await machine.ok(`weave launch --output json ${options}`));
+    return [result.changed, result.restarted];
+  };
+  assert.deepEqual(await repeat('--port 7000 --password-file /srv/files/pw'), [false, false]);
+  assert.deepEqual(await repeat('--log-level warning'), [true, false]);
+  await machine.ok('systemctl stop weave; systemctl start --no-block weave');
+  assert.deepEqual(await repeat('--conn-limit 50'), [true, true]);
+  await machine.ok('systemctl disable weave');
+  assert.deepEqual(await repeat('--conn-limit 50'), [true, false]);
+  assert.equal(await state('is-enabled'), 'enabled');
+
   const before = await machine.ok(`weave stop; cat ${SETTINGS}`);
   const failed = await machine.sh('weave launch --db-prefix=/usr/share/nowhere/');
   assert.match(failed.stderr, /start weave.service failed: [\s\S]*code=state-unwritable/);

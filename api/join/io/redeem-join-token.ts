@@ -1,15 +1,21 @@
 /**
  * Sends a join token to the router that issued it, and receives the network's credentials in
- * exchange. This code runs in the local router, or in the CLI if the router is stopped. It does not
- * modify local state; the caller saves the result.
+ * exchange. This code runs in the local router, or in the CLI if the router is stopped. It only
+ * records the request in the join history; the caller saves the result.
  */
 import { connect } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { toHex } from '../../../core/bytes.js';
+import { fromHex, toHex } from '../../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.js';
-import { errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
+import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.js';
-import { formatPeerName, type PeerName, peerNameFromBytes } from '../../../core/peer-name.js';
+import {
+  formatPeerName,
+  type PeerName,
+  parsePeerName,
+  peerNameFromBytes,
+} from '../../../core/peer-name.js';
 import { parseTargetAddress, replaceTargetPort } from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.js';
@@ -19,11 +25,18 @@ import {
   type NetworkSecrets,
   runJoinInitiator,
 } from '../exchange.js';
-import type { NetworkWideOptions } from '../join-endpoints.js';
+import { type LastJoin, STATUS_BY_TRANSIENT_JOIN_ERROR } from '../join-endpoints.js';
 import { formatJoinToken, type JoinToken } from '../token.js';
-import { joinGrantSchema, type PendingJoin } from './pending-join.js';
+import { readHostKey } from './host-key-file.js';
+import { readJoinHistory, saveJoinHistory } from './join-history.js';
+import { joinGrantSchema, type PendingJoin, readPendingJoin } from './pending-join.js';
 
 const TIMEOUT_MS = 10_000;
+/** The head start of each address over the next, as in Happy Eyeballs (RFC 8305). */
+const HEAD_START_MS = 250;
+
+/** The errors which show that the issuer has not admitted the identity in a request. */
+const REFUSALS = ['join-refused', 'join-key-revoked', 'join-name-held'];
 
 const secretsSchema = z.object({
   grant: joinGrantSchema.nullable(),
@@ -37,8 +50,8 @@ export interface JoinApplicant {
   readonly isNameConfigured: boolean;
   /** The name that this host asks to have in its certificate. */
   readonly nickname?: string | undefined;
-  /** The seed of the stored host key, or null if this host has no key yet. */
-  readonly hostKeySeed: Uint8Array | null;
+  /** The path prefix of the state files. */
+  readonly dbPrefix: string;
   /**
    * The network that this host is already in, identified by its pre-shared key. This field is set
    * only when a running router rejoins its network.
@@ -49,10 +62,10 @@ export interface JoinApplicant {
 export interface RedeemedJoinToken {
   readonly join: PendingJoin;
   /**
-   * The network-wide router options received from the token's issuer. The option names have not
-   * been validated, so the caller must check them.
+   * The entry for the join history, which the caller saves last. The names of its options come from
+   * the issuer, so the caller must check them.
    */
-  readonly options: NetworkWideOptions;
+  readonly lastJoin: LastJoin;
 }
 
 /**
@@ -60,49 +73,77 @@ export interface RedeemedJoinToken {
  * been revoked, the request is retried with a new key. If another host already uses this host's
  * peer name, the request is retried with a new name and a new key. With a token that replaces a
  * member, this host takes that member's peer name and a new key.
- * @param peer The issuer, as `HOST[:PORT]`.
- * @throws {WeaveError} With the codes of `requestJoin`.
+ *
+ * Each identity is stored before it is sent. If the join is interrupted, the next one presents the
+ * same identity, which the issuer admits again without charging the token.
+ * @param addresses The addresses of the issuer, each as `HOST[:PORT]`.
+ * @throws {WeaveError} With code `state-unwritable`, or with the codes of `requestJoin`.
  */
 export async function redeemJoinToken(
-  peer: string,
+  addresses: readonly string[],
   token: JoinToken,
   applicant: JoinApplicant,
   random: Random,
 ): Promise<RedeemedJoinToken> {
-  let name = token.replaces ?? applicant.name;
-  if (applicant.isNameConfigured && name !== applicant.name) {
-    const text = `this token replaces the host with the peer name ${formatPeerName(name)}, but the "name" option is ${formatPeerName(applicant.name)}; remove the option`;
+  const { dbPrefix, isNameConfigured } = applicant;
+  if (isNameConfigured && (token.replaces ?? applicant.name) !== applicant.name) {
+    const text = `this token replaces the host with the peer name ${formatPeerName(token.replaces as PeerName)}, but the "name" option is ${formatPeerName(applicant.name)}; remove the option`;
     throw new WeaveError('join-name-mismatch', text);
   }
+  const tokenId = toHex(token.id);
+  const history = readJoinHistory(dbPrefix);
+  const pending = readPendingJoin(dbPrefix);
+  const storedKey = readHostKey(dbPrefix);
+  const formerSeed = storedKey && toHex(storedKey);
   const isReplacement = token.replaces !== undefined;
-  let seed = (isReplacement ? null : applicant.hostKeySeed) ?? random.bytes(HOST_KEY_SEED_BYTES);
+  const newSeed = (): string => toHex(random.bytes(HOST_KEY_SEED_BYTES));
+  let name = formatPeerName(token.replaces ?? applicant.name);
+  let hostKeySeed = (isReplacement ? null : (pending?.hostKeySeed ?? formerSeed)) ?? newSeed();
+  const { unfinished } = history;
+  const isResumable =
+    unfinished?.formerSeed === formerSeed &&
+    (isReplacement
+      ? unfinished.tokenId === tokenId
+      : !isNameConfigured || unfinished.name === name);
+  if (isResumable) ({ name, hostKeySeed } = unfinished);
+  const remember = (): void =>
+    saveJoinHistory(dbPrefix, {
+      ...history,
+      unfinished: { tokenId, name, hostKeySeed, formerSeed },
+    });
   const retryable = new Set(isReplacement ? [] : ['join-key-revoked', 'join-name-held']);
   for (;;) {
     try {
-      const identity = { ...applicant, name, hostKey: new HostKey(seed) };
-      const { grant, isReusable, options } = await requestJoin(peer, token, identity, random);
+      const hostKey = new HostKey(fromHex(hostKeySeed));
+      const identity = { ...applicant, name: parsePeerName(name), hostKey };
+      const { peer, secrets } = await requestJoin(addresses, token, identity, random, remember);
+      const { grant, isReusable, options } = secrets;
       const join = {
-        name: formatPeerName(name),
-        isRenamed: name !== applicant.name,
-        hostKeySeed: toHex(seed),
+        name,
+        isRenamed: identity.name !== applicant.name || pending?.isRenamed === true,
+        hostKeySeed,
         grant,
         reusableToken: isReusable ? { issuerAddress: peer, token: formatJoinToken(token) } : null,
       };
-      return { join, options };
+      return { join, lastJoin: { tokenId, caKey: grant?.caKey ?? null, peer, options } };
     } catch (error) {
+      if (!(error instanceof WeaveError) || !REFUSALS.includes(error.code)) throw error;
+      saveJoinHistory(dbPrefix, history);
       // Retry only once per error code, so that a faulty remote router cannot cause an endless
       // loop.
-      if (!(error instanceof WeaveError) || !retryable.delete(error.code)) throw error;
-      seed = random.bytes(HOST_KEY_SEED_BYTES);
+      if (!retryable.delete(error.code)) throw error;
+      hostKeySeed = newSeed();
       if (error.code === 'join-key-revoked') continue;
-      if (applicant.isNameConfigured) {
-        const text = `${error.message}. Remove the "name" option, so that this host can choose another name, or use a token from 'weave join-token --replace ${formatPeerName(name)}'`;
+      if (isNameConfigured) {
+        const text = `${error.message}. Remove the "name" option, so that this host can choose another name, or use a token from 'weave join-token --replace ${name}'`;
         throw new WeaveError(error.code, text);
       }
-      name = generatePeerName(random);
+      name = formatPeerName(generatePeerName(random));
     }
   }
 }
+
+const isTransient = ({ code }: WeaveError): boolean => code in STATUS_BY_TRANSIENT_JOIN_ERROR;
 
 /** Returns a random peer name that is a locally administered unicast MAC address. */
 function generatePeerName(random: Random): PeerName {
@@ -112,22 +153,57 @@ function generatePeerName(random: Random): PeerName {
 }
 
 /**
- * Connects to the token's issuer over TCP and performs the join handshake, without retrying.
+ * Dials all addresses concurrently, and completes the join handshake at the first one at which the
+ * token's issuer authenticates itself. The other connections are closed before they reveal this
+ * host's identity, so the token is used at most once.
+ * @param beforeIdentity Called before this host sends its identity. If it throws, nothing is sent.
  * @throws {WeaveError} With code `join-timeout`, `join-unreachable`, `join-closed` or
  *   `join-invalid`, or with one of the codes of `JoinExchange.handleBytes`.
  */
-export function requestJoin(
-  peer: string,
+export async function requestJoin(
+  addresses: readonly string[],
   token: JoinToken,
   identity: JoiningIdentity,
   random: Random,
+  beforeIdentity: () => void = () => {},
+): Promise<{ readonly peer: string; readonly secrets: NetworkSecrets }> {
+  const attempts = addresses.map((peer) => ({ peer, controller: new AbortController() }));
+  const results = await Promise.allSettled(
+    attempts.map(async ({ peer, controller: { signal } }, index) => {
+      if (index > 0) await sleep(index * HEAD_START_MS, null, { signal });
+      const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
+      const secrets = await runExchange(peer, exchange, signal, () => {
+        for (const other of attempts)
+          if (other.controller.signal !== signal) other.controller.abort();
+        beforeIdentity();
+      });
+      return { peer, secrets };
+    }),
+  );
+  const errors: WeaveError[] = [];
+  for (const [index, result] of results.entries()) {
+    if (attempts[index]?.controller.signal.aborted) continue;
+    if (result.status === 'fulfilled') return result.value;
+    errors.push(result.reason);
+  }
+  // An address such as 10.0.2.15 can belong to an unrelated router, whose refusal means nothing
+  // while the issuer may still come up at another address.
+  const { code } = errors.find(isTransient) ?? (errors[0] as WeaveError);
+  throw new WeaveError(code, errors.map(({ message }) => message).join('\n'));
+}
+
+/** Runs the exchange over TCP. `onAuthenticated` is called once the issuer has proved its key. */
+function runExchange(
+  peer: string,
+  exchange: JoinExchange<NetworkSecrets>,
+  signal: AbortSignal,
+  onAuthenticated: () => void,
 ): Promise<NetworkSecrets> {
-  const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
   const target = parseTargetAddress(peer);
   const port = Number(target.port ?? DEFAULT_MESH_PORT);
   const where = replaceTargetPort(peer, port);
   return new Promise((resolve, reject) => {
-    const socket = connect({ host: target.host, port, ...SLOW_LINK_CONNECT_OPTIONS });
+    const socket = connect({ host: target.host, port, signal, ...SLOW_LINK_CONNECT_OPTIONS });
     const fail = (code: string, message: string): void => {
       socket.destroy();
       reject(new WeaveError(code, message));
@@ -137,15 +213,21 @@ export function requestJoin(
       fail('join-timeout', text);
     }, TIMEOUT_MS);
     const advance = (chunk?: Uint8Array): void => {
+      if (signal.aborted) return;
       try {
-        socket.write(exchange.handleBytes(chunk));
+        const output = exchange.handleBytes(chunk);
+        // This host's only message after the hello is its identity.
+        if (chunk !== undefined && output.length > 0) onAuthenticated();
+        socket.write(output);
         if (exchange.result === null) return;
         resolve(secretsSchema.parse(exchange.result));
         socket.destroy();
       } catch (error) {
         if (error instanceof ProtocolError) {
           fail(error.code, `${where} refused to let this host join: ${error.message}`);
-        } else fail('join-invalid', `${where} sent an invalid reply to the join request`);
+        } else if (errorCode(error) === 'state-unwritable')
+          fail('state-unwritable', errorText(error));
+        else fail('join-invalid', `${where} sent an invalid reply to the join request`);
       }
     };
     socket.on('connect', () => advance());

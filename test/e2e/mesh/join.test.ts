@@ -57,8 +57,6 @@ async function issueToken(issuer: Host, ...flags: string[]): Promise<string> {
 async function joinWith(host: Host, issuer: Host, token: string): Promise<string> {
   const run = (...options: string[]) => host.weave('join', issuer.address, token, ...options);
   const isRunning = (await host.weave('report')).code === 0;
-  // A running router refuses options, and must not spend the token in doing so.
-  if (isRunning) assert.match((await run('--mtu=1300')).stderr, /cannot be changed/);
   const { code, stderr } = await run(...(isRunning ? [] : withPasswordFile(host)));
   assert.equal(code, 0, stderr);
   return stderr;
@@ -124,8 +122,67 @@ e2e(
       [await isAdmin(h2), passwordOf(h2), hostKeyOf(h2)],
       [true, passwordOf(h1), key],
     );
+    assert.match(await joinWith(h2, h1, token), /nothing was changed/);
+    const demotion = await h2.weave('join', h1.address, await issueToken(h1));
+    assert.match(`${demotion.code} ${demotion.stderr}`, /^1 this host is an admin/);
   },
 );
+
+e2e(
+  'weave join waits for its admin, picks a working address, and can be repeated in every state',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    const token = await issueToken(h1);
+    const other = await issueToken(h1);
+    const repeat = async (text: string, ...extra: string[]): Promise<boolean> => {
+      const args = [`10.0.2.15,${h1.address}`, text, ...withPasswordFile(h2), ...extra];
+      const result = JSON.parse(await h2.weaveOk('join', ...args, '--output=json'));
+      assert.equal(result.role, 'worker');
+      return result.changed;
+    };
+    await h1.weaveOk('stop');
+    const twice = Promise.all([repeat(token, '--wait=2m'), repeat(token, '--wait=2m')]);
+    const early = await h2.weave('join', h1.address, token, ...withPasswordFile(h2));
+    assert.match(`${early.code} ${early.stderr}`, /^7 .*add --wait/s);
+    await h1.weaveOk('launch', ...withPasswordFile(h1), ...RANGE);
+    assert.deepEqual((await twice).sort(), [false, true]);
+    assert.deepEqual((await h2.report()).Router.Targets, [h1.address]);
+    const identity = [await nameOf(h2), hostKeyOf(h2)];
+
+    assert.equal(await repeat(other), false);
+    assert.deepEqual(
+      [await repeat(token, '--mtu=1300'), await repeat(token, '--mtu=1300')],
+      [true, false],
+    );
+    await h2.weaveOk('stop');
+    await waitConnections(h1, 0);
+    assert.equal(await repeat(other), true);
+    const listed = JSON.parse(await h1.weaveOk('join-token', 'list', '--output=json'));
+    assert.deepEqual(
+      listed.tokens.map(({ uses }: { uses: number }) => uses),
+      [1, 0],
+    );
+
+    await Promise.all([h1.weaveOk('stop'), h2.weaveOk('stop')]);
+    assert.equal(await repeat(token), true);
+    assert.equal((await h2.report()).IPAM?.Range, RANGE[1]);
+    assert.deepEqual([await nameOf(h2), hostKeyOf(h2)], identity);
+  },
+);
+
+e2e('a host that was removed while it was stopped does not count as joined', [], async (lab) => {
+  const [h1, h2] = await foundNetwork(lab);
+  const token = await issueToken(h1, '--uses=5');
+  await joinWith(h2, h1, token);
+  const key = hostKeyOf(h2);
+  await h2.weaveOk('stop');
+  await h1.weaveOk('remove', '--yes', '--force', h2.nickname);
+  const { code, stderr } = await h2.weave('join', h1.address, token, ...withPasswordFile(h2));
+  assert.match(`${code} ${stderr}`, /^1 .*no longer valid/s);
+  await joinWith(h2, h1, await issueToken(h1));
+  assert.notEqual(hostKeyOf(h2), key);
+});
 
 e2e('a worker with corrupt state refuses to start until it joins again', [], async (lab) => {
   const [h1, h2] = await foundNetwork(lab);

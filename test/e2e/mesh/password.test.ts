@@ -98,8 +98,8 @@ e2e('a join token admits one host to the network and cannot be reused', [], asyn
   const line = await h1.weaveOk('join-token');
   const [, token = '', peer] =
     /^echo (\S+) \| (?:weave|npm start --) join (\S+)\n$/.exec(line) ?? [];
-  // A dual-stack host prints its IPv4 address, which more hosts can reach.
-  assert.equal(peer, h1.addresses.at(-1));
+  // A dual-stack host prints its IPv4 address first, which more hosts can reach.
+  assert.equal(peer, h1.addresses.toReversed().join(','));
   const joinFrom = (host: Host) =>
     host.weave(
       ...['join', h1.address, token, '--name', host.name, '--socket', host.socketPath],

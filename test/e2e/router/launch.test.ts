@@ -68,6 +68,43 @@ e2e(
   },
 );
 
+e2e('a repeated weave launch applies exactly what differs', ['unshare'], async () => {
+  const script = `
+    for folder in /etc /run /var/lib /var/log; do mount -t tmpfs tmpfs $folder; done
+    ip link set lo up
+    mount -t sysfs sysfs /sys
+    weave() { '${process.execPath}' '${WEAVE}' "$@"; }
+    launch() { weave launch --output json "$@" | grep -oE '"(changed|restarted)":true' | xargs echo "$1"; }
+    export WEAVE_PASSWORD=a-long-password-5e1d
+    { launch --mtu=1300 ${ARGS} 192.0.2.1 & launch --mtu=1300 ${ARGS} 192.0.2.1; wait; } | sort
+    weave connect 192.0.2.9
+    launch 192.0.2.1
+    launch --mtu=1200
+    ip -o link show weave | grep -o 'mtu [0-9]*'
+    launch 192.0.2.2
+    weave status targets
+    weave launch --ipalloc-range=10.9.0.0/16 || echo "exit $?"
+    WEAVE_PASSWORD=another-password-77c0 weave launch || echo "exit $?"
+    cat /etc/weave/password
+    grep -c ipalloc /etc/weave/weave.yaml
+    weave stop`;
+  const { stdout, stderr } = await run([...HOST, 'sh', '-c', script], { timeoutMs: 120_000 });
+  const expected = [
+    '--mtu=1300',
+    '--mtu=1300 changed:true',
+    '192.0.2.1',
+    '--mtu=1200 changed:true restarted:true',
+    'mtu 1200',
+    '192.0.2.2 changed:true',
+    '192.0.2.2',
+    'exit 3',
+    'exit 3',
+    'a-long-password-5e1d',
+    '0',
+  ];
+  assert.equal(stdout, `${expected.join('\n')}\n`, stderr);
+});
+
 e2e(
   'weave launch, join-token and doctor print a working fix if a firewall keeps new hosts out',
   ['unshare'],

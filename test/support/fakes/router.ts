@@ -1,5 +1,6 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
 import { EXIT_ROUTE } from '../../../api/allow-and-route-endpoints.js';
+import type { RunningSettings } from '../../../api/settings-endpoint.js';
 import { createCniApiRoutes } from '../../../cni/http-routes.js';
 import type { Route } from '../../../core/http/io/route-helpers.js';
 import {
@@ -31,7 +32,24 @@ import type { FakeIpam } from './ipam.js';
 import { FakeMembers, FakePeers } from './peers.js';
 import { FakeReporter } from './reporter.js';
 
+/** The settings of an unencrypted router that has never joined a network. */
+export const PLAIN_SETTINGS: RunningSettings = {
+  options: { mtu: '0', 'ipalloc-range': 'default' },
+  passwordCaKey: null,
+  passwordFile: null,
+  standing: {
+    role: null,
+    isEphemeral: false,
+    caKeys: [],
+    hostId: null,
+    lastJoin: null,
+    unfinishedTokenId: null,
+  },
+  hasSuccessor: false,
+};
+
 export class FakeRouter {
+  settings = PLAIN_SETTINGS;
   /** The calls of all fakes that have no other visible effect, in order. */
   readonly calls: string[] = [];
   readonly resetProblems: string[] = [];
@@ -131,6 +149,7 @@ export class FakeRouter {
         },
         stop: () => void calls.push('stop'),
         handOver: () => void calls.push('hand-over'),
+        describeSettings: () => this.settings,
       }),
     ];
   }

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { type AddressInfo, createServer } from 'node:net';
+import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -17,6 +17,7 @@ import {
 import { storeHostKey } from '../../../api/join/io/host-key-file.js';
 import { readPendingJoin } from '../../../api/join/io/pending-join.js';
 import { formatJoinToken } from '../../../api/join/token.js';
+import { IssuerUnreachableError } from '../../../cli/exit-codes-and-errors.js';
 import { askToJoin } from '../../../cli/io/request-join.js';
 import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -26,21 +27,28 @@ import { hostKeyOf } from '../../support/members.js';
 const GRANT = { psk: '11'.repeat(16), caKey: '22'.repeat(32), certificate: '33', password: null };
 const NAME = '02:00:00:00:00:02';
 
-/** Starts an issuer that answers with the given rejections in turn, and then admits the host. */
-async function network(t: TestContext, ...refusals: JoinRejectionCode[]) {
+/**
+ * Starts an issuer that answers with the given rejections in turn, and then admits the host. With
+ * `lost`, it admits the host but its reply does not arrive.
+ */
+async function network(t: TestContext, ...refusals: (JoinRejectionCode | 'lost')[]) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const identity = { name: 1 as PeerName, hostKey: hostKeyOf(1 as PeerName) };
   const id = systemRandom.bytes(8);
   const secret = systemRandom.bytes(16);
   const requests: JoiningHost[] = [];
+  const sockets: Socket[] = [];
   const admitHost = (_id: Uint8Array, host: JoiningHost) => {
     requests.push(host);
-    return refusals.shift() ?? { grant: GRANT, isReusable: false, options: {} };
+    const refusal = refusals.shift();
+    if (refusal === 'lost') for (const socket of sockets) socket.destroy();
+    return typeof refusal === 'number' ? refusal : { grant: GRANT, isReusable: false, options: {} };
   };
   const issuer = { identity, findTokenSecret: () => secret, admitHost };
   const server = createServer((socket) => {
     const exchange = new JoinExchange(runJoinResponder(issuer, systemRandom));
+    sockets.push(socket.on('error', () => {}));
     socket.on('data', (chunk) => socket.write(exchange.handleBytes(chunk)));
   });
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
@@ -48,9 +56,14 @@ async function network(t: TestContext, ...refusals: JoinRejectionCode[]) {
   const token = { id, secret, issuer: computeHostId(identity.name, identity.hostKey.publicKey) };
   const peer = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const dbPrefix = `${folder}/`;
-  const ask = (isNameConfigured = false) =>
-    askToJoin(peer, formatJoinToken(token), { name: NAME, isNameConfigured, dbPrefix });
-  return { dbPrefix, passwordFile: join(folder, 'password'), requests, ask };
+  const ask = (isNameConfigured = false, addresses = [peer]) =>
+    askToJoin(addresses, formatJoinToken(token), {
+      name: NAME,
+      isNameConfigured,
+      nickname: '',
+      dbPrefix,
+    });
+  return { dbPrefix, passwordFile: join(folder, 'password'), peer, requests, ask };
 }
 
 test('a host joins with its stored key, and a worker empties its password file', async (t) => {
@@ -87,9 +100,31 @@ test('a rejected join leaves the local state unchanged', async (t) => {
   assert.deepEqual(readdirSync(dbPrefix), []);
 });
 
-test('undoes the join and asks for a new token if the password file cannot be written', async (t) => {
-  const { dbPrefix, ask } = await network(t);
-  const joined = await ask();
-  assert.throws(() => joined.save('/dev/null/password'), /need a new token to try again$/);
-  assert.deepEqual(readdirSync(dbPrefix), []);
+test('a join that was interrupted at any step is repeated with the same name and key', async (t) => {
+  const { dbPrefix, passwordFile, requests, ask } = await network(
+    t,
+    JoinRejectionCode.nameHeld,
+    'lost',
+  );
+  await assert.rejects(ask(), IssuerUnreachableError);
+  const unsaved = await ask();
+  assert.throws(() => unsaved.save('/dev/null/password'), /run the same command again$/);
+  assert.equal(readPendingJoin(dbPrefix), null);
+  (await ask()).save(passwordFile);
+  const [, ...admitted] = requests;
+  assert.deepEqual(admitted, Array(3).fill(admitted[0]));
+  assert.equal(readPendingJoin(dbPrefix)?.isRenamed, true);
+});
+
+test('a host joins once, at the first address at which the issuer answers', async (t) => {
+  const { peer, requests, ask } = await network(t);
+  const unrelated = await network(t);
+  const silent = createServer((socket) => t.after(() => socket.destroy()));
+  await new Promise<void>((resolve) => silent.listen(0, '127.0.0.1', resolve));
+  t.after(() => silent.close());
+  const hanging = `127.0.0.1:${(silent.address() as AddressInfo).port}`;
+  const closed = '127.0.0.1:1';
+  await assert.rejects(ask(false, [unrelated.peer, closed]), IssuerUnreachableError);
+  assert.equal((await ask(false, [hanging, closed, unrelated.peer, peer, peer])).peer, peer);
+  assert.deepEqual([requests.length, unrelated.requests.length], [1, 0]);
 });

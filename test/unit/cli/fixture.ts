@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
+import type { RequestedSettings } from '../../../api/settings-endpoint.js';
 import type {
   AcceptedJoin,
   HostActions,
@@ -19,7 +20,7 @@ import { silentLogger } from '../../../core/log.js';
 import type { ConnectionError } from '../../../health/connection-problems.js';
 import { ApiRejectionCounters } from '../../../router/http/rejection-counters.js';
 import { ApiServer } from '../../../router/http/server.js';
-import { FakeRouter } from '../../support/fakes/router.js';
+import { FakeRouter, PLAIN_SETTINGS } from '../../support/fakes/router.js';
 
 interface CommandOutcome {
   readonly code: number;
@@ -70,6 +71,36 @@ export class FakeHost implements HostActions {
     return { stdout: '', ...this.check };
   }
 
+  /** What `describeLaunch` returns, whatever the request. */
+  requested: RequestedSettings = {
+    ...PLAIN_SETTINGS,
+    givenOptions: [],
+    peers: [],
+    name: '82:00:00:00:00:01',
+    isNameConfigured: false,
+    nickname: 'host1',
+    dbPrefix: '/var/lib/weave/weave',
+  };
+
+  describeLaunch() {
+    return this.requested;
+  }
+
+  savedLaunches: LaunchRequest[] = [];
+
+  saveLaunchSettings(request: LaunchRequest) {
+    this.savedLaunches.push(request);
+    return { changed: false, notes: [] };
+  }
+
+  isLoggingTo() {
+    return false;
+  }
+
+  withLaunchLock<T>(work: () => Promise<T>) {
+    return work();
+  }
+
   launch(request: LaunchRequest) {
     this.launches.push(request);
     return this.launched;
@@ -113,8 +144,8 @@ export class FakeHost implements HostActions {
     return ['10.32.0.1', 'fd00::1'];
   }
 
-  underlayAddress() {
-    return '192.0.2.1';
+  underlayAddresses() {
+    return ['192.0.2.1'];
   }
 
   /** Hostnames that the system resolver can resolve, mapped to their addresses. */
@@ -133,7 +164,7 @@ export class FakeHost implements HostActions {
   }
 
   /** The remote router's reply to a join request, or the error if it refuses. */
-  joinReply: Omit<AcceptedJoin, 'save'> | Error = {
+  joinReply: Omit<AcceptedJoin, 'peer' | 'save'> | Error = {
     role: 'admin',
     newName: null,
     options: { 'ipalloc-range': '10.5.0.0/16' },
@@ -155,12 +186,13 @@ export class FakeHost implements HostActions {
     return text;
   }
 
-  async askToJoin(peer: string, token: string): Promise<AcceptedJoin> {
+  async askToJoin([peer = '']: readonly string[], token: string): Promise<AcceptedJoin> {
     this.asked.push(`${peer} ${token}`);
     if (this.joinReply instanceof Error) throw this.joinReply;
     const { role } = this.joinReply;
     return {
       ...this.joinReply,
+      peer,
       save: (path: string) => void this.saved.push(`${role} in ${path}`),
     };
   }

@@ -4,8 +4,14 @@ import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { CliCommandError, EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
+import { compareTokenWithMembership, deriveTokenId } from '../../../api/join/repeated-join.js';
+import {
+  CliCommandError,
+  EXIT_CODES,
+  IssuerUnreachableError,
+} from '../../../cli/exit-codes-and-errors.js';
 import { savePassword } from '../../../cli/io/password-file.js';
+import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
 import { listedToken } from '../membership/member-rig.js';
 import { fixture, setRouterPid } from './fixture.js';
 
@@ -107,13 +113,61 @@ test('weave join reads the token from standard input, a file or an argument', as
   assert.deepEqual(host.asked, ['h weave-S', 'h weave-S', 'h weave-F', 'h weave-F', 'h weave-A']);
 });
 
-test('if the router fails to start, weave join prints a launch command that works without a new token', async (t) => {
+test('if the router fails to start, weave join says that it can be repeated with the same token', async (t) => {
   const { host, weave } = await fixture(t, false);
-  const line = / {4}weave launch --password-file=\S+ --ipalloc-range=10\.5\.0\.0\/16 h$/m;
+  const advice = /run the same command again, which does not need a new token\.$/m;
   host.launched = { pid: 42, logTailIfExited: () => ({ log: 'the port is in use' }) };
-  assert.match((await weave(['join', 'h', 'weave-T'])).stderr, line);
+  assert.match((await weave(['join', 'h', 'weave-T'])).stderr, advice);
   host.check = { exitCode: 2, stderr: 'wrong range' };
-  assert.match((await weave(['join', 'h', 'weave-T'])).stderr, line);
+  assert.match((await weave(['join', 'h', 'weave-T'])).stderr, advice);
+});
+
+test('weave join --wait retries while the issuer is unreachable, but not after a refusal', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  host.joinReply = new IssuerUnreachableError(false, 'cannot reach h');
+  const once = await weave(['join', 'h', 'weave-T']);
+  assert.deepEqual([once.code, host.asked.length], [EXIT_CODES.refused, 1]);
+  assert.match(once.stderr, /^cannot reach h\n.*add --wait 5m/);
+
+  const late = await weave(['join', '--wait', '1m', 'h', 'weave-T']);
+  assert.deepEqual([late.code, host.nowMs()], [EXIT_CODES.refused, 60_000]);
+  assert.match(late.stderr, /--wait has run out/);
+
+  host.asked = [];
+  host.onSleep = () => {
+    host.joinReply = new CliCommandError(EXIT_CODES.failed, 'expired');
+  };
+  const refused = await weave(['join', 'h', 'weave-T', '--wait=1h']);
+  assert.deepEqual([refused.code, host.asked.length], [EXIT_CODES.failed, 2]);
+  assert.match((await weave(['join', 'h', 'weave-T', '--wait=soon'])).stderr, /--wait: expected/);
+});
+
+test('a token is held only by a member of its network that has its role', () => {
+  const secret = new Uint8Array(16).fill(7);
+  const issuer = new Uint8Array(16);
+  const member = { ...PLAIN_SETTINGS.standing, role: 'worker', caKeys: ['new', 'old'] } as const;
+  const compare = (
+    caKey: string,
+    role: 'admin' | 'worker' | 'ephemeral',
+    standing = {},
+    token = {},
+  ) =>
+    compareTokenWithMembership(
+      { id: deriveTokenId(secret, caKey, role), secret, issuer, ...token },
+      { ...member, ...standing },
+    );
+  assert.equal(compare('new', 'worker'), 'held');
+  assert.equal(compare('old', 'worker'), 'held');
+  assert.equal(compare('new', 'admin', { role: 'admin' }), 'held');
+  assert.equal(compare('new', 'worker', { role: 'admin' }), 'demotion');
+  assert.equal(compare('new', 'admin'), 'needed');
+  assert.equal(compare('new', 'ephemeral', { isEphemeral: true }), 'held');
+  assert.equal(compare('new', 'worker', { isEphemeral: true }), 'needed');
+  assert.equal(compare('other', 'worker'), 'needed');
+  assert.equal(compare('new', 'worker', { role: null }), 'needed');
+  assert.equal(compare('new', 'worker', { hostId: '00'.repeat(16) }), 'needed');
+  assert.equal(compare('new', 'worker', {}, { replaces: 2 }), 'needed');
+  assert.equal(compare('new', 'worker', {}, { secret: new Uint8Array(16) }), 'needed');
 });
 
 test('weave join does not override options given by the user', async (t) => {
@@ -235,23 +289,10 @@ test('weave join refuses --password, which would overwrite the password that it 
   assert.deepEqual([host.asked, host.launches], [[], []]);
 });
 
-test('the launch command that a failed join suggests can be pasted', async (t) => {
-  const { host, weave } = await fixture(t, false);
-  host.launched = { pid: 42, logTailIfExited: () => ({ log: '' }) };
-  const { stderr } = await weave([
-    'join',
-    'h',
-    'weave-T',
-    '--nickname',
-    'my host',
-    '--http-addr',
-    '',
-  ]);
-  assert.match(stderr, /--ipalloc-range=10.5.0.0\/16 --nickname 'my host' --http-addr '' h\n/);
-});
-
-test('join-token quotes the brackets of an IPv6 address, which a shell would expand', async (t) => {
+test('join-token prints every address, and quotes the brackets that a shell would expand', async (t) => {
   const { host, weave } = await fixture(t);
-  host.underlayAddress = () => '2001:db8::1:1234';
-  assert.match((await weave(['join-token'])).stdout, / join '\[2001:db8::1:1234\]'\n$/);
+  host.underlayAddresses = () => ['10.0.2.15', '2001:db8::1:1234'];
+  const { stdout, stderr } = await weave(['join-token']);
+  assert.match(stderr, /public address or DNS name/);
+  assert.match(stdout, / join '10\.0\.2\.15,\[2001:db8::1:1234\]'\n$/);
 });

@@ -14,10 +14,10 @@ import {
 } from '../../../api/router-address.js';
 import { RouterClient } from '../../../api/router-client.js';
 import { RouterUnreachableError } from '../../../api/transport.js';
-import { assertRouterNotRunning } from '../../../cli/commands/launch.js';
 import { launchDaemon } from '../../../cli/io/launch-daemon.js';
 import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
+import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
 import { listedToken } from '../membership/member-rig.js';
 import { FakeHost, fixture, setRouterPid } from './fixture.js';
 
@@ -110,19 +110,95 @@ test('weave launch passes --socket and the password from the environment to the 
   ]);
 });
 
-test('weave launch refuses to start a second router', async (t) => {
-  const { host, weave } = await fixture(t);
-  const outcome = await weave(['launch']);
-  const stderr = 'Weave Net is already running\n';
-  assert.deepEqual(outcome, { code: 3, stdout: '', stderr });
-  assert.deepEqual(host.launches, []);
+test('without a terminal, weave launch prints a join command but issues no token', async (t) => {
+  const { control, host, weave, startRouter } = await fixture(t, false);
+  setRouterPid(control, 42);
+  host.onSleep = startRouter;
+  assert.match(
+    (await weave(['launch'])).stderr,
+    /'weave join-token'.*: weave join 192\.0\.2\.1\n$/,
+  );
+  assert.deepEqual(control.calls, []);
+});
+
+test('a repeated weave launch succeeds, changes nothing and issues no token', async (t) => {
+  const { control, host, weave } = await fixture(t);
+  setRouterPid(control, 42);
+  host.isTerminal = true;
+  // The router has a setting that the command line does not mention.
+  control.settings = { ...PLAIN_SETTINGS, options: { ...PLAIN_SETTINGS.options, mtu: '1300' } };
+  const { code, stdout, stderr } = await weave(['launch']);
+  assert.deepEqual([code, stdout], [0, '82:00:00:00:00:01(host1) pid 42\n']);
+  assert.match(stderr, /already running; nothing was changed/);
+  assert.deepEqual(JSON.parse((await weave(['launch', '--output=json'])).stdout), {
+    changed: false,
+    name: '82:00:00:00:00:01',
+    nickname: 'host1',
+    pid: 42,
+    restarted: false,
+    joinCommand: 'weave join 192.0.2.1',
+  });
+  assert.deepEqual([host.launches, control.calls], [[], []]);
+});
+
+test('weave launch waits for the service to apply a new option, and undoes it if that fails', async (t) => {
+  const { control, host, weave } = await fixture(t);
+  setRouterPid(control, 42);
+  const options = { ...PLAIN_SETTINGS.options, mtu: '1300' };
+  host.requested = { ...host.requested, options, givenOptions: ['mtu'] };
+  const restoreSettings = t.mock.fn();
+  host.launched = { pid: null, logTailIfExited: () => null, restoreSettings };
+  const failed = await weave(['launch', '--mtu=1300']);
+  assert.deepEqual([failed.code, restoreSettings.mock.callCount()], [1, 1]);
+  assert.deepEqual(host.launches[0]?.options, ['--take-over', '--mtu=1300']);
+
+  control.settings = { ...PLAIN_SETTINGS, hasSuccessor: true };
+  const readyAtMs = host.nowMs() + 20_000;
+  host.onSleep = () => {
+    if (host.nowMs() < readyAtMs) return;
+    control.settings = { ...PLAIN_SETTINGS, options };
+    setRouterPid(control, 43);
+  };
+  const { stdout } = await weave(['launch', '--mtu=1300', '--output=json']);
+  assert.match(stdout, /"changed":true,.*"pid":43,"restarted":true/);
+});
+
+test('weave launch refuses the changes that a running router cannot take safely', async (t) => {
+  const { control, host, weave } = await fixture(t);
+  const { options, standing } = PLAIN_SETTINGS;
+  const member = { standing: { ...standing, role: 'admin', caKeys: ['new', 'old'] } } as const;
+  const otherRange = { options: { mtu: '1300', 'ipalloc-range': 'other' } };
+  const base = host.requested;
+  for (const [running, requested, advice] of [
+    [{}, { ...otherRange, givenOptions: ['ipalloc-range'] }, /--ipalloc-range.*'weave reset'/],
+    [otherRange, { givenOptions: ['mtu'] }, /--ipalloc-range that a restart would lose/],
+    [{}, { passwordCaKey: 'new' }, /without encryption.*'weave stop'/],
+    [member, { passwordCaKey: 'other' }, /another password.*'weave password rotate'/],
+    [{ options: { ...options, kubernetes: 'true' } }, {}, /Kubernetes/],
+  ] as const) {
+    control.settings = { ...PLAIN_SETTINGS, ...running };
+    host.requested = { ...base, ...requested };
+    const { code, stderr } = await weave(['launch']);
+    assert.equal(code, 3);
+    assert.match(stderr, advice);
+  }
+  assert.deepEqual([host.launches, host.savedLaunches], [[], []]);
+
+  setRouterPid(control, 42);
+  control.settings = { ...PLAIN_SETTINGS, ...member };
+  host.requested = { ...base, passwordCaKey: 'old' };
+  const { code, stderr } = await weave(['launch'], { WEAVE_PASSWORD: 'rotated' });
+  assert.match(stderr, /ignoring the given password/);
+  assert.deepEqual([code, host.savedLaunches[0]?.password], [0, null]);
 });
 
 test('weave launch --http-addr looks for a running router at the usual socket too', async () => {
   const tried: string[] = [];
   const connect = (socket: string | null, httpAddress: string | null) => {
     tried.push(...listCandidateApiAddresses(socket, {}, httpAddress).map(formatApiAddress));
-    return { send: async () => ({ status: 200, body: 'Service: router\n' }) };
+    const send = async ({ path }: { readonly path: string }) =>
+      path === '/settings' ? { status: 404, body: '' } : { status: 200, body: 'Service: router\n' };
+    return { send };
   };
   const deps = { connect, host: new FakeHost(), env: {}, stdout() {}, stderr() {} };
   assert.equal(await runCli(['launch', '--http-addr', ':7784'], deps), 3);
@@ -148,7 +224,7 @@ test('weave launch does not mistake another program on the API port for a router
     t.after(() => foreign.close());
     const { port } = foreign.address() as AddressInfo;
     const router = new RouterClient(createHttpTransport([parseApiAddress(`:${port}`)]));
-    await assertRouterNotRunning({ router }, 'running');
+    assert.equal(await router.isRunning(), false);
   }
 });
 
@@ -324,6 +400,7 @@ test('weave reset names a file that it cannot remove and reports incomplete clea
 test('the CLI reports an unwritable file by name, without a stack trace', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.askToJoin = async () => ({
+    peer: '192.0.2.1',
     role: 'admin',
     newName: null,
     options: {},

@@ -1,7 +1,10 @@
-/** Tests which local address `weave join-token` prints. */
+/** Tests which local addresses `weave join-token` prints. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { chooseUnderlayAddress } from '../../../cli/io/underlay-address.js';
+import { rankUnderlayAddresses } from '../../../cli/io/underlay-address.js';
+
+const chooseUnderlayAddress = (...args: Parameters<typeof rankUnderlayAddresses>) =>
+  rankUnderlayAddresses(...args)[0] ?? null;
 
 const ipv4 = (address: string) => ({
   address,
@@ -61,4 +64,17 @@ test('a bridge that has the default route is an uplink, unless it is the overlay
   const choose = (device: string) =>
     chooseUnderlayAddress(interfaces, ipv4Only(HEAD + route(device, '00000000', 0, '00000000')));
   assert.deepEqual(['br-lan', 'weave'].map(choose), ['192.0.2.7', null]);
+});
+
+test('a Vagrant machine advertises its host-only address too, but no container network', () => {
+  const interfaces = {
+    docker0: [ipv4('172.17.0.1')],
+    eth1: [ipv4('192.168.56.10')],
+    eth0: [ipv4('10.0.2.15')],
+    'flannel.1': [ipv4('10.244.0.0')],
+    idrac: INTERFACES.idrac,
+    weave: [ipv4('10.32.0.1')],
+  };
+  const tables = ipv4Only(HEAD + route('eth0', '00000000', 0, '00000000'));
+  assert.deepEqual(rankUnderlayAddresses(interfaces, tables), ['10.0.2.15', '192.168.56.10']);
 });

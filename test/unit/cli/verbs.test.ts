@@ -476,7 +476,6 @@ test('every command either changes no state, or reports "changed" and is tested 
   const testedElsewhere = ['setup', 'reset', 'launch', 'join', 'join-token revoke'];
   const lines = [...SINGLE_HOST_COMMANDS, ...SECOND_HOST_COMMANDS, ...ADMIN_COMMANDS];
   for (const { name, resultFields } of describeAllCommands(COMMANDS)) {
-    if (['launch', 'join', 'join-token'].includes(name)) continue;
     const isReadOnly = readOnly.includes(name) || name.startsWith('status ');
     assert.equal(resultFields === null, isReadOnly, `does "weave ${name}" change state?`);
     if (isReadOnly || [...createsSecret, ...testedElsewhere].includes(name)) continue;

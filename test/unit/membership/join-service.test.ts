@@ -345,6 +345,25 @@ test('reports that a password is guessable until it has been replaced by a gener
   assert.equal(start(members).issueToken(ONE).isPasswordGuessable, false);
 });
 
+test('a host that repeats its join uses nothing up, even if the issuer has restarted', (t) => {
+  const { service, start, time } = serve(t);
+  const token = tokenOf(service, { ...ONE, uses: 2 });
+  const spare = tokenOf(service);
+  const first = { name: HOST, hostKey: newKey() };
+  const second = { name: peerNameFromNumber(3), hostKey: newKey() };
+  for (const host of [first, first, second, first, second]) joinAs(t, start(), token, host);
+  joinAs(t, start(), spare, first);
+  assert.deepEqual(
+    start()
+      .listTokens()
+      .map(({ uses }) => uses),
+    [2, 0],
+  );
+  assert.throws(() => startJoin(t, start(), token).proceed(), /already been used/);
+  time.wallMs += ONE.validMs;
+  assert.throws(() => joinAs(t, start(), token, second), /expired/);
+});
+
 test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {
   const { service, start, members } = serve(t);
   const token = tokenOf(service);

@@ -13,7 +13,7 @@ const DAY_MS = 86_400_000;
 /** Limits for a token that any number of hosts can use. */
 const ANY = { validMs: DAY_MS, uses: null };
 
-const at = (wallMs: number) => ({ wallMs, epoch: '', revokedIds: new Set<string>() });
+const at = (wallMs: number) => ({ wallMs, epoch: '', caKey: null, revokedIds: new Set<string>() });
 
 function stateOf(tokens: JoinTokenRegistry, id: Uint8Array, wallMs: number): string {
   const token = tokens.get(toHex(id));
@@ -39,10 +39,10 @@ test('a join token is invalid while the clock is wrong, and valid again once it 
 test('a join token limited to two uses admits exactly two hosts, even across a restart', () => {
   const tokens = new JoinTokenRegistry([], systemRandom);
   const { id } = tokens.issue({ validMs: DAY_MS, uses: 2 }, at(0));
-  tokens.consumeUse(id);
+  tokens.consumeUse(id, 'key');
   const restarted = new JoinTokenRegistry(tokens.list(), systemRandom);
   assert.equal(stateOf(restarted, id, 0), 'valid');
-  restarted.consumeUse(id);
+  restarted.consumeUse(id, 'key');
   assert.equal(stateOf(restarted, id, 0), 'used-up');
 });
 
@@ -50,7 +50,7 @@ test('a full registry discards an invalid token, but never a valid one', () => {
   const tokens = new JoinTokenRegistry([], systemRandom);
   const valid = tokens.issue({ validMs: DAY_MS / 2, uses: null }, at(0));
   const used = tokens.issue({ validMs: DAY_MS, uses: 1 }, at(0));
-  tokens.consumeUse(used.id);
+  tokens.consumeUse(used.id, 'key');
   for (let i = 2; i <= MAX_JOIN_TOKENS; i++) tokens.issue(ANY, at(0));
   assert.equal(stateOf(tokens, used.id, 0), 'unknown');
   assert.throws(() => tokens.issue(ANY, at(0)), { code: 'join-token-limit' });

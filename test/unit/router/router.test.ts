@@ -31,6 +31,7 @@ test('reloaded peers and flow sampling survive a failed take-over', async (t) =>
     installation: null,
     onExit: ignore,
     onHandOver: ignore,
+    describeOptions: () => ({ options: {}, hasSuccessor: false }),
   });
   await router.start();
   await router.setPeers(['new']);

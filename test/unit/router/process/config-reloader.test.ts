@@ -19,6 +19,7 @@ const STARTED: LoadedConfig = {
   overrideWarnings: [],
   optionsForLog: '',
   args: [],
+  givenOptions: [],
 };
 
 test('a configuration reload starts a new router process if a changed setting needs a restart, unless the change prevents a take-over', async () => {

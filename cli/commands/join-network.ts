@@ -1,0 +1,335 @@
+/**
+ * Brings this host into the state that `weave join` asks for: a member of the token's network, in
+ * the token's role, with a running router. Each step is skipped if its result already holds, so the
+ * command can be repeated after a success or an interruption.
+ */
+import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
+import {
+  JOIN_ENDPOINT,
+  type JoinStanding,
+  NETWORK_WIDE_OPTION_NAMES,
+  type NetworkWideOptions,
+  STATUS_BY_TRANSIENT_JOIN_ERROR,
+} from '../../api/join/join-endpoints.js';
+import {
+  compareTokenWithMembership,
+  isForUnencryptedNetwork,
+} from '../../api/join/repeated-join.js';
+import { parseJoinToken } from '../../api/join/token.js';
+import type { RequestedSettings } from '../../api/settings-endpoint.js';
+import { ApiResponseError } from '../../api/transport.js';
+import { toHex } from '../../core/bytes.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+import {
+  parseTargetAddress,
+  parseTargetHost,
+  replaceTargetPort,
+} from '../../core/peer-target-address.js';
+import { problemsOf } from '../../health/problem-list.js';
+import type { CommandContext } from '../command-interface.js';
+import {
+  CliCommandError,
+  EXIT_CODES,
+  IssuerUnreachableError,
+  toCliCommandError,
+} from '../exit-codes-and-errors.js';
+import type { AcceptedJoin } from '../host-actions.js';
+import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
+import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
+import {
+  checkHostRequirements,
+  fetchRunningSettings,
+  launchRouter,
+  parseLaunchRequest,
+} from './launch.js';
+
+/** How long a new member waits for its first connection, which normally takes a second or two. */
+const CONNECT_TIMEOUT_MS = 15_000;
+/** How long an existing member waits for a connection before it asks the issuer. */
+const RECONNECT_TIMEOUT_MS = 5_000;
+const RETRY_DELAYS_MS = { first: 1_000, longest: 5_000 };
+
+export interface JoinPlan {
+  /** The addresses of the token's issuer, each as `HOST[:PORT]`. */
+  readonly addresses: readonly string[];
+  readonly token: string;
+  /** The router options that the user gave. */
+  readonly options: readonly string[];
+  /** How long to keep trying if the issuer does not answer. */
+  readonly waitMs: number;
+}
+
+/** What the command has done so far. */
+export interface JoinProgress {
+  /** The address at which the issuer admitted this host, or null if the token was not presented. */
+  admittedAt: string | null;
+  /** Whether the router was started, or given new settings. */
+  hasLaunched: boolean;
+}
+
+/**
+ * Joins the network. It returns once this host is a member and has had time to connect.
+ * @throws {CliCommandError} If this host is not a member, or is a new one that cannot connect.
+ */
+export async function joinNetwork(plan: JoinPlan, context: CommandContext): Promise<JoinProgress> {
+  const { host, printNote } = context;
+  const progress: JoinProgress = { admittedAt: null, hasLaunched: false };
+  const deadlineMs = host.nowMs() + plan.waitMs;
+  const { first, longest } = RETRY_DELAYS_MS;
+  for (let delayMs = first; ; delayMs = Math.min(2 * delayMs, longest)) {
+    const isLast = host.nowMs() >= deadlineMs;
+    try {
+      await host.withLaunchLock(() => attemptJoin(plan, progress, isLast, context));
+      return progress;
+    } catch (error) {
+      if (!(error instanceof IssuerUnreachableError)) throw error;
+      if (isLast) {
+        const advice =
+          plan.waitMs === 0
+            ? 'If that host is still starting, add --wait 5m. If it is behind NAT, give its public address or DNS name instead.'
+            : 'The time given with --wait has run out.';
+        throw new CliCommandError(error.exitCode, `${error.message}\n${advice}`);
+      }
+      if (delayMs === first) printNote(`${error.message}\nWaiting for that host to answer.`);
+      await host.sleep(Math.max(0, Math.min(delayMs, deadlineMs - host.nowMs())));
+    }
+  }
+}
+
+async function attemptJoin(
+  plan: JoinPlan,
+  progress: JoinProgress,
+  isLast: boolean,
+  context: CommandContext,
+): Promise<void> {
+  if (await context.router.isRunning()) {
+    const { standing } = await fetchRunningSettings(context);
+    const isMember = isHeld(plan, standing) || (await isInUnencryptedNetwork(plan, context));
+    if (!isMember) await redeemWhileRunning(plan, progress, context);
+    // A router that restarts with a new key has to be back before it can take new options.
+    await confirmMembership(plan, progress, isLast, context);
+    if (plan.options.length === 0) return;
+    const local = describeLaunch(plan, context);
+    await launch(buildRepeatedArgs(plan, local, { isRunning: true }), progress, context);
+  } else {
+    await joinWhileStopped(plan, progress, context);
+    await confirmMembership(plan, progress, isLast, context);
+  }
+}
+
+/**
+ * Reports whether this host is a member of the token's encrypted network, in the token's role.
+ * @throws {CliCommandError} If the token asks an admin to be a worker.
+ */
+function isHeld(plan: JoinPlan, standing: JoinStanding): boolean {
+  const token = parseJoinToken(plan.token);
+  const result = token && compareTokenWithMembership(token, standing);
+  if (result !== 'demotion') return result === 'held';
+  throw new CliCommandError(
+    EXIT_CODES.failed,
+    "this host is an admin of the network, and a worker's token cannot take the password away from it. To make it a worker, run 'weave password rotate' on another admin. Nothing was changed",
+  );
+}
+
+/** Without encryption there are no members, so a host is in the network of its peers. */
+async function isInUnencryptedNetwork(
+  plan: JoinPlan,
+  { router }: CommandContext,
+): Promise<boolean> {
+  const token = parseJoinToken(plan.token);
+  if (token === null || !isForUnencryptedNetwork(token)) return false;
+  const { Encryption, Targets, Connections } = (await router.report()).Router;
+  const established = (Connections ?? []).filter(({ State }) => State === 'established');
+  const known = [...(Targets ?? []), ...established.map(({ Address }) => Address)].map(
+    parseTargetHost,
+  );
+  return !Encryption && plan.addresses.some((address) => known.includes(parseTargetHost(address)));
+}
+
+/**
+ * Waits for a connection. A host that was removed while it was offline still has its certificate,
+ * so a member that cannot connect presents the token after all. That also finds an issuer that has
+ * moved, and does not count as a use of the token if this host is still a member.
+ */
+async function confirmMembership(
+  plan: JoinPlan,
+  progress: JoinProgress,
+  isLast: boolean,
+  context: CommandContext,
+): Promise<void> {
+  if (progress.admittedAt === null) {
+    const fault = await waitForFirstPeerConnection(context, RECONNECT_TIMEOUT_MS);
+    const problems = problemsOf(await context.router.report());
+    const isRejected = problems.some(({ code }) => code === 'not-a-member');
+    if (fault === null && !isRejected) return;
+    try {
+      await redeemWhileRunning(plan, progress, context);
+    } catch (error) {
+      const mayRetry = error instanceof IssuerUnreachableError && !isLast;
+      if (isRejected || mayRetry || toCliCommandError(error) === null) throw error;
+      context.printNote(`Warning: the router is not connected to any peer.\n${fault}`);
+      return;
+    }
+  }
+  const fault = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
+  if (fault === null) return;
+  const text = `the router is running, but not connected to ${progress.admittedAt} yet`;
+  throw new CliCommandError(EXIT_CODES.timeout, `${text}\n${fault}`);
+}
+
+/** Lets the running router redeem the token, so that its workloads stay connected. */
+async function redeemWhileRunning(
+  plan: JoinPlan,
+  progress: JoinProgress,
+  context: CommandContext,
+): Promise<void> {
+  const { addresses, token } = plan;
+  const { peer, isAdmin, newName } = await context.router
+    .call(JOIN_ENDPOINT, { addresses, token })
+    .catch((error: unknown) => {
+      const statuses = STATUS_BY_TRANSIENT_JOIN_ERROR;
+      if (error instanceof ApiResponseError && Object.values(statuses).includes(error.status))
+        throw new IssuerUnreachableError(error.status === statuses['join-timeout'], error.message);
+      throw error;
+    });
+  progress.admittedAt = peer;
+  describeJoin({ role: isAdmin ? 'admin' : 'worker', newName }, token, context);
+}
+
+async function joinWhileStopped(
+  plan: JoinPlan,
+  progress: JoinProgress,
+  context: CommandContext,
+): Promise<void> {
+  // Check the host and the options first, so that a mistake does not use up the token.
+  checkHostRequirements(context);
+  // Leave out --password-file, because the file is only written after the join.
+  const options = removeOptionFromArgs('password-file', plan.options);
+  const local = describeLaunch({ ...plan, options }, context);
+  const { standing, passwordCaKey } = local;
+  const token = parseJoinToken(plan.token);
+  const tokenId = token && toHex(token.id);
+  const isSameToken = standing.lastJoin?.tokenId === tokenId;
+  const isMember =
+    standing.unfinishedTokenId !== tokenId &&
+    (token !== null && isForUnencryptedNetwork(token)
+      ? isSameToken && standing.caKeys.length === 0
+      : isHeld(plan, standing) && [null, ...standing.caKeys].includes(passwordCaKey));
+  // A member presents a new token, because only the issuer can tell that this host is a clone.
+  const joined =
+    isMember && isSameToken
+      ? null
+      : await context.host.askToJoin(plan.addresses, plan.token, local).catch((error: unknown) => {
+          if (isMember && error instanceof CliCommandError) return null;
+          throw error;
+        });
+  if (joined === null) {
+    return await launch(buildRepeatedArgs(plan, local, { isRunning: false }), progress, context);
+  }
+  const args = saveJoin(joined, plan, context);
+  progress.admittedAt = joined.peer;
+  await launch(args, progress, context).catch((error: unknown) => {
+    const failure = toCliCommandError(error);
+    if (failure === null) throw error;
+    const advice =
+      'This host has joined the network. Fix the problem, then run the same command again, which does not need a new token.';
+    throw new CliCommandError(failure.exitCode, `${failure.message}\n${advice}`);
+  });
+}
+
+const describeLaunch = ({ options }: JoinPlan, context: CommandContext): RequestedSettings =>
+  context.host.describeLaunch(parseLaunchRequest(options, context));
+
+async function launch(
+  args: readonly string[],
+  progress: JoinProgress,
+  context: CommandContext,
+): Promise<void> {
+  const outcome = await launchRouter(args, context);
+  if (outcome?.action !== 'none') progress.hasLaunched = true;
+}
+
+/** Saves the result of a join, and returns the arguments for `weave launch`. */
+function saveJoin(joined: AcceptedJoin, plan: JoinPlan, context: CommandContext): string[] {
+  const { peer, role, options } = joined;
+  // The remote router sends options for this host to use. Accept only the options on the allowlist,
+  // so that a malicious router cannot weaken this host's security.
+  const foreign = Object.keys(options).find(
+    (name) => !NETWORK_WIDE_OPTION_NAMES.some((shared) => shared === name),
+  );
+  if (foreign !== undefined) {
+    throw new CliCommandError(
+      EXIT_CODES.failed,
+      `${peer} sent the option --${foreign}, which this version does not accept from other hosts; nothing was changed`,
+    );
+  }
+  const args = [
+    ...formatOptions(options, (name) => findOptionValue(name, plan.options) === null),
+    ...plan.options,
+    formatPeer(peer, options, plan),
+  ];
+  const givenPath = findOptionValue('password-file', plan.options);
+  const path = givenPath || DEFAULT_PASSWORD_PATH;
+  joined.save(path);
+  describeJoin(joined, plan.token, context);
+  // A network without roles is unencrypted. Clear any password that is configured on this host, or
+  // the other hosts would reject its connections.
+  if (role === null) return ['--password=', ...args];
+  if (role === 'admin')
+    context.printNote(`Stored the network password in ${path}, which only root can read.`);
+  // Pass the password file on a worker too. The file is empty there, and overrides any password
+  // from an earlier network.
+  return [...(givenPath === null ? [`--password-file=${path}`] : []), ...args];
+}
+
+/**
+ * Returns the arguments for `weave launch` on a host that is already a member. The last join
+ * supplies what the configuration lacks, as it does if the first launch failed.
+ */
+function buildRepeatedArgs(
+  plan: JoinPlan,
+  { standing: { lastJoin, caKeys }, givenOptions, peers }: RequestedSettings,
+  { isRunning }: { readonly isRunning: boolean },
+): string[] {
+  const isEncrypted = caKeys.length > 0;
+  const isCurrent = isEncrypted ? caKeys.includes(lastJoin?.caKey ?? '') : lastJoin?.caKey === null;
+  const { options = {}, peer = plan.addresses[0] as string } = (isCurrent && lastJoin) || {};
+  return [
+    ...(isEncrypted ? [] : ['--password=']),
+    ...formatOptions(options, (name) => !givenOptions.includes(name)),
+    ...plan.options,
+    ...(isRunning || peers.length > 0 ? [] : [formatPeer(peer, options, plan)]),
+  ];
+}
+
+const formatOptions = (
+  options: NetworkWideOptions,
+  isWanted: (name: string) => boolean,
+): string[] =>
+  Object.entries(options)
+    .filter(([name]) => isWanted(name))
+    .map(([name, value]) => `--${name}=${value}`);
+
+/**
+ * A router dials its peers on its own listening port by default. If the user chose a different
+ * local port with --port, the issuer's address therefore needs an explicit port.
+ */
+function formatPeer(peer: string, { port }: NetworkWideOptions, plan: JoinPlan): string {
+  const needsPort =
+    findOptionValue('port', plan.options) !== null && parseTargetAddress(peer).port === null;
+  return needsPort ? replaceTargetPort(peer, Number(port ?? DEFAULT_MESH_PORT)) : peer;
+}
+
+function describeJoin(
+  { role, newName }: Pick<AcceptedJoin, 'role' | 'newName'>,
+  token: string,
+  { printNote }: CommandContext,
+): void {
+  if (newName !== null && parseJoinToken(token)?.replaces === undefined) {
+    printNote(
+      `Another member has this host's peer name, so this host takes the name ${newName}. If this host was reinstalled, remove its former entry in 'weave status members' with 'weave remove' on an admin.`,
+    );
+  }
+  if (role !== null)
+    printNote(`Joined the network as ${role === 'admin' ? 'an admin' : 'a worker'}.`);
+}
