@@ -231,6 +231,18 @@ export async function launchRouter(
   return { router, action: isRunning ? 'restarted' : 'started' };
 }
 
+/**
+ * Reports whether the running router is not the installed one, and can be replaced without losing
+ * any of its settings. See router/upgrade/installation-problems.ts.
+ */
+async function isStaleRouter({ router }: CommandContext): Promise<boolean> {
+  const problems = (await router.report()).WeaveNet?.Problems ?? [];
+  return problems.some(
+    ({ code, fix }) =>
+      ['version-differs', 'outside-service'].includes(code) && fix?.command != null,
+  );
+}
+
 /** Applies a launch request to the running router, and replaces the router only if it must. */
 async function updateRouter(
   given: LaunchRequest,
@@ -251,7 +263,8 @@ async function updateRouter(
   const { logFile } = request;
   if (logFile !== DEFAULT_LOG_PATH && !host.isLoggingTo(before.pid, logFile))
     settings.push('log-file');
-  if (settings.length === 0) {
+  const isStale = await isStaleRouter(context);
+  if (settings.length === 0 && !isStale) {
     const saved = host.saveLaunchSettings(request);
     for (const text of saved.notes) printNote(text);
     if (saved.changed) printNote('Saved the settings for the next start.');
@@ -261,7 +274,9 @@ async function updateRouter(
     return { router: before, action: saved.changed || hasNewPeers ? 'updated' : 'none' };
   }
   printNote(
-    `Applying the new ${settings.map((name) => `--${name}`).join(', ')} to the running router. If it has to restart, traffic pauses for about a second.`,
+    isStale
+      ? 'Replacing the running router with the installed one. Traffic pauses for about a second.'
+      : `Applying the new ${settings.map((name) => `--${name}`).join(', ')} to the running router. If it has to restart, traffic pauses for about a second.`,
   );
   if (settings.includes('nickname') && caKeys.length > 0)
     printNote(
@@ -272,7 +287,9 @@ async function updateRouter(
     context,
   );
   if (launched.pid === null) {
-    const isApplied = (now: RunningSettings) => listSettingsToApply(requested, now).length === 0;
+    const isApplied = async (now: RunningSettings) =>
+      listSettingsToApply(requested, now).length === 0 &&
+      !(isStale && (now.hasSuccessor || (await isStaleRouter(context).catch(() => true))));
     await waitForReload(launched, isApplied, context);
   }
   const router = await waitForRouter(launched, request, TAKE_OVER_TIMEOUT_MS, context);
@@ -318,7 +335,7 @@ function startRouter(request: LaunchRequest, { host, printNote }: CommandContext
 /** Waits for the systemd service to apply new settings, which `systemctl reload` does not do. */
 async function waitForReload(
   launched: LaunchedRouter,
-  isApplied: (settings: RunningSettings) => boolean,
+  isApplied: (settings: RunningSettings) => Promise<boolean>,
   context: CommandContext,
 ): Promise<void> {
   const { host } = context;
@@ -329,14 +346,14 @@ async function waitForReload(
       if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) return null;
       throw error;
     });
-    if (settings !== null && isApplied(settings)) return;
+    if (settings !== null && (await isApplied(settings))) return;
     if (settings?.hasSuccessor !== false) busyAtMs = host.nowMs();
     await host.sleep(POLL_MS);
   }
   launched.restoreSettings?.();
   throw new CliCommandError(
     EXIT_CODES.failed,
-    "the router failed to apply the new settings, so the previous ones were restored; see 'journalctl -u weave'",
+    "the router failed to apply the new settings or version, and keeps the previous ones; see 'journalctl -u weave'",
   );
 }
 

@@ -96,6 +96,8 @@ test('what is installed is what runs', async (t) => {
     await p2.ok(`echo 3.0.1 > /root/version; mount --bind /root/version ${CLONE}/dist/version`);
     await p2.ok(`${CLONE}/${await expectProblem('version-differs', p2)}`);
     assert.equal((await report(p2)).Version, '3.0.1');
+    await p2.ok(`echo 3.0.2 > /root/version; ${NPM_START}`);
+    assert.equal((await report(p2)).Version, '3.0.2');
     assert.deepEqual(await problems(p2), []);
   });
 
@@ -136,6 +138,7 @@ test('what is installed is what runs', async (t) => {
   await t.test('the package adopts the router, which is the same after a reboot', async () => {
     await p1.ok(`ip netns add web; weave attach web; ${install}`);
     await expectService(VERSION);
+    assert.equal(JSON.parse(await p1.ok('weave launch --output=json')).changed, false);
     assert.equal(await identity(), before);
     await waitFor('a reply to the workload', DEADLINE_MS, () =>
       p1.ok('ip netns exec web ping -c 1 -W 1 p2.weave.local'),
@@ -160,6 +163,7 @@ test('what is installed is what runs', async (t) => {
     assert.match(stderr, /injected fault/);
     await expectProblem('version-differs');
     assert.equal((await p1.sh('weave doctor')).code, 1);
+    assert.equal((await p1.sh('weave launch')).code, 1);
     await p1.ok(install);
     await expectService(VERSION);
     assert.equal(await pid(), running);
@@ -247,7 +251,7 @@ test('what is installed is what runs', async (t) => {
       invalid?.message ?? '',
       /\/root\/password is not accessible to the systemd service/,
     );
-    await p1.ok(`cp /root/settings ${SETTINGS}; systemctl start weave`);
+    await p1.ok(`cp /root/settings ${SETTINGS}; systemctl disable weave; weave launch`);
     await expectService(`9.${VERSION}`);
   });
 
