@@ -207,6 +207,7 @@ export class MembershipStore {
         isEphemeral: members?.isEphemeral === true,
         caKeys: members === null ? [] : [members.caKey, ...members.store.retiredCaKeys],
         hostId: members && toHex(computeHostId(members.name, members.hostKey.publicKey)),
+        hasExpired: members?.status === 'expired',
         lastJoin,
         unfinishedTokenId: unfinished?.tokenId ?? null,
       },

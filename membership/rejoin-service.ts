@@ -119,6 +119,7 @@ export class RejoinService {
       name,
       isNameConfigured,
       dbPrefix,
+      hasExpired: members.status === 'expired',
       nickname: members.nickname,
       runningNetwork: { psk },
     };

@@ -121,6 +121,7 @@ export interface JoinStanding {
   /** The current public CA key, followed by the retired ones. Empty without a membership. */
   readonly caKeys: readonly string[];
   readonly hostId: string | null;
+  readonly hasExpired: boolean;
   readonly lastJoin: LastJoin | null;
   /** The ID of the token in a join that was interrupted, or null if there is none. */
   readonly unfinishedTokenId: string | null;

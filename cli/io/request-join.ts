@@ -42,7 +42,9 @@ export async function readToken(file: string | null): Promise<string> {
 export async function askToJoin(
   addresses: readonly string[],
   text: string,
-  local: Pick<RequestedSettings, 'name' | 'isNameConfigured' | 'nickname' | 'dbPrefix'>,
+  local: Pick<RequestedSettings, 'name' | 'isNameConfigured' | 'nickname' | 'dbPrefix'> & {
+    readonly standing: Pick<RequestedSettings['standing'], 'hasExpired'>;
+  },
 ): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
@@ -53,7 +55,11 @@ export async function askToJoin(
     '../../api/join/io/pending-join.js'
   );
   const { dbPrefix } = local;
-  const applicant = { ...local, name: parsePeerName(local.name) };
+  const applicant = {
+    ...local,
+    name: parsePeerName(local.name),
+    hasExpired: local.standing.hasExpired,
+  };
   const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, random).catch(
     (error) => {
       if (!(error instanceof WeaveError)) throw error;

@@ -50,6 +50,8 @@ export interface JoinApplicant {
   readonly isNameConfigured: boolean;
   /** The name that this host asks to have in its certificate. */
   readonly nickname?: string | undefined;
+  /** Whether the stored key has expired. It is not offered, as the issuer may have forgotten. */
+  readonly hasExpired?: boolean;
   /** The path prefix of the state files. */
   readonly dbPrefix: string;
   /**
@@ -95,13 +97,15 @@ export async function redeemJoinToken(
   const pending = readPendingJoin(dbPrefix);
   const storedKey = readHostKey(dbPrefix);
   const formerSeed = storedKey && toHex(storedKey);
+  const usableSeed = applicant.hasExpired ? null : formerSeed;
   const isReplacement = token.replaces !== undefined;
   const newSeed = (): string => toHex(random.bytes(HOST_KEY_SEED_BYTES));
   let name = formatPeerName(token.replaces ?? applicant.name);
-  let hostKeySeed = (isReplacement ? null : (pending?.hostKeySeed ?? formerSeed)) ?? newSeed();
+  let hostKeySeed = (isReplacement ? null : (pending?.hostKeySeed ?? usableSeed)) ?? newSeed();
   const { unfinished } = history;
   const isResumable =
     unfinished?.formerSeed === formerSeed &&
+    !(applicant.hasExpired && unfinished.hostKeySeed === formerSeed) &&
     (isReplacement
       ? unfinished.tokenId === tokenId
       : !isNameConfigured || unfinished.name === name);

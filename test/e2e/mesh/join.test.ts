@@ -412,6 +412,7 @@ e2e(
     await waitConnections(h3, 2);
     assert.match(await h2.weaveOk('status', 'members'), /ephemeral \(removed if absent for 30 min/);
 
+    await h3.weaveOk('expose');
     h1.block(h2, h3);
     h3.block(h1, h2);
     await waitStatus(h1, /not removing absent ephemeral hosts/);
@@ -442,5 +443,9 @@ e2e(
     await waitConnections(h1, 2);
     await h2.weaveOk('reset');
     await waitExpiries(2);
+
+    await h3.weaveOk('join', h1.address, await issueToken(h1));
+    const timeouts = (await members())?.Hosts.map((host) => host.RemoveAfterSeconds);
+    assert.deepEqual(timeouts, [null, null]);
   },
 );

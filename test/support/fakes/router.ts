@@ -43,6 +43,7 @@ export const PLAIN_SETTINGS: RunningSettings = {
     caKeys: [],
     hostId: null,
     lastJoin: null,
+    hasExpired: false,
     unfinishedTokenId: null,
   },
   hasSuccessor: false,

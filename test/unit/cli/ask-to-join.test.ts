@@ -56,11 +56,12 @@ async function network(t: TestContext, ...refusals: (JoinRejectionCode | 'lost')
   const token = { id, secret, issuer: computeHostId(identity.name, identity.hostKey.publicKey) };
   const peer = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const dbPrefix = `${folder}/`;
-  const ask = (isNameConfigured = false, addresses = [peer]) =>
+  const ask = (isNameConfigured = false, addresses = [peer], hasExpired = false) =>
     askToJoin(addresses, formatJoinToken(token), {
       name: NAME,
       isNameConfigured,
       nickname: '',
+      standing: { hasExpired },
       dbPrefix,
     });
   return { dbPrefix, passwordFile: join(folder, 'password'), peer, requests, ask };
@@ -89,6 +90,19 @@ test('retries with a new key if the key is revoked, and with a new name if the n
   const [first, second, third] = requests.map(({ name }) => name);
   assert.ok(first === second && second !== third);
   assert.equal(new Set(requests.map(({ publicKey }) => publicKey.join())).size, 3);
+});
+
+test('an expired host offers a new key, even if the issuer would accept the old one', async (t) => {
+  const { dbPrefix, peer, requests, ask } = await network(t);
+  const seed = systemRandom.bytes(32);
+  storeHostKey(dbPrefix, seed);
+  await ask();
+  await ask(false, [peer], true);
+  const { publicKey } = new HostKey(seed);
+  assert.deepEqual(
+    requests.map((host) => host.publicKey.join() === publicKey.join()),
+    [true, false],
+  );
 });
 
 test('a rejected join leaves the local state unchanged', async (t) => {
