@@ -35,7 +35,7 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
         checkLocalReadiness: () => ({ ok: true }),
       },
     },
-    attachments: { expose: async () => ['10.32.0.1/12'] },
+    attachments: { expose: async () => ({ changed: true, addresses: ['10.32.0.1/12'] }) },
   };
   const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };
   const setup = new SetupFeature(
