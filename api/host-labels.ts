@@ -65,6 +65,10 @@ export function createMemberLabeler({
  */
 export function formatLocalRole(members: MembershipReport): string {
   if (members.DemotedBy === null || members.Status !== 'member') return members.Role;
+  const author = members.Hosts.find(({ Peer }) => Peer === members.DemotedBy);
+  if (author?.Fingerprint === members.Fingerprint) {
+    return 'worker, because it has lost the password that it generated';
+  }
   const admin = createMemberLabeler(members)(members.DemotedBy);
   return `worker since ${admin} changed the password; to make this host an admin again, run 'weave join-token --admin' on an admin and the printed command here`;
 }

@@ -444,15 +444,20 @@ export class MembershipStore {
     }
   }
 
-  #warnAboutIgnoredPassword({ isAdmin }: NetworkMembership): void {
+  #warnAboutIgnoredPassword({ isAdmin, name, rotatedBy }: NetworkMembership): void {
     const file = this.#passwordFile;
     const isIgnored = this.#password !== null && !this.#isConfiguredPasswordCurrent;
     // An admin replaces an outdated password file, and has a separate warning if that fails.
     const isReported = this.#options.isKubernetesNode === true || (isAdmin && file !== null);
     const source = file === null ? 'the configured password' : `the password in ${file}`;
+    // A rotation demotes all other admins, so there may be no admin left to issue a token.
+    const promotion =
+      rotatedBy === name
+        ? "this host changed the password, but has lost the new one, for example because it was restored from an older backup. To make it an admin again, configure the new password and restart the router. If no host or backup has that password, run 'weave password rotate --force'"
+        : "this host is a worker. To make it an admin, run 'weave join-token --admin' on an admin and run the printed command here";
     const advice = isAdmin
       ? 'remove it from the configuration'
-      : "this host is a worker. To make it an admin, run 'weave join-token --admin' on an admin and run the printed command here. To keep it a worker, " +
+      : `${promotion}. To keep it a worker, ` +
         (file === null ? 'remove the password from the configuration' : 'empty that file');
     const problem = createWarning(
       'password-ignored',

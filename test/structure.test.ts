@@ -62,7 +62,8 @@ test('the import rules cover every source directory, and name only files that ex
   const covered = [...rules.matchAll(/"includes": \["\{?([a-z,]+)\}?\/\*\*"\]/g)].flatMap(
     ([, names = '']) => names.split(','),
   );
-  assertNone(directories.filter((name) => isProduct(name) && ![...covered, 'docs'].includes(name)));
+  const exempt = [...covered, 'docs', 'examples'];
+  assertNone(directories.filter((name) => isProduct(name) && !exempt.includes(name)));
   const named = [...rules.matchAll(/"!?([a-z][\w/.-]*(?:\.ts|\/))\**"/g)];
   assertNone(named.flatMap(([, path = '']) => (existsSync(join(projectRoot, path)) ? [] : [path])));
 });

@@ -64,6 +64,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   // For this tool, scripts/bootstrap.mjs installs a compiler and builds the AEGIS library from
   // source.
   aegis: large({}),
+  ansible: large({ 'ansible-playbook': 'ansible-core', 'ssh-keygen': 'openssh-client' }),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
   binutils: large({ strip: 'binutils', ...C_COMPILER }),
   chromium: large({ chromium: 'chromium' }),

@@ -16,6 +16,9 @@ import { waitFor } from '../wait.js';
 /** The Debian release that the machines run: `trixie` (Debian 13) or `bookworm` (Debian 12). */
 const RELEASE = process.env['DEBIAN_RELEASE'] ?? 'trixie';
 const TREE = `/var/cache/weave-net/${RELEASE}-host`;
+/** A copy of TREE with the additions of a cloud image. */
+const CLOUD_TREE = `/var/cache/weave-net/${RELEASE}-cloud`;
+const CLOUD_PACKAGES = 'cloud-init openssh-server python3-apt sudo';
 const PACKAGES = 'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps';
 /** Download tools. Debian installs only wget by default, and some other distributions only curl. */
 const DOWNLOADS = 'ca-certificates curl wget';
@@ -47,30 +50,40 @@ function mirror(): string[] {
   return [];
 }
 
-/** Script that builds the root file system. It takes a lock, because test files run in parallel. */
-const MAKE_TREE = `
+/**
+ * Returns a script that builds the root file system `$TREE` by running `steps`, which fill
+ * `$TREE.new`. It takes a lock, because test files run in parallel.
+ */
+const treeScript = (steps: string): string => `
 mkdir -p $(dirname "$TREE"); exec 9> "$TREE.lock"; flock 9
 test -e "$TREE" && exit
 rm -rf "$TREE.new"
 unset TMPDIR # The tree lacks that folder, and scripts of packages would fail.
-debootstrap --variant=minbase --include=${PACKAGES} ${RELEASE} "$TREE.new" "$@" >&2
 export DEBIAN_FRONTEND=noninteractive
-chroot "$TREE.new" apt-get install -qy --no-install-recommends ${DOWNLOADS} ${SERVICES} >&2
-systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket systemd-resolved >&2
+${steps}
 rm -f "$TREE.new/etc/resolv.conf"; echo nameserver 192.0.2.254 > "$TREE.new/etc/resolv.conf"
 rm -rf "$TREE.new"/var/cache/apt/archives/*.deb
 mv "$TREE.new" "$TREE"`;
 
-/**
- * Builds the root file system unless it is cached. Returns an error message, or null on success.
- */
-async function provideTree(): Promise<string | null> {
-  if (existsSync(TREE)) return null;
-  const { code, stderr } = await run(inOuterNetwork(['sh', '-ec', MAKE_TREE, 'sh', ...mirror()]), {
-    env: { TREE },
+const MAKE_TREE = treeScript(`
+debootstrap --variant=minbase --include=${PACKAGES} ${RELEASE} "$TREE.new" "$@" >&2
+chroot "$TREE.new" apt-get install -qy --no-install-recommends ${DOWNLOADS} ${SERVICES} >&2
+systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket systemd-resolved >&2`);
+
+const MAKE_CLOUD_TREE = treeScript(`
+cp --archive ${TREE} "$TREE.new"
+cp /etc/resolv.conf "$TREE.new/etc/resolv.conf"
+chroot "$TREE.new" apt-get update >&2
+chroot "$TREE.new" apt-get install -qy --no-install-recommends ${CLOUD_PACKAGES} >&2`);
+
+/** Builds a root file system unless it is cached. Returns an error message, or null on success. */
+async function provideTree(tree: string, script: string): Promise<string | null> {
+  if (existsSync(tree)) return null;
+  const { code, stderr } = await run(inOuterNetwork(['sh', '-ec', script, 'sh', ...mirror()]), {
+    env: { TREE: tree },
     timeoutMs: TREE_TIMEOUT_MS,
   });
-  return code === 0 ? null : `debootstrap failed: ${stderr.trimEnd().split('\n').at(-1)}`;
+  return code === 0 ? null : `cannot build ${tree}: ${stderr.trimEnd().split('\n').at(-1)}`;
 }
 
 export interface MachineOptions {
@@ -82,6 +95,8 @@ export interface MachineOptions {
   readonly packages?: string;
   /** Whether to mount Node and this project (at /opt/weave-net) in the machine. */
   readonly hasProject?: boolean;
+  /** Whether the machine has cloud-init, an SSH server, sudo and Python, like a cloud image. */
+  readonly isCloudImage?: boolean;
   /** Machine whose disk to clone. */
   readonly copyOf?: Machine;
 }
@@ -90,7 +105,7 @@ export interface MachineOptions {
  * Mounts a writable overlay of the root file system for the duration of the test, and returns its
  * path.
  */
-function mountOverlay(t: TestContext, original: Machine | undefined): string {
+function mountOverlay(t: TestContext, tree: string, original: Machine | undefined): string {
   const folder = mkdtempSync(join(tmpdir(), 'weave-machine-'));
   runSync(['mount', '-t', 'tmpfs', 'machine', folder]);
   const [upper, work, root] = ['upper', 'work', 'root'].map((name) => join(folder, name));
@@ -99,7 +114,7 @@ function mountOverlay(t: TestContext, original: Machine | undefined): string {
     const disk = join(original.folder, '../upper');
     runSync(['cp', '--archive', '--no-target-directory', disk, upper as string]);
   }
-  const layers = `lowerdir=${TREE},upperdir=${upper},workdir=${work}`;
+  const layers = `lowerdir=${tree},upperdir=${upper},workdir=${work}`;
   runSync(['mount', '-t', 'overlay', 'machine', '-o', layers, root as string]);
   t.after(() => {
     spawnSync('umount', ['-R', '-l', folder]);
@@ -141,12 +156,14 @@ export class Machine {
 
   /** Boots a machine. Skips the test and returns null if the root file system cannot be built. */
   static async boot(t: TestContext, options: MachineOptions = {}): Promise<Machine | null> {
-    const problem = await provideTree();
+    const { bridge, packages, hasProject = false, isCloudImage = false, copyOf } = options;
+    const problem =
+      (await provideTree(TREE, MAKE_TREE)) ??
+      (isCloudImage ? await provideTree(CLOUD_TREE, MAKE_CLOUD_TREE) : null);
     if (problem !== null) {
       t.skip(problem);
       return null;
     }
-    const { bridge, packages, hasProject = false, copyOf } = options;
     const folders = {
       ...(packages !== undefined && { [packages]: '/mnt' }),
       ...(hasProject && { [projectRoot]: '/opt/weave-net', [process.execPath]: '/usr/bin/node' }),
@@ -158,7 +175,7 @@ export class Machine {
       ...['--capability=all', '--system-call-filter=bpf @keyring', '--console=pipe'],
       ...[`--machine=weave-${process.pid}-${++count}`, '--bind=/dev/net/tun', ...binds],
     ];
-    const machine = new Machine(mountOverlay(t, copyOf), argv);
+    const machine = new Machine(mountOverlay(t, isCloudImage ? CLOUD_TREE : TREE, copyOf), argv);
     t.after(() => machine.#switchOff());
     await machine.#waitForBoot();
     return machine;
@@ -176,10 +193,12 @@ export class Machine {
     );
   }
 
-  async reboot(): Promise<void> {
+  /** Reboots the machine. It stays off until `whileOff` has finished. */
+  async reboot(whileOff?: () => Promise<void>): Promise<void> {
     const ended = once(this.#container, 'exit');
     await this.sh('systemctl reboot');
     await ended;
+    await whileOff?.();
     this.#container = this.#switchOn();
     await this.#waitForBoot();
   }
