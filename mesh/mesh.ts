@@ -924,11 +924,12 @@ export class Mesh {
   #handleEnded(session: Session, reason: CloseReason, superseded: boolean, nowMs: number): void {
     const { connId } = session;
     if (isAdmitted(session)) {
-      if (!superseded) this.#topology.removeLink(session.introduction.name, nowMs);
+      // Close the link first, because a transport cannot forget a peer to which it has a link.
       this.#sessionTransports.close(
         connId,
         this.#neighbours.isForgotten(session.introduction.name),
       );
+      if (!superseded) this.#topology.removeLink(session.introduction.name, nowMs);
       this.#linkAvoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
     }
