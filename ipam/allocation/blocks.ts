@@ -103,15 +103,18 @@ function listFreeParts(ring: RingView, subnet: AddressRange): FreePart[] {
   });
 }
 
-/**
- * Returns the peers that have more free addresses in a subnet than they need. Peers that hold an
- * unused block come first, because it can be transferred without adding an entry to the ring.
- */
-export function listPeersWithSurplus(
+/** The peers that have more free addresses in a subnet than they need, best donor first. */
+export interface SurplusPeers {
+  readonly all: readonly PeerName[];
+  /** The first of `all`, which hold an unused block. Transferring it adds no entry to the ring. */
+  readonly withReclaimedBlock: readonly PeerName[];
+}
+
+export function findPeersWithSurplus(
   ring: RingView,
   subnet: AddressRange,
   random: Random,
-): PeerName[] {
+): SurplusPeers {
   const blockSize = firstBlockSize(ring, subnet);
   const freeByPeer = new Map<PeerName, number>();
   const withUnusedBlock = new Set<PeerName>();
@@ -124,10 +127,10 @@ export function listPeersWithSurplus(
   const hasFree = (peer: PeerName, blocks: number): boolean =>
     (freeByPeer.get(peer) ?? 0) >= blocks * blockSize;
   const ranked = ring.peersToAsk(subnet, random).filter((peer) => hasFree(peer, SURPLUS_BLOCKS));
-  const first = ranked.filter(
+  const withReclaimedBlock = ranked.filter(
     (peer) => withUnusedBlock.has(peer) && hasFree(peer, RECLAIMED_BLOCKS),
   );
-  return [...new Set([...first, ...ranked])];
+  return { all: [...new Set([...withReclaimedBlock, ...ranked])], withReclaimedBlock };
 }
 
 /**

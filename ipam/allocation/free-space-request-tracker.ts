@@ -16,6 +16,7 @@ const REPEAT_BACKOFF = { firstMs: 500, maxMs: IPAM_TICK_INTERVAL_MS };
 
 interface FreeSpaceSearch {
   readonly range: AddressRange;
+  readonly startedAtMs: number;
   /**
    * The outstanding request for free addresses, or null if there is none. `peer` is the peer that
    * was asked, or null if no suitable peer was reachable. `atMs` is the time of the request, and
@@ -36,7 +37,8 @@ interface FreeSpaceSearch {
 
 export interface FreeSpaceDonorCandidates {
   isReachable(peer: PeerName): boolean;
-  rank(): readonly PeerName[];
+  /** Lists all peers with free addresses, best first, and those that are worth a short wait. */
+  rank(): { readonly all: readonly PeerName[]; readonly preferred: readonly PeerName[] };
 }
 
 export class FreeSpaceRequestTracker {
@@ -49,8 +51,7 @@ export class FreeSpaceRequestTracker {
   /**
    * Chooses the peer to ask for free addresses in the range. Returns null if an earlier request is
    * still awaiting a reply, or if there is no peer left to ask.
-   * @param peers The candidate peers. `peers.rank` lists those with free addresses, best first, and
-   *   is only called when a request is due.
+   * @param peers The candidate peers. `peers.rank` is only called when a request is due.
    */
   chooseDonor(
     range: AddressRange,
@@ -60,6 +61,7 @@ export class FreeSpaceRequestTracker {
     const key = formatRangeAsCidr(range);
     const search = this.#searches.get(key) ?? {
       range,
+      startedAtMs: nowMs,
       outstandingRequest: null,
       deniedBy: new Set(),
       everDeniedBy: new Set(),
@@ -68,9 +70,16 @@ export class FreeSpaceRequestTracker {
     const { outstandingRequest: asked } = search;
     const isThere = asked?.peer != null && peers.isReachable(asked.peer);
     if (isThere && nowMs < asked.atMs + asked.pauseMs) return null;
-    const candidates = peers.rank().filter((p) => !search.deniedBy.has(p));
+    const { all, preferred } = peers.rank();
+    const candidates = all.filter((p) => !search.deniedBy.has(p));
     if (candidates.length === 0) return null;
-    const left = candidates.filter((p) => peers.isReachable(p));
+    // A new host receives the ring before it has routes beyond its first neighbour. If it always
+    // asked that neighbour, blocks that another peer has reclaimed would never be reused.
+    const awaitsRoute =
+      nowMs < search.startedAtMs + REPEAT_BACKOFF.firstMs &&
+      preferred.length > 0 &&
+      !preferred.some((p) => peers.isReachable(p));
+    const left = awaitsRoute ? [] : candidates.filter((p) => peers.isReachable(p));
     // Keep asking the same peer until the backoff reaches IPAM_TICK_INTERVAL_MS. After that, prefer
     // another candidate, so that one unresponsive peer cannot hold up the search.
     const again =

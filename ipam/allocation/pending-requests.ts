@@ -43,7 +43,7 @@ import { IPAM_TICK_INTERVAL_MS, type IpamTuning } from '../tuning.js';
 import type { AllocationState } from './allocation-state.js';
 import {
   findLegacyRequestRange,
-  listPeersWithSurplus,
+  findPeersWithSurplus,
   nextBlockSize,
   reserveSize,
 } from './blocks.js';
@@ -389,7 +389,7 @@ export class PendingAddressRequests {
   #requestReserve(subnet: AddressRange, nowMs: number): void {
     const { allocationState, peers, random, localRanges } = this.#deps;
     if (this.#isPaused || localRanges.isLeaving || this.#isAwaited(subnet)) return;
-    const donors = listPeersWithSurplus(allocationState.ring, subnet, random);
+    const donors = findPeersWithSurplus(allocationState.ring, subnet, random).all;
     const donor = donors.find((peer) => peers.isReachable(peer));
     if (donor !== undefined) this.#requestBlockFrom(donor, subnet, nowMs);
   }
@@ -421,11 +421,13 @@ export class PendingAddressRequests {
   #searchForFreeSpace(range: AddressRange, nowMs: number): void {
     const { allocationState, peers, random, tuning } = this.#deps;
     const { ring } = allocationState;
-    const preferred = (): PeerName[] =>
-      tuning.blocksEnabled ? listPeersWithSurplus(ring, range, random) : [];
     const candidates = {
       isReachable: (peer: PeerName) => peers.isReachable(peer),
-      rank: () => [...new Set([...preferred(), ...ring.peersToAsk(range, random)])],
+      rank: () => {
+        const surplus = tuning.blocksEnabled ? findPeersWithSurplus(ring, range, random) : null;
+        const all = [...new Set([...(surplus?.all ?? []), ...ring.peersToAsk(range, random)])];
+        return { all, preferred: surplus?.withReclaimedBlock ?? [] };
+      },
     };
     const peer = this.#searches.chooseDonor(range, candidates, nowMs);
     if (peer !== null) this.#requestBlockFrom(peer, range, nowMs);

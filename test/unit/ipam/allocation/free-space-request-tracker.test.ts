@@ -10,7 +10,10 @@ const ONE = 1 as PeerName;
 const TWO = 2 as PeerName;
 
 function peersOf(...names: PeerName[]) {
-  return { isReachable: (peer: PeerName) => names.includes(peer), rank: () => names };
+  return {
+    isReachable: (peer: PeerName) => names.includes(peer),
+    rank: () => ({ all: names, preferred: [] }),
+  };
 }
 
 describe('IPAM space requests', () => {
@@ -48,7 +51,7 @@ describe('IPAM space requests', () => {
   it('a request for address space is retried with backoff while all peers with free addresses are unreachable', () => {
     const searches = new FreeSpaceRequestTracker();
     let isReachable = false;
-    const peers = { isReachable: () => isReachable, rank: () => [ONE] };
+    const peers = { isReachable: () => isReachable, rank: () => ({ all: [ONE], preferred: [] }) };
     const tries: number[] = [];
     for (let nowMs = 0; nowMs <= 4_000; nowMs = searches.nextRepeatMs()) {
       assert.equal(searches.chooseDonor(RANGE, peers, nowMs), null);
@@ -59,6 +62,17 @@ describe('IPAM space requests', () => {
     isReachable = true;
     assert.equal(searches.chooseDonor(RANGE, peers, 3_600), ONE, 'a peer can be reached');
     assert.equal(searches.nextRepeatMs(), 4_100);
+  });
+
+  it('a preferred donor gets a moment to become reachable before another peer is asked', () => {
+    const rank = () => ({ all: [ONE, TWO], preferred: [ONE] });
+    const searches = new FreeSpaceRequestTracker();
+    assert.equal(searches.chooseDonor(RANGE, { ...peersOf(TWO), rank }, 0), null);
+    assert.equal(searches.chooseDonor(RANGE, { ...peersOf(ONE, TWO), rank }, 200), ONE);
+    searches.clear();
+    assert.equal(searches.chooseDonor(RANGE, { ...peersOf(TWO), rank }, 1_000), null);
+    assert.equal(searches.nextRepeatMs(), 1_500);
+    assert.equal(searches.chooseDonor(RANGE, { ...peersOf(TWO), rank }, 1_500), TWO);
   });
 
   it('a pending request for address space reports when its next retry is due, until that time passes', () => {
