@@ -237,6 +237,11 @@ export class DnsNameTable {
     return this.#droppedPeerEntries.filter(({ origin }) => !this.hasEntriesOf(origin));
   }
 
+  /** Discards the `droppedPeerEntries` of the peers that will not return. */
+  forgetDroppedPeers(isRemoved: (peer: PeerName) => boolean): void {
+    this.#droppedPeerEntries = this.#droppedPeerEntries.filter(({ origin }) => !isRemoved(origin));
+  }
+
   hasEntriesOf(origin: PeerName): boolean {
     return this.#byOrigin.has(origin);
   }

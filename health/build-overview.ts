@@ -179,6 +179,7 @@ function removedHosts(report: RouterStatusReport): string[] {
   if (members === null) return [];
   const labelOf = createMemberLabeler(members);
   return listRemovals(report)
+    .filter(({ Reason }) => Reason !== 'expired')
     .slice(-MAX_REMOVED)
     .map(({ Peer, RemovedBy }) => `${labelOf(Peer)} by ${labelOf(RemovedBy)}`);
 }

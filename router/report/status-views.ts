@@ -371,11 +371,12 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
     ...members.LegacyPeers.map((host) =>
       line(host, 'admin', ['Weave Net 2, no certificate', ...(host.Reachable ? [] : ['offline'])]),
     ),
-    ...members.Removed.map((host) =>
+    // Expiry is routine, and a fleet would fill the list. The event log records it.
+    ...members.Removed.filter(({ Reason }) => Reason !== 'expired').map((host) =>
       line(host, 'revoked', [
         // A host that has rejoined with a new key must not look as if it were still removed.
         ...(current.has(host.Peer) ? ['former key'] : []),
-        host.Reason === 'expired' ? 'expired' : `${host.Reason} by ${labelOf(host.RemovedBy)}`,
+        `${host.Reason} by ${labelOf(host.RemovedBy)}`,
       ]),
     ),
   ]);

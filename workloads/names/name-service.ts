@@ -156,7 +156,7 @@ export class NameService implements DnsNameOperations {
    * the mesh starts.
    */
   async start(): Promise<void> {
-    const { mesh, workloads, workloadStore } = this.#deps;
+    const { mesh, members, workloads, workloadStore } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
     const names = this.#names;
     await this.server.reloadNetworks();
@@ -169,6 +169,7 @@ export class NameService implements DnsNameOperations {
     this.#stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
+      if (members !== null) names.table.forgetDroppedPeers((peer) => members.isRevoked(peer));
     });
     this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
       this.#hostRegistrar?.check(),
