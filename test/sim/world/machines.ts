@@ -7,15 +7,16 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';
 import { Allocator } from '../../../ipam/allocator.js';
-import type { IpamMeshView } from '../../../ipam/allocator-types.js';
+import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/allocator-types.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
+import { createIpamMembershipView } from '../../../workloads/addresses/ipam-membership-view.js';
 import type { Driver } from './driver.js';
 import type { SimNode } from './sim-node.js';
 
 const NAMES_TICK_MS = 500;
 const UNIVERSE: NumericIpv4Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };
-/** The peers that initially share the allocation range. */
-const SEEDS = [1, 2, 3] as PeerName[];
+/** The first three peers share the allocation range initially. */
+const SEEDED: IpamInitMode = { mode: 'seed', peers: [1, 2, 3] as PeerName[] };
 
 export function addNames(node: SimNode): DnsNameRegistry {
   const { mesh, clock } = node;
@@ -30,8 +31,8 @@ export function addNames(node: SimNode): DnsNameRegistry {
 }
 
 /**
- * An allocator connected to the real mesh, without persistence. Use ipam-world.ts to simulate
- * disks.
+ * An allocator connected to the real mesh, with a disk that writes instantly. Use ipam-world.ts to
+ * simulate slow and failing disks.
  */
 export class SimAllocator {
   readonly machine: Allocator;
@@ -39,8 +40,9 @@ export class SimAllocator {
   readonly addresses: Ipv4[] = [];
   readonly #driver: Driver;
   readonly #sender: GossipSender;
+  #savedState: (() => IpamSnapshot) | null = null;
 
-  constructor(node: SimNode) {
+  constructor(node: SimNode, disk: IpamSnapshot | null = null, init = SEEDED) {
     const { name, mesh, members, network } = node;
     const { random, events, hostKeys } = network;
     const machine = new Allocator(
@@ -50,10 +52,16 @@ export class SimAllocator {
         uid: random.uint64() | 1n,
         universe: UNIVERSE,
         defaultSubnet: UNIVERSE,
-        init: { mode: 'seed', peers: SEEDS },
+        init,
         reclaimAfterMs: null,
       },
-      { random, keys: members, verifySignature: hostKeys.isSigned, mesh: meshViewOf(node) },
+      {
+        random,
+        keys: members,
+        membership: members && createIpamMembershipView(members, mesh),
+        verifySignature: hostKeys.isSigned,
+        mesh: meshViewOf(node),
+      },
     );
     this.machine = machine;
     this.#driver = node.drive({
@@ -62,11 +70,18 @@ export class SimAllocator {
       drain: () => this.#drain(),
     });
     this.#sender = mesh.registerChannel(this.#channel());
-    mesh.onPeersChanged(() => {
+    const scheduleRefresh = (): void => {
       // Defer the notification, because this callback runs while the mesh is handling an input.
       events.after(0, () => this.#driver.input((nowMs) => machine.handlePeersChanged(nowMs)));
-    });
-    this.#driver.input((nowMs) => machine.start(null, [], nowMs));
+    };
+    mesh.onPeersChanged(scheduleRefresh);
+    members?.subscribe(scheduleRefresh);
+    this.#driver.input((nowMs) => machine.start(disk, [], nowMs));
+  }
+
+  /** The stored state, as a restarted router would read it. */
+  get disk(): IpamSnapshot | null {
+    return JSON.parse(JSON.stringify(this.#savedState?.() ?? null));
   }
 
   /** Requests an address for a workload. The address is appended to `addresses` when granted. */
@@ -96,6 +111,7 @@ export class SimAllocator {
     for (let action = machine.pollAction(); action !== null; action = machine.pollAction()) {
       if (action.type === 'unicast') this.#sender.unicast(action.destination, action.payload);
       else if (action.type === 'broadcast') this.#sender.broadcast(action.data);
+      else if (action.type === 'persist') this.#savedState = action.change.snapshot;
       else if (action.type === 'complete' && action.result.status === 'granted') {
         if (action.result.request === 'allocate') this.addresses.push(action.result.cidr.address);
       }
@@ -103,7 +119,7 @@ export class SimAllocator {
   }
 }
 
-function meshViewOf({ mesh, clock }: SimNode): IpamMeshView {
+function meshViewOf({ mesh, members, clock }: SimNode): IpamMeshView {
   return {
     peers: () => mesh.topology.peers.values(),
     uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
@@ -111,6 +127,7 @@ function meshViewOf({ mesh, clock }: SimNode): IpamMeshView {
     targetCount: () => mesh.targetCount(),
     isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
     isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
+    isEphemeral: (peer) => members?.store.certificates.get(peer)?.[0]?.ephemeral !== undefined,
     admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
   };
 }

@@ -51,7 +51,7 @@ export class SimNetwork implements SimWorld {
   readonly #cut = new Set<string>();
   readonly #udpBlocked = new Set<string>();
   #nextConnId = 1;
-  #nextPort = 40_000;
+  #dialCount = 0;
 
   /** Addresses that accept no inbound connections, as if behind NAT. */
   readonly closed = new Set<string>();
@@ -200,7 +200,7 @@ export class SimNetwork implements SimWorld {
     far.peer = near;
     from.sockets.set(near.connId, near);
     to.sockets.set(far.connId, far);
-    const source = `${from.ip}:${this.#nextPort++}`;
+    const source = `${from.ip}:${40_000 + (this.#dialCount++ % 25_000)}`;
     from.input((nowMs) => {
       const socket = { connId: near.connId, remoteAddr: address, localAddr: source };
       from.mesh.handleDialed(socket, direct, nowMs);
