@@ -502,6 +502,8 @@ export class JoinService {
     if (name === members.name) return JoinRejectionCode.nameHeld;
     const standing = members.checkJoiningHost(host);
     if (standing === 'key-revoked') return JoinRejectionCode.keyRevoked;
+    // The key has expired. This host no longer knows that, but others may still refuse the key.
+    if (standing === 'new' && host.hasEphemeralKey) return JoinRejectionCode.keyRevoked;
     const keyId = computeHostKeyId(publicKey);
     const known = members.list();
     // A revocation applies to a key under all of its names, so each name needs its own key.

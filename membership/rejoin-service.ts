@@ -120,6 +120,7 @@ export class RejoinService {
       isNameConfigured,
       dbPrefix,
       hasExpired: members.status === 'expired',
+      isEphemeral: members.isEphemeral,
       nickname: members.nickname,
       runningNetwork: { psk },
     };

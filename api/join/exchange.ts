@@ -18,7 +18,8 @@
  * The payload of the hello is the name that the host asks for.
  *
  * If the joining host's router is running, its identity is followed by an 8-byte network tag, which
- * is derived from its current pre-shared key and the token ID.
+ * is derived from its current pre-shared key and the token ID. A final byte with the value 1 says
+ * that the host's key has had an ephemeral certificate.
  *
  * The router first sends its usual peer greeting ("weave" and two bytes), which the host skips.
  */
@@ -48,6 +49,7 @@ const NAME_BYTES = 6;
 const MAX_NICKNAME_BYTES = 63;
 const NETWORK_TAG_BYTES = 8;
 const EMPTY = new Uint8Array(0);
+const EPHEMERAL_KEY = Uint8Array.of(1);
 
 /** Wire codes for the reasons why a join is rejected. `REFUSAL_TEXTS` has the messages. */
 export const JoinRejectionCode = {
@@ -119,6 +121,8 @@ export interface JoiningIdentity extends JoinIdentity {
    * is set only when a running router rejoins its network.
    */
   readonly runningNetwork?: { readonly psk: Uint8Array } | undefined;
+  /** Whether the key has had an ephemeral certificate, which may have expired since. */
+  readonly hasEphemeralKey?: boolean | undefined;
 }
 
 /** A joining host that has proved possession of the token and of its own private key. */
@@ -127,6 +131,7 @@ export interface JoiningHost {
   readonly publicKey: Uint8Array;
   /** The result of `computeNetworkTag` if the host's router is running, and otherwise null. */
   readonly networkTag: Uint8Array | null;
+  readonly hasEphemeralKey: boolean;
   /** The host name that the host asks for, as a DNS label. It is empty if the host sent none. */
   readonly nickname: string;
 }
@@ -296,7 +301,8 @@ export function* runJoinInitiator(
 
   const { runningNetwork } = identity;
   const tag = runningNetwork === undefined ? EMPTY : computeNetworkTag(runningNetwork.psk, id);
-  yield frame(noise.write(concatBytes(encodeIdentity(identity), tag)));
+  const mark = identity.hasEphemeralKey ? EPHEMERAL_KEY : EMPTY;
+  yield frame(noise.write(concatBytes(encodeIdentity(identity), tag, mark)));
   const status = yield 1;
   const retryCode = RETRYABLE_ERROR_CODES[status[0] ?? 0];
   if (retryCode === undefined) expectStatusOk(status);
@@ -388,12 +394,17 @@ function readIdentity(
 ): Omit<JoiningHost, 'nickname'> | null {
   const content = readMessage(noise, message);
   const tagOffset = SIGNING_KEY_BYTES + NAME_BYTES;
-  const hasTag = content?.length === tagOffset + NETWORK_TAG_BYTES;
-  if (content === null || (!hasTag && content.length !== tagOffset)) return null;
+  if (content === null || content.length < tagOffset) return null;
+  const tagEnd = tagOffset + NETWORK_TAG_BYTES;
+  const hasTag = content.length >= tagEnd;
+  const mark = content.subarray(hasTag ? tagEnd : tagOffset);
+  const hasEphemeralKey = equalBytes(mark, EPHEMERAL_KEY);
+  if (mark.length > 0 && !hasEphemeralKey) return null;
   const name = peerNameFromBytes(content.slice(SIGNING_KEY_BYTES, tagOffset));
   if (name === UNKNOWN_PEER) return null;
   const publicKey = concatBytes(content.subarray(0, SIGNING_KEY_BYTES), noise.remoteStaticKey);
-  return { name, publicKey, networkTag: hasTag ? content.slice(tagOffset) : null };
+  const networkTag = hasTag ? content.slice(tagOffset, tagEnd) : null;
+  return { name, publicKey, networkTag, hasEphemeralKey };
 }
 
 const unsupported = (): ProtocolError =>

@@ -43,7 +43,7 @@ export async function askToJoin(
   addresses: readonly string[],
   text: string,
   local: Pick<RequestedSettings, 'name' | 'isNameConfigured' | 'nickname' | 'dbPrefix'> & {
-    readonly standing: Pick<RequestedSettings['standing'], 'hasExpired'>;
+    readonly standing: Pick<RequestedSettings['standing'], 'hasExpired' | 'isEphemeral'>;
   },
 ): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
@@ -59,6 +59,7 @@ export async function askToJoin(
     ...local,
     name: parsePeerName(local.name),
     hasExpired: local.standing.hasExpired,
+    isEphemeral: local.standing.isEphemeral,
   };
   const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, random).catch(
     (error) => {

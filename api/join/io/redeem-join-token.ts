@@ -52,6 +52,8 @@ export interface JoinApplicant {
   readonly nickname?: string | undefined;
   /** Whether the stored key has expired. It is not offered, as the issuer may have forgotten. */
   readonly hasExpired?: boolean;
+  /** Whether the stored key is ephemeral, so that it may have expired without this host knowing. */
+  readonly isEphemeral?: boolean;
   /** The path prefix of the state files. */
   readonly dbPrefix: string;
   /**
@@ -119,7 +121,8 @@ export async function redeemJoinToken(
   for (;;) {
     try {
       const hostKey = new HostKey(fromHex(hostKeySeed));
-      const identity = { ...applicant, name: parsePeerName(name), hostKey };
+      const hasEphemeralKey = applicant.isEphemeral === true && hostKeySeed === formerSeed;
+      const identity = { ...applicant, name: parsePeerName(name), hostKey, hasEphemeralKey };
       const { peer, secrets } = await requestJoin(addresses, token, identity, random, remember);
       const { grant, isReusable, options } = secrets;
       const join = {

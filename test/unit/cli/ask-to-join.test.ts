@@ -61,7 +61,7 @@ async function network(t: TestContext, ...refusals: (JoinRejectionCode | 'lost')
       name: NAME,
       isNameConfigured,
       nickname: '',
-      standing: { hasExpired },
+      standing: { hasExpired, isEphemeral: true },
       dbPrefix,
     });
   return { dbPrefix, passwordFile: join(folder, 'password'), peer, requests, ask };
@@ -101,6 +101,16 @@ test('an expired host offers a new key, even if the issuer would accept the old 
   const { publicKey } = new HostKey(seed);
   assert.deepEqual(
     requests.map((host) => host.publicKey.join() === publicKey.join()),
+    [true, false],
+  );
+});
+
+test('only the stored key of an ephemeral host is marked as ephemeral', async (t) => {
+  const { dbPrefix, requests, ask } = await network(t, JoinRejectionCode.keyRevoked);
+  storeHostKey(dbPrefix, systemRandom.bytes(32));
+  await ask();
+  assert.deepEqual(
+    requests.map(({ hasEphemeralKey }) => hasEphemeralKey),
     [true, false],
   );
 });

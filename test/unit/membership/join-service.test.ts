@@ -162,6 +162,16 @@ test('a removal voids only the tokens that it names, and the removed key is refu
   joinAs(t, service, token, { name: HOST, hostKey: newKey() });
 });
 
+test('an issuer that does not know an ephemeral key asks for a new one', (t) => {
+  const { service, members } = serve(t);
+  const token = tokenOf(service, { ...ANY, removeAfterSeconds: 60 });
+  const host = { name: HOST, hostKey: newKey() };
+  const marked = { ...host, hasEphemeralKey: true };
+  assert.throws(() => joinAs(t, service, token, marked), { code: 'join-key-revoked' });
+  joinAs(t, service, token, host);
+  joinAs(t, service, token, { ...marked, runningNetwork: { psk: members.psk } });
+});
+
 test('another admin revokes a token once a host has used it, and that survives a restart', (t) => {
   const issuer = serve(t);
   const other = serve(t, peerNameFromNumber(9));

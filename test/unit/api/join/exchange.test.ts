@@ -112,7 +112,7 @@ test('the router learns the name and authenticated public key of the joining hos
   const { name, hostKey } = NEWCOMER;
   assert.deepEqual(seen, [
     TOKEN.id,
-    { name, publicKey: hostKey.publicKey, networkTag: null, nickname: '' },
+    { name, publicKey: hostKey.publicKey, networkTag: null, hasEphemeralKey: false, nickname: '' },
   ]);
 });
 
