@@ -206,7 +206,14 @@ export function findHost(
 function findHostsToRemove(query: string, report: RouterStatusReport): string[] {
   const { peer, revoked } = matchHost(query, report);
   const gone = revoked.filter(({ hasReturned }) => !hasReturned).map((host) => host.peer);
-  return peer === null && gone.length > 0 ? gone : [findHost(query, report)];
+  if (peer === null && gone.length > 0) return gone;
+  const hasExpiries = report.WeaveNet?.Members?.Removed.some(({ Reason }) => Reason === 'expired');
+  if (peer === null && revoked.length === 0 && hasExpiries) {
+    throw fail(
+      `no host ${quoteNickname(query)} in this network; 'weave status members' lists them. If it is an ephemeral host that expired a while ago, its token still works: find the token with 'weave join-token list', and run 'weave join-token revoke ID'`,
+    );
+  }
+  return [findHost(query, report)];
 }
 
 /** Returns the current host that matches `query`, if any, and the revoked keys that match it. */

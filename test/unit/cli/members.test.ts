@@ -8,6 +8,7 @@ import type { MembersChangeResult } from '../../../api/membership-endpoints.js';
 import { EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
 import {
   addRule,
+  identityOf,
   listedToken,
   MemberRig,
   nameOf,
@@ -59,6 +60,9 @@ test('weave remove asks for confirmation, and lists the hosts that used the same
   const again = await run('remove', 'host3');
   assert.deepEqual(again, { code: 0, stdout: 'Those hosts were already removed.\n', stderr: '' });
   assert.match((await run('remove', 'host9')).stderr, /no host host9 in this network/);
+  rig.members.admit(identityOf(8), { isAdmin: false, tokenId: null, removeAfterSeconds: 60 });
+  rig.members.expire([identityOf(8)]);
+  assert.match((await run('remove', 'host9')).stderr, /no host host9 .*'weave join-token revoke/);
 });
 
 test('weave remove names the token that it revokes, and how to replace it', async (t) => {
