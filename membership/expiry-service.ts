@@ -89,8 +89,11 @@ export class ExpiryService {
     const silent = new Set(mesh.silentNeighbours());
     const presenceOf = (name: PeerName): Member['presence'] => {
       if (mesh.canReach(name)) return silent.has(name) ? 'silent' : 'reachable';
-      if (mesh.hasLeftPermanently(name)) return 'left';
-      return mesh.peerState(name) === 'stopped' ? 'stopped' : 'missing';
+      const state = mesh.peerState(name);
+      // Only the host's own announcement counts. `weave rmpeer` outlasts the host's key, and would
+      // make its next key expire before it could connect.
+      if (state === 'left' && mesh.hasLeftPermanently(name)) return 'left';
+      return state === 'stopped' ? 'stopped' : 'missing';
     };
     return members
       .list()

@@ -62,6 +62,7 @@ import {
   formatPolicyKey,
   isVoidRecord,
   MAX_CA_KEY_LINKS,
+  type StoredKeyRevocation,
   TRUST_STORE_LIMITS,
   TrustStore,
 } from './trust-store.js';
@@ -334,8 +335,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       this.#revokedNames = new Map();
       // An expiry is remembered for a while after its revocation has been discarded.
       for (const name of this.#store.expiredKeys.values()) this.#revokedNames.set(name, 'expired');
-      for (const { name, reason } of this.#store.revocations.values())
-        this.#revokedNames.set(name, reason);
+      for (const { name, reason } of this.revocations()) this.#revokedNames.set(name, reason);
     }
     return this.#revokedNames.get(peer) ?? null;
   }
@@ -364,9 +364,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return this.#cachedMemberSummaries;
   }
 
-  /** Returns the revocations that the current CA key has signed, oldest first. */
+  /** Returns the revocations that the current CA key has signed. A name's latest one comes last. */
   revocations(): KeyRevocation[] {
-    return [...this.#store.revocations.values()].map(({ record: _, ...entry }) => entry);
+    return [...this.#store.revocations.values()]
+      .sort((a, b) => rankRevocation(a) - rankRevocation(b))
+      .map(({ record: _, ...entry }) => entry);
   }
 
   /** Returns the join tokens with which hosts have joined since the last rotation, by token ID. */
@@ -646,7 +648,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
         (replaced.has(name) && latest.get(name) === expiry) ||
         // Another admin made the key permanent while it expired.
         (key !== null && key.ephemeral === undefined);
-      return isNeeded || serial === undefined ? [] : toSerialRange(serial);
+      if (isNeeded || serial === undefined) return [];
+      // If two admins certified the key concurrently, the second certificate must become void too.
+      return [serial, ...(key === null ? [] : listSerials(key))].map(toSerialRange);
     });
     if (discarded.length < KEPT_EXPIRIES) return;
     const { ranges } = new SerialRanges([...store.voidSerials.ranges, ...discarded]);
@@ -992,6 +996,26 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
  */
 const formatCertificateKey = ({ name, publicKey }: AuthenticatedHost): string =>
   `host ${name} ${Buffer.from(publicKey).toString('base64')}`;
+
+/**
+ * Orders revocations as far as their records allow, because records can arrive in any order. A key
+ * that made way for a new one is never the last of its name, and a snapshot precedes other records.
+ */
+function rankRevocation({ name, record }: StoredKeyRevocation): number {
+  if (record.isSnapshot) return 1;
+  const [first] = record.entries;
+  return first?.type === 'certificate' && first.name === name ? 0 : 2;
+}
+
+/** Returns the serials of a key's certificates, except for a certificate in a snapshot. */
+const listSerials = ({ records, publicKey }: CertifiedHostKey): CertificateSerial[] =>
+  records
+    .flatMap(({ entries }) => entries)
+    .flatMap((entry) =>
+      entry.type === 'certificate' && equalBytes(entry.publicKey, publicKey)
+        ? (entry.ephemeral?.serial ?? [])
+        : [],
+    );
 
 function deriveCaCredentials({
   text,

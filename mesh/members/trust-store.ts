@@ -201,7 +201,9 @@ export class TrustStore {
       if (this.#isObsolete(record)) continue;
       isForged = !this.isAuthentic(record);
       if (isForged) break;
-      if (this.#add(record)) added.push(record);
+      if (!this.#add(record)) continue;
+      added.push(record);
+      this.#dropVoidRecordsCoveredBy(record);
     }
     if (added.some(isVoidRecord)) this.#compact();
     return { added: added.filter(({ id }) => this.records.has(id)), isForged };
@@ -388,13 +390,25 @@ export class TrustStore {
     if (!isVoidRecord(record)) {
       return isDiscardable(record) && record.entries.every((entry) => this.isVoid(entry));
     }
-    const serials = this.#voidRecords.get(record) ?? readVoidSerials(record);
+    if (this.#voidRecords.has(record)) return false;
+    const serials = readVoidSerials(record);
     for (const [other, otherSerials] of this.#voidRecords) {
-      if (other === record || !otherSerials.covers(serials)) continue;
+      if (!otherSerials.covers(serials)) continue;
       // Two admins can sign the same ranges, and every host must keep the same one of the two.
       if (other.id < record.id || !serials.covers(otherSerials)) return true;
     }
     return false;
+  }
+
+  /** Drops the void records that a new one replaces. `#compact` must follow if there are any. */
+  #dropVoidRecordsCoveredBy(record: TrustRecord): void {
+    const serials = this.#voidRecords.get(record);
+    if (serials === undefined) return;
+    for (const [other, otherSerials] of this.#voidRecords) {
+      if (other === record || !serials.covers(otherSerials)) continue;
+      this.#voidRecords.delete(other);
+      this.records.delete(other.id);
+    }
   }
 
   /** Applies the void records: discards what they replace, and derives the state from the rest. */

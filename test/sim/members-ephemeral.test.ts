@@ -1,12 +1,22 @@
 /** Tests that the membership state stays bounded while ephemeral hosts come and go. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_KEY_BYTES } from '../../core/crypto/host-key.js';
+import { encodeUtf8, toHex } from '../../core/bytes.js';
+import { HOST_KEY_BYTES, SigningKey } from '../../core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { ExpiryService } from '../../membership/expiry-service.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { batchTrustRecords, type TrustRecord } from '../../mesh/members/trust-record.js';
+import { SerialRanges } from '../../mesh/members/serial-ranges.js';
+import {
+  batchTrustRecords,
+  SERIES_BYTES,
+  signTrustRecord,
+  type TrustRecord,
+} from '../../mesh/members/trust-record.js';
 import { MAX_EXPIRED_KEYS } from '../../mesh/members/trust-store.js';
+import { testEnv } from '../support/env.js';
 import { searchSize } from '../support/thoroughness.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';
@@ -182,4 +192,59 @@ test('a permanent member never expires, and an ephemeral one can become permanen
   admin.admit(host, { isAdmin: false, tokenId: null });
   admin.admit(host, EPHEMERAL);
   assert.deepEqual(admin.expire([host]), []);
+});
+
+test('a key that two admins certified concurrently stays out once its records are discarded', () => {
+  const world = new MembersWorld(new SeededRandom(6));
+  const launch = (name: number): NetworkMembership => world.launch(name).members;
+  const [admin, other, latecomer] = [launch(1), launch(2), launch(3)];
+  const host = admitAny(admin, world.random);
+  other.admit(host, EPHEMERAL);
+  send(recordsOf(other), admin);
+  admin.expire([host]);
+  turnOver(admin, 100, world.random);
+  send(recordsOf(admin), latecomer);
+  assert.equal(latecomer.keyOf(host.name), null);
+  assert.equal(admin.isRevoked(host.name), true);
+});
+
+test('the work for a void record does not grow with the square of the stored ones', (t) => {
+  const world = new MembersWorld(new SeededRandom(7));
+  const { members } = world.launch(1);
+  const caKey = new SigningKey(parseNetworkPassword(encodeUtf8(members.password() ?? '')).caSeed);
+  const records = Array.from({ length: 101 }, () => {
+    const series = toHex(world.random.bytes(SERIES_BYTES));
+    const entries = [{ type: 'void', series, first: 0, last: 0 }] as const;
+    return signTrustRecord(caKey, { isSnapshot: false, author: members.name, entries });
+  });
+  send(records.slice(1), members);
+  const covers = t.mock.method(SerialRanges.prototype, 'covers');
+  send(records.slice(0, 1), members);
+  assert.equal(members.store.voidRecords.length, records.length);
+  assert.ok(covers.mock.callCount() < 3 * records.length);
+});
+
+test("'weave rmpeer' does not end an ephemeral host's timeout, but leaving does", () => {
+  const world = new MembersWorld(new SeededRandom(8));
+  const [admin] = world.build(1, 0) as [MemberNode];
+  const [dead, leaving] = [startEphemeral(world, 2, admin), startEphemeral(world, 3, admin)];
+  world.awaitMesh([admin, dead, leaving]);
+  const service = new ExpiryService({
+    env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
+    members: admin.members,
+    mesh: admin.mesh,
+    isLinkUp: () => true,
+    checkLiveness: async () => ({ silent: [] }),
+    rangeOwners: () => new Set(),
+  });
+  dead.kill();
+  leaving.mesh.leave();
+  leaving.input((nowMs) => leaving.mesh.stop(nowMs));
+  world.run(90_000);
+  admin.input((nowMs) => admin.mesh.removePeer(dead.name, nowMs));
+  service.poll();
+  assert.deepEqual(
+    [dead, leaving].map(({ name }) => admin.members.isRevoked(name)),
+    [false, true],
+  );
 });

@@ -342,3 +342,30 @@ test('a removed host that rejoined and went back to Weave Net 2 is not revoked',
   rig.members.admitLegacyPeer(nameOf(2));
   assert.equal(rig.members.isRevoked(nameOf(2)), false);
 });
+
+test('a removed host is revoked on an admin that receives the records newest first', async () => {
+  const rig = new MemberRig();
+  const other = rig.addAdmin(2);
+  other.admit(identityOf(3), WORKER);
+  other.admit(identityOf(3, 30), WORKER);
+  other.removeWorkers([nameOf(3)]);
+  rig.members.receive([...other.store.records.values()].reverse(), 'gossip');
+  assert.equal(rig.members.isRevoked(nameOf(3)), true);
+  const { changed, rotation } = await apply(rig, { remove: [peerOf(3)] });
+  assert.deepEqual([changed, rotation], [false, null]);
+  await apply(rig, { remove: [] });
+  assert.equal(rig.members.isRevoked(nameOf(3)), true, 'the snapshot keeps the order');
+});
+
+test('removing an ephemeral host revokes its token, even if the host has expired', async () => {
+  for (const hasExpired of [false, true]) {
+    const rig = new MemberRig();
+    const tokenId = '11'.repeat(8);
+    rig.members.admit(identityOf(2), { isAdmin: false, tokenId, removeAfterSeconds: 60 });
+    if (hasExpired) rig.members.expire([identityOf(2)]);
+    assert.equal(rig.members.store.revokedTokens.size, 0);
+    const { changed, rotation } = await apply(rig, { remove: [peerOf(2)] });
+    assert.deepEqual([changed, rotation, rig.acceptedHosts()], [true, null, [1]]);
+    assert.deepEqual([...rig.members.store.revokedTokens], [tokenId]);
+  }
+});
