@@ -73,8 +73,9 @@ export function listRemovableHostResources(
   const root = findHostRootForNetns(deps.netns.host.inode);
   return [
     forwardingLeftover(bridge, deps),
-    ...firewallLeftovers(bridge, deps),
+    // The interfaces must go before the rules that protect them, or the overlay is briefly open.
     ...kernelLeftovers(bridge, deps),
+    ...firewallLeftovers(bridge, deps),
     ...(root === null ? [] : fileLeftovers(root)),
   ];
 }
@@ -165,11 +166,6 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
   const limits = () => planNeighbourTableLimitRestore((key) => sysctl.read(host, key));
   return [
     {
-      description: 'routes',
-      find: () => describePolicyRouting(host),
-      remove: () => removePolicyRouting(host),
-    },
-    {
       description: 'interfaces',
       find: () => links().map(({ name }) => name),
       remove: async () => {
@@ -182,6 +178,11 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
         for (const end of ends) if (end.status === 'rejected') throw end.reason;
       },
+    },
+    {
+      description: 'routes',
+      find: () => describePolicyRouting(host),
+      remove: () => removePolicyRouting(host),
     },
     {
       description: 'sysctls',

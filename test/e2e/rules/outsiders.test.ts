@@ -204,4 +204,14 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     await expectOpen(await Member.attach(h1, ['late']), outsider.ipv4);
     await expectClosed(outsider, targets);
   },
+
+  // This test comes last, because it destroys the fixture.
+  'the overlay stays closed during weave reset': async ({ h1, near, outsider }) => {
+    const text = 'sent during the reset';
+    const address = near.ipv4;
+    await expectOpen(near, outsider.ipv4);
+    const timer = setInterval(() => outsider.send(address, IPP, text), 1);
+    await h1.weaveOk('reset').finally(() => clearInterval(timer));
+    assert.equal(near.heard.has(text), false);
+  },
 });
