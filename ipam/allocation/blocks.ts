@@ -43,8 +43,8 @@ export function reserveSize(ring: RingView, subnet: AddressRange): number {
 }
 
 /**
- * Finds an aligned block of local addresses to donate, or returns null if no entry offers one. A
- * block that adds no entry to the ring is preferred even if it is smaller than `size`.
+ * Finds an aligned block of at most `size` local addresses to donate, or returns null if no entry
+ * starts with one. A large entry is cut only if no block-sized entry has room for a first block.
  */
 export function findBlock(
   ring: RingView,
@@ -52,39 +52,31 @@ export function findBlock(
   { subnet, size }: { readonly subnet: AddressRange; readonly size: number },
   isAvailable: (block: AddressRange) => boolean,
 ): AddressRange | null {
-  const wanted = findBlockAtEntry(ring, localPeer, size, isAvailable);
-  if (wanted?.added === 0) return wanted.block;
-  for (let smaller = size / 2; smaller >= firstBlockSize(ring, subnet); smaller /= 2) {
-    const found = findBlockAtEntry(ring, localPeer, smaller, isAvailable);
-    if (found?.added === 0) return found.block;
-  }
-  return wanted?.block ?? null;
-}
-
-/**
- * Finds the aligned block of local addresses whose transfer adds the fewest entries to the ring.
- * Only the first block of each entry is considered. Among equals, the entry with the lowest version
- * wins, which has changed owner least often. Returns null if no such block is available.
- */
-function findBlockAtEntry(
-  ring: RingView,
-  localPeer: PeerName,
-  size: number,
-  isAvailable: (block: AddressRange) => boolean,
-): { block: AddressRange; added: number } | null {
   const isBoundary = (address: number): boolean =>
     ring.entryAt(address === ring.range.end ? ring.range.start : address) !== undefined;
-  let best: { block: AddressRange; added: number; version: number } | null = null;
-  for (const { start: token, peer, version } of ring.ranges()) {
-    if (peer !== localPeer) continue;
-    const start = Math.ceil(token / size) * size;
-    const block = { start, end: start + size };
-    if (!isAvailable(block)) continue;
-    const added = Number(!isBoundary(block.start)) + Number(!isBoundary(block.end));
-    if (best === null || (added - best.added || version - best.version) < 0)
-      best = { block, added, version };
+  const minSize = Math.min(size, firstBlockSize(ring, subnet));
+  const candidates = [];
+  for (const entry of ring.ranges()) {
+    if (entry.peer !== localPeer) continue;
+    for (let length = size; length >= minSize; length /= 2) {
+      const start = Math.ceil(entry.start / length) * length;
+      const block = { start, end: start + length };
+      if (start >= entry.end || !isAvailable(block)) continue;
+      const added = Number(!isBoundary(block.start)) + Number(!isBoundary(block.end));
+      const cutsLargeEntry = rangeSize(entry) > MAX_BLOCK_SIZE || block.end > entry.end;
+      candidates.push({ block, length, added, cutsLargeEntry, version: entry.version });
+    }
   }
-  return best;
+  // The entry with the lowest version has changed owner least often.
+  candidates.sort(
+    (a, b) =>
+      Number(a.added > 0) - Number(b.added > 0) ||
+      Number(a.cutsLargeEntry) - Number(b.cutsLargeEntry) ||
+      b.length - a.length ||
+      a.added - b.added ||
+      a.version - b.version,
+  );
+  return candidates[0]?.block ?? null;
 }
 
 /** A part of a remote peer's range, and the number of addresses that must be free in it. */
@@ -110,6 +102,10 @@ export interface SurplusPeers {
   readonly withReclaimedBlock: readonly PeerName[];
 }
 
+/**
+ * Ranks the peers by their space in unused blocks. Having one such block is not enough to come
+ * first: its owner may be keeping it, and would add ring entries while others have blocks to spare.
+ */
 export function findPeersWithSurplus(
   ring: RingView,
   subnet: AddressRange,
@@ -117,20 +113,22 @@ export function findPeersWithSurplus(
 ): SurplusPeers {
   const blockSize = firstBlockSize(ring, subnet);
   const freeByPeer = new Map<PeerName, number>();
-  const withUnusedBlock = new Set<PeerName>();
+  const unusedByPeer = new Map<PeerName, number>();
   for (const part of listFreeParts(ring, subnet)) {
     const { peer, free } = part;
     freeByPeer.set(peer, (freeByPeer.get(peer) ?? 0) + free);
     if (free === rangeSize(part) && free >= blockSize && free <= MAX_BLOCK_SIZE)
-      withUnusedBlock.add(peer);
+      unusedByPeer.set(peer, (unusedByPeer.get(peer) ?? 0) + free);
   }
   const hasFree = (peer: PeerName, blocks: number): boolean =>
     (freeByPeer.get(peer) ?? 0) >= blocks * blockSize;
-  const ranked = ring.peersToAsk(subnet, random).filter((peer) => hasFree(peer, SURPLUS_BLOCKS));
-  const withReclaimedBlock = ranked.filter(
-    (peer) => withUnusedBlock.has(peer) && hasFree(peer, RECLAIMED_BLOCKS),
-  );
-  return { all: [...new Set([...withReclaimedBlock, ...ranked])], withReclaimedBlock };
+  const reclaimed = (peer: PeerName): number =>
+    hasFree(peer, RECLAIMED_BLOCKS) ? (unusedByPeer.get(peer) ?? 0) : 0;
+  const all = ring
+    .peersToAsk(subnet, random)
+    .filter((peer) => hasFree(peer, SURPLUS_BLOCKS))
+    .sort((a, b) => reclaimed(b) - reclaimed(a));
+  return { all, withReclaimedBlock: all.filter((peer) => reclaimed(peer) > 0) };
 }
 
 /**

@@ -4,9 +4,13 @@ import { test } from 'node:test';
 import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { AllocationState } from '../../ipam/allocation/allocation-state.js';
-import { reserveSize } from '../../ipam/allocation/blocks.js';
+import { findPeersWithSurplus, reserveSize } from '../../ipam/allocation/blocks.js';
 import { MAX_RING_ENTRIES } from '../../ipam/peers/message-codec.js';
-import { MAX_RING_ENTRY_VERSION, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
+import {
+  MAX_RING_ENTRY_VERSION,
+  RELEASE_VERSION_INCREMENT,
+  TAKEOVER_VERSION_INCREMENT,
+} from '../../ipam/ring/ring.js';
 import { cidrToRange, rangeSize } from '../../ipam/space/address-range.js';
 import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -33,7 +37,7 @@ test('the ring and the stored state stop growing while workers join, lose power 
     rig.pass(5_000);
     rig.gossip();
   };
-  for (let i = 0; i < searchSize(60, 10_000); i++) {
+  for (let i = 0; i < searchSize(40, 10_000); i++) {
     const worker = (100 + i) as PeerName;
     workers.push(worker);
     rig.add(worker, null);
@@ -51,7 +55,7 @@ test('the ring and the stored state stop growing while workers join, lose power 
     for (const admin of ADMINS) {
       const { allocator, disk } = rig.get(admin);
       const { ringEntries } = allocator.gauges();
-      assert.ok(ringEntries <= 10 * PEAK_WORKERS, `${ringEntries} entries after ${i} workers`);
+      assert.ok(ringEntries <= 5 * PEAK_WORKERS, `${ringEntries} entries after ${i} workers`);
       const [gossip] = allocator.completeState().encode();
       assert.ok((gossip?.length ?? Infinity) < 3_000 && JSON.stringify(disk).length < 5_000);
     }
@@ -61,9 +65,8 @@ test('the ring and the stored state stop growing while workers join, lose power 
   assert.deepEqual([summary, owners.map(({ peer }) => peer)], ['ready', ADMINS]);
 });
 
-/** Creates the state of a host that owns the whole range, without any messaging. */
-function createDonor(): AllocationState {
-  const localPeer = 1 as PeerName;
+/** Creates the state of a host that shares the range with `seeds`, without any messaging. */
+function createDonor(localPeer = 1 as PeerName, seeds = [localPeer]): AllocationState {
   const state = new AllocationState(
     { localPeer, universe: RANGE, tuning: DEFAULT_IPAM_TUNING },
     {
@@ -73,8 +76,56 @@ function createDonor(): AllocationState {
       countEvent: () => {},
     },
   );
-  state.createRing([localPeer]);
+  state.createRing(seeds);
   return state;
+}
+
+for (const [adminCount, heirCount, uses] of [
+  [2, 2, [1]],
+  [2, 2, [1, 300, 2_000]],
+  [3, 1, [1, 1, 1, 300, 2_000]],
+  [5, 5, [1, 1, 1, 300, 2_000]],
+] as const) {
+  test(`the ring is bounded by peak use with ${adminCount} donors, ${heirCount} heirs and workers that use ${uses} addresses`, () => {
+    const random = new SeededRandom(1);
+    const names = Array.from({ length: adminCount }, (_, i) => (1 + i) as PeerName);
+    const admins = names.map((name) => createDonor(name, names));
+    for (const admin of admins) admin.allocate({ ident: 'host', watched: false }, RANGE, 12);
+    const observer = createDonor(99 as PeerName, names);
+    const { ring } = observer;
+    let nowMs = 0;
+    const change = <T>(name: PeerName, action: (admin: AllocationState) => T): T => {
+      const admin = admins[name - 1] as AllocationState;
+      admin.installRing(ring.state);
+      const result = action(admin);
+      nowMs += DEFAULT_IPAM_TUNING.freeCountUpdateIntervalMs;
+      admin.updateFreeCounts(nowMs);
+      observer.installRing(admin.ring.state);
+      return result;
+    };
+    const ownedBy = (peer: PeerName): number =>
+      ring.rangesOf(peer).reduce((sum, range) => sum + rangeSize(range), 0);
+    const workers: PeerName[] = [];
+    let peakBlocks = 0;
+    for (let i = 0; i < searchSize(400, 10_000); i++) {
+      const worker = (100 + i) as PeerName;
+      workers.push(worker);
+      for (const used = random.pick(uses); ownedBy(worker) < used + reserveSize(ring, RANGE); ) {
+        const donor = findPeersWithSurplus(ring, RANGE, random).all.find(
+          (peer) => peer <= adminCount,
+        );
+        assert.ok(change(donor as PeerName, (admin) => admin.donate(RANGE, worker)));
+      }
+      const held = workers.reduce((sum, peer) => sum + ownedBy(peer), 0);
+      peakBlocks = Math.max(peakBlocks, held / 256);
+      const entries = ring.entries.length;
+      assert.ok(entries <= peakBlocks + 4 * adminCount, `${entries} entries after ${i} workers`);
+      if (workers.length < PEAK_WORKERS) continue;
+      const [dead] = workers.splice(random.below(PEAK_WORKERS), 1) as [PeerName];
+      const heir = random.pick(names.slice(0, heirCount));
+      change(heir, (admin) => admin.transferAll(dead, heir, RELEASE_VERSION_INCREMENT));
+    }
+  });
 }
 
 test("each block doubles a host's space, up to 1,024 addresses at a time", () => {

@@ -92,6 +92,26 @@ test('ten hosts can use up a /24, and then stop asking each other and report it'
   assert.match(problemsOf(rig, 5), /^no address can be .* 10\.0\.0\.0\/24: all are in use; detach/);
 });
 
+for (const [universe, subnet, usable, legacyPeers] of [
+  ['10.0.0.0/28', null, 14, []],
+  ['10.0.0.0/22', null, 1022, []],
+  ['10.0.0.0/24', null, 254, [1, 3]],
+  ['10.32.0.0/12', '10.40.0.0/29', 6, []],
+  ['10.32.0.0/12', '10.32.0.0/24', 254, []],
+  ['10.32.0.0/12', '10.47.255.0/24', 254, [1]],
+] as const) {
+  test(`idle hosts give up their reserves in ${subnet ?? universe}, with ${legacyPeers.length} legacy peers`, () => {
+    const rig = createRig(5, { universe, legacyPeers });
+    rig.free(1, 'first', rig.addressesOf(1)[0] as string);
+    for (let i = 0; i < usable; i++) {
+      rig.allocate(Math.min(1 + i, 5), `c${i}`, subnet);
+      rig.deliver();
+    }
+    const all = [...rig.peers.keys()].flatMap((host) => rig.addressesOf(host));
+    assert.equal(new Set(all).size, usable);
+  });
+}
+
 test('a reserve that could not be refilled is refilled when the donor returns', () => {
   const rig = createRig(2);
   allocate(rig, 2, 1);
