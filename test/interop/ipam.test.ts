@@ -12,7 +12,9 @@
  * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
 import {
   allocate,
@@ -185,5 +187,34 @@ interop(
     );
     assertDistinct([await allocate(h1, 'c3'), await allocate(h2, 'c4'), await allocate(h2, 'c5')]);
     for (const host of hosts) assert.ok(host.router?.running());
+  },
+);
+
+interop(
+  'removing a dead legacy peer releases its range, and legacy peers get blocks of it',
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 3, { kinds: [v3, legacy, legacy] });
+    const [admin, survivor, dead] = hosts as [Host, Host, Host];
+    const args = [...RANGE, '--ipalloc-init', `seed=${dead.name}`];
+    const file = join(admin.folder, 'password');
+    writeFileSync(file, `${PASSWORD}\n`, { mode: 0o600 });
+    await admin.startRouter({ args: [...args, '--password-file', file] });
+    const peers = [admin.address];
+    for (const host of [survivor, dead])
+      await host.startRouter({ password: PASSWORD, args, peers });
+    await waitFullMesh(hosts);
+    const first = [await allocate(admin, 'first'), await allocate(survivor, 'first')];
+    await assertShares(admin, hosts);
+    const block = (await getRangeShares(admin)).find(({ peer }) => peer === admin.name);
+    assert.equal(block?.addresses, 16);
+
+    await dead.stopRouter('SIGKILL');
+    await admin.weaveOk('remove', '--yes', dead.name);
+    await assertShares(admin, [admin, survivor]);
+    await survivor.stopRouter('SIGKILL');
+    await survivor.startRouter({ password: readFileSync(file, 'utf8').trimEnd(), args, peers });
+    await admin.waitEstablished(survivor);
+    await assertShares(survivor, [admin, survivor]);
+    assertDistinct([...first, ...(await allocateMany(survivor, 252, 4, 'many'))]);
   },
 );
