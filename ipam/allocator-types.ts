@@ -335,6 +335,11 @@ export interface IpamSnapshot {
    * peer, or null if it has not permitted automatic takeover.
    */
   readonly reclaimAfterMs: number | null;
+  /**
+   * This peer's votes for unfinished takeovers of revoked hosts, as [target, candidate] tuples.
+   * Omitted if there are none.
+   */
+  readonly releaseVotes?: readonly (readonly [number, number])[] | undefined;
 }
 
 export type StoredAllocation = IpamSnapshot['owned'][number];

@@ -260,6 +260,7 @@ export class Allocator implements IpamStateMachine {
     );
     if (snapshot !== null && outcome === 'restored') {
       this.#uid = BigInt(snapshot.uid);
+      this.#departures.votes.restoreReleaseVotes(snapshot.releaseVotes ?? [], nowMs);
       if ((snapshot.reclaimAfterMs ?? Infinity) < (this.#announcedReclaimMs ?? Infinity))
         this.#announcedReclaimMs = snapshot.reclaimAfterMs;
       else if (snapshot.reclaimAfterMs !== this.#announcedReclaimMs) this.#outbox.requestSave();
@@ -520,7 +521,7 @@ export class Allocator implements IpamStateMachine {
 
   #takeChange(): IpamStateDelta {
     const parts = this.#snapshotInputs();
-    const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs}`;
+    const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs} ${parts.releaseVotes}`;
     const isChanged = key !== this.#storedStateFingerprint;
     this.#storedStateFingerprint = key;
     return {
@@ -536,6 +537,7 @@ export class Allocator implements IpamStateMachine {
       uid: this.#uid,
       allocationState: this.#allocationState,
       vote: this.#ringConsensus.encodedVotes,
+      releaseVotes: this.#departures.votes.listReleaseVotes(),
       reclaimAfterMs: this.#announcedReclaimMs,
     };
   }

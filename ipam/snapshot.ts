@@ -20,6 +20,7 @@ export interface IpamSnapshotInputs {
   readonly allocationState: AllocationState;
   readonly vote: string | null;
   readonly reclaimAfterMs: number | null;
+  readonly releaseVotes: NonNullable<IpamSnapshot['releaseVotes']>;
 }
 
 export function takeIpamSnapshot(inputs: IpamSnapshotInputs): IpamSnapshot {
@@ -44,6 +45,7 @@ export function snapshotWithoutAllocations(
     vote: inputs.vote,
     uid: inputs.uid.toString(),
     reclaimAfterMs: inputs.reclaimAfterMs,
+    ...(inputs.releaseVotes.length > 0 && { releaseVotes: inputs.releaseVotes }),
   };
 }
 

@@ -98,7 +98,7 @@ function listFreeParts(ring: RingView, subnet: AddressRange): FreePart[] {
 /** The peers that have more free addresses in a subnet than they need, best donor first. */
 export interface SurplusPeers {
   readonly all: readonly PeerName[];
-  /** The first of `all`, which hold an unused block. Transferring it adds no entry to the ring. */
+  /** The first of `all`, which have the most space in unused blocks. Those add no ring entries. */
   readonly withReclaimedBlock: readonly PeerName[];
 }
 
@@ -128,7 +128,8 @@ export function findPeersWithSurplus(
     .peersToAsk(subnet, random)
     .filter((peer) => hasFree(peer, SURPLUS_BLOCKS))
     .sort((a, b) => reclaimed(b) - reclaimed(a));
-  return { all, withReclaimedBlock: all.filter((peer) => reclaimed(peer) > 0) };
+  const most = Math.max(1, ...all.slice(0, 1).map(reclaimed));
+  return { all, withReclaimedBlock: all.filter((peer) => reclaimed(peer) >= most) };
 }
 
 /**

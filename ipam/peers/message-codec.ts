@@ -124,7 +124,7 @@ const decodeWireHandshake = createGobValueDecoder(handshake);
  * The types of message that peers exchange to agree on taking over a dead peer's address ranges.
  * See range-takeover.ts.
  */
-const TAKEOVER_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
+const TAKEOVER_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse', 'ask-release'] as const;
 type TakeoverStep = (typeof TAKEOVER_STEPS)[number];
 
 /** The codes with which a peer refuses a takeover, and the text that the receiver shows. */

@@ -118,7 +118,7 @@ export class IpamMessageSender {
           .u32be(version);
     }
     const rangesDigest = sha256TruncatedTo64Bits(ranges.finish());
-    const isRequest = ballot.step === 'ask' || ballot.step === 'ask-if-gone';
+    const isRequest = ballot.step !== 'agree' && ballot.step !== 'refuse';
     const omitsRing = isRequest ? this.#isLargeNetwork : ballot.rangesDigest === rangesDigest;
     const state = omitsRing
       ? this.#stateWithoutRing(nowMs, { ...ballot, rangesDigest })

@@ -60,6 +60,7 @@ export class PeerDepartureHandler {
       signatures: deps.signatures,
       ring: deps.allocationState.ring,
       sender: deps.sender,
+      outbox: deps.outbox,
       onAgreed: (target, request) => this.#takeRanges(target, request),
       onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
     });
@@ -97,6 +98,10 @@ export class PeerDepartureHandler {
    */
   mayConfirm(peer: PeerName): boolean {
     return this.#takeOver.mayConfirm(peer);
+  }
+
+  get votes(): Pick<RangeTakeover, 'listReleaseVotes' | 'restoreReleaseVotes'> {
+    return this.#takeOver;
   }
 
   handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {

@@ -10,9 +10,10 @@
  * The target must have set that option too, because only then does it stop allocating in time.
  * The takeover of a revoked host requires a quorum of the admins instead.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { IpamRequestId } from '../allocator-types.js';
+import type { IpamActionQueue } from '../action-queue.js';
+import type { IpamRequestId, IpamSnapshot } from '../allocator-types.js';
 import {
   TAKEOVER_REFUSALS,
   type TakeoverMessage,
@@ -43,6 +44,8 @@ const MAX_PROMISES = 1024;
 const NO_ADMIN_QUORUM =
   "too many admins are unreachable, and one of them may be taking over these ranges; if they are permanently down, remove them with 'weave remove'";
 
+type ReleaseVotes = NonNullable<IpamSnapshot['releaseVotes']>;
+
 interface TakeoverAttempt {
   readonly round: bigint;
   /**
@@ -61,6 +64,8 @@ interface TakeoverAttempt {
 interface TakeoverPromise {
   readonly candidate: PeerName;
   readonly promisedAtMs: number;
+  /** Whether the candidate knows the target to be revoked. Such a promise does not expire. */
+  readonly isRelease: boolean;
   /** The address ranges that the dead peer owned when this peer agreed to their takeover. */
   readonly ranges: readonly AddressRange[];
 }
@@ -71,6 +76,7 @@ export interface RangeTakeoverDeps {
   readonly ring: RingView;
   readonly signatures: Pick<IpamSignatures, 'hasKey'>;
   readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
+  readonly outbox: Pick<IpamActionQueue, 'requestSave'>;
   /** Called when the takeover is approved and the target's ranges may be transferred. */
   readonly onAgreed: (target: PeerName, request: IpamRequestId | null) => void;
   /** Called when the takeover fails, with a one-sentence reason. */
@@ -123,7 +129,7 @@ export class RangeTakeover {
       agreedPeers: new Set([this.#localPeer]),
       deadlineMs: nowMs + ANSWER_MS,
     });
-    const step = requestId === null && !isRelease ? 'ask-if-gone' : 'ask';
+    const step = isRelease ? 'ask-release' : requestId === null ? 'ask-if-gone' : 'ask';
     sender.sendBallot(others, { step, target, round, reason: '' }, nowMs);
     this.#approveIfAllAgreed(target);
   }
@@ -133,11 +139,24 @@ export class RangeTakeover {
     if (!this.#attempts.has(target)) this.begin(target, null, false, nowMs);
   }
 
+  /** Returns the votes that must survive a restart. */
+  listReleaseVotes(): ReleaseVotes {
+    return [...this.#promises]
+      .filter(([target]) => this.#isReleasePending(target))
+      .map(([target, { candidate }]) => [target, candidate]);
+  }
+
+  /** Loads the result of `listReleaseVotes`. Call this after the ring has been restored. */
+  restoreReleaseVotes(votes: ReleaseVotes, nowMs: number): void {
+    for (const [target, candidate] of votes)
+      this.#promise(peerNameFromNumber(target), peerNameFromNumber(candidate), true, nowMs);
+  }
+
   handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
     const { target, round } = ballot;
     const attempt = this.#attempts.get(target);
     const isAnswer = attempt?.round === round && attempt.waitingFor.has(from);
-    if (ballot.step === 'ask' || ballot.step === 'ask-if-gone') this.#vote(from, ballot, nowMs);
+    if (ballot.step !== 'agree' && ballot.step !== 'refuse') this.#vote(from, ballot, nowMs);
     else if (ballot.step === 'agree' && isAnswer) {
       attempt.waitingFor.delete(from);
       attempt.agreedPeers.add(from);
@@ -177,7 +196,7 @@ export class RangeTakeover {
         );
     }
     for (const [target, { promisedAtMs }] of this.#promises) {
-      if (nowMs - promisedAtMs > SPREAD_MS && !this.#deps.peers.revokedOwners.has(target))
+      if (nowMs - promisedAtMs > SPREAD_MS && !this.#isReleasePending(target))
         this.#promises.delete(target);
     }
     for (const [target, atMs] of this.#retryAtMs) if (atMs <= nowMs) this.#retryAtMs.delete(target);
@@ -225,14 +244,29 @@ export class RangeTakeover {
   }
 
   #vote(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
+    const { peers, outbox } = this.#deps;
     const { step, target } = ballot;
     const reason = this.#findReasonToRefuse(from, target, step === 'ask-if-gone', nowMs);
     if (reason === null) {
-      const ranges = this.#deps.ring.rangesOf(target);
-      this.#promises.set(target, { candidate: from, promisedAtMs: nowMs, ranges });
+      const isRelease = step === 'ask-release';
+      this.#promise(target, from, isRelease, nowMs);
+      // Only the votes of admins make up the quorum, so workers are spared the disk write.
+      if (isRelease && peers.admins().includes(this.#localPeer)) outbox.requestSave();
     }
     const answer = reason === null ? 'agree' : 'refuse';
     this.#deps.sender.sendBallot([from], { ...ballot, step: answer, reason: reason ?? '' }, nowMs);
+  }
+
+  #promise(target: PeerName, candidate: PeerName, isRelease: boolean, nowMs: number): void {
+    const ranges = this.#deps.ring.rangesOf(target);
+    this.#promises.set(target, { candidate, promisedAtMs: nowMs, isRelease, ranges });
+  }
+
+  /** Returns whether this peer has voted for a release whose result has not arrived. */
+  #isReleasePending(target: PeerName): boolean {
+    const { peers, ring } = this.#deps;
+    const isRelease = this.#promises.get(target)?.isRelease === true;
+    return isRelease && ring.hasOwner(target) && !peers.knownPeers.has(target);
   }
 
   /**
@@ -280,7 +314,7 @@ export class RangeTakeover {
     const { peers } = this.#deps;
     const candidate = this.#promises.get(target)?.candidate;
     if (candidate === undefined || peers.knownPeers.has(candidate)) return false;
-    return peers.revokedOwners.has(target) && peers.admins().includes(candidate);
+    return this.#isReleasePending(target) && peers.admins().includes(candidate);
   }
 
   /**

@@ -108,16 +108,28 @@ test('if two partitioned admins revoke the same host, only its admitter takes th
   expectNoLeakedAddresses(world);
 });
 
-test('no other admin takes the ranges if the heir is cut off before it announces its takeover', () => {
-  const { world, host } = makeWorld({ hosts: 4, admins: [1, 2, 3] });
-  world.kill(host(4));
-  world.revoke(host(2), host(4));
-  while (ownersSeenBy(host(1)).includes(4)) world.run(1);
-  world.cutOff(host(1));
-  world.run(10 * MINUTE, MINUTE);
-  assert.deepEqual(ownersSeenBy(host(2)), [1, 2, 3, 4]);
-  expectNoLeakedAddresses(world);
-});
+for (const voters of ['keep running', 'restart', 'learn of the revocation later'] as const) {
+  test(`no other admin takes the ranges if the heir is cut off before it announces its takeover, and the voters ${voters}`, () => {
+    const { world, host } = makeWorld({ hosts: 4, admins: [1, 2, 3] });
+    world.kill(host(4));
+    world.run(MINUTE);
+    if (voters === 'learn of the revocation later') {
+      host(1).revoked.add(host(4).name);
+      host(1).removeAsAdvised('host4');
+    } else world.revoke(host(2), host(4));
+    while (ownersSeenBy(host(1)).includes(4)) world.run(1);
+    world.cutOff(host(1));
+    if (voters === 'restart') {
+      for (const name of [2, 3]) world.stop(host(name));
+      for (const name of [2, 3]) world.start(host(name));
+    }
+    world.run(2 * MINUTE, MINUTE);
+    world.revoke(host(2), host(4));
+    world.run(10 * MINUTE, MINUTE);
+    assert.deepEqual(ownersSeenBy(host(2)), [1, 2, 3, 4]);
+    expectNoLeakedAddresses(world);
+  });
+}
 
 test('a range that the revoked host donated stays with a recipient that only just reconnected', () => {
   forSeeds(90_000, SEEDS, (random) => {

@@ -39,6 +39,7 @@ export const ipamSnapshotHeaderSchema = z.object({
   vote: z.string().nullable(),
   uid: z.string().regex(/^\d{1,20}$/),
   reclaimAfterMs: z.number().nullable(),
+  releaseVotes: z.array(z.tuple([peerName, peerName])).optional(),
 });
 
 export interface StoredSnapshot extends IpamSnapshot {
