@@ -144,6 +144,16 @@ export class IpamPeerTable {
     return tieBreaker !== undefined && reached.includes(tieBreaker);
   }
 
+  /**
+   * Returns the connected admin that takes over a revoked host's ranges. The one that admitted the
+   * host comes first, so that it has blocks for its next hosts even in a partition.
+   */
+  heirOf(target: PeerName, admins: readonly PeerName[]): PeerName | undefined {
+    const able = admins.filter((admin) => this.#knownPeers.has(admin) && this.v3Peers.has(admin));
+    const admitter = this.#membership?.admitterOf(target);
+    return able.find((admin) => admin === admitter) ?? able[0];
+  }
+
   /** This peer's own `--ipalloc-reclaim-after` delay, or null if the option is not set. */
   get reclaimAfterMs(): number | null {
     return this.#options.reclaimAfterMs;

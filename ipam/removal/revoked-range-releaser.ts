@@ -54,12 +54,13 @@ export class RevokedRangeReleaser {
     }
     this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
     this.#retryAtMs = nowMs + this.#backoffMs;
-    const { knownPeers, v3Peers } = this.#peers;
     const admins = this.#peers.admins();
-    // Only the connected admin with the lowest name tries, so that attempts do not compete.
-    const heir = admins.find((admin) => knownPeers.has(admin) && v3Peers.has(admin));
-    if (heir !== this.#localPeer) return;
-    const ready = [...targets].filter((target) => this.#peers.reachesAdminQuorum(target, admins));
+    // Only the heir tries, so that attempts do not compete.
+    const ready = [...targets].filter(
+      (target) =>
+        this.#peers.heirOf(target, admins) === this.#localPeer &&
+        this.#peers.reachesAdminQuorum(target, admins),
+    );
     for (const target of ready.slice(0, MAX_BATCH_SIZE)) this.#takeover.beginRelease(target, nowMs);
   }
 }
