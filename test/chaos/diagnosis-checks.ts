@@ -95,12 +95,13 @@ export async function openFirewall(
   paste: (command: string) => Promise<unknown>,
 ): Promise<Violation[]> {
   const pasted: string[] = [];
+  const hasPeers = members(model).some((other) => other !== host);
   for (let round = 0; round < MAX_FIX_ROUNDS; round++) {
     const { output, reports } = await runDoctor(sandbox, host);
     const fixes = new Set(
       reports.map(({ fix }) => fix).filter((fix) => FIREWALL_COMMAND.test(fix)),
     );
-    if (fixes.size === 0 && (round > 0 || members(model).length > 1)) break;
+    if (fixes.size === 0 && (round > 0 || hasPeers)) break;
     if (fixes.size === 0) {
       return [violation('doctor-misses-firewall', host.id, `port 6783 is closed\n${output}`)];
     }
@@ -111,7 +112,7 @@ export async function openFirewall(
     pasted.push(...fixes);
   }
   // A lone host has no peer for the kernel path, so doctor cannot test its port yet.
-  const fromManual = members(model).length > 1 ? OPEN_PORTS : [OPEN_KERNEL_PATH_PORT];
+  const fromManual = hasPeers ? OPEN_PORTS : [OPEN_KERNEL_PATH_PORT];
   await paste(`on ${host.id} '${fromManual.join('; ')}'`);
   host.hasClosedPorts = false;
   return [];

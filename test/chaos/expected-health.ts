@@ -42,8 +42,10 @@ function listProblems(model: Model, host: Host): string[] {
     ...workloadsOn(model, host)
       .filter(({ isPortDown }) => isPortDown)
       .map(({ id }) => `the port of ${id} is down`),
-    // A router that was shut down on purpose is not a problem for the other hosts.
+    // A router that was shut down on purpose is not a problem for the other hosts, and neither is
+    // an ephemeral host that is absent.
     ...members(model)
+      .filter(({ kind }) => kind === 'permanent')
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
       .map(({ id }) => `${id} is unreachable`),
     ...host.ruleSet.rules
@@ -64,6 +66,7 @@ function listProblems(model: Model, host: Host): string[] {
 export function expectHealth(model: Model, host: Host): ExpectedHealth {
   const all = members(model);
   const others = all.filter((other) => other !== host);
+  const reachable = reachableFrom(model, host);
   const conditions: [Limit, boolean, RegExp][] = [
     [
       'udpBlocked',
@@ -76,9 +79,15 @@ export function expectHealth(model: Model, host: Host): ExpectedHealth {
     ['operatorFirewall', all.some(({ blocksInternet }) => blocksInternet), /198\.51\.100\.80/],
     ['oldPassword', host.hasOldPassword, /not the current network password/],
     ['diskFull', all.some(({ isDiskFull }) => isDiskFull), /space|disk|save/],
-    ['natNeedsRelay', reachableFrom(model, host).length < runningMembers(model).length, /./],
+    ['natNeedsRelay', reachable.length < runningMembers(model).length, /./],
     ['natNeedsRelay', others.some((other) => isCut(model, host, other)), /relay/],
     ['routerStopped', others.some(({ router }) => router !== 'running'), /./],
+    [
+      'mayBeCutOff',
+      others.some((other) => other.kind !== 'permanent' && !reachable.includes(other)),
+      /absent/,
+    ],
+    ['renumbered', host.hasRejoined, /renumbered/],
     ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), /former name|renamed/],
     ['leaseReserved', model.workloads.some(({ isRunning }) => !isRunning), /rule/],
     ['awaitsApproval', model.routes.some(({ isApproved }) => !isApproved), /approv/],

@@ -244,6 +244,9 @@ export function expectTraffic(
 ): Expectation | null {
   if (from.id === to.id || from.kind === 'internet' || to.kind === 'outsider') return null;
   if (isCutOff(model, from) || isCutOff(model, to)) return broken('a bridge port is down');
+  const removed = model.hosts.filter(({ role, isPowered }) => role === 'removed' && isPowered);
+  const involvesMember = [from, to].some((end) => 'host' in end && isMember(end.host));
+  if (removed.length > 1 && !involvesMember) return unspecified('removalUnknown');
   if (from.kind === 'outsider') {
     if (to.kind === 'internet') return null;
     if (to.kind === 'printer') {

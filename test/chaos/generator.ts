@@ -2,13 +2,23 @@
 
 import { type Environment, generateEnvironment } from './environment.js';
 import { createModel, gossip, type Model } from './model.js';
-import { FAULTS, FEATURES, foundNetwork, OPERATIONS, REPAIRS, type Step } from './operations.js';
+import {
+  FAULTS,
+  FEATURES,
+  foundNetwork,
+  OPERATIONS,
+  REPAIRS,
+  repeatCommandOf,
+  type Step,
+} from './operations.js';
 import { createRandom, type Random } from './random.js';
 
 /** Refers to a step. The reference stays valid when earlier, unrelated steps are removed. */
 export interface StepReference {
   readonly operation: string;
   readonly title: string;
+  /** Whether the step's command runs again, which must change nothing. */
+  readonly isRepeated: boolean;
 }
 
 export interface Scenario {
@@ -20,9 +30,13 @@ export interface Scenario {
 /** Operations that others depend on, which are therefore chosen more often. */
 const WEIGHTS: Readonly<Record<string, number>> = {
   ...{ attach: 2, join: 2, allow: 3, 'create-vm': 3 },
+  ...{ 'join-with-token': 2, 'join-with-revoked-token': 6, 'revoke-token': 1 },
+  ...{ expire: 1, 'join-again': 3 },
   ...{ 'offer-lan': 4, 'approve-route': 8, 'offer-exit': 2, 'use-exit': 6 },
   ...Object.fromEntries(Object.keys(REPAIRS).map((name) => [name, 2])),
 };
+
+const TOKEN_JOINS = ['join-with-token', 'join-before-admin'];
 
 /** Steps that build the chosen features up before the first fault. */
 const BUILD_UP_STEPS = 6;
@@ -61,14 +75,16 @@ export function generateScenario(seed: number, length: number): Scenario {
     if (possible.length === 0) return false;
     const operation = random.pick(possible);
     const step = random.pick(choices.get(operation) ?? []);
-    steps.push({ operation, title: step.title });
+    const isRepeated = repeatCommandOf(step) !== null && random.chance(0.4);
+    steps.push({ operation, title: step.title, isRepeated });
     if ((step.outcome ?? 'succeeds') === 'succeeds') step.apply?.();
     gossip(model);
     return true;
   };
-  for (let count = 1; count < environment.initialMembers; count++) addStep(['join']);
-  for (let count = 0; count < 2; count++) addStep(['attach']);
   const features = chooseOperations(random, Object.values(FEATURES), 0.3);
+  const joins = ['join', ...weighted(features.filter((name) => TOKEN_JOINS.includes(name)))];
+  for (let count = 1; count < environment.initialMembers; count++) addStep(joins);
+  for (let count = 0; count < 2; count++) addStep(['attach']);
   const faults = chooseOperations(random, Object.values(FAULTS), 0.3);
   const builders = weighted(features.filter((name) => name in WEIGHTS));
   for (let count = 0; count < BUILD_UP_STEPS; count++) addStep(builders);

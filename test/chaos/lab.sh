@@ -125,6 +125,8 @@ power_on() {
     mount -t sysfs sysfs /sys
     mount --bind "$1/boot-id" /proc/sys/kernel/random/boot_id
     mount -t overlay etc -o "lowerdir=/etc,upperdir=$1/etc,workdir=$1/work" /etc
+    # Hide the configuration of a router that is installed on the real machine.
+    mount --bind "$1/etc/weave" /etc/weave
     mount -t tmpfs -o mode=755 run /run
     mount --bind "$1/log" /var/log
     mount --bind "$1/state" /var/lib/weave
@@ -163,6 +165,10 @@ power_off() {
 }
 
 erase_disk() { rm -rf "$LAB/$1"/state/* "$LAB/$1"/etc/weave/*; install -m 600 /dev/null "$LAB/$1/etc/weave/password"; }
+
+# Issues a join token, and keeps it under a name: HOST NAME [OPTION...]
+issue_token() { on "$1" weave --output json join-token "${@:3}" >"$LAB/$2.json"; }
+token_of() { grep -o -m1 'weave-[A-Za-z0-9_-]*' "$LAB/$1.json" | head -1; }
 
 # Prints the process ID that the router has on its host.
 router_pid() { on "$1" "pgrep --oldest --full '^(\S*/)?(weaver|node \S*router/main\.js)'"; }

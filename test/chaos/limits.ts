@@ -30,6 +30,9 @@ export const LIMITS = {
   leaseReserved: ['docs/manual.md', "A VM's address stays reserved"],
   protectedVmName: ['docs/manual.md', "A stopped VM's name is reserved only if an [access rule]"],
   oldPassword: ['docs/manual.md', '`weave status` warns on each of them'],
+  renumbered: ['docs/manual.md', 'it gets a new one, and `weave status` says so for ten minutes'],
+  removalUnknown: ['docs/security.md', 'is refused by every host that knows of the removal'],
+  mayBeCutOff: ['docs/manual.md', 'keeps the absent hosts, and warns in `weave status`'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;
 

@@ -19,11 +19,33 @@ interface RuleSet {
   readonly rules: readonly Rule[];
 }
 
+/** A join token that many hosts can use. */
+export interface Token {
+  /** The name under which the lab keeps the token. */
+  readonly id: string;
+  readonly issuer: string;
+  readonly kind: TokenKind;
+  isValid: boolean;
+}
+
+/**
+ * The hosts of the last two kinds are ephemeral. The timeout of `ephemeral` is longer than any
+ * scenario, and that of `short-lived` passes within a step.
+ */
+export type TokenKind = 'permanent' | 'ephemeral' | 'short-lived';
+
 export interface Host extends HostEnvironment {
   name: string;
   formerNames: string[];
   /** Null if the host has not joined, or has been reset. */
   role: 'admin' | 'worker' | 'removed' | null;
+  kind: TokenKind;
+  /** The reusable token with which the host joined, and its command, which it can repeat. */
+  joinedWith: { readonly token: string; readonly name: string; readonly command: string } | null;
+  /** Whether the host has returned after a removal, when its addresses may have been reused. */
+  hasRejoined: boolean;
+  /** Whether the host has been an admin, or may have inherited the address range of one. */
+  mayOwnLargeRange: boolean;
   /** Whether the host was an admin, and still has the password that was replaced. */
   hasOldPassword: boolean;
   router: 'running' | 'stopped' | 'killed';
@@ -72,6 +94,7 @@ export interface Model {
   readonly hosts: Host[];
   workloads: Workload[];
   routes: Route[];
+  tokens: Token[];
   /** Pairs of hosts between which the underlay drops everything. */
   cuts: (readonly [string, string])[];
   /** Counts the names and MAC addresses generated so far, so that each is new. */
@@ -84,6 +107,10 @@ export interface Model {
 export const unjoinedState = () => ({
   formerNames: [],
   role: null,
+  kind: 'permanent' as const,
+  joinedWith: null,
+  hasRejoined: false,
+  mayOwnLargeRange: false,
   hasOldPassword: false,
   router: 'stopped' as const,
   isOpen: false,
@@ -109,7 +136,7 @@ export function createModel(environment: Environment): Model {
     }),
   );
   const empty = { workloads: [], routes: [], cuts: [], serial: 0, hasAbandonedLeases: false };
-  return { environment, hosts, ...empty };
+  return { environment, hosts, tokens: [], ...empty };
 }
 
 export const hostById = (model: Model, id: string): Host =>

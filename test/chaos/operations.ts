@@ -7,6 +7,7 @@ import {
   type Host,
   hostById,
   isCut,
+  isMember,
   isRunning,
   isWhole,
   type Model,
@@ -15,6 +16,8 @@ import {
   type Rule,
   reachableFrom,
   runningMembers,
+  type Token,
+  type TokenKind,
   unjoinedState,
   type Workload,
   workloadsOn,
@@ -31,6 +34,19 @@ export interface Step {
   readonly apply?: () => void;
   /** Whether the step removes protection until the router has restored it. */
   readonly suspendsProtection?: boolean;
+}
+
+/**
+ * Returns the command that repeats a step's last `weave` command with JSON output, or null if the
+ * manual does not promise that this changes nothing.
+ */
+export function repeatCommandOf({ commands, outcome = 'succeeds' }: Step): string | null {
+  const last = commands.findLast((command) => !/^(renew_leases|test )/.test(command)) ?? '';
+  const isExempt = /password rotate|--take-over|--replace|detach app/.test(last);
+  const match = /^(on \w+ "(?:[^"]*\| )?weave) ([^"]*")$/.exec(last);
+  return match && !isExempt && outcome === 'succeeds'
+    ? `${match[1]} --output json ${match[2]}`
+    : null;
 }
 
 type Operation = (model: Model) => Step[];
@@ -82,10 +98,12 @@ function forget(model: Model, workload: Workload): void {
 const launchOptions = ({ environment }: Model): string =>
   environment.usesKernelPath ? ' --trusted-subnets 192.0.2.0/24' : '';
 
+const peerOf = ({ environment }: Model, admin: Host): string =>
+  environment.joinsByName ? `${admin.id}.example.com` : publicAddress(admin);
+
 function joinCommand(model: Model, host: Host, admin: Host, tokenOptions: string, options = '') {
-  const peer = model.environment.joinsByName ? `${admin.id}.example.com` : publicAddress(admin);
   const token = `$(on ${admin.id} weave join-token${tokenOptions} 2>&1 | grep -o 'weave-[^ ]*')`;
-  return on(host, `echo ${token} | weave join ${peer}${options}`);
+  return on(host, `echo ${token} | weave join ${peerOf(model, admin)}${options}`);
 }
 
 const canBeDialled = (model: Model, host: Host, admin: Host): boolean =>
@@ -99,7 +117,11 @@ const deleteWorkloads = (model: Model, host: Host): string[] =>
 
 /** Updates the model for a host whose key is no longer valid. */
 function endMembership(model: Model, host: Host): void {
+  // The manual does not say what becomes of these settings if the host joins again.
+  const isGateway = host.offersExit || model.routes.some(({ gateway }) => gateway === host.id);
+  if (isGateway || host.formerNames.length > 0) host.joinedWith = null;
   model.routes = model.routes.filter(({ gateway }) => gateway !== host.id);
+  model.tokens = model.tokens.filter(({ issuer }) => issuer !== host.id);
   for (const other of model.hosts) if (other.exit === host.id) other.exit = 'gone';
 }
 
@@ -109,11 +131,22 @@ function erase(model: Model, host: Host): void {
   Object.assign(host, unjoinedState());
 }
 
-function demoteOtherAdmins(model: Model, admin: Host): void {
+function rotatePassword(model: Model, admin: Host): void {
+  for (const token of model.tokens) token.isValid = false;
   for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {
     Object.assign(other, { role: 'worker', hasOldPassword: true });
   }
 }
+
+function remove(model: Model, host: Host, admin: Host, keepsToken = false): void {
+  if (isAdmin(host)) rotatePassword(model, admin);
+  const token = model.tokens.find(({ id }) => id === host.joinedWith?.token);
+  if (token !== undefined && !keepsToken) token.isValid = false;
+  endMembership(model, host);
+  host.role = 'removed';
+}
+
+const ADMIN = { role: 'admin', kind: 'permanent', mayOwnLargeRange: true } as const;
 
 /** Returns whether the other members can stay connected and in control without a host. */
 function isDispensable(model: Model, host: Host): boolean {
@@ -126,30 +159,39 @@ export function foundNetwork(model: Model): Step {
   return {
     title: host.id,
     commands: [on(host, `weave launch${launchOptions(model)}`)],
-    apply: () => Object.assign(host, { role: 'admin', router: 'running' }),
+    apply: () => Object.assign(host, { ...ADMIN, router: 'running' }),
   };
 }
 
+const listResets: Operation = (model) =>
+  [
+    ...hostsIfHealthy(model).filter((host) => isDispensable(model, host)),
+    ...model.hosts.filter((host) => host.role === 'removed' && isRunning(host)),
+  ].map((host) => ({
+    title: host.id,
+    commands: [on(host, 'weave reset'), ...deleteWorkloads(model, host)],
+    apply() {
+      const heirs = members(model).filter(({ kind }) => kind === 'permanent');
+      for (const heir of heirs) heir.mayOwnLargeRange ||= isMember(host) && host.mayOwnLargeRange;
+      erase(model, host);
+    },
+  }));
+
 const MEMBERSHIP: Record<string, Operation> = {
   join: (model) =>
-    withAdmin(
-      model,
-      model.hosts.filter(({ role, isPowered }) => role === null && isPowered),
-      (host, admin) =>
-        (canBeDialled(model, host, admin) ? (['worker', 'admin'] as const) : []).map((role) => {
-          const name = `${host.id}-${model.serial}`;
-          const options = ` --nickname ${name}${launchOptions(model)}`;
-          return {
-            title: `${host.id} through ${admin.id} as ${role}`,
-            commands: [
-              joinCommand(model, host, admin, role === 'admin' ? ' --admin' : '', options),
-            ],
-            apply() {
-              model.serial += 1;
-              Object.assign(host, { name, role, router: 'running' });
-            },
-          };
-        }),
+    withNewHost(model, (host, admin) =>
+      (['worker', 'admin'] as const).map((role) => {
+        const name = `${host.id}-${model.serial}`;
+        const options = ` --nickname ${name}${launchOptions(model)}`;
+        return {
+          title: `${host.id} through ${admin.id} as ${role}`,
+          commands: [joinCommand(model, host, admin, role === 'admin' ? ' --admin' : '', options)],
+          apply() {
+            model.serial += 1;
+            Object.assign(host, { name, role, router: 'running' }, role === 'admin' && ADMIN);
+          },
+        };
+      }),
     ),
   promote: (model) =>
     withAdmin(model, members(model), (host, admin) =>
@@ -159,19 +201,11 @@ const MEMBERSHIP: Record<string, Operation> = {
             {
               title: `${host.id} through ${admin.id}`,
               commands: [joinCommand(model, host, admin, ' --admin')],
-              apply: () => Object.assign(host, { role: 'admin', hasOldPassword: false }),
+              apply: () => Object.assign(host, { ...ADMIN, hasOldPassword: false }),
             },
           ],
     ),
-  reset: (model) =>
-    [
-      ...hostsIfHealthy(model).filter((host) => isDispensable(model, host)),
-      ...model.hosts.filter((host) => host.role === 'removed' && isRunning(host)),
-    ].map((host) => ({
-      title: host.id,
-      commands: [on(host, 'weave reset'), ...deleteWorkloads(model, host)],
-      apply: () => erase(model, host),
-    })),
+  reset: listResets,
   remove: (model) =>
     withAdmin(model, members(model), (host, admin) =>
       host === admin || admin.isBehindNat || !isDispensable(model, host)
@@ -180,11 +214,7 @@ const MEMBERSHIP: Record<string, Operation> = {
             {
               title: `${host.id} by ${admin.id}`,
               commands: [on(admin, `weave remove --yes ${host.name}`)],
-              apply() {
-                if (isAdmin(host)) demoteOtherAdmins(model, admin);
-                endMembership(model, host);
-                host.role = 'removed';
-              },
+              apply: () => remove(model, host, admin),
             },
           ],
     ),
@@ -204,10 +234,10 @@ const MEMBERSHIP: Record<string, Operation> = {
             joinCommand(model, host, admin, tokenOptions, launchOptions(model)),
           ],
           apply() {
-            const { role } = host;
+            const { role, mayOwnLargeRange } = host;
             erase(model, host);
             boot(host);
-            Object.assign(host, { role });
+            Object.assign(host, { role, mayOwnLargeRange });
           },
         },
       ];
@@ -234,7 +264,7 @@ const MEMBERSHIP: Record<string, Operation> = {
       .map((admin) => ({
         title: admin.id,
         commands: [on(admin, 'weave password rotate --yes')],
-        apply: () => demoteOtherAdmins(model, admin),
+        apply: () => rotatePassword(model, admin),
       })),
   'connect-and-forget': (model) =>
     withAdmin(model, members(model), (host, admin) =>
@@ -272,6 +302,166 @@ const MEMBERSHIP: Record<string, Operation> = {
         });
       }),
     ),
+};
+
+// Hosts that come and go
+
+const SHORT_TIMEOUT_SECONDS = 20;
+const TOKEN_OPTIONS: Readonly<Record<TokenKind, string>> = {
+  permanent: '',
+  ephemeral: ' --ephemeral --remove-after 1d',
+  'short-lived': ` --ephemeral --remove-after ${SHORT_TIMEOUT_SECONDS}s`,
+};
+
+/** Waits for a silent host's sessions to time out, within a minute, and then for its expiry. */
+const OUTLAST_TIMEOUT = ['sleep 30', 'sleep 30', `sleep ${SHORT_TIMEOUT_SECONDS + 5}`];
+
+const isShortLived = ({ kind }: Host): boolean => kind === 'short-lived';
+
+/** Disables a lasting fault while it could make a host expire at an unpredictable time. */
+const unlessHostsExpire =
+  (operation: Operation): Operation =>
+  (model) =>
+    members(model).some(isShortLived) ? [] : operation(model);
+
+/** Calls `steps` for each host that has not joined, and each admin that it can dial. */
+const withNewHost = (model: Model, steps: (host: Host, admin: Host) => Step[]): Step[] =>
+  withAdmin(
+    model,
+    model.hosts.filter(({ role, isPowered }) => role === null && isPowered),
+    (host, admin) => (canBeDialled(model, host, admin) ? steps(host, admin) : []),
+  );
+
+/** Returns the step in which a host presents a reusable token, after issuing it if it is new. */
+function joinWithToken(model: Model, host: Host, token: Token, waits = false): Step {
+  const admin = hostById(model, token.issuer);
+  const isNew = !model.tokens.includes(token);
+  const name = `${host.id}-${model.serial}`;
+  const options = `--nickname ${name}${launchOptions(model)}${waits ? ' --wait 1m' : ''}`;
+  const command = on(
+    host,
+    `echo $(token_of ${token.id}) | weave join ${peerOf(model, admin)} ${options}`,
+  );
+  const issue = `issue_token ${admin.id} ${token.id} --ttl 1d --uses 100${TOKEN_OPTIONS[token.kind]}`;
+  const bootAdminLater = `${command} & sleep 4; ${on(admin, 'weave launch')}; wait $!`;
+  return {
+    title: `${host.id} with ${isNew ? `a new ${token.kind} token of ${admin.id}` : token.id}`,
+    commands: [
+      ...(isNew ? [issue] : []),
+      ...(waits ? [on(admin, 'weave stop'), bootAdminLater] : [command]),
+    ],
+    outcome: token.isValid ? 'succeeds' : 'is-refused',
+    apply() {
+      model.serial += 1;
+      if (isNew) model.tokens.push(token);
+      const joinedWith = { token: token.id, name, command };
+      Object.assign(host, {
+        name,
+        role: 'worker',
+        router: 'running',
+        kind: token.kind,
+        joinedWith,
+      });
+    },
+  };
+}
+
+/** Lists the joins with the valid tokens, and with a new token of each of the given kinds. */
+const listJoins = (model: Model, kinds: readonly TokenKind[], waits = false): Step[] =>
+  withNewHost(model, (host, { id: issuer }) =>
+    [
+      ...model.tokens.filter((token) => token.issuer === issuer && token.isValid),
+      ...kinds.map((kind) => ({ id: `token${model.serial}`, issuer, kind, isValid: true })),
+    ]
+      .filter(({ kind }) => kind !== 'short-lived' || model.cuts.length === 0)
+      .map((token) => joinWithToken(model, host, token, waits)),
+  );
+
+const FLEET: Record<string, Operation> = {
+  'join-with-token': (model) => listJoins(model, ['permanent', 'ephemeral', 'short-lived']),
+  'join-before-admin': unlessHostsExpire((model) =>
+    listJoins(model, ['permanent', 'ephemeral'], true),
+  ),
+  'join-with-revoked-token': (model) =>
+    withNewHost(model, (host, admin) =>
+      model.tokens
+        .filter(({ issuer, isValid }) => issuer === admin.id && !isValid)
+        .map((token) => joinWithToken(model, host, token)),
+    ),
+  'revoke-token': (model) =>
+    hostsIfHealthy(model)
+      .filter(isAdmin)
+      .flatMap((admin) =>
+        model.tokens
+          .filter(({ isValid }) => isValid)
+          .filter(
+            ({ id, issuer }) =>
+              issuer === admin.id || members(model).some((host) => host.joinedWith?.token === id),
+          )
+          .map((token) => ({
+            title: `${token.id} by ${admin.id}`,
+            commands: [on(admin, `weave join-token revoke $(token_of ${token.id})`)],
+            apply: () => Object.assign(token, { isValid: false }),
+          })),
+      ),
+  /** An autoscaler deletes one of its workers, which frees the machine for another join. */
+  'scale-down': (model) =>
+    listResets(model).filter(({ title }) => hostById(model, title).joinedWith !== null),
+  expire: (model) =>
+    hostsIfHealthy(model)
+      .filter((host) => isShortLived(host) && isDispensable(model, host))
+      .flatMap((host) =>
+        ['loses power', 'is stopped'].map((how) => ({
+          title: `${host.id} ${how}`,
+          commands: [
+            ...(how === 'is stopped' ? [on(host, 'weave stop')] : []),
+            ...powerOff(model, host),
+            `sleep ${SHORT_TIMEOUT_SECONDS}`,
+          ],
+          apply() {
+            losePower(model, host);
+            endMembership(model, host);
+            host.role = 'removed';
+          },
+        })),
+      ),
+  /** An admin that loses several hosts at once must not remove any, nor may the other admins. */
+  'isolate-admin': (model) =>
+    hostsIfHealthy(model)
+      .filter((admin) => isAdmin(admin) && model.cuts.length === 0)
+      .filter(() => members(model).length > 2 && members(model).some(isShortLived))
+      .map((admin) => {
+        const step = partition(
+          model,
+          admin,
+          members(model).filter((host) => host !== admin),
+        );
+        return { ...step, commands: [...step.commands, ...OUTLAST_TIMEOUT] };
+      }),
+  /** A host that has expired or been removed repeats its join, whether or not its router runs. */
+  'join-again': (model) =>
+    withAdmin(model, model.hosts, (host, admin) => {
+      const { role, joinedWith, name, isPowered } = host;
+      const token = model.tokens.find(({ id }) => id === joinedWith?.token);
+      if (role !== 'removed' || joinedWith?.name !== name || token?.issuer !== admin.id) return [];
+      // A name that a rule mentions stays reserved.
+      const isReserved = admin.ruleSet.rules.some(({ from, to }) => [from, to].includes(name));
+      const isReachable =
+        model.cuts.length === 0 && joinedWith.command.includes(`${peerOf(model, admin)} `);
+      if (isReserved || !isReachable || workloadsOn(model, host).length > 0) return [];
+      if (!token.isValid && !isPowered) return [];
+      return [
+        {
+          title: host.id,
+          commands: [...(isPowered ? [] : [`power_on ${host.id}`]), joinedWith.command],
+          outcome: token.isValid ? 'succeeds' : 'is-refused',
+          apply() {
+            if (!isPowered) boot(host);
+            Object.assign(host, { role: 'worker', kind: token.kind, hasRejoined: true });
+          },
+        },
+      ];
+    }),
 };
 
 // Workloads and the host's own address
@@ -695,6 +885,11 @@ function loseMemory(model: Model, host: Host): void {
   }
 }
 
+function losePower(model: Model, host: Host): void {
+  loseMemory(model, host);
+  Object.assign(host, { isPowered: false, router: 'killed' });
+}
+
 function boot(host: Host): void {
   const hasClosedPorts = host.firewall === 'closed';
   Object.assign(host, { isPowered: true, router: 'running', hasClosedPorts });
@@ -717,14 +912,18 @@ const onAnyHost =
 const killRouter = (host: Host): string => on(host, `kill -KILL $(router_pid ${host.id})`);
 
 const RESTARTS: Record<string, Operation> = {
-  stop: onAnyHost((host) => ({
-    commands: [on(host, 'weave stop')],
-    apply: () => Object.assign(host, { router: 'stopped' }),
-  })),
-  kill: onAnyHost((host) => ({
-    commands: [killRouter(host)],
-    apply: () => Object.assign(host, { router: 'killed' }),
-  })),
+  stop: unlessHostsExpire(
+    onAnyHost((host) => ({
+      commands: [on(host, 'weave stop')],
+      apply: () => Object.assign(host, { router: 'stopped' }),
+    })),
+  ),
+  kill: unlessHostsExpire(
+    onAnyHost((host) => ({
+      commands: [killRouter(host)],
+      apply: () => Object.assign(host, { router: 'killed' }),
+    })),
+  ),
   'crash-and-restart': onAnyHost((host) => ({
     commands: [killRouter(host), on(host, 'weave launch')],
   })),
@@ -733,17 +932,35 @@ const RESTARTS: Record<string, Operation> = {
       title: host.id,
       commands: [on(host, 'weave launch --take-over')],
     })),
-  'launch-again': onAnyHost((host) => ({
-    commands: [on(host, 'weave launch')],
-    outcome: 'may-fail',
-  })),
-  'lose-power': onAnyHost((host, model) => ({
-    commands: powerOff(model, host),
-    apply() {
-      loseMemory(model, host);
-      Object.assign(host, { isPowered: false, router: 'killed' });
-    },
-  })),
+  'launch-again': onAnyHost((host) => ({ commands: [on(host, 'weave launch')] })),
+  'launch-with-option': (model) =>
+    hostsIfHealthy(model).flatMap((host) =>
+      [2, 3].map((ttl) => {
+        const launch = on(host, `weave launch --dns-ttl ${ttl}`);
+        const verify = `test "$(on ${host.id} weave report -f {{.DNS.TTL}})" = ${ttl}`;
+        return { title: `TTL ${ttl} on ${host.id}`, commands: [launch, verify] };
+      }),
+    ),
+  'lose-power': unlessHostsExpire(
+    onAnyHost((host, model) => ({
+      commands: powerOff(model, host),
+      apply: () => losePower(model, host),
+    })),
+  ),
+  'lose-other-hosts': unlessHostsExpire((model) =>
+    hostsIfHealthy(model)
+      .filter((admin) => isAdmin(admin) && members(model).length > 2)
+      .map((admin) => {
+        const others = members(model).filter((host) => host !== admin);
+        return {
+          title: `than ${admin.id}`,
+          commands: others.flatMap((host) => powerOff(model, host)),
+          apply() {
+            for (const host of others) losePower(model, host);
+          },
+        };
+      }),
+  ),
   reboot: onAnyHost((host, model) => ({
     commands: [on(host, 'weave stop'), ...powerOff(model, host), ...powerOn(host)],
     apply() {
@@ -840,16 +1057,21 @@ const HOST_FAULTS: Record<string, Operation> = {
   })),
 };
 
+const partition = (model: Model, host: Host, side: readonly Host[]): Step => ({
+  title: `${host.id} from ${side.map(({ id }) => id).join(' ')}`,
+  commands: side.map(({ id }) => `cut_link ${host.id} ${id}`),
+  apply: () => model.cuts.push(...side.map(({ id }) => [host.id, id] as const)),
+});
+
 const NETWORK_FAULTS: Record<string, Operation> = {
-  partition: (model) =>
+  partition: unlessHostsExpire((model) =>
     runningMembers(model).flatMap((host) => {
       const others = members(model).filter((other) => other !== host);
-      return [others, ...others.map((other) => [other])].map((side) => ({
-        title: `${host.id} from ${side.map(({ id }) => id).join(' ')}`,
-        commands: side.map(({ id }) => `cut_link ${host.id} ${id}`),
-        apply: () => model.cuts.push(...side.map(({ id }) => [host.id, id] as const)),
-      }));
+      return [others, ...others.map((other) => [other])].map((side) =>
+        partition(model, host, side),
+      );
     }),
+  ),
   'block-udp': (model) =>
     model.hosts
       .filter(({ isUdpBlocked }) => !isUdpBlocked)
@@ -861,7 +1083,7 @@ const NETWORK_FAULTS: Record<string, Operation> = {
   'flap-link': onAnyHost(({ id }) => ({
     commands: [`ip link set ${id} down; sleep 2; ip link set ${id} up`],
   })),
-  'change-address': (model) =>
+  'change-address': unlessHostsExpire((model) =>
     hostsIfHealthy(model)
       .filter((host) => {
         // Either the host can dial another one, or the others find its new address in DNS.
@@ -876,6 +1098,7 @@ const NETWORK_FAULTS: Record<string, Operation> = {
         ],
         apply: () => Object.assign(host, { hasMoved: !host.hasMoved }),
       })),
+  ),
   'break-lan-port': (model) =>
     model.routes
       .map(({ lan, gateway }) => ({ lan, host: hostById(model, gateway) }))
@@ -897,8 +1120,26 @@ export const REPAIRS: Record<string, Operation> = {
         commands: [on(host, 'weave launch')],
         apply: () => Object.assign(host, { router: 'running' }),
       })),
+  'remove-dead-hosts': (model) => {
+    const dead = members(model).filter(({ isPowered }) => !isPowered);
+    const isRestHealthy = usableHosts(model).length + dead.length === members(model).length;
+    if (dead.length === 0 || !isRestHealthy || model.cuts.length > 0) return [];
+    const names = dead.map(({ name }) => name).join(' ');
+    return runningMembers(model)
+      .filter((admin) => isAdmin(admin) && !admin.isBehindNat)
+      .flatMap((admin) =>
+        (dead.some(isAdmin) ? [''] : ['', ' --keep-token']).map((option) => ({
+          title: `${dead.map(({ id }) => id).join(' ')} by ${admin.id}${option}`,
+          commands: [on(admin, `weave remove --yes${option} ${names}`)],
+          apply() {
+            for (const host of dead) remove(model, host, admin, option !== '');
+          },
+        })),
+      );
+  },
   'power-on': (model) =>
-    members(model)
+    // A removed host has to reach a member to learn of its removal.
+    (isWhole(model) && model.cuts.length === 0 ? model.hosts : members(model))
       .filter(({ isPowered }) => !isPowered)
       .map((host) => ({ title: host.id, commands: powerOn(host), apply: () => boot(host) })),
   'end-partition': (model) =>
@@ -942,7 +1183,7 @@ export const REPAIRS: Record<string, Operation> = {
 };
 
 /** The operations, in groups that the generator enables or disables together. */
-export const FEATURES = { MEMBERSHIP, WORKLOADS, VMS, RULES, ROUTES, EXIT_NODES };
+export const FEATURES = { MEMBERSHIP, FLEET, WORKLOADS, VMS, RULES, ROUTES, EXIT_NODES };
 export const FAULTS = { RESTARTS, HOST_FAULTS, NETWORK_FAULTS };
 
 export const OPERATIONS: Readonly<Record<string, Operation>> = Object.assign(

@@ -4,8 +4,9 @@ import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.js';
 import { listSetupCommands } from './environment.js';
 import { checkAllocations, checkIdleCpu, checkLeftovers } from './final-checks.js';
 import { findStep, type Scenario, type StepReference } from './generator.js';
+import { listMembershipChecks } from './membership-checks.js';
 import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
-import { foundNetwork, listReturnRoutes, type Step } from './operations.js';
+import { foundNetwork, listReturnRoutes, repeatCommandOf, type Step } from './operations.js';
 import { createRandom } from './random.js';
 import { Sandbox } from './sandbox.js';
 import {
@@ -93,7 +94,7 @@ class ScenarioRun {
       gossip(next);
       this.steps.push(reference);
       this.commands.push(`# ${reference.operation} ${reference.title}`);
-      await this.#runStep(step, next);
+      await this.#runStep(step, next, reference.isRepeated ? repeatCommandOf(step) : null);
       onStep?.(reference, performance.now() - startedMs, this.#slowest);
       this.#slowest = undefined;
     }
@@ -138,8 +139,19 @@ class ScenarioRun {
     return code === 0;
   }
 
-  /** @param next The state of the model if the step succeeds. */
-  async #runStep(step: Step, next: Model): Promise<void> {
+  /** Runs a command whose requested state already holds. */
+  async #repeat(command: string): Promise<void> {
+    this.commands.push(command);
+    const { code, output } = await this.#sandbox.run(command);
+    if (code === 0 && /"changed": ?false/.test(output)) return;
+    this.#assertNone([violation(code === 0 ? 'repeat-changes' : 'repeat-fails', command, output)]);
+  }
+
+  /**
+   * @param next The state of the model if the step succeeds.
+   * @param repeat A command to run both before and after the network has settled.
+   */
+  async #runStep(step: Step, next: Model, repeat: string | null = null): Promise<void> {
     const sandbox = this.#sandbox;
     const model = this.#model;
     const before = structuredClone(model);
@@ -154,7 +166,9 @@ class ScenarioRun {
       this.#assertNone(await openFirewall(sandbox, model, host, paste));
     }
     try {
+      if (repeat !== null) await this.#repeat(repeat);
       await this.#check(before);
+      if (repeat !== null) await this.#repeat(repeat);
     } finally {
       this.#assertNone(await stopBeacons(sandbox, [before, model]));
     }
@@ -180,6 +194,7 @@ class ScenarioRun {
     );
     await this.#settle([
       ...listDiagnosisChecks(sandbox, [before, model], seen, random),
+      ...listMembershipChecks(sandbox, model, random),
       ...justReset.map((host) => checkLeftovers(sandbox, host)),
     ]);
   }

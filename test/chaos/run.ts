@@ -81,10 +81,12 @@ async function runScenarios(): Promise<void> {
       checkout,
       ignore,
       shouldStop: () => performance.now() > deadlineMs,
-      onStep({ operation, title }, elapsedMs, slowest) {
+      onStep({ operation, title, isRepeated }, elapsedMs, slowest) {
         const wait = slowest ? `, waited for ${slowest.kind} on ${slowest.subject}` : '';
         const seconds = (elapsedMs / 1000).toFixed(1);
-        printProgress(`seed ${seed}: ${operation} ${title}${wait} (${seconds} s)`);
+        printProgress(
+          `seed ${seed}: ${operation} ${title}${isRepeated ? ', repeated' : ''}${wait} (${seconds} s)`,
+        );
       },
       onViolation(sandbox, failure) {
         console.log(formatFailure(seed, failure));

@@ -12,8 +12,11 @@ import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../suppor
 import { searchSize } from '../support/thoroughness.js';
 import { projectRoot } from '../support/vectors.js';
 
-/** Seeds that together cover membership, workloads, VMs, rules, routes, exit nodes and faults. */
-const SEEDS = [3032, 3035];
+/**
+ * The first seed covers join tokens and ephemeral hosts. The second covers workloads, VMs, rules,
+ * routes, exit nodes, faults and the removal of dead hosts.
+ */
+const SEEDS = [2316, 2956];
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
 
 test('the network matches the model after every step', { concurrency: true }, async (t) => {
@@ -21,7 +24,7 @@ test('the network matches the model after every step', { concurrency: true }, as
   if (!TOOLS.every((tool) => requireTool(t, tool))) return;
   const runSeed = (seed: number) =>
     t.test(`seed ${seed}`, async () => {
-      const scenario = generateScenario(seed, searchSize(18, 30));
+      const scenario = generateScenario(seed, searchSize(16, 30));
       const result = await runScenario(scenario, { checkout: projectRoot });
       assert.ok(result.violations.length === 0, formatFailure(seed, result));
     });

@@ -1,0 +1,73 @@
+/** Compares an admin's view of the members, their address space and its tokens with the model. */
+import { isDeepStrictEqual } from 'node:util';
+import { type Host, isWhole, type Model, members, runningMembers } from './model.js';
+import type { Random } from './random.js';
+import type { Sandbox } from './sandbox.js';
+import { type Check, violation } from './violation.js';
+
+/**
+ * The most address space that a worker may own. It uses a handful of addresses and needs one block
+ * of 256, but it may inherit the blocks of hosts that leave.
+ */
+const MAX_WORKER_ADDRESSES = 2048;
+
+/** The parts of `weave report` that are checked. */
+interface Report {
+  readonly WeaveNet: {
+    readonly Members: {
+      readonly Hosts: readonly { Peer: string; NickName: string; HasLeft: boolean }[];
+    };
+    readonly Ipam: { readonly Owners: readonly { Peer: string; Addresses: number }[] };
+  };
+}
+
+function checkMembers(sandbox: Sandbox, model: Model, admin: Host): Check {
+  return async () => {
+    const { code, output } = await sandbox.run(`on ${admin.id} weave report`);
+    if (code !== 0) return [violation('no-report', admin.id, output)];
+    const { Members, Ipam } = (JSON.parse(output) as Report).WeaveNet;
+    const listed = Members.Hosts.filter(({ HasLeft }) => !HasLeft);
+    const names = listed.map(({ NickName }) => NickName).sort();
+    const expected = members(model).map(({ name }) => name);
+    if (!isDeepStrictEqual(names, expected.sort())) {
+      return [violation('wrong-members', admin.id, `lists [${names}] instead of [${expected}]`)];
+    }
+    return Ipam.Owners.flatMap(({ Peer, Addresses }) => {
+      const name = listed.find((host) => host.Peer === Peer)?.NickName;
+      const owner = members(model).find((host) => host.name === name);
+      const detail = `${name ?? Peer} owns ${Addresses} addresses`;
+      if (owner === undefined) return violation('range-not-released', admin.id, detail);
+      const isBounded = owner.mayOwnLargeRange || Addresses <= MAX_WORKER_ADDRESSES;
+      return isBounded ? [] : violation('range-too-large', admin.id, detail);
+    });
+  };
+}
+
+function checkTokens(sandbox: Sandbox, model: Model, admin: Host): Check[] {
+  const tokens = model.tokens.filter(({ issuer }) => issuer === admin.id);
+  if (tokens.length === 0 || !isWhole(model)) return [];
+  const check: Check = async () => {
+    const { output } = await sandbox.run(`on ${admin.id} weave join-token list`);
+    const isCorrect = async ({ id, isValid }: (typeof tokens)[number]): Promise<boolean> => {
+      const issued = JSON.parse((await sandbox.run(`cat $LAB/${id}.json`)).output) as {
+        id: string;
+      };
+      return new RegExp(`^${issued.id} .* valid `, 'm').test(output) === isValid;
+    };
+    const states = tokens.map(({ id, isValid }) => `${id} is ${isValid ? 'valid' : 'revoked'}`);
+    return (await Promise.all(tokens.map(isCorrect))).every(Boolean)
+      ? []
+      : [violation('wrong-token-state', admin.id, `${states.join(', ')}\n${output}`)];
+  };
+  return [check];
+}
+
+/** Returns the checks for one admin, or for all of them during a partition. */
+export function listMembershipChecks(sandbox: Sandbox, model: Model, random: Random): Check[] {
+  const admins = runningMembers(model).filter(({ role }) => role === 'admin');
+  const sample = model.cuts.length > 0 || admins.length === 0 ? admins : [random.pick(admins)];
+  return sample.flatMap((admin) => [
+    checkMembers(sandbox, model, admin),
+    ...checkTokens(sandbox, model, admin),
+  ]);
+}
