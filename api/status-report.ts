@@ -338,7 +338,7 @@ export interface MembershipReport {
     readonly NickName: string;
     readonly Reachable: boolean;
   }[];
-  /** The revoked keys, oldest first. */
+  /** The revoked keys. The latest revocation of a peer name comes last. */
   readonly Removed: readonly {
     readonly Peer: string;
     readonly NickName: string;
