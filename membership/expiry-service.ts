@@ -6,7 +6,7 @@ import { joinLabels } from '../api/host-labels.js';
 import type { LivenessReply } from '../api/peer-liveness-endpoint.js';
 import type { Env } from '../core/env.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { createWarning, type Problem } from '../core/problem.js';
+import { createFault, createWarning, type Problem } from '../core/problem.js';
 import type { AuthenticatedHost } from '../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { Mesh } from '../mesh/mesh.js';
@@ -18,6 +18,9 @@ import {
 } from './expiry-tracker.js';
 
 const MAX_NAMED = 3;
+
+const CUT_OFF_ADVICE =
+  "check this host's connection; expiry resumes when a new host joins here, or remove the hosts now with 'weave remove --keep-token HOST...'";
 
 const HOLD_EXPLANATIONS: Readonly<Record<HoldReason, { cause: string; advice: string }>> = {
   'link-down': {
@@ -31,8 +34,11 @@ const HOLD_EXPLANATIONS: Readonly<Record<HoldReason, { cause: string; advice: st
   },
   minority: {
     cause: 'several hosts vanished at the same time, so this host may be the one that is cut off',
-    advice:
-      "check this host's connection; expiry resumes when a new host joins here, or remove the hosts now with 'weave remove --keep-token HOST...'",
+    advice: CUT_OFF_ADVICE,
+  },
+  isolated: {
+    cause: 'this host has lost all other hosts, so it may be the one that is cut off',
+    advice: CUT_OFF_ADVICE,
   },
 };
 
@@ -128,7 +134,8 @@ export class ExpiryService {
         .map(({ member: { name } }) => hostNames.nameOf(name) ?? formatPeerName(name));
       if (labels.length === 0) return [];
       const text = `not removing absent ephemeral hosts (${joinLabels(labels, MAX_NAMED)}), because ${cause}`;
-      return createWarning('expiry-paused', `membership/${code}`, text, advice);
+      const create = code === 'isolated' ? createFault : createWarning;
+      return create('expiry-paused', `membership/${code}`, text, advice);
     });
   }
 }

@@ -49,12 +49,16 @@ export interface MembersView<Member> {
  * - `link-down`: This host's link is down.
  * - `admin-missing`: They vanished together with another admin, which may still reach them.
  * - `minority`: They vanished together, and this host reaches too few of the others.
+ * - `isolated`: They vanished together, and this host reaches none of the others.
  */
-export type HoldReason = 'link-down' | 'admin-missing' | 'minority';
+export type HoldReason = 'link-down' | 'admin-missing' | 'minority' | 'isolated';
 
 export interface ExpiryDecision<Member> {
   readonly expired: readonly Member[];
-  /** The hosts that have been absent for longer than their timeout, but are kept. */
+  /**
+   * The hosts that have been absent for longer than their timeout, but are kept. Isolation may be
+   * an outage of this admin, so it is listed without waiting for the timeout.
+   */
   readonly held: readonly { readonly member: Member; readonly reason: HoldReason }[];
   /** Whether an expiry waits until the hosts that seem reachable have shown that they are. */
   readonly needsLivenessCheck: boolean;
@@ -111,7 +115,9 @@ export class ExpiryTracker {
       if (reason !== null) {
         // Once the hold ends, the host gets its whole timeout to reconnect.
         history.countFromMs = nowMs;
-        if (nowMs - lostAtMs >= removeAfterMs) held.push({ member, reason });
+        const isUrgent =
+          reason === 'isolated' && (hasConnected || nowMs >= lostAtMs + CONNECT_GRACE_MS);
+        if (isUrgent || nowMs - lostAtMs >= removeAfterMs) held.push({ member, reason });
         continue;
       }
       const isOverdue =
@@ -140,7 +146,8 @@ export class ExpiryTracker {
       return 'admin-missing';
     }
     if (history.hasMissedJoin || reachesMajority || !lostTogether.has(history)) return null;
-    return reachesAnyHost && nowMs - lostAtMs >= MINORITY_WAIT_MS ? null : 'minority';
+    if (!reachesAnyHost) return 'isolated';
+    return nowMs - lostAtMs >= MINORITY_WAIT_MS ? null : 'minority';
   }
 
   #updateHistories<Member extends ObservedMember>(

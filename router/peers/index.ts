@@ -27,6 +27,7 @@ import type { NetworkMembership } from '../../mesh/members/network-membership.js
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import { isUnderlayLinkUp } from './expiry-probes.js';
 import {
+  findLinkFault,
   findUnderlayOverlapWarning,
   updateForwardingLoopWarning,
   updateIpv6RangeWarning,
@@ -177,11 +178,15 @@ export function startMembership(
     listTokens: () => joinService.listTokens(),
   });
   const monitor = new MembershipMonitor(deps);
+  const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'underlay link', () =>
+    env.health.set('underlay link', findLinkFault(members, connectionService.mesh, isLinkUp)),
+  );
   const expiry = new ExpiryService({
     env,
     members,
     mesh: connectionService.mesh,
-    isLinkUp: () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]),
+    isLinkUp,
     checkLiveness: () => liveness.check(),
     rangeOwners: () => new Set(ipam?.client.status().owners.map(({ peer }) => peer)),
   });

@@ -352,11 +352,16 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
   };
   const isLocal = ({ Peer, Fingerprint }: (typeof members.Hosts)[number]): boolean =>
     Peer === router.Name && Fingerprint === members.Fingerprint;
+  const reachable = new Set(listOf(router.UnicastRoutes).map(({ Dest }) => Dest));
   const current = new Set(members.Hosts.map(({ Peer }) => Peer));
   return lines([
     ...members.Hosts.toSorted((a, b) => Number(isLocal(b)) - Number(isLocal(a))).map((host) =>
-      line(host, host.Role, [
+      // A host that has lost the password is a worker, although its certificate is an admin's.
+      line(host, isLocal(host) ? members.Role : host.Role, [
         ...(isLocal(host) ? ['this host'] : []),
+        ...(host.RemoveAfterSeconds && !isLocal(host) && !reachable.has(host.Peer)
+          ? ['absent']
+          : []),
         host.AdmittedBy === null
           ? 'joined with the password'
           : `admitted by ${labelOf(host.AdmittedBy)}`,

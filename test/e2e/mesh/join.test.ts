@@ -77,6 +77,14 @@ const waitStatus = (host: Host, pattern: RegExp): Promise<unknown> =>
     throw new Error(stdout);
   });
 
+/** Waits until `weave doctor` fails with the given output. */
+const waitFault = (host: Host, pattern: RegExp): Promise<unknown> =>
+  waitFor(`${pattern} on ${host.label}`, DEADLINE_MS, async () => {
+    const { code, stdout } = await host.weave('doctor');
+    if (code === 1 && pattern.test(stdout)) return true;
+    throw new Error(stdout);
+  });
+
 /** Copies a host's state and password file, as cloning its disk would. */
 function cloneDisk(from: Host, to: Host): void {
   const isState = (path: string): boolean =>
@@ -410,15 +418,24 @@ e2e(
     await joinWith(h2, h1, await issueToken(h1, '--ephemeral'));
     await joinWith(h3, h1, token);
     await waitConnections(h3, 2);
-    assert.match(await h2.weaveOk('status', 'members'), /ephemeral \(removed if absent for 30 min/);
+    const listed = await h2.weaveOk('status', 'members');
+    assert.match(listed, /ephemeral \(removed if absent for 30 min/);
+    assert.doesNotMatch(listed, / absent,/);
 
     await h3.weaveOk('expose');
     h1.block(h2, h3);
     h3.block(h1, h2);
     await waitStatus(h1, /not removing absent ephemeral hosts/);
+    await waitFault(h1, /FAULT +membership: .* has lost all other hosts/);
+    await waitFault(h3, /FAULT +to host1: /);
+    assert.match(await h1.weaveOk('status', 'members'), /\(host3\) .* worker +absent, /);
+    lab.ip(h1.netns, ['link set eth0 down']);
+    await waitFault(h1, /FAULT +underlay: this host's own link is down/);
+    lab.ip(h1.netns, ['link set eth0 up']);
     assert.deepEqual((await members())?.Removed, []);
     h1.heal();
     await waitExpiries(1);
+    assert.match(await h1.weaveOk('report'), /"Reason": *"expired"/);
     const name = await nameOf(h3);
     await waitFor('the release of its addresses', DEADLINE_MS, async () =>
       (await h1.report()).WeaveNet?.Ipam?.Owners.every(({ Peer }) => Peer !== name),
@@ -426,6 +443,7 @@ e2e(
 
     h3.heal();
     await waitStatus(h3, /this ephemeral host expired/);
+    await waitFault(h3, /FAULT .*this ephemeral host expired/);
     assert.match((await h3.weave('expose', 'net:10.50.7.0/24')).stderr, /expired/);
     const key = hostKeyOf(h3);
     await h3.weaveOk('join', h1.address, token);

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
 import { buildDashboardOverview } from '../../../health/build-overview.js';
-import { updateIpv6RangeWarning } from '../../../router/peers/health-warnings.js';
+import { findLinkFault, updateIpv6RangeWarning } from '../../../router/peers/health-warnings.js';
 import { buildReport } from '../../../router/report/build-report.js';
 import { renderStatus, statusViewRenderers } from '../../../router/report/status-views.js';
 import { newHealth } from '../../support/env.js';
@@ -41,8 +41,8 @@ test('weave status members shows each key with its role and author, and the revo
     'host3 KEY worker admitted by host2, first seen TIME, has left',
     'host5 KEY worker admitted by host1, first seen TIME',
     'old6 - admin Weave Net 2, no certificate',
-    'host4 KEY revoked removed by host1',
     'host5 KEY revoked former key, replaced by host1',
+    'host4 KEY revoked removed by host1',
   ]);
   assert.match(renderStatus(rig.report()), /^ +Role: admin\n +Fingerprint: \S{23}$/m);
   assert.deepEqual(buildDashboardOverview(rig.report(), []).removed, ['host4 by host1']);
@@ -66,6 +66,27 @@ test('weave status members shows shadowed and denied keys', () => {
   rig.members.removeWorkers([nameOf(3)]);
   rig.rotateOn(admin);
   assert.match(linesOf('host3').join(), /worker .* refused by this host, which saw it removed$/);
+});
+
+test('weave status members shows this host as a worker if it has lost the password', () => {
+  const rig = new MemberRig();
+  const report = rig.report();
+  assert.equal(report.WeaveNet?.Members?.Hosts[0]?.Role, 'admin');
+  Object.assign(report.WeaveNet?.Members ?? {}, { Role: 'worker' });
+  assert.match(statusViewRenderers.get('members')?.(report) ?? '', / worker +this host/);
+});
+
+test('a link that is down is a fault if there are other members and none is reachable', () => {
+  const rig = new MemberRig();
+  const severity = (isLinkUp: boolean) =>
+    findLinkFault(rig.members, rig.deps.mesh, () => isLinkUp)?.severity;
+  assert.equal(severity(false), undefined);
+  rig.addWorker(2);
+  assert.equal(severity(false), undefined);
+  rig.online.delete(nameOf(2));
+  assert.deepEqual([severity(false), severity(true)], ['fault', undefined]);
+  rig.departed.add(nameOf(2));
+  assert.equal(severity(false), undefined);
 });
 
 test('weave status tells a former admin how to become one again, without a warning', () => {

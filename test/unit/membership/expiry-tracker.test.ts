@@ -102,7 +102,7 @@ test('expires sixty workers in a row, although their sessions time out together'
 test('a join just before the admin is cut off does not count against the hosts that answered', () => {
   const admin = new Admin(workers(5), 3_000).set('silent', workers(5)).join('w5').run(1_000);
   admin.set('reachable', workers(5)).run(1_000).loseGradually(workers(6));
-  assert.deepEqual(admin.run(HOUR_MS).outcome, [0, 'minority']);
+  assert.deepEqual(admin.run(HOUR_MS).outcome, [0, 'isolated']);
 });
 
 test('a liveness check lets a short timeout end before the other sessions could time out', () => {
@@ -114,9 +114,17 @@ test('a liveness check lets a short timeout end before the other sessions could 
 
 test('keeps a fleet that vanished, even across a restart, until a new host joins', () => {
   const admin = new Admin(workers(20), 3_000).loseGradually(workers(20));
-  assert.deepEqual(admin.run(MINORITY_WAIT_MS + HOUR_MS).outcome, [0, 'minority']);
-  assert.deepEqual(admin.restart().run(HOUR_MS).outcome, [0, 'minority']);
+  assert.deepEqual(admin.run(MINORITY_WAIT_MS + HOUR_MS).outcome, [0, 'isolated']);
+  assert.deepEqual(admin.restart().run(HOUR_MS).outcome, [0, 'isolated']);
   assert.deepEqual(admin.join('w20').run(5_000).outcome, [20]);
+});
+
+test('reports isolation before the timeout, but lets hosts connect after a restart', () => {
+  const admin = new Admin(workers(3)).set('missing', workers(2));
+  assert.deepEqual(admin.run(1_000).outcome, [0]);
+  assert.deepEqual(admin.set('missing', workers(3)).run(1_000).outcome, [0, 'isolated']);
+  assert.deepEqual(admin.restart().run(CONNECT_GRACE_MS).outcome, [0]);
+  assert.deepEqual(admin.run(1_000).outcome, [0, 'isolated']);
 });
 
 test('when a partition heals, the hosts get their whole timeout to reconnect', () => {
@@ -132,7 +140,7 @@ test('expires hosts that vanished together if most hosts, or most permanent host
     new Admin(hosts).loseGradually([...workers(20), 'p0']).run(HOUR_MS).outcome,
     [20],
   );
-  assert.deepEqual(new Admin(hosts).loseGradually(hosts).run(HOUR_MS).outcome, [0, 'minority']);
+  assert.deepEqual(new Admin(hosts).loseGradually(hosts).run(HOUR_MS).outcome, [0, 'isolated']);
 });
 
 test('an admin that still reaches a few workers expires the others after a day', () => {
