@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { StateFileName } from '../../../../api/host-resource-names.js';
+import { saveJoinHistory } from '../../../../api/join/io/join-history.js';
 import { savePendingJoin } from '../../../../api/join/io/pending-join.js';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
@@ -71,6 +72,8 @@ async function writeAll(dbPrefix: string): Promise<void> {
   await addresses.close();
   const join = { name: '', isRenamed: false, hostKeySeed: '', grant: null, reusableToken: null };
   savePendingJoin(dbPrefix, join);
+  const lastJoin = { tokenId: '', caKey: null, peer: '', options: {} };
+  saveJoinHistory(dbPrefix, { lastJoin, unfinished: null });
   const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
   new JoinService(
     { dbPrefix, identity, networkOptions: {} },
