@@ -121,7 +121,7 @@ export interface MembersChangeSummary {
   readonly removed: readonly ListedHost[];
   /** The hosts that are removed too, because they have left the network permanently. */
   readonly departed: readonly ListedHost[];
-  /** The remaining hosts that joined with the same token as a removed host. */
+  /** The remaining hosts that have ever joined with the same token as a removed host. */
   readonly sameToken: readonly ListedHost[];
   /**
    * The tokens that the change revokes, except those that this host knows to be invalid already. A

@@ -307,6 +307,8 @@ export interface MembershipReport {
    * password change. Otherwise it is null.
    */
   readonly DemotedBy: string | null;
+  /** Whether this host's certificate is ephemeral, even if it has been revoked. */
+  readonly IsEphemeral: boolean;
   /** Path of the file that holds the current password, or null if it is not stored in a file. */
   readonly PasswordFile: string | null;
   /** Every key that has a certificate and no revocation, including those of offline hosts. */

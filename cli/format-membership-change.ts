@@ -35,13 +35,18 @@ export const isNothingToDo = ({
 }: MembersChangeSummary): boolean =>
   removed.length + revokedTokens.length === 0 && rotation === null;
 
-export function formatChangePreview(summary: MembersChangeSummary): string[] {
+export function formatChangePreview(summary: MembersChangeSummary, keepToken = false): string[] {
   const { removed, departed, sameToken, unreachable, rotation } = summary;
   return [
-    ...section('These hosts will be removed, and cannot rejoin without a new token:', removed),
+    ...section(
+      keepToken
+        ? 'These hosts will be removed, but can rejoin with their token while it is valid:'
+        : 'These hosts will be removed, and cannot rejoin without a new token:',
+      removed,
+    ),
     ...section('These hosts have left the network, and will be removed too:', departed),
     ...section(
-      "These hosts joined with the same token and will stay. If you don't recognise one, remove it too:",
+      "These hosts have at some time joined with the same token, and will stay. If you don't recognise one, remove it too:",
       sameToken,
     ),
     ...(rotation === null

@@ -58,6 +58,10 @@ const rejoinWith = (command: string): string =>
 
 const rejoinThisHost = (): string => rejoinWith('weave join-token');
 
+/** Without `--ephemeral`, an ephemeral host would return as a permanent worker. */
+const formatTokenCommand = (isEphemeral: boolean): string =>
+  isEphemeral ? 'weave join-token --ephemeral' : 'weave join-token';
+
 /** The peer name and role under which this host may be a member with a key that it has lost. */
 type FormerMember = Pick<MembershipReport['Hosts'][number], 'Peer' | 'Role'>;
 
@@ -66,8 +70,8 @@ type FormerMember = Pick<MembershipReport['Hosts'][number], 'Peer' | 'Role'>;
  * `--replace`, it would join as another host, and lose its name, addresses and approvals. That
  * option does not suit a removed host, because only a current member can be replaced.
  */
-const replaceMember = ({ Peer, Role }: FormerMember): string =>
-  `${rejoinWith(`weave join-token${Role === 'admin' ? ' --admin' : ''} --replace ${Peer}`)}. If this host has never been that member, omit the options`;
+const replaceMember = ({ Peer, Role }: FormerMember, isEphemeral: boolean): string =>
+  `${rejoinWith(`${formatTokenCommand(isEphemeral)}${Role === 'admin' ? ' --admin' : ''} --replace ${Peer}`)}. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
 
 /** Only the remote host knows whether it has lost its key, and therefore needs `--replace`. */
 const diagnoseRemoteHost = ({ host }: FixParameters): string =>
@@ -259,7 +263,7 @@ const LOCAL_MEMBER_FAULTS = {
 } as const;
 
 /** Creates the problem that stands for all failed connections of a host that is not a member. */
-const notAMember = (message: string, fix = rejoinThisHost()): Problem =>
+const notAMember = (message: string, fix: string): Problem =>
   createFault('not-a-member', 'hosts', message, fix);
 
 /** Returns whether a signed record has revoked this host's key. Its address ranges are then lost. */
@@ -268,19 +272,24 @@ export const isRevokedStatus = (status: MembershipReport['Status'] | undefined):
 
 /** Returns why this host is not a member, or null if it is a member. */
 export function explainLocalMemberStatus(
-  status: MembershipReport['Status'],
+  {
+    status,
+    isEphemeral,
+  }: { readonly status: MembershipReport['Status']; readonly isEphemeral: boolean },
   former?: FormerMember,
 ): Problem | null {
   if (status === 'member') return null;
   const message = LOCAL_MEMBER_FAULTS[status];
   if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
   if (status === 'expired') {
-    const fix = `repeat the command with which this host joined; if its token is no longer valid, ${rejoinWith('weave join-token --ephemeral')}`;
+    const fix = `repeat the command with which this host joined; if its token is no longer valid, ${rejoinWith(formatTokenCommand(true))}`;
     return notAMember(message, fix);
   }
   return notAMember(
     message,
-    former && !isRevokedStatus(status) ? replaceMember(former) : undefined,
+    former && !isRevokedStatus(status)
+      ? replaceMember(former, isEphemeral)
+      : rejoinWith(formatTokenCommand(isEphemeral)),
   );
 }
 
@@ -291,6 +300,7 @@ export function explainLocalMemberStatus(
  */
 export function explainNetworkRejection(
   connections: readonly { readonly state: string; readonly code: string | null }[],
+  isEphemeral = false,
   former?: FormerMember,
 ): Problem | null {
   if (connections.some(({ state }) => state === 'established')) return null;
@@ -298,7 +308,10 @@ export function explainNetworkRejection(
     NETWORK_REJECTION_CODES.includes(connection.code ?? ''),
   )?.code as ConnectionError;
   if (code === undefined) return null;
-  const fix = former && code === 'name-held' ? replaceMember(former) : undefined;
+  const fix =
+    former && code === 'name-held'
+      ? replaceMember(former, isEphemeral)
+      : rejoinWith(formatTokenCommand(isEphemeral));
   return notAMember(CONNECTION_ERRORS[code].message, fix);
 }
 

@@ -88,9 +88,11 @@ function findNetworkRejection(
   const former = hasNewName
     ? undefined
     : { Peer: router.Name, Role: extras?.Members?.Role ?? 'worker' };
+  const status = extras?.Members?.Status ?? 'member';
+  const isEphemeral = extras?.Members?.IsEphemeral === true;
   return (
-    explainLocalMemberStatus(extras?.Members?.Status ?? 'member', former) ??
-    explainNetworkRejection(connections, former)
+    explainLocalMemberStatus({ status, isEphemeral }, former) ??
+    explainNetworkRejection(connections, isEphemeral, former)
   );
 }
 

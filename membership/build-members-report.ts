@@ -25,6 +25,7 @@ export function buildMembersReport(
     Fingerprint: fingerprintOf({ name: members.name, publicKey: members.hostKey.publicKey }),
     Role: members.isAdmin ? 'admin' : 'worker',
     Status: members.status,
+    IsEphemeral: members.isEphemeral,
     DemotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
     PasswordFile: passwordFile,
     Hosts: certifiedKeys.map((key) => ({

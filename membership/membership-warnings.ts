@@ -52,7 +52,10 @@ export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>
  * @param hasNewName Whether this host has given up its peer name to another host.
  */
 export function listMembershipWarnings(
-  members: Pick<NetworkMembership, 'name' | 'isAdmin' | 'status' | 'isPasswordExposed'>,
+  members: Pick<
+    NetworkMembership,
+    'name' | 'isAdmin' | 'status' | 'isEphemeral' | 'isPasswordExposed'
+  >,
   { certifiedKeys, displayNameOf }: Pick<MemberDirectory, 'certifiedKeys' | 'displayNameOf'>,
   hasNewName = false,
 ): Problem[] {
@@ -60,7 +63,7 @@ export function listMembershipWarnings(
     Peer: formatPeerName(members.name),
     Role: members.isAdmin ? 'admin' : 'worker',
   } as const;
-  const localProblem = explainLocalMemberStatus(members.status, hasNewName ? undefined : former);
+  const localProblem = explainLocalMemberStatus(members, hasNewName ? undefined : former);
   if (localProblem !== null) return [localProblem];
   const warnings: Problem[] = [];
   const denied = certifiedKeys.filter(({ status }) => status === 'denied').map(({ name }) => name);
@@ -104,7 +107,7 @@ export function listMembershipWarnings(
         'many-members',
         'membership',
         `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}`,
-        "on an admin, remove hosts that no longer exist with 'weave remove HOST...'",
+        "on an admin, remove workers that no longer exist with 'weave remove --keep-token HOST...'",
       ),
     );
   }

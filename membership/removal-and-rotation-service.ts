@@ -192,7 +192,7 @@ export class RemovalAndRotationService {
       const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
       throw new RequestError('member-is-node', text, 409);
     }
-    const problem = force ? null : explainLocalMemberStatus(members.status);
+    const problem = force ? null : explainLocalMemberStatus(members);
     if (problem === null) return;
     const text = `${formatProblem(problem)}. To make the change on this host anyway, add --force`;
     throw new RequestError('not-member', text, 409);

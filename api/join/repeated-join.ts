@@ -28,17 +28,19 @@ export const isForUnencryptedNetwork = ({ id, secret }: JoinToken): boolean =>
  * Compares a token with this host's membership of an encrypted network.
  * - `held`: This host is a member of the token's network, in the token's role.
  * - `demotion`: This host is an admin of that network, and the token is for a worker.
+ * - `permanent`: This host is a permanent worker of that network, and the token is ephemeral.
  * - `needed`: The token has to be redeemed.
  */
 export function compareTokenWithMembership(
   token: JoinToken,
   { role, isEphemeral, caKeys, hostId, lastJoin }: JoinStanding,
-): 'held' | 'demotion' | 'needed' {
+): 'held' | 'demotion' | 'permanent' | 'needed' {
   const isFor = (wanted: Role): boolean =>
     caKeys.some((caKey) => equalBytes(token.id, deriveTokenId(token.secret, caKey, wanted)));
   const isNewReplacement = token.replaces !== undefined && lastJoin?.tokenId !== toHex(token.id);
   if (role === null || isNewReplacement || toHex(token.issuer) === hostId) return 'needed';
-  // An ephemeral token leaves a permanent worker as it is, but an ordinary one ends ephemerality.
+  if (role === 'worker' && !isEphemeral && isFor('ephemeral')) return 'permanent';
+  // An ordinary token makes an ephemeral worker permanent.
   const isForWorker = isFor('ephemeral') || (!isEphemeral && isFor('worker'));
   if (role === 'worker') return isForWorker ? 'held' : 'needed';
   if (isFor('admin')) return 'held';

@@ -108,13 +108,32 @@ async function attemptJoin(
     if (!isMember) await redeemWhileRunning(plan, progress, context);
     // A router that restarts with a new key has to be back before it can take new options.
     await confirmMembership(plan, progress, isLast, context);
+    await confirmEphemeral(plan, context);
     if (plan.options.length === 0) return;
     const local = describeLaunch(plan, context);
     await launch(buildRepeatedArgs(plan, local, { isRunning: true }), progress, context);
   } else {
     await joinWhileStopped(plan, progress, context);
     await confirmMembership(plan, progress, isLast, context);
+    await confirmEphemeral(plan, context);
   }
+}
+
+/**
+ * Fails if an ephemeral token has left this host permanent, as it does if the host keeps its key.
+ * This cannot be checked earlier, because a clone or a host that was removed while it was offline
+ * looks like a permanent worker until the issuer asks it for a new key.
+ */
+async function confirmEphemeral(plan: JoinPlan, context: CommandContext): Promise<void> {
+  const token = parseJoinToken(plan.token);
+  if (token === null) return;
+  const { standing } = await fetchRunningSettings(context);
+  if (compareTokenWithMembership(token, standing) !== 'permanent') return;
+  const { Name } = (await context.router.report()).Router;
+  throw new CliCommandError(
+    EXIT_CODES.failed,
+    `this host is still a permanent worker, because a token cannot make an existing member ephemeral. To make it ephemeral, run 'weave remove --keep-token ${Name}' on an admin, which releases its addresses; then repeat this command. To keep it permanent, use a token without --ephemeral`,
+  );
 }
 
 /**
@@ -124,7 +143,7 @@ async function attemptJoin(
 function isHeld(plan: JoinPlan, standing: JoinStanding): boolean {
   const token = parseJoinToken(plan.token);
   const result = token && compareTokenWithMembership(token, standing);
-  if (result !== 'demotion') return result === 'held';
+  if (result !== 'demotion') return result === 'held' || result === 'permanent';
   throw new CliCommandError(
     EXIT_CODES.failed,
     "this host is an admin of the network, and a worker's token cannot take the password away from it. To make it a worker, run 'weave password rotate' on another admin. Nothing was changed",
@@ -327,7 +346,7 @@ function describeJoin(
 ): void {
   if (newName !== null && parseJoinToken(token)?.replaces === undefined) {
     printNote(
-      `Another member has this host's peer name, so this host takes the name ${newName}. If this host was reinstalled, remove its former entry in 'weave status members' with 'weave remove' on an admin.`,
+      `Another member has this host's peer name, so this host takes the name ${newName}. If this host was reinstalled, 'weave status members' still lists its former entry. An ephemeral entry expires automatically. Remove a permanent one on an admin, with 'weave remove --keep-token HOST' for a worker or 'weave remove HOST' for an admin.`,
     );
   }
   if (role !== null)

@@ -261,7 +261,7 @@ async function changeMembers(
   // The router returns a second preview if a worker has become an admin since the first one.
   while (!reply.isApplied) {
     if (!isNothingToDo(reply)) {
-      for (const line of formatChangePreview(reply)) printNote(line);
+      for (const line of formatChangePreview(reply, request.keepToken)) printNote(line);
       if (!isConfirmed) await confirm(reply, context);
     }
     reply = await router.call(CHANGE_MEMBERS_ENDPOINT, { ...request, previewId: reply.previewId });

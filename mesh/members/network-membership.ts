@@ -510,7 +510,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       this.#store.holderOf(host.name) === null &&
       this.list().length >= MAX_PEERS;
     if (isAtLimit) {
-      const text = `the network has reached the limit of ${MAX_PEERS} members; remove hosts that no longer exist with 'weave remove'`;
+      const text = `the network has reached the limit of ${MAX_PEERS} members; remove workers that no longer exist with 'weave remove --keep-token HOST...'`;
       throw new RequestError('membership-full', text, 409);
     }
     this.#assertStoreHasRoom();

@@ -155,8 +155,10 @@ export class AddressService implements IpamOperations {
       prober: deps.arpProber,
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
       explainRevocation: () => {
-        const status = deps.members?.status ?? 'member';
-        return isRevokedStatus(status) ? explainLocalMemberStatus(status) : null;
+        const { members } = deps;
+        return members && isRevokedStatus(members.status)
+          ? explainLocalMemberStatus(members)
+          : null;
       },
     });
     this.runner.onConflictCheckDone = (stranded) => {

@@ -465,5 +465,19 @@ e2e(
     await h3.weaveOk('join', h1.address, await issueToken(h1));
     const timeouts = (await members())?.Hosts.map((host) => host.RemoveAfterSeconds);
     assert.deepEqual(timeouts, [null, null]);
+
+    // The way back needs a new key, so the join fails until its advice has been followed.
+    const removal = ['remove', '--keep-token', await nameOf(h3)];
+    const ephemeral = await issueToken(h1, '--ephemeral');
+    const refused = await h3.weave('join', h1.address, ephemeral);
+    assert.equal(refused.code, 1);
+    assert.match(refused.stderr, RegExp(`still a permanent worker.*'weave ${removal.join(' ')}'`));
+    await h1.weaveOk(...removal, '--yes');
+    await waitStatus(h3, /this host was removed/);
+    await h3.weaveOk('join', h1.address, ephemeral);
+    assert.equal((await h3.report()).WeaveNet?.Members?.IsEphemeral, true);
+    for (const repeated of [ephemeral, token]) {
+      assert.match((await h3.weave('join', h1.address, repeated)).stderr, /nothing was changed/);
+    }
   },
 );

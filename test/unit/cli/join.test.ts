@@ -162,12 +162,22 @@ test('a token is held only by a member of its network that has its role', () => 
   assert.equal(compare('new', 'worker', { role: 'admin' }), 'demotion');
   assert.equal(compare('new', 'admin'), 'needed');
   assert.equal(compare('new', 'ephemeral', { isEphemeral: true }), 'held');
+  assert.equal(compare('new', 'ephemeral'), 'permanent');
+  assert.equal(compare('new', 'ephemeral', { role: 'admin' }), 'demotion');
   assert.equal(compare('new', 'worker', { isEphemeral: true }), 'needed');
   assert.equal(compare('other', 'worker'), 'needed');
   assert.equal(compare('new', 'worker', { role: null }), 'needed');
   assert.equal(compare('new', 'worker', { hostId: '00'.repeat(16) }), 'needed');
   assert.equal(compare('new', 'worker', {}, { replaces: 2 }), 'needed');
   assert.equal(compare('new', 'worker', {}, { secret: new Uint8Array(16) }), 'needed');
+});
+
+test('a reinstalled host is not advised to revoke the token of its former entry', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  host.check = { exitCode: 1, stderr: '' };
+  host.joinReply = { role: 'worker', newName: '82:00:00:00:00:09', options: {} };
+  const { stderr } = await weave(['join', 'h', `weave-${'A'.repeat(54)}`]);
+  assert.match(stderr, /ephemeral entry expires automatically.*--keep-token HOST' for a worker/);
 });
 
 test('weave join does not override options given by the user', async (t) => {

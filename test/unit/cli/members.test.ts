@@ -73,6 +73,7 @@ test('weave remove names the token that it revokes, and how to replace it', asyn
   rig.listTokens = () => [listedToken(shared), listedToken(single, { state: 'used-up' })];
   const kept = await run('remove', '--yes', '--keep-token', 'host3');
   assert.deepEqual([kept.stdout, rig.members.store.revokedTokens.size], ['Removed host3.\n', 0]);
+  assert.match(kept.stderr, /^These hosts will be removed, but can rejoin with their token/);
   const refused = await run('remove', '--yes', '--keep-token', 'host2');
   assert.match(refused.stderr, /nothing was changed, .* omit --keep-token/);
   const { stdout, stderr } = await run('remove', '--yes', 'host4', 'host5', 'host6');
@@ -83,6 +84,13 @@ test('weave remove names the token that it revokes, and how to replace it', asyn
   ]);
   const rotated = await run('password', 'rotate', '--yes');
   assert.match(rotated.stdout, /^Revoked the join token 1{16}\. To replace it/m);
+});
+
+test('weave remove lists a host that used the same token before it joined with another', async (t) => {
+  const { rig, run } = await network(t);
+  rig.addWorker(4, '22'.repeat(8));
+  const { stderr } = await run('remove', '--yes', 'host3');
+  assert.match(stderr, /have at some time joined with the same token.*\n.*\n.* host4 /);
 });
 
 test('a repeated removal signs nothing, whatever its options', async (t) => {

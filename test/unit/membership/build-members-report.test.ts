@@ -4,10 +4,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
 import { buildDashboardOverview } from '../../../health/build-overview.js';
+import { buildMembersReport } from '../../../membership/build-members-report.js';
+import { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { findLinkFault, updateIpv6RangeWarning } from '../../../router/peers/health-warnings.js';
 import { buildReport } from '../../../router/report/build-report.js';
 import { renderStatus, statusViewRenderers } from '../../../router/report/status-views.js';
 import { newHealth } from '../../support/env.js';
+import { hostKeyOf } from '../../support/members.js';
 import { problemLines } from '../../support/problems.js';
 import { connection, mesh, sampleReportInput } from '../router/report/report-rig.js';
 import { identityOf, MemberRig, nameOf, replicate, START_MS } from './member-rig.js';
@@ -114,6 +117,28 @@ test('a removed host shows one warning, even while it still has a connection', (
     warnings.join(),
     /^Warning: this host was removed from the network; run 'weave join/,
   );
+});
+
+test('an ephemeral host that was removed is advised to get an ephemeral token', () => {
+  const rig = new MemberRig();
+  const host = identityOf(2);
+  const grant = rig.members.admit(host, { isAdmin: false, tokenId: null, removeAfterSeconds: 60 });
+  const members = new NetworkMembership(
+    { name: host.name, hostKey: hostKeyOf(host.name), password: null, grant },
+    { random: rig.env.random, wallMs: () => rig.wallMs },
+  );
+  const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
+  const status = (): string => {
+    const Members = buildMembersReport({ ...rig.deps, members }, null);
+    const sections = [{ extendedFields: { Members } }];
+    return renderStatus(
+      buildReport(sampleReportInput({ sections, mesh: mesh({ connections: [refused] }) })),
+    );
+  };
+  assert.match(status(), /Warning: a peer says .* removed .*'weave join-token --ephemeral'/);
+  rig.members.removeWorkers([host.name]);
+  replicate(rig.members, members);
+  assert.match(status(), /Warning: this host was removed .*'weave join-token --ephemeral'/);
 });
 
 test("a peer's claim that this host was removed is shown only while there is no connection", () => {

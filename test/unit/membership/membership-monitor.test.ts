@@ -166,7 +166,7 @@ test('a host warns if it has no certificate, its peer name is taken, or the netw
   const [key] = new MemberRig().members.list();
   const warn = (status: 'member' | 'uncertified' | 'shadowed', count: number): string =>
     listMembershipWarnings(
-      { name: nameOf(1), isAdmin: false, status, isPasswordExposed: false },
+      { name: nameOf(1), isAdmin: false, status, isEphemeral: false, isPasswordExposed: false },
       { certifiedKeys: Array(count).fill(key), displayNameOf: String },
     )
       .map(formatProblem)
@@ -180,7 +180,7 @@ test('a host warns if it has no certificate, its peer name is taken, or the netw
     /^this host's peer name is registered to a different host key; run/,
   );
   assert.equal(warn('member', 9_000), '');
-  assert.match(warn('member', 9_001), /over 9000 members, and the limit is 10000/);
+  assert.match(warn('member', 9_001), /over 9000 members, and the limit is 10000.* --keep-token /);
 });
 
 test('if a peer trusts a different CA key, a warning explains how to merge the split network', () => {

@@ -386,7 +386,7 @@ test('a removed host keeps its addresses, refuses new ones, and says how to rejo
   const refusal = { code: 'not-a-member', message: /was removed .*'weave join-token' on an admin/ };
 
   const inFlight = client.allocate(any('early'));
-  revocation = explainLocalMemberStatus('removed');
+  revocation = explainLocalMemberStatus({ status: 'removed', isEphemeral: false });
   await assert.rejects(inFlight, refusal);
   assert.deepEqual(await client.allocate(any('old')), { cidr, fresh: false });
   assert.equal(await client.claim(claim), false);
