@@ -48,6 +48,7 @@ const TABLE_LIMITS: readonly (readonly [path: RegExp, limit: number])[] = [
   [/\.#cachedPeers\b/, 2_000],
   [/\.#lastCloseReasons\./, MAX_PEERS],
   [/\.history\./, 500],
+  [/\.#exitedUids\./, 256],
 ];
 
 interface FleetHost {
@@ -213,8 +214,7 @@ test('the state of the hosts stays bounded while ephemeral workers come and go',
 
   const hosts = [...admins, survivor];
   const expected = hosts.map(({ node }) => node.name);
-  for (const host of hosts) {
-    const { node, allocator, names } = host;
+  for (const { node, allocator, names } of hosts) {
     const { owners, summary } = allocator.machine.status(world.nowMs);
     assert.equal(summary, 'ready');
     assert.deepEqual(owners.map(({ peer }) => peer).sort(), expected);
@@ -226,6 +226,6 @@ test('the state of the hosts stays bounded while ephemeral workers come and go',
       expected,
     );
     assert.ok([...names.table.allVisible()].every(({ origin }) => expected.includes(origin)));
-    assert.deepEqual(listOversizedTables(host), []);
   }
+  assert.deepEqual(hosts.flatMap(listOversizedTables), []);
 });
