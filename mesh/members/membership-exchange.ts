@@ -366,12 +366,12 @@ export class MembershipExchange {
       if (!peer.isAccepted) {
         if (!isNameFree(peer.connId, nowMs)) return;
         if (hello.hasPassword && this.#hasRival(peer, presented)) {
-          if (members.isAdmin) {
+          if (members.isAdmin && !this.#isAdmitting(peer.name)) {
             if (peer.reply !== 'name-free') this.#send(peer, { kind: 'name-free' });
             peer.reply = 'name-free';
             return;
           }
-          // A worker cannot approve a replacement, so it must not store the new certificate.
+          // The replacement is not approved, so the new certificate must not be stored.
           if (members.store.holderOf(peer.name)?.keyId !== peer.keyId) {
             this.#refuseNeighbour(peer, 'name-held', nowMs);
             return;
@@ -393,6 +393,16 @@ export class MembershipExchange {
     if (!peer.isPending) return;
     peer.isPending = false;
     onDecided(peer.connId, null, nowMs);
+  }
+
+  /**
+   * Returns whether a host with this name has been accepted, but is not in the topology yet. The
+   * duplicate name check cannot see it, although it is running.
+   */
+  #isAdmitting(name: PeerName): boolean {
+    return [...this.#neighbours.values()].some(
+      (peer) => peer.name === name && peer.isPending && peer.isAccepted,
+    );
   }
 
   /** Returns whether another key would still claim the peer's name once `presented` is stored. */
