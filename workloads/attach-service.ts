@@ -245,7 +245,10 @@ export class AttachService implements AttachOperations {
     names?.handleWorkloadDetached(id, removed);
     await this.reconciler.check();
     await workloadStore.flush();
-    return { changed: true, addresses: removed.filter((cidr) => !cidr.startsWith('net:')) };
+    // As in the reply to `attach`, an IPv4 address also stands for its derived IPv6 address.
+    const implied = this.#deps.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
+    const others = pending.filter((cidr) => !cidr.startsWith('net:') && !implied.includes(cidr));
+    return { changed: true, addresses: [...cidrs, ...others] };
   }
 
   async #list(): Promise<readonly WorkloadAttachmentInfo[]> {

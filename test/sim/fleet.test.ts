@@ -41,7 +41,7 @@ const SMALL_TABLE = 25;
 const TABLE_LIMITS: readonly (readonly [path: RegExp, limit: number])[] = [
   [/\.(#revokedNames|denylist|expiredKeys)$/, MAX_EXPIRED_KEYS + 200],
   [/^\.members\.|\.#trustRecords\./, 2 * STORAGE_LIMITS.trustRecords],
-  [/\.#ring\./, STORAGE_LIMITS.ringEntries],
+  [/\.(#ring|ownedRanges)\./, STORAGE_LIMITS.ringEntries],
   [/\.#droppedPeerEntries$/, 5_000],
   [/\.#reclaimDelaysMs$/, MAX_PEERS],
   [/\.shortIds\./, SHORT_ID_COUNT],
