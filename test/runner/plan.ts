@@ -11,6 +11,7 @@ import type { RunOptions } from './run-options.js';
 const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
   'e2e/chaos',
+  'e2e/mesh/join',
   'e2e/host/docker',
   'e2e/mesh/come-back',
   'e2e/ipam/reclaim',
