@@ -8,7 +8,7 @@ import { truncateForErrorMessage } from './truncate-and-escape.js';
 
 /** Maximum name length without the final dot. This corresponds to 255 bytes in wire format. */
 const MAX_NAME_CHARS = 253;
-const MAX_LABEL_CHARS = 63;
+export const MAX_LABEL_CHARS = 63;
 /** Maximum length of a label that leaves room for a hyphen and the result of `nameSuffixOf`. */
 export const MAX_UNSUFFIXED_LABEL_CHARS = 58;
 

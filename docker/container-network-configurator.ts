@@ -4,6 +4,7 @@
  * registering DNS names.
  */
 
+import { parseComposeProject, parseComposeReplica } from '../core/compose-labels.js';
 import { isContainerId } from '../core/container-types.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
@@ -19,7 +20,10 @@ import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js
 import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.js';
 
 export interface ContainerNetworkConfiguratorDeps {
-  readonly engines: Pick<DockerEngineClient, 'responsiveSockets' | 'network' | 'aliases'>;
+  readonly engines: Pick<
+    DockerEngineClient,
+    'responsiveSockets' | 'network' | 'aliases' | 'labels'
+  >;
   readonly leases: DockerLeases;
   readonly veths: Pick<KernelVethManager, 'finishSetup'>;
   readonly host: Pick<HostNetwork, 'attachments'>;
@@ -65,7 +69,14 @@ export class ContainerNetworkConfigurator {
             // While a container is still being connected to the network, the engine lists a
             // placeholder instead of the container ID.
             if (lease === undefined || !isContainerId(id)) continue;
-            await this.#setUp(lease, { id, name: Name, engine: socket }, attachments);
+            const replica = parseComposeReplica(await engines.labels(socket, id)) ?? undefined;
+            const project =
+              replica?.project ?? parseComposeProject(found?.Labels ?? {}) ?? undefined;
+            await this.#setUp(
+              lease,
+              { id, name: Name, engine: socket, replica, project },
+              attachments,
+            );
           }
         }
       }

@@ -37,6 +37,7 @@ const network = z.object({
   Name: z.string(),
   Driver: z.string(),
   Options: z.record(z.string(), z.string()).nullish(),
+  Labels: z.record(z.string(), z.string()).nullish(),
   IPAM: z.object({ Config: z.array(z.object({ Subnet: z.string().optional() })).nullish() }),
   /**
    * The running containers on the network, keyed by container ID. Docker includes this field when a
@@ -75,6 +76,7 @@ const creation = z.object({
   }),
 });
 const inspection = z.object({
+  Config: z.object({ Labels: z.record(z.string(), z.string()).nullish() }).nullish(),
   NetworkSettings: z.object({
     Networks: z
       .record(
@@ -328,6 +330,12 @@ export class DockerEngineClient {
       }
     }
     return found;
+  }
+
+  /** Returns a container's labels. A container that does not exist has none. */
+  async labels(socket: string, container: string): Promise<Readonly<Record<string, string>>> {
+    const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
+    return response.data?.Config?.Labels ?? {};
   }
 
   /** Returns a container's network aliases, keyed by network ID. */

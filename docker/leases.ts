@@ -9,6 +9,7 @@
  *            └────────────────> drop     released before its container was identified
  */
 import type { Clock } from '../core/clock.js';
+import type { ComposeReplica } from '../core/compose-labels.js';
 import { type Cidr, cidrContains, type Ip } from '../core/ip.js';
 
 /**
@@ -36,6 +37,13 @@ export interface LeaseOwnerContainer {
   readonly name: string;
   /** The socket path of the container's engine. */
   readonly engine: string;
+  /** Absent if Compose did not create the container. */
+  readonly replica?: ComposeReplica | undefined;
+  /**
+   * The Compose project in which the container's short names resolve: its own, or else that of its
+   * network. Absent if neither belongs to a project.
+   */
+  readonly project?: string | undefined;
 }
 
 export interface DockerLease {

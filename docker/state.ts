@@ -14,7 +14,17 @@ const lease = z.object({
       hasMulticastRoute: z.boolean(),
     })
     .nullable(),
-  container: z.object({ id: z.string(), name: z.string(), engine: z.string() }).nullable(),
+  container: z
+    .object({
+      id: z.string(),
+      name: z.string(),
+      engine: z.string(),
+      replica: z
+        .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
+        .optional(),
+      project: z.string().optional(),
+    })
+    .nullable(),
   isExternal: z.boolean(),
 });
 const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });

@@ -23,6 +23,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
       responsiveSockets: async () => ['/run/docker.sock'],
       network: async () =>
         ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
+      labels: async () => ({}),
       aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
@@ -85,6 +86,7 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
       responsiveSockets: async () => ['/run/docker.sock'],
       network: async () =>
         ({ Containers: { [id]: { Name: 'web', EndpointID: endpoint.id } } }) as never,
+      labels: async () => ({}),
       aliases: async () => new Map([[NETWORK, aliases(leases)]]),
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
