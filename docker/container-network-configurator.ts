@@ -135,7 +135,7 @@ export class ContainerNetworkConfigurator {
       ? { container: before.name, givenNames: validName(before.name) }
       : null;
     const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
-    await names?.handleWorkloadAttached(container.id, cidrs, valid, former);
+    await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
     if (isRenamed) leases.update(cidr.address, { container });
   }
 

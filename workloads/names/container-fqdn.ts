@@ -50,7 +50,8 @@ export function usesQualifiedHostname(
 
 const isCustom = (hostname: string): boolean => hostname !== '' && !SHORT_ID.test(hostname);
 
-function validName(text: string): string | null {
+/** Returns a name with a final dot, or null if it is invalid. */
+export function validName(text: string): string | null {
   try {
     return parseHostName(text);
   } catch {

@@ -44,6 +44,7 @@ import type { DnsConfig } from './options.js';
 import { VmDnsNameRegistrar } from './vm-name-registrar.js';
 import {
   type PreviousContainerNames,
+  type ProjectEndpoint,
   WorkloadDnsNameRegistrar,
 } from './workload-name-registrar.js';
 
@@ -332,8 +333,15 @@ export class NameService implements DnsNameOperations {
     cidrs: readonly string[],
     names: readonly string[],
     former: PreviousContainerNames | null = null,
+    endpoint: ProjectEndpoint = {},
   ): Promise<boolean> {
-    const changed = await this.#workloadRegistrar.handleAttached(id, cidrs, names, former);
+    const changed = await this.#workloadRegistrar.handleAttached(
+      id,
+      cidrs,
+      names,
+      former,
+      endpoint,
+    );
     this.server.addNetworks(cidrs);
     await this.onNamed(id);
     return changed;

@@ -1,9 +1,10 @@
 /**
- * Registers the DNS names of workloads: the names passed to `weave attach`, and the name derived
+ * Registers the DNS names of workloads: the names passed to `weave attach`, and the names derived
  * from the container. The workload registry removes all of a workload's names when the workload
  * exits.
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
+import { type ComposeReplica, parseComposeReplica } from '../../core/compose-labels.js';
 import { type ContainerInfo, isContainerId } from '../../core/container-types.js';
 import { canonicalizeDomainName, isSingleLabel } from '../../core/domain-name.js';
 import { errorText } from '../../core/errors.js';
@@ -15,12 +16,25 @@ import { parseAddressRecord } from '../../dns/record-data.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 import { deriveContainerFqdn, usesQualifiedHostname } from './container-fqdn.js';
 import type { ContainerNamingRules } from './options.js';
+import { deriveGlobalFqdns, qualifyInProject } from './project-names.js';
 
 /** A container's names before it was renamed. */
 export interface PreviousContainerNames {
   readonly container: string;
   /** The extra DNS names that were registered for the container under its old name. */
   readonly givenNames: readonly string[];
+}
+
+/** The Compose project of a container on a Docker network. See `LeaseOwnerContainer`. */
+export interface ProjectEndpoint {
+  readonly project?: string | undefined;
+  readonly replica?: ComposeReplica | undefined;
+}
+
+interface WorkloadName {
+  readonly hostname: string;
+  /** Whether reverse lookups prefer the workload's other names to this one. */
+  readonly isAutomatic: boolean;
 }
 
 export interface WorkloadDnsNameRegistrarDeps {
@@ -50,50 +64,41 @@ export class WorkloadDnsNameRegistrar {
    *   container name or hostname.
    * @param former The container's names before it was renamed. Those that no longer apply are
    *   removed.
+   * @param endpoint The project of a container on one of the Docker plugin's networks. `given` then
+   *   holds its container name and network aliases.
    */
   async handleAttached(
     id: string,
     cidrs: readonly string[],
     given: readonly string[],
     former: PreviousContainerNames | null = null,
+    endpoint: ProjectEndpoint = {},
   ): Promise<boolean> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
-    return this.#deps.names.detectChange(() => this.#update(id, container, cidrs, given, former));
-  }
-
-  #update(
-    id: string,
-    container: ContainerInfo | null,
-    cidrs: readonly string[],
-    given: readonly string[],
-    former: PreviousContainerNames | null,
-  ): void {
-    const { registry, ipv6Mapping } = this.#deps;
+    const current = this.#listNames(container, given, endpoint);
+    const previous =
+      former === null || container === null
+        ? []
+        : this.#listNames({ ...container, name: former.container }, former.givenNames, endpoint);
+    const { names, registry, ipv6Mapping } = this.#deps;
     const excluded = registry.getSpec(id)?.cidrsWithoutDns ?? [];
     // On a container's first start, the exclusion list still holds `net:` subnet requests instead
     // of allocated addresses. In that case, exclude all of the container's addresses from DNS.
     const isPending = excluded.some((cidr) => cidr.startsWith('net:'));
     const cidrsWithoutDns = isPending ? cidrs : ipv6Mapping.withDerivedStrings(excluded);
     const named = cidrs.filter((cidr) => !cidrsWithoutDns.includes(cidr));
-    for (const hostname of this.#ownNames(container)) {
+    return names.detectChange(() => {
       // Some addresses were attached with DNS registration disabled. Remove any records that an
       // earlier attach created for those addresses.
-      this.#remove({ hostname, containerId: id }, cidrsWithoutDns);
-    }
-    const { domain } = this.#deps.names;
-    const complete = (name: string): string => (isSingleLabel(name) ? `${name}${domain}` : name);
-    const own = this.#ownNames(container);
-    const chosen = given.map(complete);
-    const isDerived = container !== null && !usesQualifiedHostname(container, this.#naming);
-    this.#register(own, id, named, isDerived);
-    this.#register(chosen, id, named, false);
-    if (former === null || container === null) return;
-    const kept = new Set([...own, ...chosen].map(canonicalizeDomainName));
-    const before = this.#ownNames({ ...container, name: former.container });
-    for (const hostname of [...before, ...former.givenNames.map(complete)]) {
-      if (!kept.has(canonicalizeDomainName(hostname)))
-        this.#remove({ hostname, containerId: id }, cidrs);
-    }
+      for (const { hostname } of this.#listNames(container, [], {}))
+        this.#remove({ hostname, containerId: id }, cidrsWithoutDns);
+      for (const name of current) this.#register(name, id, named);
+      const kept = new Set(current.map(({ hostname }) => canonicalizeDomainName(hostname)));
+      for (const { hostname } of previous) {
+        if (!kept.has(canonicalizeDomainName(hostname)))
+          this.#remove({ hostname, containerId: id }, cidrs);
+      }
+    });
   }
 
   /** Removes a workload's records for the given addresses and their derived IPv6 addresses. */
@@ -101,39 +106,70 @@ export class WorkloadDnsNameRegistrar {
     this.#remove({ containerId: id }, this.#deps.ipv6Mapping.withDerivedStrings(cidrs));
   }
 
-  /** Returns the DNS name derived from a container, or null if there is none. */
+  /** Returns the main DNS name derived from a container, or null if there is none. */
   async nameOf(target: string): Promise<string | null> {
-    return this.#ownNames(await this.#inspect(target))[0] ?? null;
+    const names = this.#listNames(await this.#inspect(target), [], {});
+    return (names.find(({ isAutomatic }) => !isAutomatic) ?? names[0])?.hostname ?? null;
   }
 
-  #ownNames(container: ContainerInfo | null): readonly string[] {
-    const { names, log } = this.#deps;
+  #listNames(
+    inspected: ContainerInfo | null,
+    given: readonly string[],
+    endpoint: ProjectEndpoint,
+  ): readonly WorkloadName[] {
+    const { domain } = this.#deps.names;
     // Do not name a container that has exited. Its interface can remain on the bridge for a few
     // seconds after the exit.
-    if (container === null || !container.isRunning) return [];
-    const name = deriveContainerFqdn(container, this.#naming, names.domain);
-    if (name === null)
+    const container = inspected?.isRunning === true ? inspected : null;
+    const replica = endpoint.replica ?? parseComposeReplica(container?.labels ?? {});
+    const project = replica?.project ?? endpoint.project;
+    // The names that Compose passes to the engine are not choices of a name outside the project.
+    const chosen = given
+      .filter((name) => endpoint.replica === undefined || !isSingleLabel(name))
+      .map((name) => (isSingleLabel(name) ? `${name}${domain}` : name))
+      .map((hostname) => ({ hostname, isAutomatic: false }));
+    const global = [...this.#deriveGlobalNames(container, replica), ...chosen];
+    if (project === undefined) return global;
+    const hasChosenName = global.some(
+      ({ hostname, isAutomatic }) => !isAutomatic && this.#deps.names.isInLocalDomain(hostname),
+    );
+    const aliases = endpoint.project === undefined ? [] : given;
+    const scoped = [replica?.service, container?.name, container?.hostname, ...aliases];
+    return global.concat(
+      scoped.flatMap((name) => {
+        const hostname = name ? qualifyInProject(name, project, domain) : null;
+        const isAutomatic = hasChosenName || name !== container?.name;
+        return hostname === null ? [] : { hostname, isAutomatic };
+      }),
+    );
+  }
+
+  #deriveGlobalNames(
+    container: ContainerInfo | null,
+    replica: ComposeReplica | null,
+  ): WorkloadName[] {
+    if (container === null) return [];
+    const { names, log } = this.#deps;
+    const own = deriveContainerFqdn(container, this.#naming, names.domain);
+    if (own === null && replica === null)
       log.info('cannot derive a DNS name for the container', { container: container.id });
-    return name === null ? [] : [name];
+    const hostnames =
+      replica === null
+        ? [own].filter((name) => name !== null)
+        : deriveGlobalFqdns(container, replica, this.#naming, names.domain);
+    const qualified = usesQualifiedHostname(container, this.#naming) ? own : null;
+    return hostnames.map((hostname) => ({ hostname, isAutomatic: hostname !== qualified }));
   }
 
   #register(
-    names: readonly string[],
+    { hostname, isAutomatic }: WorkloadName,
     containerId: string,
     cidrs: readonly string[],
-    isDerived: boolean,
   ): void {
-    for (const name of names) {
-      if (!this.#deps.names.isInLocalDomain(name)) continue;
-      for (const cidr of cidrs) {
-        this.#deps.names.register(
-          name,
-          containerId,
-          parseAddressRecord(stripPrefixLength(cidr)),
-          isDerived,
-        );
-      }
-    }
+    const { names } = this.#deps;
+    if (!names.isInLocalDomain(hostname)) return;
+    for (const record of cidrs.map(stripPrefixLength).map(parseAddressRecord))
+      names.register(hostname, containerId, record, isAutomatic);
   }
 
   #remove(filter: DnsEntryFilter, cidrs: readonly string[]): void {

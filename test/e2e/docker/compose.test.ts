@@ -35,7 +35,7 @@ const composeFile = (dns: string): string =>
           command: 'sleep 1000',
           sysctls: ANSWERS,
           dns: [dns],
-          dns_search: ['weave.local'],
+          dns_search: ['shop.weave.local'],
         },
       ]),
     ),

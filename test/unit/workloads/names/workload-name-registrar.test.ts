@@ -1,6 +1,7 @@
 /** Tests how the DNS names of workloads and containers are derived, registered and removed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { parseComposeReplica } from '../../../../core/compose-labels.js';
 import type { ContainerInfo } from '../../../../core/container-types.js';
 import { parseCidr } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
@@ -46,11 +47,11 @@ test('the DNS name of a container comes from its FQDN, a label, its hostname or 
   assert.equal(named({ name: 'no name' }), null);
 });
 
-function rig() {
+function rig(naming = PLAIN) {
   const names = new NamesFixture();
   const engine = new Map<string, ContainerInfo>();
   const state = { attachSpec: null as AttachSpec | null };
-  const workloads = new WorkloadDnsNameRegistrar(PLAIN, {
+  const workloads = new WorkloadDnsNameRegistrar(naming, {
     names: names.names,
     inspect: async (target) => {
       if (target === 'broken') throw new Error('the engine is gone');
@@ -117,4 +118,105 @@ test('a renamed container loses its old DNS name unless that name is also its al
   assert.ok(live().includes('old.weave.local. 10.1.0.1'), 'an alias');
   await rename('new', 'next', ['next.'], 'new');
   assert.ok(live().includes('new.weave.local. 10.1.0.1'), 'the host name');
+});
+
+const SHORT_ID = ID.slice(0, 12);
+const composeLabels = (service: string, oneoff = 'False') => ({
+  'com.docker.compose.project': 'shop',
+  'com.docker.compose.service': service,
+  'com.docker.compose.oneoff': oneoff,
+});
+const DB = { name: 'shop-db-1', labels: composeLabels('db') };
+const DB_ENDPOINT = { project: 'shop', replica: parseComposeReplica(DB.labels) ?? undefined };
+
+/** Returns the names in a rig without the domain. A name that PTR queries prefer has a star. */
+const shortNames = ({ names }: ReturnType<typeof rig>): string =>
+  names
+    .listLocalEntries()
+    .map(({ hostname, isAutomatic }) => hostname.replace('.weave.local.', isAutomatic ? '' : '*'))
+    .sort()
+    .join(' ')
+    .replace(SHORT_ID, 'ID');
+
+/** Registers a container on a project's network, or with `weave attach` if `aliases` is null. */
+async function composeNames(
+  changed: Partial<ContainerInfo>,
+  aliases: string[] | null,
+  naming = PLAIN,
+): Promise<string> {
+  const fixture = rig(naming);
+  const info = container({ ...DB, ...changed });
+  fixture.engine.set(ID, info);
+  const replica = parseComposeReplica(info.labels) ?? undefined;
+  const given = aliases === null ? [] : [info.name, ...aliases].map((name) => `${name}.`);
+  const endpoint = aliases === null ? {} : { project: 'shop', replica };
+  await fixture.workloads.handleAttached(ID, ['10.1.0.1/24'], given, null, endpoint);
+  return shortNames(fixture);
+}
+
+test('a Compose container gets no name that another project could also have', async () => {
+  const usual = 'ID.shop db.shop shop-db-1 shop-db-1.shop*';
+  assert.equal(await composeNames({}, ['db']), usual);
+  assert.equal(await composeNames({}, null), usual, 'attached with `weave attach`');
+  assert.equal(
+    await composeNames({ name: 'redis', hostname: 'cache' }, ['db', 'kv', 'kv.example.com']),
+    'cache.shop db.shop kv.example.com.shop kv.shop redis.shop*',
+  );
+  assert.equal(
+    await composeNames({ name: 'shop_db_run_1f', labels: composeLabels('db', 'True') }, []),
+    'ID.shop db.shop shop_db_run_1f shop_db_run_1f.shop*',
+    'a one-off container has no aliases, but the rules for its service must apply',
+  );
+  assert.equal(
+    await composeNames({ name: 'shop-db.eu-1', labels: composeLabels('db.eu') }, ['db.eu']),
+    'ID.shop db.eu.shop shop-db.eu-1.shop*',
+  );
+  const long = 'x'.repeat(60);
+  assert.equal(
+    await composeNames({ name: `shop-${long}-1`, labels: composeLabels(long) }, [long]),
+    `ID.shop ${long}.shop`,
+  );
+});
+
+test('a Compose container keeps a name that was chosen in the domain or with a label', async () => {
+  const expected = 'db.shop main* main.shop shop-db-1 shop-db-1.shop';
+  assert.equal(await composeNames({ hostname: 'main.weave.local' }, []), expected);
+  assert.equal(await composeNames({ hostname: 'main', domainname: 'weave.local' }, []), expected);
+  assert.equal(await composeNames({}, ['main.weave.local']), `ID.shop ${expected}`);
+  assert.equal(
+    await composeNames({ hostname: 'db.shop.weave.local' }, []),
+    'db.shop* shop-db-1 shop-db-1.shop',
+  );
+  assert.equal(
+    await composeNames({}, [], { ...PLAIN, label: 'com.docker.compose.service' }),
+    'ID.shop db db.shop shop-db-1 shop-db-1.shop*',
+  );
+});
+
+test("another container on a project's network has its names both in the project and outside it", async () => {
+  assert.equal(
+    await composeNames({ name: 'debug', labels: {} }, ['tool']),
+    'ID.shop debug* debug.shop tool* tool.shop',
+  );
+});
+
+test('a Compose container is named after its service even if it cannot be inspected', async () => {
+  const fixture = rig();
+  await fixture.workloads.handleAttached(ID, ['10.1.0.1/24'], ['redis.'], null, DB_ENDPOINT);
+  assert.equal(shortNames(fixture), 'db.shop redis.shop');
+});
+
+test('a Compose container loses its temporary name when it is renamed', async () => {
+  const fixture = rig();
+  const temporary = '0123456789ab_shop-db-1';
+  const attach = (name: string, former: string | null): Promise<boolean> => {
+    fixture.engine.set(ID, container({ ...DB, name }));
+    const before = former === null ? null : { container: former, givenNames: [`${former}.`] };
+    return fixture.workloads.handleAttached(ID, ['10.1.0.1/24'], [`${name}.`], before, DB_ENDPOINT);
+  };
+  await attach(temporary, null);
+  await attach('shop-db-1', temporary);
+  assert.equal(shortNames(fixture), 'ID.shop db.shop shop-db-1 shop-db-1.shop*');
+  await attach(temporary, 'shop-db-1');
+  assert.equal(shortNames(fixture), `${temporary}.shop* ID.shop db.shop`);
 });
