@@ -17,7 +17,7 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
 import { requireRealRoot } from '../requirements.js';
@@ -30,9 +30,19 @@ export const IMAGE = 'weave-test-busybox';
 /** Must be statically linked, because the image contains no libraries. */
 const BUSYBOX = '/bin/busybox';
 const APPLETS = ['cat', 'echo', 'hostname', 'ip', 'nc', 'nslookup', 'ping', 'sh', 'sleep', 'true'];
-/** Use the Debian package's binaries, because PATH may contain others with the same names. */
-const DAEMON = ['/usr/sbin/dockerd', '/usr/bin/dockerd'].find((path) => existsSync(path));
-const CLIENT = ['/usr/bin/docker'].find((path) => existsSync(path));
+/** Directory with another version of `dockerd`, `docker` and containerd, if the user named one. */
+export const OTHER_ENGINE = process.env['WEAVE_TEST_DOCKER']
+  ? [resolve(process.env['WEAVE_TEST_DOCKER'])]
+  : [];
+/** The PATH in which dockerd finds containerd and runc. */
+export const ENGINE_PATH = [...OTHER_ENGINE, process.env['PATH']].join(':');
+/** Default to the Debian package's binaries, because PATH may contain others with the same names. */
+const findEngineProgram = (name: string): string | undefined =>
+  (OTHER_ENGINE.length > 0 ? OTHER_ENGINE : ['/usr/sbin', '/usr/bin'])
+    .map((folder) => join(folder, name))
+    .find((path) => existsSync(path));
+const DAEMON = findEngineProgram('dockerd');
+const CLIENT = findEngineProgram('docker');
 const RAM_DISK_SIZE = '512m';
 /** Directory in which Docker discovers plugins. */
 const PLUGIN_FOLDER = '/run/docker/plugins';
@@ -127,7 +137,7 @@ export class DockerHost {
         ...['--storage-driver=vfs', `--config-file=${config}`],
         ...[...(hasBridge ? [] : ['--bridge=none']), ...(liveRestore ? ['--live-restore'] : [])],
       ],
-      { label: `${this.#host.label}-dockerd` },
+      { label: `${this.#host.label}-dockerd`, env: { PATH: ENGINE_PATH } },
     );
     this.#daemon = daemon;
     await waitFor('dockerd', START_DEADLINE_MS, async () => {

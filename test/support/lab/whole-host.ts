@@ -13,7 +13,7 @@ import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script
 import { type RunResult, run, runOk } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
-import { packImage } from './docker.js';
+import { ENGINE_PATH, OTHER_ENGINE, packImage } from './docker.js';
 import type { Host } from './host.js';
 
 const BOOT_DEADLINE_MS = 10_000;
@@ -65,7 +65,7 @@ export class WholeHost {
     // Use nsenter, because `ip netns exec` hides the cgroup mounts.
     const inside = [`--net=/run/netns/${netns}`, 'unshare', '--mount', '--uts', '--pid'];
     const shell = ['--fork', '--kill-child', 'sh', '-ec', BOOT, 'sh', folder, nickname];
-    const argv = [...inside, ...shell, projectRoot, process.execPath];
+    const argv = [...inside, ...shell, projectRoot, process.execPath, ...OTHER_ENGINE];
     const child = spawn('nsenter', argv, { stdio: 'inherit' });
     lab.onClose(() => void child.kill('SIGKILL'));
     const started = await waitFor(`boot of ${nickname}`, BOOT_DEADLINE_MS, () => {
@@ -130,6 +130,6 @@ export class WholeHost {
   }
 
   get #inside(): string[] {
-    return ['nsenter', `--target=${this.#pid}`, '--all'];
+    return ['nsenter', `--target=${this.#pid}`, '--all', 'env', `PATH=${ENGINE_PATH}`];
   }
 }
