@@ -63,6 +63,13 @@ export interface DockerAddressRequest {
 
 const GATEWAY = 'com.docker.network.gateway';
 /**
+ * The pool reported for a network that was created without a subnet. Docker rejects any other pool
+ * that overlaps a route of the host, as the default subnet does, and asks again forever. The real
+ * subnet is in the pool ID, and each address carries its prefix length.
+ * Source: libnetwork, ipams/remote/remote.go.
+ */
+const UNSPECIFIED_POOL = '0.0.0.0/0';
+/**
  * Timeout for an address request. It is shorter than the engine's 30 s timeout, so that the user
  * sees the plugin's more specific error message.
  */
@@ -101,7 +108,8 @@ export class IpamDriver {
     const subnet = formatCidr(pool.subnet);
     // Docker allocates a gateway address unless the driver supplies one. The overlay needs no
     // gateway, so supply the subnet's network address as a placeholder.
-    return { PoolID: formatPoolId(pool), Pool: subnet, Data: { [GATEWAY]: subnet } };
+    const Data = { [GATEWAY]: subnet };
+    return { PoolID: formatPoolId(pool), Pool: Pool === '' ? UNSPECIFIED_POOL : subnet, Data };
   }
 
   /**

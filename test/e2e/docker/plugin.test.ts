@@ -108,6 +108,16 @@ pluginTest(
     await waitForName(host, 'till', '');
     assert.ok(await reaches(docker, 'c1', second), 'the other network is still reachable');
 
+    // Networks without a subnet share the default subnet, even if the host has a route to it.
+    await host.weaveOk('expose');
+    for (const name of ['shop', 'blog']) {
+      await docker.ok(...create, name);
+      await docker.run(name, `--net=${name}`);
+      assert.match(await docker.exec(name, 'ip', 'route'), /^10\.36\.0\.0\/21 dev ethwe0/m);
+      assert.ok(await reaches(docker, name, first));
+      await docker.ok('rm', '-f', name);
+    }
+
     // Docker's built-in IPAM could pick an address that is in use on another host.
     await docker.ok('network', 'create', '--driver=weavemesh', '--subnet=10.36.9.0/24', 'foreign');
     await docker.run('c4', '--net=foreign', '--ip=10.36.9.7');

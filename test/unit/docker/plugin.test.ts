@@ -159,8 +159,13 @@ test('the Docker network and IPAM drivers respond in the format that container e
   });
   assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '', Options: null }), {
     PoolID: POOL,
-    Pool: '10.36.0.0/16',
+    Pool: '0.0.0.0/0',
     Data: { 'com.docker.network.gateway': '10.36.0.0/16' },
+  });
+  assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '10.36.8.0/24' }), {
+    PoolID: 'weave-10.36.8.0/24-10.36.8.0/24',
+    Pool: '10.36.8.0/24',
+    Data: { 'com.docker.network.gateway': '10.36.8.0/24' },
   });
   const Options = { 'com.docker.network.generic': { 'works.weave.multicast': '' } };
   assert.deepEqual(await rig.ask('NetworkDriver.CreateNetwork', { NetworkID, Options }), {});
