@@ -3,6 +3,7 @@
  * everything added in version 3 is under `WeaveNet`.
  * Source: docs/reference/http-api.md 8.
  */
+import type { ContainerHealth } from '../core/container-types.js';
 import type { Problem } from '../core/problem.js';
 import type { AdvertisedRouteInfo, AllowRulesReport } from './allow-and-route-endpoints.js';
 
@@ -547,6 +548,8 @@ export interface ExtendedStatusReport {
     readonly Hostname: string;
     readonly Address: string;
   }[];
+  /** The attached, running containers of all hosts. Absent if there are none. */
+  readonly Containers?: readonly ContainerReport[];
   readonly OwnAddress?: {
     /** This host's overlay address, or null if it has none. */
     readonly Address: string | null;
@@ -564,6 +567,22 @@ export interface ExtendedStatusReport {
   readonly Process: { readonly Pid: number };
   /** How the router is installed. It is absent on Kubernetes. */
   readonly Installation?: InstallationReport;
+}
+
+export interface ContainerReport {
+  /** The peer name of the container's host. */
+  readonly Peer: string;
+  /** The full container ID, as in the container's DNS entries. */
+  readonly ID: string;
+  readonly Name: string;
+  /** The Compose project, or null if Compose did not create the container. */
+  readonly Project: string | null;
+  readonly Service: string | null;
+  /** The replica's number. Null outside Compose, and for a container of `docker compose run`. */
+  readonly Replica: number | null;
+  readonly Health: ContainerHealth;
+  /** Whether the host is unreachable. The other fields are then the last ones received. */
+  readonly IsDown: boolean;
 }
 
 export interface InstallationReport {

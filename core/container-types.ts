@@ -21,6 +21,20 @@ export const DEFAULT_CONTAINER_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/p
  */
 export type ContainerState = 'running' | 'stopped' | 'gone';
 
+/**
+ * The states of a running container, in the order of their codes on the wire. `none` means that it
+ * has no health check, and `stopping` that it has been sent its stop signal.
+ */
+export const CONTAINER_HEALTH_STATES = [
+  'none',
+  'starting',
+  'healthy',
+  'unhealthy',
+  'paused',
+  'stopping',
+] as const;
+export type ContainerHealth = (typeof CONTAINER_HEALTH_STATES)[number];
+
 export interface RunningContainer {
   /** The full container ID. */
   readonly id: string;

@@ -57,6 +57,11 @@ export interface DnsZoneDeps {
    * them.
    */
   readonly overlayNetworks: () => readonly Cidr[];
+  /**
+   * Chooses the entries to answer with, given all A and AAAA entries of one name. By default, all
+   * are used.
+   */
+  readonly selectReplicas?: (entries: readonly DnsNameEntry[]) => readonly DnsNameEntry[];
 }
 
 /**
@@ -82,6 +87,8 @@ const REVERSE_TREES = [
   { root: 'ip6.arpa.', labelBits: 4, radix: 16, labels: 32 },
 ] as const;
 type ReverseTree = (typeof REVERSE_TREES)[number];
+
+const isAddressType = (type: string | undefined): boolean => type === 'A' || type === 'AAAA';
 
 /** Returns whether a label is a valid octet or nibble without leading zeros. */
 const isNumber = (label: string, { labelBits, radix }: ReverseTree): boolean => {
@@ -248,10 +255,13 @@ export class LocalDnsZone {
       asked === 'ANY'
         ? DNS_RECORD_TYPES.find((type) => entries.some((entry) => entry.type === type))
         : asked;
+    const selected = isAddressType(wanted)
+      ? (this.#deps.selectReplicas?.(entries.filter(({ type }) => isAddressType(type))) ?? entries)
+      : entries;
     const visible =
       wanted === 'AAAA' && this.#options.hidesDerivedIpv6
-        ? withoutDerivedRecords(entries)
-        : entries;
+        ? withoutDerivedRecords(selected)
+        : selected;
     const data = new Set(visible.filter(({ type }) => type === wanted).map((entry) => entry.data));
     return [...data].map(
       (text) =>

@@ -39,12 +39,15 @@ import {
   type AttachServiceConfig,
   type StoredHostOverlayAddresses,
 } from './attach-service.js';
+import { ContainerDirectory } from './containers/container-directory.js';
+import { LocalContainerTracker } from './containers/local-container-tracker.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-metrics.js';
 import { updateDnsWarnings } from './names/dns-warnings.js';
 import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
+import { inspectContainer } from './registry/container-inspector.js';
 import { trackLostSettings } from './registry/lost-settings-warning.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { WorkloadConnector } from './registry/workload-connector.js';
@@ -113,6 +116,7 @@ interface WorkloadParts {
   readonly ipam: AddressService | null;
   readonly vms: VmService | null;
   readonly names: NameService | null;
+  readonly containers: ContainerDirectory;
   /** Resolves when the DNS server is listening. The caller must await it. */
   readonly dnsListening: Promise<void>;
 }
@@ -219,6 +223,7 @@ export async function startWorkloads(
           vms === null ? [] : findVmPortProblems(config.bridge, { ...deps, vms, dhcp, arpProber }),
         externalPorts: host.portSecurity.bridge.externalPorts,
         hosts: names?.hosts ?? [],
+        containers: parts.containers.list(),
         ownAddress: describeHostAddress(host.exposures(), hostAddress),
       }),
     startWatching: (loops) => {
@@ -281,7 +286,8 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   };
   const ipam = await startAddresses(config, shared);
   if (ipam === null) await workloads.begin();
-  const names = await startNames(config, shared);
+  const { containers, localContainers } = startContainerDirectory(config, shared);
+  const names = await startNames(config, { ...shared, containers, localContainers });
   const vms =
     ipam &&
     new VmService(
@@ -297,7 +303,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 
-  const services = { connector, interfaceManager, ipam, vms, names };
+  const services = { connector, interfaceManager, ipam, vms, names, containers };
   const attachments = new AttachService(config, { ...shared, ...services });
   return { ...services, workloads, workloadStore, attachments, arpProber, dnsListening };
 }
@@ -313,6 +319,29 @@ async function startAddresses(
   await service.start();
   deps.shutdown.add('allocator', () => service.stop());
   return service;
+}
+
+/** Starts publishing this host's containers, and collecting those of the other hosts. */
+function startContainerDirectory(
+  { engineSockets }: WorkloadsConfig,
+  deps: WorkloadsDeps & Pick<WorkloadParts, 'workloads' | 'workloadStore'>,
+): { containers: ContainerDirectory; localContainers: LocalContainerTracker } {
+  const { mesh } = deps.peering;
+  const containers = new ContainerDirectory({
+    localPeer: deps.name,
+    records: mesh.records,
+    isReachable: (host) => mesh.routes.unicast.has(host),
+    hasLeft: (host) => ['left', 'removed'].includes(mesh.peerState(host)),
+  });
+  const localContainers = new LocalContainerTracker({
+    ...deps,
+    directory: containers,
+    inspect: (id) => inspectContainer(engineSockets, id),
+  });
+  deps.workloads.subscribe(localContainers);
+  const stop = deps.env.scheduler.every(1000, 'container check', () => localContainers.check());
+  deps.shutdown.add('container directory', stop);
+  return { containers, localContainers };
 }
 
 /** Starts the name service. Returns null if it is disabled. */

@@ -1,7 +1,7 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
 
 import type { ReportSection } from '../api/router-feature.js';
-import type { ExtendedStatusReport } from '../api/status-report.js';
+import type { ContainerReport, ExtendedStatusReport } from '../api/status-report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
@@ -13,6 +13,7 @@ import {
   buildIpamReport,
   type IpamReportInput,
 } from './addresses/ipam-report.js';
+import type { ListedContainer } from './containers/container-directory.js';
 import {
   buildDnsReport,
   buildExtendedDnsReport,
@@ -33,11 +34,12 @@ export interface WorkloadsStatus {
   readonly externalPorts?: readonly string[];
   /** The hosts that have a name on the overlay. */
   readonly hosts: readonly HostDnsNameEntry[];
+  readonly containers?: readonly ListedContainer[];
   readonly ownAddress: OwnAddress;
 }
 
 export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
-  const { ipam, dns, hosts, externalPorts = [] } = status;
+  const { ipam, dns, hosts, externalPorts = [], containers = [] } = status;
   return {
     problems: [...(ipam?.problems ?? []), ...(status.vmProblems ?? [])],
     legacySections: {
@@ -54,8 +56,23 @@ export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
         Hostname: escapeUnprintable(hostname),
         Address: address,
       })),
+      ...(containers.length > 0 && { Containers: containers.map(describeContainer) }),
       OwnAddress: status.ownAddress,
     },
+  };
+}
+
+function describeContainer(container: ListedContainer): ContainerReport {
+  const { origin, id, name, replica, health, isDown } = container;
+  return {
+    Peer: formatPeerName(origin),
+    ID: id,
+    Name: name,
+    Project: replica?.project ?? null,
+    Service: replica?.service ?? null,
+    Replica: replica?.number ?? null,
+    Health: health,
+    IsDown: isDown,
   };
 }
 

@@ -22,7 +22,7 @@ import {
   getMaxDnsResponseBytes,
 } from '../build-response.js';
 import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
-import { LocalDnsZone } from '../local-zone.js';
+import { type DnsZoneDeps, LocalDnsZone } from '../local-zone.js';
 import type { DnsNameTable } from '../name-table.js';
 import { DEFAULT_DNS_UDP_PAYLOAD_BYTES, type DnsQuery, RCODES } from '../parse-query.js';
 import { DnsQueryLimiter } from '../query-limiter.js';
@@ -58,7 +58,7 @@ export interface DnsForwardZone {
   readonly servers: readonly string[];
 }
 
-export interface DnsServerDeps {
+export interface DnsServerDeps extends Pick<DnsZoneDeps, 'selectReplicas'> {
   /** The name table from which queries are answered. */
   readonly nameTable: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];

@@ -36,6 +36,7 @@ export const HOST_RECORD_TYPE = {
   ruleNames: 24,
   host: 128,
   absent: 129,
+  containers: 130,
   versionLimit: 140,
 } as const;
 
@@ -62,6 +63,7 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   ruleNames: 'member',
   host: 'member',
   absent: 'admin',
+  containers: 'member',
   versionLimit: 'member',
 };
 export type RecordAuthority = 'member' | 'admin';

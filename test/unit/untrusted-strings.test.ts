@@ -44,6 +44,7 @@ import { decodeMulticastSubscriptions } from '../../multicast/group-subscription
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
 import { decodeRuleNameNotices } from '../../policy/allow/rule-name-notices.js';
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
+import { decodeContainerSummaries } from '../../workloads/containers/container-summary.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import { dhcpRequest } from '../support/traffic/dhcp.js';
 import { projectRoot } from '../support/vectors.js';
@@ -148,6 +149,13 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
         ]),
       );
     },
+  ],
+  containers: [
+    'workloads/containers/container-summary.ts',
+    (s) =>
+      decodeContainerSummaries(
+        afterHeader(37, [s('shop-db-1'), s('shop'), s('db')].map(withLength).join('')),
+      ),
   ],
   roundTrips: 'no strings',
   exitNode: 'no strings',

@@ -14,6 +14,8 @@ import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { ClusterDns } from '../../gateway/cluster-services/service-directory.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import type { ContainerDirectory } from '../containers/container-directory.js';
+import { selectReplicas } from '../containers/select-replicas.js';
 import { createQueryDurationHistogram } from './dns-metrics.js';
 import type { DnsReportInput } from './dns-report.js';
 import type { DnsConfig } from './options.js';
@@ -30,6 +32,7 @@ export interface NameServerOptions {
 export interface NameServerDeps {
   readonly env: Env;
   readonly host: HostNetwork;
+  readonly containers: ContainerDirectory;
   readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
   /** Supplies the DNS settings of a Kubernetes cluster that this host has joined. */
   readonly lans: { clusterDns(): ClusterDns | null };
@@ -68,6 +71,7 @@ export class NameServer {
       },
       {
         nameTable: names.table,
+        selectReplicas: (entries) => selectReplicas(entries, deps.containers),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         forwardZone: () => deps.lans.clusterDns(),

@@ -32,6 +32,7 @@ import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
+import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
 import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
@@ -67,6 +68,7 @@ export interface NameServiceDeps extends NameServerDeps {
   readonly members: NetworkMembership | null;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
+  readonly localContainers: Pick<LocalContainerTracker, 'refresh'>;
   /** Returns the number of peers that this router is configured to connect to. */
   readonly dialTargetCount: () => number;
 }
@@ -335,6 +337,7 @@ export class NameService implements DnsNameOperations {
     former: PreviousContainerNames | null = null,
     endpoint: ProjectEndpoint = {},
   ): Promise<boolean> {
+    await this.#deps.localContainers.refresh(id);
     const changed = await this.#workloadRegistrar.handleAttached(
       id,
       cidrs,
@@ -478,6 +481,7 @@ export class NameService implements DnsNameOperations {
       // be floating IPs, for example from keepalived.
       const requested = spec?.cidrs.filter((cidr) => cidrs.includes(cidr));
       const assignedCidrs = requested === undefined ? cidrs : this.#withDerivedIpv6(requested);
+      await this.#deps.localContainers.refresh(id);
       await this.#workloadRegistrar.handleAttached(id, assignedCidrs, spec?.names ?? []);
     }
   }

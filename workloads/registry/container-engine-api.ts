@@ -22,10 +22,13 @@ const EVENTS: ReadonlyMap<string, ContainerEvent['kind']> = new Map([
   ['destroy', 'destroyed'],
   ['remove', 'destroyed'],
   ['rename', 'renamed'],
+  ['health_status', 'health-changed'],
+  ['pause', 'health-changed'],
+  ['unpause', 'health-changed'],
 ]);
 
 export interface ContainerEvent {
-  readonly kind: 'created' | 'started' | 'died' | 'destroyed' | 'renamed';
+  readonly kind: 'created' | 'started' | 'died' | 'destroyed' | 'renamed' | 'health-changed';
   readonly id: string;
   /** The previous name of a renamed container. Docker reports it, but Podman does not. */
   readonly formerName?: string;
@@ -116,7 +119,9 @@ function parseEvent(line: string): ContainerEvent | null {
   } catch {
     return null;
   }
-  const kind = EVENTS.get(String(event.Action ?? event.status));
+  // Docker appends details to some actions, as in `health_status: healthy`.
+  const [action = ''] = String(event.Action ?? event.status).split(':', 1);
+  const kind = EVENTS.get(action);
   const id = event.Actor?.ID;
   if (kind === undefined || typeof id !== 'string') return null;
   const formerName = event.Actor?.Attributes?.oldName;

@@ -202,7 +202,8 @@ class WatchedEngine {
 
   #applyEvent({ kind, id }: ContainerEvent): void {
     if (kind === 'destroyed') this.isRunningByContainer?.delete(id);
-    else if (kind !== 'renamed') this.isRunningByContainer?.set(id, kind === 'started');
+    else if (kind === 'started') this.isRunningByContainer?.set(id, true);
+    else if (kind === 'created' || kind === 'died') this.isRunningByContainer?.set(id, false);
   }
 
   #handleEnd(reason: string): void {

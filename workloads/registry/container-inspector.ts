@@ -1,22 +1,34 @@
 /**
- * Queries container engines for the properties from which a container's DNS name is derived.
+ * Queries container engines for the properties that determine a container's DNS names and health.
  * Source: Docker Engine API, "Inspect a container".
  */
 import * as z from 'zod';
-import type { ContainerInfo } from '../../core/container-types.js';
+import type { ContainerHealth, ContainerInfo } from '../../core/container-types.js';
 import { getContainerEngineJson } from './container-engine-api.js';
 import { isContainerEngineAvailable } from './engine-availability.js';
 
 const inspection = z.object({
   Id: z.string(),
   Name: z.string().default(''),
-  State: z.object({ Running: z.boolean().default(false) }),
+  State: z.object({
+    Running: z.boolean().default(false),
+    Paused: z.boolean().default(false),
+    // Without a health check, Docker omits the object and Podman leaves the status empty.
+    Health: z
+      .object({ Status: z.enum(['starting', 'healthy', 'unhealthy']) })
+      .nullable()
+      .catch(null),
+  }),
   Config: z.object({
     Hostname: z.string().default(''),
     Domainname: z.string().default(''),
     Labels: z.record(z.string(), z.string()).nullish(),
   }),
 });
+
+export interface InspectedContainer extends ContainerInfo {
+  readonly health: ContainerHealth;
+}
 
 /**
  * Inspects a container by ID, ID prefix or name. Returns null if no running engine knows it.
@@ -25,7 +37,7 @@ const inspection = z.object({
 export async function inspectContainer(
   sockets: readonly string[],
   target: string,
-): Promise<ContainerInfo | null> {
+): Promise<InspectedContainer | null> {
   for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
     const response = await getContainerEngineJson(
       socketPath,
@@ -37,6 +49,7 @@ export async function inspectContainer(
     return {
       id: Id,
       isRunning: State.Running,
+      health: State.Paused ? 'paused' : (State.Health?.Status ?? 'none'),
       name: Name.replace(/^\//, ''),
       hostname: Config.Hostname,
       domainname: Config.Domainname,

@@ -353,7 +353,7 @@ export class WorkloadRegistry {
 
   /** Handles a container event from an engine. */
   handleContainer({ kind, id }: Pick<ContainerEvent, 'kind' | 'id'>, nowMs: number): void {
-    if (kind === 'renamed' || kind === 'created') return;
+    if (kind !== 'started' && kind !== 'died' && kind !== 'destroyed') return;
     const entry = this.#entries.get(id);
     if (kind !== 'started') this.#actions.push({ type: 'ended', id });
     if (entry === undefined) return;

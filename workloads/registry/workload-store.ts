@@ -6,6 +6,7 @@
 
 import * as z from 'zod';
 import { StateFileName } from '../../api/host-resource-names.js';
+import { CONTAINER_HEALTH_STATES, isContainerId } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import { createBackupHardLink } from '../../core/io/backup-file.js';
 import { DebouncedSaver } from '../../core/io/debounced-saver.js';
@@ -60,12 +61,22 @@ const name = z.object({
   /** Whether the router derived the name from a container. */
   isAutomatic: z.optional(z.boolean()),
 });
+/** The schema of `ContainerSummary`. */
+const container = z.object({
+  id: z.string().refine(isContainerId),
+  name: z.string(),
+  replica: z
+    .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
+    .nullable(),
+  health: z.enum(CONTAINER_HEALTH_STATES),
+});
 const content = z.object({
   /** The peer name under which the DNS names were registered. */
   peerName: z.number(),
   workloads: z.array(workload),
   vms: z.array(vm),
   names: z.array(name),
+  containers: z.array(container).default([]),
 });
 
 type Content = z.infer<typeof content>;
@@ -227,4 +238,4 @@ export class WorkloadStore {
   }
 }
 
-const EMPTY: Content = { peerName: 0, workloads: [], vms: [], names: [] };
+const EMPTY: Content = { peerName: 0, workloads: [], vms: [], names: [], containers: [] };

@@ -20,7 +20,15 @@ test("registering a new workload's DNS names does not require listing all attach
   const workloads = { registry: { getSpec: () => null } };
   const workloadStore = { markDirty: () => {} };
   const hostDeps = { ipv6Mapping: new Ipv4ToIpv6Mapping(null) };
-  const given = { host, hostDeps, workloads, workloadStore, env: testEnv({ clock }) };
+  const localContainers = { refresh: async () => {} };
+  const given = {
+    localContainers,
+    host,
+    hostDeps,
+    workloads,
+    workloadStore,
+    env: testEnv({ clock }),
+  };
   const deps = given as unknown as NameServiceDeps;
   const service = new NameService(
     {

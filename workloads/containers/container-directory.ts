@@ -1,0 +1,94 @@
+/**
+ * Lists the attached containers of all hosts. Each host publishes its own in the record store. The
+ * records are persistent, so a dead host's containers stay listed until that host is removed.
+ */
+import { equalBytes } from '../../core/bytes.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { RecordStore } from '../../mesh/records/record-store.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
+import {
+  type ContainerSummary,
+  decodeContainerSummaries,
+  encodeContainerSummaries,
+  MAX_SUMMARIES_PER_RECORD,
+  MAX_SUMMARY_RECORDS,
+} from './container-summary.js';
+
+export interface ListedContainer extends ContainerSummary {
+  readonly origin: PeerName;
+  /** Whether the container's host is unreachable. The summary is then the last one received. */
+  readonly isDown: boolean;
+}
+
+export interface ContainerDirectoryDeps {
+  readonly localPeer: PeerName;
+  readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
+  readonly isReachable: (host: PeerName) => boolean;
+  /** Returns whether a host has left the network, or an operator has removed it. */
+  readonly hasLeft: (host: PeerName) => boolean;
+}
+
+export class ContainerDirectory {
+  readonly #deps: ContainerDirectoryDeps;
+  /** The summaries by host and container ID. The record store limits the number of hosts. */
+  readonly #summariesByHost = new Map<PeerName, ReadonlyMap<string, ContainerSummary>>();
+  /** The contents of this host's records, by record number. */
+  #localRecords: readonly Uint8Array[] = [];
+
+  /** Subscribes to the records, so the mesh must not have started yet. */
+  constructor(deps: ContainerDirectoryDeps) {
+    this.#deps = deps;
+    deps.records.subscribe(HOST_RECORD_TYPE.containers, {
+      decode: (content, { number }) =>
+        number < MAX_SUMMARY_RECORDS ? decodeContainerSummaries(content) : [],
+      onRecords: (host, lists) => {
+        // Peers send back the records of this router's previous run, which may need withdrawing.
+        if (host === deps.localPeer) this.#publishChangedRecords();
+        else this.#store(host, lists.flat());
+      },
+    });
+  }
+
+  /** Returns null for a workload that is not a container, and for any on a Weave Net 2 host. */
+  find(origin: PeerName, containerId: string): ContainerSummary | null {
+    return this.#summariesByHost.get(origin)?.get(containerId) ?? null;
+  }
+
+  list(): ListedContainer[] {
+    return [...this.#summariesByHost].flatMap(([origin, summaries]) => {
+      if (origin !== this.#deps.localPeer && this.#deps.hasLeft(origin)) return [];
+      const isDown = !this.isReachable(origin);
+      return [...summaries.values()].map((summary) => ({ ...summary, origin, isDown }));
+    });
+  }
+
+  isReachable(host: PeerName): boolean {
+    return host === this.#deps.localPeer || this.#deps.isReachable(host);
+  }
+
+  /** Replaces this host's summaries. Only the records that change are sent. */
+  publish(summaries: readonly ContainerSummary[]): void {
+    this.#localRecords = Array.from({ length: MAX_SUMMARY_RECORDS }, (_, number) => {
+      const start = number * MAX_SUMMARIES_PER_RECORD;
+      return encodeContainerSummaries(summaries.slice(start, start + MAX_SUMMARIES_PER_RECORD));
+    });
+    // Decoding gives this host the same sanitised text as its peers.
+    this.#store(this.#deps.localPeer, this.#localRecords.flatMap(decodeContainerSummaries));
+    this.#publishChangedRecords();
+  }
+
+  #publishChangedRecords(): void {
+    const { localPeer, records } = this.#deps;
+    const published = records.recordsFrom(localPeer, HOST_RECORD_TYPE.containers);
+    for (const [number, content] of this.#localRecords.entries()) {
+      const before = published.find((record) => record.number === number)?.content;
+      if (!equalBytes(content, before ?? new Uint8Array(0)))
+        records.publish(HOST_RECORD_TYPE.containers, number, content);
+    }
+  }
+
+  #store(host: PeerName, summaries: readonly ContainerSummary[]): void {
+    if (summaries.length === 0) this.#summariesByHost.delete(host);
+    else this.#summariesByHost.set(host, new Map(summaries.map((each) => [each.id, each])));
+  }
+}

@@ -1,0 +1,71 @@
+/**
+ * Defines the summary that a host publishes about each of its containers, and its wire format:
+ *
+ *   ID 32 ‖ health u8 ‖ replica number u32 ‖ name ‖ project ‖ service
+ *
+ * Each string has an 8-bit length prefix. Source: docs/protocol.md 8.2.
+ */
+import {
+  ByteReader,
+  ByteWriter,
+  decodeUtf8,
+  encodeUtf8,
+  fromHex,
+  toHex,
+} from '../../core/bytes.js';
+import type { ComposeReplica } from '../../core/compose-labels.js';
+import { CONTAINER_HEALTH_STATES, type ContainerHealth } from '../../core/container-types.js';
+import { DecodeError } from '../../core/errors.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
+
+export interface ContainerSummary {
+  /** The full container ID. */
+  readonly id: string;
+  readonly name: string;
+  /** The container's place in its project, or null if Compose did not create it. */
+  readonly replica: ComposeReplica | null;
+  readonly health: ContainerHealth;
+}
+
+/** With strings of the maximum length, this many summaries take 27 KiB of a record's 32 KiB. */
+export const MAX_SUMMARIES_PER_RECORD = 64;
+/** Maximum number of records per host. They cover all 1,023 ports that a Linux bridge can have. */
+export const MAX_SUMMARY_RECORDS = 16;
+const MAX_TEXT_CHARS = 128;
+const MAX_REPLICA_NUMBER = 0xffff_ffff;
+const ID_BYTES = 32;
+
+/** Returns whether a container should receive requests. */
+export const isReady = ({ health }: Pick<ContainerSummary, 'health'>): boolean =>
+  health === 'none' || health === 'healthy';
+
+export function encodeContainerSummaries(summaries: readonly ContainerSummary[]): Uint8Array {
+  const writer = new ByteWriter();
+  for (const { id, name, replica, health } of summaries) {
+    writer.bytes(fromHex(id)).u8(CONTAINER_HEALTH_STATES.indexOf(health));
+    writer.u32be(Math.max(0, Math.min(replica?.number ?? 0, MAX_REPLICA_NUMBER)));
+    for (const text of [name, replica?.project ?? '', replica?.service ?? '']) {
+      const bytes = encodeUtf8(toSafeWord(text, MAX_TEXT_CHARS));
+      writer.u8(bytes.length).bytes(bytes);
+    }
+  }
+  return writer.finish();
+}
+
+/** @throws {DecodeError} `truncated` or `record-invalid`. */
+export function decodeContainerSummaries(content: Uint8Array): ContainerSummary[] {
+  const reader = new ByteReader(content);
+  const text = (): string => toSafeWord(decodeUtf8(reader.bytes(reader.u8())), MAX_TEXT_CHARS);
+  const summaries: ContainerSummary[] = [];
+  while (reader.remainingBytes > 0) {
+    if (summaries.length === MAX_SUMMARIES_PER_RECORD)
+      throw new DecodeError('record-invalid', 'record lists too many containers');
+    const id = toHex(reader.bytes(ID_BYTES));
+    const health = CONTAINER_HEALTH_STATES[reader.u8()] ?? 'unhealthy';
+    const number = reader.u32be() || null;
+    const [name, project, service] = [text(), text(), text()];
+    const replica = project === '' ? null : { project, service, number };
+    summaries.push({ id, name, replica, health });
+  }
+  return summaries;
+}
