@@ -91,6 +91,11 @@ export class MembershipMonitor {
     if (this.#areWarningsStale) this.updateWarnings(directory);
   }
 
+  /** Updates the health warnings if they do not reflect the current membership yet. */
+  updateStaleWarnings(): void {
+    if (this.#areWarningsStale) this.updateWarnings();
+  }
+
   /** Updates the health warnings, and saves the nicknames of the hosts that are online. */
   updateWarnings(directory = readMemberDirectory(this.#deps)): void {
     const { members, env, store } = this.#deps;

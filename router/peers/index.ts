@@ -217,9 +217,11 @@ export function startMembership(
       membersStore.saveSync();
       return reply;
     }),
-    report: () => ({
-      extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) },
-    }),
+    report: () => {
+      // `weave join` acts on these warnings, so they must not lag behind until the next poll.
+      monitor.updateStaleWarnings();
+      return { extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) } };
+    },
   };
 }
 
