@@ -226,8 +226,8 @@ export async function launchRouter(
   if (isRunning && !args.includes('--take-over'))
     return await updateRouter(request, peers, context);
   const timeoutMs = isRunning ? TAKE_OVER_TIMEOUT_MS : START_TIMEOUT_MS;
-  const router = await waitForRouter(startRouter(request, context), request, timeoutMs, context);
-  await connectGivenPeers(peers, context);
+  const launched = startRouter(request, context);
+  const router = await finishLaunch(launched, request, peers, timeoutMs, context);
   return { router, action: isRunning ? 'restarted' : 'started' };
 }
 
@@ -292,8 +292,7 @@ async function updateRouter(
       !(isStale && (now.hasSuccessor || (await isStaleRouter(context).catch(() => true))));
     await waitForReload(launched, isApplied, context);
   }
-  const router = await waitForRouter(launched, request, TAKE_OVER_TIMEOUT_MS, context);
-  await connectGivenPeers(peers, context);
+  const router = await finishLaunch(launched, request, peers, TAKE_OVER_TIMEOUT_MS, context);
   return { router, action: router.pid === before.pid ? 'updated' : 'restarted' };
 }
 
@@ -357,9 +356,11 @@ async function waitForReload(
   );
 }
 
-async function waitForRouter(
+/** Waits until the launched router responds, and has the given peers as its targets. */
+async function finishLaunch(
   launched: LaunchedRouter,
   request: LaunchRequest,
+  peers: readonly string[],
   timeoutMs: number,
   context: CommandContext,
 ): Promise<RunningRouter> {
@@ -377,7 +378,15 @@ async function waitForRouter(
     const router = await findRouter(context);
     // Another router may be answering on the same socket, so check that the reply came from the
     // process that was just started.
-    if (router !== null && (launched.pid === null || launched.pid === router.pid)) return router;
+    if (router !== null && (launched.pid === null || launched.pid === router.pid)) {
+      try {
+        await connectGivenPeers(peers, context);
+        return router;
+      } catch (error) {
+        // The router of a cloned VM restarts itself to take a new peer name.
+        if (!(error instanceof RouterUnreachableError)) throw error;
+      }
+    }
     if (host.nowMs() > deadlineMs) {
       throw new CliCommandError(
         EXIT_CODES.timeout,

@@ -41,6 +41,21 @@ test('weave launch starts the router and waits for it to respond', async (t) => 
   ]);
 });
 
+test('weave launch waits for a router that restarts itself after its first response', async (t) => {
+  const { control, host, weave, startRouter, stopRouter } = await fixture(t, false);
+  setRouterPid(control, 42);
+  host.checkLaunchOptions = () => ({ exitCode: 0, stdout: 'peer: 192.0.2.2\n', stderr: '' });
+  const onSleep = t.mock.fn(startRouter);
+  host.onSleep = onSleep;
+  t.mock.method(control.reporter, 'report').mock.mockImplementationOnce(async () => {
+    await stopRouter();
+    return control.reporter.base;
+  }, 1);
+  const { code, stderr } = await weave(['launch', '192.0.2.2']);
+  assert.equal(code, 0, stderr);
+  assert.deepEqual([onSleep.mock.callCount(), control.peers.targets], [2, ['192.0.2.2']]);
+});
+
 test('when run in a terminal, weave launch prints a join command if a join token is available', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   setRouterPid(control, 42);
