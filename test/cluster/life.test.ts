@@ -301,7 +301,11 @@ step('a killed router restarts immediately without a container restart', async (
   log(`no answer for ${ping.longestPauseMs()} ms`);
   assert.ok(ping.longestPauseMs() <= underLoad(CRASH_PAUSE_MS));
   assert.equal(await cluster.podOn(first), pod);
-  assert.deepEqual(await zombies(first), []);
+  // Every child is a zombie until its parent gets to run, but a leaked one never disappears.
+  await waitFor('the zombies to be reaped', LIMIT_MS, async () => {
+    assert.deepEqual(await zombies(first), []);
+    return true;
+  });
   const pods = await cluster.pods('kube-system', 'name=weave-net');
   const containers = pods.flatMap(({ status }) => status.containerStatuses ?? []);
   assert.ok(containers.every(({ restartCount }) => restartCount === 0));
