@@ -11,8 +11,9 @@ import type { RunOptions } from './run-options.js';
 const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
   'e2e/chaos',
-  'e2e/mesh/join',
   'e2e/host/docker',
+  'e2e/mesh/join',
+  'e2e/mesh/rejoin',
   'e2e/mesh/come-back',
   'e2e/ipam/reclaim',
   'e2e/docker/managed-plugin',

@@ -44,7 +44,7 @@ const exposedOn = async (host: Host): Promise<string[]> => {
 /** Copies a host's current persistent state, as cloning its disk would. */
 function copyState(from: Host, to: Host): void {
   const isState = (path: string): boolean =>
-    path === from.folder || (basename(path).startsWith('db') && !path.endsWith('lock'));
+    path === from.folder || /^db(?!.*(lock|\.new|\.next)$)/.test(basename(path));
   cpSync(from.folder, to.folder, { recursive: true, filter: isState });
 }
 

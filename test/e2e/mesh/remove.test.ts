@@ -61,7 +61,7 @@ async function waitNeighbours(
  * Returns whether to copy a file. Skips sockets, locks and temporary files, which the running
  * router may rename.
  */
-const isState = (path: string): boolean => !/(\.sock|\.new|lock)$/.test(path);
+const isState = (path: string): boolean => !/(\.sock|\.new|\.next|lock)$/.test(path);
 
 /** Copies the host's state directory. Returns a function that restores the copy. */
 function copyDisk(host: Host): () => void {

@@ -1,0 +1,201 @@
+/**
+ * Tests `weave join` on hosts that were removed, were reinstalled or have expired.
+ *
+ *   [h1] ── switch ── [h2]
+ *             |
+ *           [h3]
+ */
+import assert from 'node:assert/strict';
+import { rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { listStateFiles } from '../../../api/io/state-files.js';
+import { e2e } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { Workload } from '../../support/lab/workload.js';
+import { waitFor } from '../../support/wait.js';
+import {
+  DEADLINE_MS,
+  foundNetwork,
+  hostKeyOf,
+  issueToken,
+  joinWith,
+  nameOf,
+  passwordFile,
+  passwordOf,
+  RANGE,
+  waitConnections,
+  waitStatus,
+  withPasswordFile,
+} from './join-rig.js';
+
+/** Waits until `weave doctor` fails with the given output. */
+const waitFault = (host: Host, pattern: RegExp): Promise<unknown> =>
+  waitFor(`${pattern} on ${host.label}`, DEADLINE_MS, async () => {
+    const { code, stdout } = await host.weave('doctor');
+    if (code === 1 && pattern.test(stdout)) return true;
+    throw new Error(stdout);
+  });
+
+e2e('a host that was removed while it was stopped does not count as joined', [], async (lab) => {
+  const [h1, h2] = await foundNetwork(lab);
+  const token = await issueToken(h1, '--uses=5');
+  await joinWith(h2, h1, token);
+  const key = hostKeyOf(h2);
+  await h2.weaveOk('stop');
+  await h1.weaveOk('remove', '--yes', '--force', h2.nickname);
+  const { code, stderr } = await h2.weave('join', h1.address, token, ...withPasswordFile(h2));
+  assert.match(`${code} ${stderr}`, /^1 .*no longer valid/s);
+  await joinWith(h2, h1, await issueToken(h1));
+  assert.notEqual(hostKeyOf(h2), key);
+});
+
+e2e(
+  'a removed host rejoins with a new key without being stopped, and keeps its workloads',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    const reusable = await issueToken(h1, '--uses=5');
+    await joinWith(h2, h1, reusable);
+    const w1 = await Workload.join(h1, 'w1');
+    const w2 = await Workload.join(h2, 'w2');
+    const name = await nameOf(h2);
+    const key = hostKeyOf(h2);
+    await h1.weaveOk('remove', '--yes', name);
+    await waitConnections(h1, 0);
+    await waitStatus(h2, /Warning: this host was removed from the network/);
+    const advice = /this host was removed from the network.*'weave join-token'/s;
+    assert.match((await h2.api('POST', '/ip/late')).body, advice);
+    assert.match((await h2.weave('ipam', 'check')).stdout, advice);
+    assert.match((await h2.weave('join', h1.address, reusable)).stderr, /no longer valid/);
+    assert.equal(hostKeyOf(h2), key);
+
+    await joinWith(h2, h1, await issueToken(h1));
+    assert.doesNotMatch(await h2.weaveOk('status'), /this host was removed/);
+    await waitFor('a reply', DEADLINE_MS, () => w1.reaches(w2.address));
+    assert.equal(await nameOf(h2), name);
+    assert.notEqual(hostKeyOf(h2), key);
+  },
+);
+
+e2e(
+  'a reinstalled host replaces a member only with a token that names that member',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1));
+    const name = await nameOf(h2);
+    // The bridge survives, so the host derives the same peer name again.
+    const reinstall = async (): Promise<void> => {
+      await h2.weaveOk('stop');
+      await waitConnections(h1, 0);
+      for (const path of listStateFiles(join(h2.folder, 'db'))) rmSync(path);
+    };
+    await reinstall();
+    assert.match(await joinWith(h2, h1, await issueToken(h1)), /takes the name/);
+    assert.notEqual(await nameOf(h2), name);
+    await reinstall();
+    await joinWith(h2, h1, await issueToken(h1, '--replace', h2.nickname));
+    assert.equal((await h2.report()).Router.NickName, h2.nickname);
+    assert.equal(await nameOf(h2), name);
+  },
+);
+
+e2e(
+  'a removed admin that is given the new password returns with a new key and its old name',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1, '--admin'));
+    const name = await nameOf(h2);
+    const key = hostKeyOf(h2);
+    const w1 = await Workload.join(h1, 'w1');
+    const w2 = await Workload.join(h2, 'w2');
+    await h2.weaveOk('stop');
+    await h1.weaveOk('remove', '--yes', '--force', name);
+    writeFileSync(passwordFile(h2), passwordOf(h1));
+    await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
+    await waitFor('a reply', DEADLINE_MS, () => w1.reaches(w2.address));
+    assert.equal(await nameOf(h2), name);
+    assert.notEqual(hostKeyOf(h2), key);
+  },
+);
+
+e2e(
+  'an admin expires ephemeral hosts unless it is cut off, and an expired host can repeat its join',
+  [],
+  async (lab) => {
+    const [h1, h2, h3] = await foundNetwork(lab);
+    const members = async () => (await h1.report()).WeaveNet?.Members;
+    const waitExpiries = (count: number): Promise<unknown> =>
+      waitFor(`${count} expiries`, 2 * DEADLINE_MS, async () => {
+        const removed = (await members())?.Removed ?? [];
+        return removed.filter(({ Reason }) => Reason === 'expired').length === count;
+      });
+    assert.match((await h1.weave('join-token', '--ephemeral', '--admin')).stderr, /only workers/);
+    const token = await issueToken(h1, '--ephemeral', '--remove-after=5s', '--uses=2');
+    await joinWith(h2, h1, await issueToken(h1, '--ephemeral'));
+    await joinWith(h3, h1, token);
+    await waitConnections(h3, 2);
+    const listed = await h2.weaveOk('status', 'members');
+    assert.match(listed, /ephemeral \(removed if absent for 30 min/);
+    assert.doesNotMatch(listed, / absent,/);
+
+    await h3.weaveOk('expose');
+    h1.block(h2, h3);
+    h3.block(h1, h2);
+    await waitStatus(h1, /not removing absent ephemeral hosts/);
+    await waitFault(h1, /FAULT +membership: .* has lost all other hosts/);
+    await waitFault(h3, /FAULT +to host1: /);
+    assert.match(await h1.weaveOk('status', 'members'), /\(host3\) .* worker +absent, /);
+    lab.ip(h1.netns, ['link set eth0 down']);
+    await waitFault(h1, /FAULT +underlay: this host's own link is down/);
+    lab.ip(h1.netns, ['link set eth0 up']);
+    assert.deepEqual((await members())?.Removed, []);
+    h1.heal();
+    await waitExpiries(1);
+    assert.match(await h1.weaveOk('report'), /"Reason": *"expired"/);
+    const name = await nameOf(h3);
+    await waitFor('the release of its addresses', DEADLINE_MS, async () =>
+      (await h1.report()).WeaveNet?.Ipam?.Owners.every(({ Peer }) => Peer !== name),
+    );
+
+    h3.heal();
+    await waitStatus(h3, /this ephemeral host expired/);
+    await waitFault(h3, /FAULT .*this ephemeral host expired/);
+    assert.match((await h3.weave('expose', 'net:10.50.7.0/24')).stderr, /expired/);
+    const key = hostKeyOf(h3);
+    await h3.weaveOk('join', h1.address, token);
+    await waitConnections(h1, 2);
+    assert.notEqual(hostKeyOf(h3), key);
+
+    // A stopped router keeps its membership, and is no fault. A host that is reset does not wait.
+    await h2.weaveOk('stop');
+    await waitConnections(h1, 1);
+    await waitFor('no problems', DEADLINE_MS, async () => {
+      assert.deepEqual((await h1.report()).WeaveNet?.Problems, []);
+      return true;
+    });
+    await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
+    await waitConnections(h1, 2);
+    await h2.weaveOk('reset');
+    await waitExpiries(2);
+
+    await h3.weaveOk('join', h1.address, await issueToken(h1));
+    const timeouts = (await members())?.Hosts.map((host) => host.RemoveAfterSeconds);
+    assert.deepEqual(timeouts, [null, null]);
+
+    // The way back needs a new key, so the join fails until its advice has been followed.
+    const removal = ['remove', '--keep-token', await nameOf(h3)];
+    const ephemeral = await issueToken(h1, '--ephemeral');
+    const refused = await h3.weave('join', h1.address, ephemeral);
+    assert.equal(refused.code, 1);
+    assert.match(refused.stderr, RegExp(`still a permanent worker.*'weave ${removal.join(' ')}'`));
+    await h1.weaveOk(...removal, '--yes');
+    await waitStatus(h3, /this host was removed/);
+    await h3.weaveOk('join', h1.address, ephemeral);
+    assert.equal((await h3.report()).WeaveNet?.Members?.IsEphemeral, true);
+    for (const repeated of [ephemeral, token]) {
+      assert.match((await h3.weave('join', h1.address, repeated)).stderr, /nothing was changed/);
+    }
+  },
+);
