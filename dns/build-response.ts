@@ -67,7 +67,7 @@ export const createDnsErrorResponse = (rcode: Rcode): DnsResponseContent => ({
  */
 export function classifyDnsQuery(
   bytes: Buffer,
-  zone: LocalDnsZone,
+  zone: Pick<LocalDnsZone, 'resolve'>,
   isProbe: (name: string) => boolean,
 ): DnsQueryVerdict {
   const parsed = parseDnsQuery(bytes);

@@ -50,6 +50,8 @@ export interface DnsZoneOptions {
   readonly hidesDerivedIpv6?: boolean;
 }
 
+export type ReplicaSelector = (entries: readonly DnsNameEntry[]) => readonly DnsNameEntry[];
+
 export interface DnsZoneDeps {
   readonly nameTable: DnsNameTable;
   /**
@@ -61,7 +63,7 @@ export interface DnsZoneDeps {
    * Chooses the entries to answer with, given all A and AAAA entries of one name. By default, all
    * are used.
    */
-  readonly selectReplicas?: (entries: readonly DnsNameEntry[]) => readonly DnsNameEntry[];
+  readonly selectReplicas?: ReplicaSelector;
 }
 
 /**

@@ -40,11 +40,12 @@ export class DnsQueryLimiter {
     this.#isServed = isServed;
   }
 
-  admit(address: string, nowMs: number): DnsAccessDecision {
+  /** @param isTrusted Whether to serve the client whatever its address is. */
+  admit(address: string, nowMs: number, isTrusted = false): DnsAccessDecision {
     const source = this.#limitsOf(address, nowMs);
     // Recheck a client that was refused before, because this host may since have joined the
     // client's network.
-    source.isServed ||= this.#isServed(address);
+    source.isServed ||= isTrusted || this.#isServed(address);
     if (!source.isServed) return 'stranger';
     return source.queryBucket.tryTake(nowMs) ? 'serve' : 'flood';
   }
@@ -71,7 +72,7 @@ export class DnsQueryLimiter {
         { capacity: QUERY_BURST, refillMs: QUERY_REFILL_MS },
         nowMs,
       );
-      source = { isServed: this.#isServed(address), queryBucket, errorBucket: null };
+      source = { isServed: false, queryBucket, errorBucket: null };
       this.#limitsByClient.set(address, source);
     }
     return source;

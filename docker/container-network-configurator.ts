@@ -17,6 +17,7 @@ import type { NameService } from '../workloads/names/name-service.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { DockerEngineClient } from './engine-client.js';
 import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
+import type { ConfiguredContainer } from './resolver/resolver-manager.js';
 import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.js';
 
 export interface ContainerNetworkConfiguratorDeps {
@@ -33,6 +34,8 @@ export interface ContainerNetworkConfiguratorDeps {
   };
   /** The name service, or null if DNS is disabled. */
   readonly names: Pick<NameService, 'handleWorkloadAttached'> | null;
+  /** Called when a container's interface is up and its names are registered. */
+  readonly onConfigured: (configured: ConfiguredContainer) => void;
 }
 
 export class ContainerNetworkConfigurator {
@@ -70,12 +73,13 @@ export class ContainerNetworkConfigurator {
             // placeholder instead of the container ID.
             if (lease === undefined || !isContainerId(id)) continue;
             const replica = parseComposeReplica(await engines.labels(socket, id)) ?? undefined;
-            const project =
-              replica?.project ?? parseComposeProject(found?.Labels ?? {}) ?? undefined;
+            const networkProject = parseComposeProject(found?.Labels ?? {}) ?? undefined;
+            const project = replica?.project ?? networkProject;
             await this.#setUp(
               lease,
               { id, name: Name, engine: socket, replica, project },
               attachments,
+              project !== networkProject,
             );
           }
         }
@@ -104,6 +108,7 @@ export class ContainerNetworkConfigurator {
     lease: DockerLease,
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
+    isOnSharedNetwork: boolean,
   ): Promise<void> {
     const { engines, leases, veths, names } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
@@ -137,6 +142,8 @@ export class ContainerNetworkConfigurator {
     const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
     await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
     if (isRenamed) leases.update(cidr.address, { container });
+    const { netnsPath } = attachment;
+    this.#deps.onConfigured({ container, sandbox: endpoint.sandbox, netnsPath, isOnSharedNetwork });
   }
 
   /**

@@ -45,6 +45,7 @@ import type { PluginCounters } from './plugin-request-handler.js';
 import { PluginSocket } from './plugin-socket.js';
 import { ProxiedContainers } from './proxied-containers.js';
 import { DockerProxyService } from './proxy-service.js';
+import { ResolverManager } from './resolver/resolver-manager.js';
 import { dockerStateSection, type StoredLease } from './state.js';
 import { KernelVethManager } from './veth-manager.js';
 
@@ -73,6 +74,8 @@ export interface DockerServiceDeps {
   readonly ipam: AddressService | null;
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
+  /** Whether the router has had time to receive the other hosts' names since it started. */
+  readonly hasRemoteNames: () => boolean;
   readonly env: Env;
 }
 
@@ -93,6 +96,7 @@ export class DockerService implements WorkloadListener {
   readonly #endpointMonitor: EndpointMonitor;
   readonly #proxiedContainers: ProxiedContainers;
   readonly #reconnector: ContainerReconnector;
+  readonly #resolvers: ResolverManager;
   readonly #queue = new SerialQueue();
   #pluginSockets: PluginSocket[] = [];
   #proxy: DockerProxyService | null = null;
@@ -121,7 +125,10 @@ export class DockerService implements WorkloadListener {
     this.#leases = new DockerLeases(
       heldLeases(workloadStore.loaded.leases, ipam),
       env.clock,
-      onChange,
+      () => {
+        onChange();
+        this.#resolvers.handleLeasesChanged();
+      },
     );
     workloadStore.registerProvider('leases', () => this.#leases.list().map(storedLease));
     const engines = new DockerEngineClient(engineSockets);
@@ -143,7 +150,20 @@ export class DockerService implements WorkloadListener {
       { engines, onChange, env },
     );
     workloadStore.registerProvider('networks', () => this.#networkManager.list());
+    this.#resolvers = new ResolverManager({
+      leases: this.#leases,
+      netns: hostDeps.netns,
+      names,
+      hasRemoteNames: deps.hasRemoteNames,
+      hasOtherNetworks: async ({ engine, id }) =>
+        [...(await engines.aliases(engine, id)).keys()].some(
+          (network) => !this.#networkManager.has(network),
+        ),
+      ipv6Mapping: hostDeps.ipv6Mapping,
+      env,
+    });
     this.#configurator = new ContainerNetworkConfigurator({
+      onConfigured: (container) => this.#resolvers.handleConfigured(container),
       engines,
       leases: this.#leases,
       veths: this.#veths,
@@ -189,6 +209,7 @@ export class DockerService implements WorkloadListener {
   async start(): Promise<void> {
     const { workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
+    if (this.#options.config.managed === null) this.#resolvers.start();
     await this.#dropOrphanedLeases();
     await this.#endpointMonitor.start();
     const { managed } = this.#options.config;
@@ -224,6 +245,12 @@ export class DockerService implements WorkloadListener {
     await this.#proxy?.stop();
     this.#proxy = null;
     await Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close()));
+    await this.#resolvers.stop();
+  }
+
+  /** Call this before `stop` if another router is about to take over. */
+  prepareHandOver(): void {
+    this.#resolvers.prepareHandOver();
   }
 
   /**

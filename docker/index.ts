@@ -30,7 +30,7 @@ export interface DockerFeatureConfig {
  */
 export interface DockerFeature
   extends RouterFeature,
-    Pick<DockerService, 'start' | 'discard' | 'renumber'> {}
+    Pick<DockerService, 'start' | 'prepareHandOver' | 'discard' | 'renumber'> {}
 
 export interface ManagedPluginSocket extends RouterFeature {
   readonly socket: PluginSocket;
@@ -74,6 +74,7 @@ export async function createDockerFeature(
     routes: createDockerRoutes(service),
     report: () => ({ ...buildDockerReport(service.status()), counters: service.counters }),
     start: () => service.start(),
+    prepareHandOver: () => service.prepareHandOver(),
     discard: () => service.discard(),
     renumber: (address) => service.renumber(address),
     stop: () => service.stop(),

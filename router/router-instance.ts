@@ -320,6 +320,7 @@ export class RouterInstance {
       ...shared,
       ...workloads,
       openedPluginSocket,
+      hasRemoteNames: () => peers.connectionService.isInitialSyncDone(),
     });
     this.#addFeature('Docker', docker);
     this.#addFeature('pod network report', kubernetes?.podNetwork(cni) ?? null);
@@ -372,6 +373,7 @@ export class RouterInstance {
         const { linger, config } = this.context;
         if (mayLinger && dataPlane.kernelForwarding.transport === null)
           linger.enable(config.socketPath);
+        parts.docker?.prepareHandOver();
         this.#deps.onHandOver();
       },
       describeSettings: () => ({

@@ -99,6 +99,7 @@ export const Errno = {
   EPERM: 1,
   ENOENT: 2,
   EINTR: 4,
+  EINPROGRESS: 115,
   EIO: 5,
   ENXIO: 6,
   EAGAIN: 11,

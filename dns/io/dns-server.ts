@@ -1,6 +1,6 @@
 /**
  * This host's DNS server. It connects the state machines to sockets, upstream resolvers and timers.
- * `#handleQuery` processes each query in this order:
+ * `handleQuery` processes each query in this order:
  *
  * 1. If the client is not allowed, it gets a REFUSED response. These responses are rate-limited.
  * 2. If the client has exceeded its query rate limit, the query is dropped.
@@ -24,7 +24,12 @@ import {
 import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
 import { type DnsZoneDeps, LocalDnsZone } from '../local-zone.js';
 import type { DnsNameTable } from '../name-table.js';
-import { DEFAULT_DNS_UDP_PAYLOAD_BYTES, type DnsQuery, RCODES } from '../parse-query.js';
+import {
+  DEFAULT_DNS_UDP_PAYLOAD_BYTES,
+  type DnsQuery,
+  RCODES,
+  type Rcode,
+} from '../parse-query.js';
 import { DnsQueryLimiter } from '../query-limiter.js';
 import { isNameServerAddress } from '../resolv-conf.js';
 import { UpstreamResolvers } from '../upstream-resolvers.js';
@@ -99,7 +104,8 @@ const DNS_PORT = 53;
  */
 const MAX_QUERY_BYTES = 4096;
 
-interface QueryClient {
+export interface DnsQueryClient {
+  /** The client's IP address, or another string that identifies a container. */
   readonly address: string;
   readonly transport: DnsTransport;
   /**
@@ -107,6 +113,12 @@ interface QueryClient {
    * TCP.
    */
   readonly reply: (answer: Buffer | null) => void;
+  /** Present if the query arrived on a socket inside a container, which has its own view of names. */
+  readonly container?: {
+    readonly zone: Pick<LocalDnsZone, 'resolve'>;
+    /** Resolves the query elsewhere, and returns the response or a response code. */
+    readonly forward: () => Promise<Buffer | Rcode>;
+  };
 }
 
 export class DnsServer {
@@ -156,10 +168,10 @@ export class DnsServer {
         const reply = (answer: Buffer | null): void => {
           if (answer !== null) send(answer);
         };
-        void this.#handleQuery(message, { address, transport: 'udp', reply });
+        void this.handleQuery(message, { address, transport: 'udp', reply });
       },
       onTcpQuery: (message, address, reply) =>
-        void this.#handleQuery(message, { address, transport: 'tcp', reply }),
+        void this.handleQuery(message, { address, transport: 'tcp', reply }),
     });
     const path = options.resolvConfPath;
     this.#resolvConfPath = path;
@@ -234,7 +246,7 @@ export class DnsServer {
    * Handles a query and catches internal errors, so that a bug drops one query instead of crashing
    * the router.
    */
-  async #handleQuery(message: Buffer, client: QueryClient): Promise<void> {
+  async handleQuery(message: Buffer, client: DnsQueryClient): Promise<void> {
     const { clock, log } = this.#deps;
     const startedMs = clock.nowMs();
     try {
@@ -246,8 +258,8 @@ export class DnsServer {
     }
   }
 
-  async #serveQuery(message: Buffer, client: QueryClient, startedMs: number): Promise<void> {
-    const admission = this.#queryLimiter.admit(client.address, startedMs);
+  async #serveQuery(message: Buffer, client: DnsQueryClient, startedMs: number): Promise<void> {
+    const admission = this.#queryLimiter.admit(client.address, startedMs, 'container' in client);
     if (admission === 'flood') {
       this.#drop('flood', client);
       return;
@@ -262,7 +274,8 @@ export class DnsServer {
     }
     // A dual-stack socket reports an IPv4 client as ::ffff:a.b.c.d.
     const isIpv4 = /^(::ffff:)?[\d.]+$/.test(client.address);
-    const zone = isIpv4 ? this.#zoneForIpv4Clients : this.#zoneForIpv6Clients;
+    const zone =
+      client.container?.zone ?? (isIpv4 ? this.#zoneForIpv4Clients : this.#zoneForIpv6Clients);
     const verdict = classifyDnsQuery(message, zone, (name) =>
       this.#upstreams.detectOwnLoopProbe(name),
     );
@@ -285,7 +298,7 @@ export class DnsServer {
   #sendAnswer(
     query: DnsQuery,
     content: DnsResponseContent,
-    client: QueryClient,
+    client: DnsQueryClient,
     startedMs: number,
   ): void {
     const { clock, random } = this.#deps;
@@ -300,7 +313,7 @@ export class DnsServer {
    * Sends REFUSED to a client that is not allowed, which helps diagnose misconfiguration. The
    * response is never longer than the query, so it cannot amplify traffic.
    */
-  #refuseClient(message: Buffer, client: QueryClient, nowMs: number): void {
+  #refuseClient(message: Buffer, client: DnsQueryClient, nowMs: number): void {
     this.#counters.countDrop('stranger');
     const isQuery = message.length >= 12 && ((message[2] as number) & 0x80) === 0;
     if (!isQuery || !this.#queryLimiter.allowErrorResponse(client.address, nowMs)) {
@@ -317,14 +330,15 @@ export class DnsServer {
   async #forward(
     message: Buffer,
     query: DnsQuery,
-    client: QueryClient,
+    client: DnsQueryClient,
     startedMs: number,
   ): Promise<void> {
-    const answer = await this.#forwarderFor(query).forward(message, {
-      address: client.address,
-      transport: client.transport,
-      maxResponseBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
-    });
+    const answer = await (client.container?.forward() ??
+      this.#forwarderFor(query).forward(message, {
+        address: client.address,
+        transport: client.transport,
+        maxResponseBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
+      }));
     if (typeof answer === 'string') {
       this.#sendAnswer(query, createDnsErrorResponse(answer), client, startedMs);
       return;
@@ -342,7 +356,7 @@ export class DnsServer {
     return this.#zoneForwarder;
   }
 
-  #drop(reason: DnsDropReason, client: QueryClient): void {
+  #drop(reason: DnsDropReason, client: DnsQueryClient): void {
     this.#counters.countDrop(reason);
     client.reply(null);
   }

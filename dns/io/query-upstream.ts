@@ -3,7 +3,7 @@
  * who forges responses must guess the source port as well as the random query ID (RFC 5452).
  */
 import { once } from 'node:events';
-import { connect } from 'node:net';
+import { connect, Socket } from 'node:net';
 import { DgramAsPromised } from 'dgram-as-promised';
 import { WeaveError } from '../../core/errors.js';
 import { DNS_HEADER_BYTES } from '../parse-query.js';
@@ -18,8 +18,11 @@ export interface QueryUpstreamOptions {
   readonly timeoutMs: number;
   /** Aborts the exchange. */
   readonly signal: AbortSignal;
-  /** An open UDP socket to use instead of a new one. It is closed after the exchange. */
-  readonly udpSocketFd?: number;
+  /**
+   * An open socket to use instead of a new one. A TCP socket must already be connecting. The socket
+   * is closed after the exchange.
+   */
+  readonly socketFd?: number;
 }
 
 /**
@@ -60,12 +63,12 @@ export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Pro
 /** Sends the query over UDP. Returns a function that closes the socket. */
 function overUdp(
   query: Buffer,
-  { address, port, udpSocketFd }: QueryUpstreamOptions,
+  { address, port, socketFd }: QueryUpstreamOptions,
   finish: QueryResultCallback,
 ): () => void {
   const udp = DgramAsPromised.createSocket(address.includes(':') ? 'udp6' : 'udp4');
   const exchange = async (): Promise<void> => {
-    await udp.bind(udpSocketFd === undefined ? {} : { fd: udpSocketFd });
+    await udp.bind(socketFd === undefined ? {} : { fd: socketFd });
     // Connect the UDP socket, so that it only accepts datagrams from this resolver. A connected
     // socket also reports ICMP errors such as "port unreachable". This needs the raw socket: the
     // library has no `connect`, and its `send` throws on a connected socket.
@@ -83,13 +86,14 @@ function overUdp(
 /** Sends the query over TCP. Returns a function that closes the socket. */
 function overTcp(
   query: Buffer,
-  { address, port }: QueryUpstreamOptions,
+  { address, port, socketFd }: QueryUpstreamOptions,
   finish: QueryResultCallback,
 ): () => void {
-  const socket = connect({ host: address, port });
+  const socket =
+    socketFd === undefined ? connect({ host: address, port }) : new Socket({ fd: socketFd });
   const length = Buffer.allocUnsafe(2);
   length.writeUInt16BE(query.length);
-  socket.once('connect', () => socket.write(Buffer.concat([length, query])));
+  socket.write(Buffer.concat([length, query]));
   let received: Buffer = Buffer.alloc(0);
   // Collect the response. The buffer cannot grow much beyond 64 KiB, because the length prefix has
   // 16 bits and the connection is closed after one message.

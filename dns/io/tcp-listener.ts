@@ -24,6 +24,7 @@ export type DnsTcpQueryHandler = (
 
 /**
  * Listens for DNS over TCP on one address.
+ * @param fd A socket that is already bound to the address, to use instead of a new one.
  * @throws {Error} If binding fails, with a code such as EADDRINUSE.
  */
 export async function listenForDnsOverTcp(
@@ -31,6 +32,7 @@ export async function listenForDnsOverTcp(
   port: number,
   handle: DnsTcpQueryHandler,
   isServed: (client: string) => boolean,
+  fd?: number,
 ): Promise<DnsSocketListener> {
   /** Number of open connections per client. The map holds at most MAX_CONNECTIONS entries. */
   const perClient = new Map<string, number>();
@@ -53,7 +55,8 @@ export async function listenForDnsOverTcp(
   const sockets = trackSockets(server);
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject);
-    server.listen({ host: address, port, ipv6Only: true, exclusive: true }, () => {
+    const target = fd === undefined ? { host: address, port, ipv6Only: true } : { fd };
+    server.listen({ ...target, exclusive: true }, () => {
       server.removeListener('error', reject);
       resolve();
     });

@@ -18,6 +18,7 @@ export interface DnsSocketListener {
 /**
  * Listens for DNS over UDP on one address.
  * @param onLost Called if the socket fails after binding. The socket is closed in that case.
+ * @param fd A socket that is already bound to the address, to use instead of a new one.
  * @throws {Error} If binding fails, with a code such as EADDRINUSE.
  */
 export async function listenForDnsOverUdp(
@@ -25,6 +26,7 @@ export async function listenForDnsOverUdp(
   port: number,
   handle: DnsUdpQueryHandler,
   onLost: (error: Error) => void,
+  fd?: number,
 ): Promise<DnsSocketListener> {
   const socket = DgramAsPromised.createSocket({
     ...(address.includes(':') ? { type: 'udp6', ipv6Only: true } : { type: 'udp4' }),
@@ -32,10 +34,12 @@ export async function listenForDnsOverUdp(
   });
   // Closing fails only if the socket is already closed.
   const close = (): Promise<void> => socket.close().catch(() => {});
-  const bound = await socket.bind({ address, port }).catch(async (error: unknown) => {
-    await close();
-    throw error;
-  });
+  const bound = await socket
+    .bind(fd === undefined ? { address, port } : { fd })
+    .catch(async (error: unknown) => {
+      await close();
+      throw error;
+    });
   const serve = async (): Promise<void> => {
     // The loop must not await anything else. The library has no queue, so it drops the datagrams
     // that arrive while the loop is not waiting for one.

@@ -77,7 +77,7 @@ async function query(resolver: string, name: string, type: 'A' | 'AAAA'): Promis
     transport: 'udp',
     timeoutMs: TIMEOUT_MS,
     signal: new AbortController().signal,
-    udpSocketFd: openMarkedUdpSocket(PEER_LOOKUP_MARK),
+    socketFd: openMarkedUdpSocket(PEER_LOOKUP_MARK),
   });
   const { flags = 0, answers = [] } = decode(response);
   if (!FINAL_RCODES.includes(flags & RCODE_MASK)) {

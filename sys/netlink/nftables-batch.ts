@@ -45,8 +45,13 @@ const MESSAGE = {
 } as const;
 const POLICY_ACCEPT = 1;
 const META_IIFNAME = 6;
+const NFTA_TABLE_FLAGS = 2;
+const NFT_TABLE_F_OWNER = 2;
 const PAYLOAD = { register: 1, base: 2, offset: 3, bytes: 4 } as const;
+const PAYLOAD_WRITE = { register: 5, checksumType: 6, checksumOffset: 7 } as const;
+const INTERNET_CHECKSUM = 1;
 const NETWORK_HEADER = 1;
+const TRANSPORT_HEADER = 2;
 const BITWISE = { source: 1, target: 2, bytes: 3, mask: 4, xor: 5 } as const;
 const VERDICT_REGISTER = 0;
 const REGISTER = 1;
@@ -89,9 +94,14 @@ export class NftablesBatch {
     return writer;
   }
 
-  /** Adds a table unless it already exists. */
-  addTable(name: string): this {
-    this.addMessage(MESSAGE.newTable, NLM_F_CREATE).attributeText(NFTA_TABLE_NAME, name);
+  /**
+   * Adds a table unless it already exists. An owned table can be changed only through the socket
+   * that commits this batch, and is deleted when that socket closes. This requires Linux 5.12.
+   */
+  addTable(name: string, { isOwned } = { isOwned: false }): this {
+    const writer = this.addMessage(MESSAGE.newTable, NLM_F_CREATE);
+    writer.attributeText(NFTA_TABLE_NAME, name);
+    if (isOwned) writer.attribute(NFTA_TABLE_FLAGS, u32(NFT_TABLE_F_OWNER));
     return this;
   }
 
@@ -200,6 +210,7 @@ export const acceptVerdict: NftExpression = verdict(ACCEPT);
 export const dropVerdict: NftExpression = verdict(DROP);
 export const gotoVerdict = (chain: string): NftExpression => verdict(GOTO, chain);
 export const counterExpression: NftExpression = { name: 'counter', write: () => {} };
+export const notrackExpression: NftExpression = { name: 'notrack', write: () => {} };
 
 const equals = (value: Uint8Array): NftExpression => ({
   name: 'cmp',
@@ -234,16 +245,56 @@ export function matchInputInterface(interfaceName: string): NftExpression[] {
 /** Field offsets in the IPv4 header. */
 const FIELDS = { protocol: 9, source: 12, destination: 16 } as const;
 
-const loadField = (field: keyof typeof FIELDS, bytes: number): NftExpression => ({
+const loadPayload = (base: number, offset: number, bytes: number): NftExpression => ({
   name: 'payload',
   write: (inner) => {
     inner
       .attribute(PAYLOAD.register, u32(REGISTER))
-      .attribute(PAYLOAD.base, u32(NETWORK_HEADER))
-      .attribute(PAYLOAD.offset, u32(FIELDS[field]))
+      .attribute(PAYLOAD.base, u32(base))
+      .attribute(PAYLOAD.offset, u32(offset))
       .attribute(PAYLOAD.bytes, u32(bytes));
   },
 });
+
+const loadField = (field: keyof typeof FIELDS, bytes: number): NftExpression =>
+  loadPayload(NETWORK_HEADER, FIELDS[field], bytes);
+
+/** Returns expressions that match bytes at an offset from the start of the UDP or TCP header. */
+export const matchTransportBytes = (offset: number, value: Uint8Array): NftExpression[] => [
+  loadPayload(TRANSPORT_HEADER, offset, value.length),
+  equals(value),
+];
+
+/** Returns expressions that overwrite bytes of the UDP or TCP header, and update its checksum. */
+export function setTransportBytes(
+  offset: number,
+  value: Uint8Array,
+  checksumOffset: number,
+): NftExpression[] {
+  const load: NftExpression = {
+    name: 'immediate',
+    write: (inner) => {
+      inner
+        .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(REGISTER))
+        .nest(NFT_IMMEDIATE_ATTRIBUTES.data, (data) => {
+          data.attribute(NFT_DATA_ATTRIBUTES.value, value);
+        });
+    },
+  };
+  const store: NftExpression = {
+    name: 'payload',
+    write: (inner) => {
+      inner
+        .attribute(PAYLOAD_WRITE.register, u32(REGISTER))
+        .attribute(PAYLOAD.base, u32(TRANSPORT_HEADER))
+        .attribute(PAYLOAD.offset, u32(offset))
+        .attribute(PAYLOAD.bytes, u32(value.length))
+        .attribute(PAYLOAD_WRITE.checksumType, u32(INTERNET_CHECKSUM))
+        .attribute(PAYLOAD_WRITE.checksumOffset, u32(checksumOffset));
+    },
+  };
+  return [load, store];
+}
 
 /** Returns expressions that match an IPv4 protocol number. */
 export const matchProtocol = (protocol: number): NftExpression[] => [

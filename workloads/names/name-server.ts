@@ -9,7 +9,8 @@ import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import type { ResolvConfSettings } from '../../core/io/netns-resolv-conf.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
-import { DnsServer } from '../../dns/io/dns-server.js';
+import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
+import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { ClusterDns } from '../../gateway/cluster-services/service-directory.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -40,9 +41,11 @@ export interface NameServerDeps {
 
 export class NameServer {
   readonly queryDurations = createQueryDurationHistogram();
+  readonly selectReplicas: ReplicaSelector = (entries) =>
+    selectReplicas(entries, this.#deps.containers);
   readonly #options: NameServerOptions;
   readonly #deps: NameServerDeps;
-  readonly #domain: string;
+  readonly #names: DnsNameRegistry;
   readonly #server: DnsServer;
   /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
   #networks: readonly Cidr[] = [];
@@ -52,7 +55,7 @@ export class NameServer {
     const { clock, random, log } = deps.env;
     this.#options = options;
     this.#deps = deps;
-    this.#domain = names.domain;
+    this.#names = names;
     const {
       listen,
       ttlSeconds,
@@ -71,7 +74,7 @@ export class NameServer {
       },
       {
         nameTable: names.table,
-        selectReplicas: (entries) => selectReplicas(entries, deps.containers),
+        selectReplicas: this.selectReplicas,
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         forwardZone: () => deps.lans.clusterDns(),
@@ -96,6 +99,20 @@ export class NameServer {
     await this.#server.close();
     // Remove the redirect, so that another DNS server can use port 53.
     await this.#redirectClients([]);
+  }
+
+  /** Creates a view of the zone for an IPv4 client that chooses its own replicas. */
+  createZone(select: ReplicaSelector): LocalDnsZone {
+    const { domain, table: nameTable } = this.#names;
+    return new LocalDnsZone(
+      { domain, ttlSeconds: this.#options.config.ttlSeconds, hidesDerivedIpv6: true },
+      { nameTable, overlayNetworks: () => this.#networks, selectReplicas: select },
+    );
+  }
+
+  /** Answers a query that arrived on a socket other than the server's own. */
+  handleQuery(message: Buffer, client: DnsQueryClient): Promise<void> {
+    return this.#server.handleQuery(message, client);
   }
 
   report(): Pick<DnsReportInput, 'ttlSeconds' | 'address' | 'server'> {
@@ -148,7 +165,7 @@ export class NameServer {
     const address = isSpecificAddress(host) ? host : gateway;
     const isServed = this.#server.status().addresses.includes(address);
     return clientPort === 53 && isServed
-      ? { nameserver: address, searchDomain: this.#domain }
+      ? { nameserver: address, searchDomain: this.#names.domain }
       : null;
   }
 

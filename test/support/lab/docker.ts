@@ -204,12 +204,13 @@ export class DockerHost {
     mkdirSync(plugins);
     const script = [
       `mkdir -p ${PLUGIN_FOLDER}`,
+      // The daemon's other mounts stay visible to the router, as they are on a real host.
+      `mount --make-slave $(findmnt -fno TARGET -T ${PLUGIN_FOLDER})`,
       `mount --bind ${plugins} ${PLUGIN_FOLDER}`,
-      `mount --make-shared ${this.#folder}`,
       'echo ready',
       'exec sleep infinity',
     ].join(' && ');
-    const argv = ['--mount', '--propagation', 'slave', 'sh', '-c', script];
+    const argv = ['--mount', '--propagation', 'unchanged', 'sh', '-c', script];
     const child = spawn('unshare', argv, { stdio: ['ignore', 'pipe', 'inherit'] });
     this.#mounts = child;
     await once(child.stdout, 'data');

@@ -27,6 +27,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
       aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
+    onConfigured: () => {},
     veths: { finishSetup: async () => {} },
     host: {
       attachments: async () => [
@@ -90,6 +91,7 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
       aliases: async () => new Map([[NETWORK, aliases(leases)]]),
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    onConfigured: () => {},
     veths: { finishSetup: async () => {} },
     host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
     workloads: {

@@ -1,0 +1,51 @@
+/**
+ * Opens IPv4 sockets synchronously, so that they can be opened inside another network namespace.
+ * Node binds and connects its own sockets in a later tick. Source: socket(2), ip(7).
+ */
+import { type Endpoint, formatEndpoint, ipBytes } from '../core/ip.js';
+import { checkSyscall, Errno, errno, libc } from './libc.js';
+import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
+import {
+  AF_INET,
+  SOCK_CLOEXEC,
+  SOCK_DGRAM,
+  SOCK_NONBLOCK,
+  SOL_SOCKET,
+  setIntSocketOption,
+} from './socket-options.js';
+
+const SOCK_STREAM = 1;
+const SO_REUSEADDR = 2;
+
+/**
+ * Opens a non-blocking socket that is bound to `local`, and returns its descriptor.
+ * @param remote If given, the socket starts to connect to this address.
+ * @throws {SysError} For example `EADDRINUSE`.
+ */
+export function openInetSocket(
+  transport: 'udp' | 'tcp',
+  local: Endpoint,
+  remote?: Endpoint,
+): number {
+  const type = (transport === 'udp' ? SOCK_DGRAM : SOCK_STREAM) | SOCK_CLOEXEC | SOCK_NONBLOCK;
+  const fd = checkSyscall(libc.socket(AF_INET, type, 0), 'socket', transport);
+  const address = new NativeMemory(SOCKADDR_IN_BYTES);
+  const encode = ({ ip, port }: Endpoint): number => {
+    address.setShort(0, AF_INET);
+    address.view.setUint16(2, port);
+    address.bytes.set(ipBytes(ip), 4);
+    return address.address;
+  };
+  try {
+    if (transport === 'tcp') setIntSocketOption(fd, SOL_SOCKET, SO_REUSEADDR, 1);
+    checkSyscall(libc.bind(fd, encode(local), SOCKADDR_IN_BYTES), 'bind', formatEndpoint(local));
+    if (remote === undefined) return fd;
+    const result = libc.connect(fd, encode(remote), SOCKADDR_IN_BYTES);
+    if (result < 0 && errno() !== Errno.EINPROGRESS)
+      checkSyscall(result, 'connect', formatEndpoint(remote));
+    return fd;
+  } catch (error) {
+    libc.close(fd);
+    throw error;
+  }
+}

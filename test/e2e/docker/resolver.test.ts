@@ -1,0 +1,196 @@
+/**
+ * Tests DNS inside containers, which have no DNS options. The containers carry Compose's labels.
+ *
+ *   containers ── dockerd ── [h1] router ══ [h2] router ── remote
+ *
+ * @tools docker iptables
+ */
+import assert from 'node:assert/strict';
+import type { TestContext } from 'node:test';
+import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
+import { parseIp } from '../../../core/ip.js';
+import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
+import { DOCKER_RESOLVER } from '../../../docker/resolver/dns-diversion.js';
+import { openInetSocket } from '../../../sys/inet-socket.js';
+import { withNetns } from '../../../sys/netns.js';
+import { e2e } from '../../support/e2e.js';
+import { DockerHost, IMAGE } from '../../support/lab/docker.js';
+import type { Host } from '../../support/lab/host.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { Workload } from '../../support/lab/workload.js';
+import { waitFor } from '../../support/wait.js';
+
+const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
+const SOON_MS = 20_000;
+const PROJECT_LABEL = '--label=com.docker.compose.project=';
+
+/** Returns the options with which Compose would start a service. */
+const service = (project: string, name: string, network: string): string[] => [
+  `--net=${network}`,
+  `--net-alias=${name}`,
+  `${PROJECT_LABEL}${project}`,
+  `--label=com.docker.compose.service=${name}`,
+  '--label=com.docker.compose.oneoff=False',
+];
+
+/** Sends a query from a container, and returns the sorted addresses, or null without a response. */
+async function lookUp(
+  pid: string,
+  name: string,
+  transport: DnsTransport = 'udp',
+  timeoutMs = 8000,
+): Promise<string[] | null> {
+  const local = { ip: parseIp('127.0.0.1'), port: 0 };
+  const socketFd = withNetns(`/proc/${pid}/ns/net`, () =>
+    openInetSocket(transport, local, transport === 'tcp' ? DOCKER_RESOLVER : undefined),
+  );
+  const query = encode({ id: 7, flags: RECURSION_DESIRED, questions: [{ type: 'A', name }] });
+  const { ip: address, port } = DOCKER_RESOLVER;
+  const { signal } = new AbortController();
+  const options = { address, port, transport, timeoutMs, signal, socketFd };
+  const response = await queryUpstream(query, options).catch(() => null);
+  if (response === null) return null;
+  return (decode(response).answers ?? []).map((record) => `${Object(record).data}`).sort();
+}
+
+interface Rig {
+  readonly h1: Host;
+  readonly docker: DockerHost;
+  readonly args: readonly string[];
+  /** The address of a workload on h2 that is named `db.shop`, `cache.shop` and `printer`. */
+  readonly remote: string;
+}
+
+function resolverTest(name: string, body: (rig: Rig) => Promise<void>): void {
+  e2e(name, ['nsenter', 'tar', 'unshare'], async (lab, t: TestContext) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await DockerHost.with(t, h1, async (docker) => {
+      const args = [...RANGE, ...docker.routerArgs];
+      await h2.startRouter({ args: RANGE });
+      await h1.startRouter({ args, peers: [h2.address] });
+      await h1.waitEstablished(h2);
+      const { address: remote } = await Workload.join(h2, 'remote');
+      for (const label of ['db.shop', 'cache.shop', 'printer'])
+        await h2.weaveOk('dns-add', remote, '-h', `${label}.weave.local`);
+      await waitFor('the Docker network weave', SOON_MS, async () => {
+        return (await docker.docker('network', 'inspect', 'weave')).code === 0;
+      });
+      await docker.ok('network', 'create', '--subnet=172.30.0.0/24', '--internal', 'local');
+      await body({ h1, docker, args, remote });
+    });
+  });
+}
+
+resolverTest(
+  "on a shared network, a short name never means another project's service",
+  async ({ h1, docker, args, remote }) => {
+    await docker.run('blog-db-1', ...service('blog', 'db', 'weave'));
+    await docker.run(
+      'blog-mail-1',
+      ...service('blog', 'mail', 'weave'),
+      '--net-alias=mail.internal',
+    );
+    const blogDb = await docker.addressOf('blog-db-1');
+
+    // The program's very first query must already be diverted.
+    for (let run = 0; run < 5; run++) {
+      const options = service('shop', 'job', 'weave');
+      const { stdout } = await docker.docker(
+        'run',
+        '--rm',
+        ...options,
+        IMAGE,
+        'nslookup',
+        '-type=a',
+        'db.',
+      );
+      assert.deepEqual(stdout.match(/10\.36\.\d+\.\d+/g), [remote], stdout);
+    }
+
+    await docker.run('shop-db-1', ...service('shop', 'db', 'weave'));
+    await docker.run('shop-app-1', ...service('shop', 'app', 'weave'));
+    await docker.run('plain', '--net=weave');
+    await docker.run('helper', '--net=local', '--net-alias=helper.example');
+    for (const name of ['shop-app-1', 'plain'])
+      await docker.ok('network', 'connect', 'local', name);
+    const app = await docker.pidOf('shop-app-1');
+    const plain = await docker.pidOf('plain');
+    const shopDbs = [await docker.addressOf('shop-db-1'), remote].sort();
+    const helper = [await docker.addressOf('helper', 'local')];
+    for (const transport of ['udp', 'tcp'] as const) {
+      assert.deepEqual(await lookUp(app, 'DB', transport), shopDbs);
+      assert.deepEqual(await lookUp(app, 'helper', transport), helper);
+      assert.deepEqual(await lookUp(app, 'mail', transport), []);
+    }
+    assert.deepEqual(await lookUp(app, 'mail.internal'), []);
+    // Docker's resolver has no upstream server here, so it may not respond.
+    assert.deepEqual((await lookUp(app, 'printer', 'udp', 1000)) ?? [], []);
+    assert.deepEqual(await lookUp(app, 'db.blog.weave.local'), [blogDb]);
+    assert.deepEqual(await lookUp(await docker.pidOf('blog-mail-1'), 'db'), [blogDb]);
+
+    // Outside projects, short names are global, but a container on a local network comes first.
+    assert.deepEqual(await lookUp(plain, 'printer'), [remote]);
+    await docker.run('printer', '--net=local');
+    assert.deepEqual(await lookUp(plain, 'printer'), [await docker.addressOf('printer', 'local')]);
+
+    for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
+      await h1.stopRouter(signal);
+      assert.equal(await lookUp(app, 'db', 'udp', 500), null, signal);
+      assert.deepEqual(await lookUp(app, 'helper.example'), helper, signal);
+      await h1.startRouter({ args });
+      await waitFor('the replicas on both hosts', SOON_MS, async () => {
+        const found = await lookUp(app, 'db', 'udp', 500);
+        return found?.includes(blogDb) || `${found}` === `${shopDbs}`;
+      });
+      assert.deepEqual(await lookUp(app, 'db'), shopDbs, signal);
+    }
+
+    // A container that leaves the overlay has only Docker's resolver again.
+    await docker.ok('network', 'disconnect', 'weave', 'shop-app-1');
+    assert.deepEqual(await lookUp(app, 'helper'), helper);
+    assert.deepEqual((await lookUp(app, 'printer.weave.local', 'udp', 1000)) ?? [], []);
+  },
+);
+
+resolverTest(
+  "a project's names resolve throughout an upgrade, and its local ones while the router is stopped",
+  async ({ h1, docker, args, remote }) => {
+    const create = ['network', 'create', '--driver=weavemesh', '--ipam-driver=weavemesh'];
+    await docker.ok(...create, `${PROJECT_LABEL}shop`, 'shop_default');
+    await docker.run('shop-db-1', ...service('shop', 'db', 'shop_default'));
+    await docker.run('shell', '--net=shop_default');
+    const local = await docker.addressOf('shop-db-1', 'shop_default');
+    const shell = await docker.pidOf('shell');
+    assert.deepEqual(await lookUp(shell, 'db'), [local, remote].sort());
+
+    const old = h1.router;
+    const answers = new Set<string>();
+    h1.spawnRouter({ args: [...args, '--take-over'] });
+    await waitFor(
+      'an answer from the new router',
+      3 * SOON_MS,
+      async () => {
+        const hasExited = old?.running() === false;
+        const found = await lookUp(shell, 'cache', 'udp', 100);
+        if (found !== null) answers.add(`${found}`);
+        return hasExited && found !== null;
+      },
+      10,
+    );
+    assert.deepEqual([...answers], [remote]);
+
+    await h1.weaveOk('stop');
+    assert.deepEqual(await lookUp(shell, 'db'), [local]);
+
+    // The router reports a container in which it cannot listen.
+    await docker.ok('exec', '-d', 'shell', 'nc', '-l', '-p', '6787');
+    await h1.startRouter({ args });
+    await waitFor('the fault', SOON_MS, async () =>
+      /container shell cannot resolve/.test((await h1.weave('doctor')).stdout),
+    );
+    assert.deepEqual(await lookUp(shell, 'db'), [local]);
+    await docker.ok('restart', '-t', '0', 'shell');
+    assert.deepEqual(await lookUp(await docker.pidOf('shell'), 'cache'), [remote]);
+    assert.doesNotMatch((await h1.weave('doctor')).stdout, /cannot resolve/);
+  },
+);
