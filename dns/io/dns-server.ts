@@ -113,7 +113,7 @@ export interface DnsQueryClient {
    * TCP.
    */
   readonly reply: (answer: Buffer | null) => void;
-  /** Present if the query arrived on a socket inside a container, which has its own view of names. */
+  /** Present if the query arrived inside a container, which has its own view of the names. */
   readonly container?: {
     readonly zone: Pick<LocalDnsZone, 'resolve'>;
     /** Resolves the query elsewhere, and returns the response or a response code. */

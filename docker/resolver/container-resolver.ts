@@ -126,8 +126,8 @@ export class ContainerResolver {
   }
 
   /**
-   * Delays a query while its answer is about to change. Programs such as nginx resolve names as soon
-   * as they start, and exit if a name does not exist.
+   * Delays a query while its answer is about to change. Programs such as nginx resolve names as
+   * soon as they start, and exit if a name does not exist.
    */
   async #holdUntilKnown(name: string): Promise<void> {
     const { zone, clock, isStarting, expectsNames } = this.#deps;
