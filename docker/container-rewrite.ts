@@ -4,6 +4,7 @@
  * Source: docs/reference/docker.md 3 "Which containers", "Create".
  */
 
+import { parseComposeReplica } from '../core/compose-labels.js';
 import { RequestError } from '../core/errors.js';
 import { toSafeWord } from '../core/untrusted-text.js';
 import { parseAddressArguments } from '../workloads/addresses/address-arguments.js';
@@ -81,22 +82,40 @@ export function rewriteContainerCreate(
     ...deriveHostname(body, name, rules),
     Entrypoint: isWrapped ? entryPoint : [WAIT_ENTRY_POINT, ...entryPoint],
     Cmd: command,
-    HostConfig: rewriteHostConfig(hostConfig, rules, hasQualifiedHostname(body)),
+    HostConfig: rewriteHostConfig(hostConfig, rules, body),
   };
 }
 
-const hasQualifiedHostname = (body: JsonObject): boolean =>
-  asString(body['Hostname']).includes('.') || asString(body['Domainname']) !== '';
+/** Returns the domain of a container's Compose project, or null if it is not in a project. */
+function findProjectDomain(body: JsonObject, domain: string): string | null {
+  const labels = Object.entries(asObject(body['Labels'])).map(([key, text]) => [
+    key,
+    asString(text),
+  ]);
+  const replica = parseComposeReplica(Object.fromEntries(labels));
+  return replica === null ? null : `${replica.project}.${domain}`;
+}
+
+/**
+ * Returns a container's default DNS search list. As in Weave Net 2, it is empty (`.`) if the user
+ * chose a fully qualified hostname, which makes glibc search the hostname's domain.
+ */
+function listSearchDomains(body: JsonObject, domain: string): string[] {
+  const projectDomain = findProjectDomain(body, domain);
+  if (projectDomain !== null) return [projectDomain, domain];
+  const isQualified =
+    asString(body['Hostname']).includes('.') || asString(body['Domainname']) !== '';
+  return [isQualified ? '.' : domain];
+}
 
 /**
  * Adds the wait program's mount, the router's DNS server and the search domains to a HostConfig.
- * @param hasOwnDomain Whether the user chose a fully qualified hostname. As in Weave Net 2, the
- *   search list is then empty (`.`), which makes glibc search the hostname's domain.
+ * @param body The container's other settings, which determine the search domains.
  */
 export function rewriteHostConfig(
   hostConfig: JsonObject,
   { waitMountSource, dns }: ContainerRewriteOptions,
-  hasOwnDomain = false,
+  body: JsonObject = {},
 ): JsonObject {
   const others = asStringList(hostConfig['Binds']).filter((bind) => !isWaitBind(bind));
   // The `z` option lets containers read the directory on hosts that use SELinux.
@@ -107,7 +126,7 @@ export function rewriteHostConfig(
     ...hostConfig,
     Binds,
     Dns: [...new Set([...asStringList(hostConfig['Dns']), dns.address])],
-    DnsSearch: search.length > 0 ? search : [hasOwnDomain ? '.' : dns.domain],
+    DnsSearch: search.length > 0 ? search : listSearchDomains(body, dns.domain),
   };
 }
 
@@ -195,9 +214,10 @@ function deriveHostname(
   const labelled = label === null ? '' : asString(asObject(body['Labels'])[label]);
   const base = labelled === '' ? name : labelled;
   const derived = replaceAllGoStyle(base, match, replacement);
-  const isShort = derived.length + 1 + dns.domain.length <= MAX_HOST_NAME;
+  const domain = findProjectDomain(body, dns.domain) ?? dns.domain;
+  const isShort = derived.length + 1 + domain.length <= MAX_HOST_NAME;
   const isNamed = asString(body['Hostname']) === '' && derived !== '' && isShort;
-  return isNamed ? { Hostname: derived, Domainname: dns.domain } : {};
+  return isNamed ? { Hostname: derived, Domainname: domain } : {};
 }
 
 export const asString = (value: unknown): string => (typeof value === 'string' ? value : '');

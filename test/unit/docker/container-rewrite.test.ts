@@ -90,3 +90,14 @@ test('the Docker proxy matches field names as Go does, and rejects two spellings
   const twice = { HostConfig: { ReadonlyRootfs: true }, hostconfig: {} };
   assert.throws(() => plan(twice), /HostConfig is given twice/);
 });
+
+test("the Docker proxy puts a Compose container's hostname and short names in its project", () => {
+  const Labels = {
+    'com.docker.compose.project': 'shop',
+    'com.docker.compose.service': 'db',
+    'com.docker.compose.container-number': '1',
+  };
+  const { Hostname, Domainname, HostConfig } = plan({ Labels }, 'db');
+  assert.deepEqual([Hostname, Domainname], ['db', 'shop.weave.local']);
+  assert.deepEqual((HostConfig as JsonObject)['DnsSearch'], ['shop.weave.local', 'weave.local']);
+});
