@@ -54,6 +54,8 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
   readonly rules: readonly string[];
   /** Names in the rule that do not currently resolve to an address. */
   readonly unknown: readonly string[];
+  /** The rule to write instead if those names exist within a Compose project, or else null. */
+  readonly advice: string | null;
   /** Why the target's name selects nothing although it is in DNS, or null if that is not so. */
   readonly untrustedTarget: { readonly reason: string; readonly fix: string } | null;
   /** Whether the target is a network that lies outside the overlay and all offered routes. */
@@ -99,7 +101,7 @@ export interface UnmatchedRule {
   /** `untrusted` marks a name that exists but is ignored. For the others, see absent-hosts.ts. */
   readonly Cause: 'missing' | 'unreachable' | 'unchecked' | 'untrusted';
   readonly Reason: string;
-  /** How to make the rule match. Present only for an untrusted target. */
+  /** How to make the rule match. Present for an untrusted target or a missing Compose project. */
   readonly Fix?: string;
 }
 

@@ -87,7 +87,7 @@ export function explainUnmatchedRules(
     if (rule.Side === 'source' && rule.Cause === 'untrusted') return rule;
     const absence = explainMissingName(rule.Endpoint, absent, report);
     // Never advise adopting an untrusted record while the name's real owner is absent.
-    const applies = rule.Cause === 'missing' || absence?.Cause === 'unreachable';
-    return applies ? { ...withoutFix, ...absence } : rule;
+    if (absence?.Cause === 'unreachable') return { ...withoutFix, ...absence };
+    return rule.Cause === 'missing' ? { ...rule, ...absence } : rule;
   });
 }

@@ -257,7 +257,13 @@ export class RouterInstance {
     this.#addFeature('membership', membership);
 
     const nickname = (): string => mesh.topology.self.nickname;
-    const identities = names && { names, workloads: workloads.workloads.registry, vms, nickname };
+    const identities = names && {
+      names,
+      workloads: workloads.workloads.registry,
+      containerEvents: workloads.workloads,
+      vms,
+      nickname,
+    };
     const { isGatewayFor, listOffers, listRoutedNetworks } = lanGateway;
     const networks = {
       isGatewayFor,

@@ -154,6 +154,7 @@ export const allow = defineChangeCommand({
         ? [`Warning: these rules protect nothing, because ${untrusted.reason}; ${untrusted.fix}`]
         : []),
       ...formatUnknownNames(isNew ? unknown : [], report),
+      ...(isNew && reply.advice !== null ? [`  -> ${reply.advice}`] : []),
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
     ];

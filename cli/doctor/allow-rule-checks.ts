@@ -3,6 +3,7 @@
 import {
   formatDeniedTraffic,
   type RuleTargetProbeResult,
+  type UnmatchedRule,
 } from '../../api/allow-and-route-endpoints.js';
 import { joinLabels } from '../../api/host-labels.js';
 import type { RouterStatusReport } from '../../api/status-report.js';
@@ -17,16 +18,19 @@ import type { DoctorDataSources } from './data-sources.js';
 /** Maximum number of entries of one kind. `weave allow` prints the full lists. */
 const MAX_SHOWN = 5;
 
+const explain = ({ Reason, Fix }: UnmatchedRule): string =>
+  Fix === undefined ? Reason : `${Reason}; ${Fix}`;
+
 /** Lists the rules that are idle or could not be checked, and the denied traffic. */
 export function describeRules(report: RouterStatusReport): Problem[] {
   const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
   const unchecked = unmatched
     .filter(({ Side, Cause }) => Side === 'target' && Cause === 'unchecked')
     .slice(0, MAX_SHOWN)
-    .map(({ Rule, Reason }) =>
+    .map((rule) =>
       createSkippedCheck(
-        `rules/${Rule}`,
-        `the rule ${Rule} could not be checked, because ${Reason}`,
+        `rules/${rule.Rule}`,
+        `the rule ${rule.Rule} could not be checked, because ${explain(rule)}`,
       ),
     );
   const notes = [
@@ -39,7 +43,7 @@ export function describeRules(report: RouterStatusReport): Problem[] {
         ({ Side, Cause }) => Side === 'source' && Cause !== 'unreachable' && Cause !== 'unchecked',
       )
       .slice(0, MAX_SHOWN)
-      .map(({ Rule, Reason }) => `the rule ${Rule} allows nothing, because ${Reason}`),
+      .map((rule) => `the rule ${rule.Rule} allows nothing, because ${explain(rule)}`),
     ...denied.slice(0, MAX_SHOWN).map((traffic) => `denied ${formatDeniedTraffic(traffic)}`),
   ];
   return [...unchecked, ...notes.map((text) => createPassedCheck('rules', text))];

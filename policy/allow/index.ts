@@ -1,5 +1,6 @@
 /** The entry point of `weave allow`: access rules between named workloads and hosts. */
 import type { RouterFeature } from '../../api/router-feature.js';
+import { ROOT_DOMAIN } from '../../core/domain-name.js';
 import { RequestError, WeaveError } from '../../core/errors.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -82,6 +83,7 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
   const source = createRuleSource({
     ...deps,
     authority,
+    domain: identities?.names.domain ?? ROOT_DOMAIN,
     onChange: () => enforcement.applySavedRules(),
   });
   const faults = new RuleFaultExchange({ ...deps, source });

@@ -6,6 +6,7 @@ import { type Cidr, getAddressBitLength, parseCidr, parseIpOrNull } from '../../
 import type { PeerName } from '../../core/peer-name.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { Mesh } from '../../mesh/mesh.js';
+import { adviseProjectRules, indexProjects, type ProjectsByName } from './project-rule-advice.js';
 import type { RuleEnforcement } from './rule-enforcement.js';
 import {
   type EnforcerDeps,
@@ -30,9 +31,15 @@ export function createKnownTargets(
 ): KnownTargets {
   let names: ReadonlySet<string> | undefined;
   let networks: readonly Cidr[] | undefined;
+  let projects: ProjectsByName | undefined;
   return {
     names: () => (names ??= listKnownNames(deps, identities)),
     networks: () => (networks ??= listKnownNetworks(deps, identities)),
+    adviseProjectRules: (rule, missing, existing) => {
+      const { table, domain } = identities.names;
+      projects ??= indexProjects(table.all(), domain);
+      return adviseProjectRules(rule, missing, projects, existing, domain);
+    },
   };
 }
 

@@ -151,6 +151,11 @@ export class LocalNameTracker {
     this.#holders = subjects;
   }
 
+  /** Deletes the saved names of a container that was removed, and so cannot start again. */
+  forgetContainer(id: string): void {
+    this.#labelsByWorkload.delete(id);
+  }
+
   /**
    * Deletes the saved names that match a `weave dns-remove` command, so their rules stop applying.
    * Returns whether there were any.

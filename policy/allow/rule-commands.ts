@@ -76,11 +76,8 @@ export class RuleCommands {
     const changes = source.isNeeded(change) ? [change] : [];
     if (!isDryRun) await this.#commit(changes);
     const evaluator = this.#createEvaluator();
-    const isMatched = isTargetMatched(
-      rule.to,
-      evaluator,
-      createKnownTargets(this.#deps, identities),
-    );
+    const known = createKnownTargets(this.#deps, identities);
+    const isMatched = isTargetMatched(rule.to, evaluator, known);
     const untrusted = isMatched
       ? null
       : this.#deps.enforcement.names.explainUntrustedTarget(rule.to, evaluator);
@@ -94,6 +91,9 @@ export class RuleCommands {
       target: rule.to,
       rules: this.#deps.enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
       unknown: [...new Set(unknown)].filter(isNamedEndpoint),
+      advice: unknown.some(isNamedEndpoint)
+        ? known.adviseProjectRules(rule, unknown, evaluator.rules)
+        : null,
       untrustedTarget: untrusted && { reason: untrusted.Reason, fix: untrusted.Fix },
       isExternal: !isMatched && !isNamedEndpoint(rule.to),
     };

@@ -111,11 +111,16 @@ export class RuleEnforcement {
   connect(network: EnforcementNetwork): void {
     this.#network = network;
     if (network.identities === null) return;
-    const { names } = network.identities;
+    const { names, containerEvents } = network.identities;
     names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
     names.onNamed = (id) => this.admitWorkload(id);
     names.onRemove = (filter) => this.names.handleRemove(filter);
     names.pinnedVmLabel = (id) => this.names.localNames.pinnedVmLabel(id);
+    containerEvents.subscribe({
+      handleContainer: ({ kind, id }) => {
+        if (kind === 'destroyed') this.names.localNames.forgetContainer(id);
+      },
+    });
   }
 
   /** Schedules a rebuild of the tables, because the rules or the meaning of a name changed. */

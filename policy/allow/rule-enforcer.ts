@@ -73,6 +73,7 @@ export interface LocalIdentitySources {
   readonly names: DnsNameLookup &
     Pick<NameService, 'table' | 'onNamed' | 'onRemove' | 'pinnedVmLabel'>;
   readonly workloads: WorkloadRegistryRunner['registry'];
+  readonly containerEvents: Pick<WorkloadRegistryRunner, 'subscribe'>;
   readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
 }
@@ -294,6 +295,7 @@ export class AllowRuleEnforcer {
     const links = this.#links();
     if (identities !== null) this.#updateNames(identities, links);
     const evaluator = this.#createEvaluator();
+    this.blockedFlows.handleNames(evaluator, env.clock.nowMs());
     const self = this.hostIdentity();
     const { localNames } = this.#ruleNames;
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];

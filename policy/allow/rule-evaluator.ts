@@ -370,14 +370,19 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns a display name for an address, preferring a name that is a rule's target. Falls back to
-   * the address itself.
+   * Returns a display name for an address, preferring a rule's target, then a rule's source, and
+   * then a name that is not automatic, unlike a container's short ID. Falls back to the address.
    */
   displayName(address: Ip): string {
-    const names = this.#entriesAt(address).map((entry) =>
-      stripDnsDomain(entry.hostname, this.#names.domain),
+    const names = this.#entriesAt(address)
+      .sort((a, b) => Number(a.isAutomatic === true) - Number(b.isAutomatic === true))
+      .map((entry) => stripDnsDomain(entry.hostname, this.#names.domain));
+    return (
+      names.find((name) => this.targets.includes(name)) ??
+      names.find((name) => this.rules.some(({ from }) => from === name)) ??
+      names[0] ??
+      address
     );
-    return names.find((name) => this.targets.includes(name)) ?? names[0] ?? address;
   }
 
   #entriesAt(address: Ip): DnsNameEntry[] {

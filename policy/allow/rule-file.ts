@@ -62,14 +62,16 @@ function splitFields(content: string): [from: string, to: string] {
 }
 
 /**
- * Formats a rule as a line of the rule file. If the target name contains a dot, the overlay's DNS
- * domain is appended, so that the name is not rejected as an external hostname when the file is
- * loaded again.
+ * Formats a rule as a line of the rule file, or as unquoted arguments of `weave allow`. The
+ * overlay's DNS domain is appended to names that contain a dot, so that they are not rejected as
+ * external hostnames while nothing has them.
  * @param domain The network's DNS domain, which ends with a dot.
  */
 export function formatRuleFileLine(rule: AllowRule, domain: string): string {
-  const to = isDottedName(rule.to) ? `${rule.to}.${domain.slice(0, -1)}` : rule.to;
-  return formatRuleArguments({ ...rule, to }).replaceAll("'", '');
+  const qualify = (name: string): string =>
+    isDottedName(name) ? `${name}.${domain}`.replace(/\.+$/, '') : name;
+  const qualified = { ...rule, from: qualify(rule.from), to: qualify(rule.to) };
+  return formatRuleArguments(qualified).replaceAll("'", '');
 }
 
 export const formatRuleFile = (rules: readonly AllowRule[], domain: string): string =>

@@ -14,12 +14,8 @@ import {
   type PolicyAuthority,
   type PolicyFormat,
 } from '../../mesh/members/enforced-policies.js';
-import {
-  type AllowRule,
-  formatAllowRule,
-  formatRuleArguments,
-  parseCanonicalRule,
-} from './rule.js';
+import { type AllowRule, formatAllowRule, parseCanonicalRule } from './rule.js';
+import { formatRuleFileLine } from './rule-file.js';
 import type { AllowRulesState } from './state.js';
 
 export interface RuleChange {
@@ -54,6 +50,8 @@ export interface RuleSourceDeps {
   readonly authority: PolicyAuthority;
   readonly store: Pick<StoredState<AllowRulesState>, 'state' | 'update'>;
   readonly env: Pick<Env, 'health' | 'log'>;
+  /** The network's DNS domain, with which advice spells out names. */
+  readonly domain: string;
   /** Called after the rules in `store` have changed. */
   readonly onChange: () => void;
 }
@@ -62,9 +60,10 @@ export interface RuleSourceDeps {
 export const listSavedRules = ({ signedRules }: AllowRulesState): Set<string> =>
   new Set(signedRules.entries.filter(isEnforcedPolicy).map(({ text }) => text));
 
-export function createRuleSource({ authority, store, env, onChange }: RuleSourceDeps): RuleSource {
+export function createRuleSource(deps: RuleSourceDeps): RuleSource {
+  const { authority, store, env, domain, onChange } = deps;
   const { members } = authority;
-  const policies = new EnforcedPolicies(store.state.signedRules, RULE_FORMAT, {
+  const policies = new EnforcedPolicies(store.state.signedRules, createRuleFormat(domain), {
     ...authority,
     log: env.log,
     onChange: (state) => {
@@ -122,14 +121,14 @@ export function createRuleSource({ authority, store, env, onChange }: RuleSource
   };
 }
 
-const RULE_FORMAT: PolicyFormat = {
+const createRuleFormat = (domain: string): PolicyFormat => ({
   type: 'rule',
   subjectOf: (text) => parseCanonicalRule(text)?.to ?? null,
   describeUnsigned: ({ text, status }) => {
     const rule = parseCanonicalRule(text) as AllowRule;
     const shown = formatAllowRule(rule);
     // The advice puts each command in single quotes, which cannot be nested.
-    const args = formatRuleArguments(rule).replaceAll("'", '');
+    const args = formatRuleFileLine(rule, domain);
     const problem =
       status === 'lost'
         ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`
@@ -141,7 +140,7 @@ const RULE_FORMAT: PolicyFormat = {
       `restore it on an admin with 'weave allow ${args}', or discard it here with 'weave allow --remove ${args}'`,
     );
   },
-};
+});
 
 const unknownRuleError = (): RequestError =>
   new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");

@@ -91,8 +91,12 @@ function parseRuleEndpoint(text: string, domain: string): string {
     );
   }
   const name = stripDnsDomain(text, domain);
-  const isValid = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
-  if (!isValid || !createValidatorFromParser(parseHostName)(text)) {
+  if (name.length > MAX_NAME_CHARS) {
+    throw invalid(
+      `a name in a rule is limited to ${MAX_NAME_CHARS} characters without the domain; give "${truncateForErrorMessage(text)}" a shorter alias`,
+    );
+  }
+  if (!/^(?![\d.]+$)\w[\w.-]*$/.test(name) || !createValidatorFromParser(parseHostName)(text)) {
     throw invalid(
       `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
     );

@@ -23,6 +23,12 @@ export interface KnownTargets {
   readonly names: () => ReadonlySet<string>;
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
   readonly networks: () => readonly Cidr[];
+  /** Returns advice for a rule whose `missing` names exist within a Compose project, or null. */
+  readonly adviseProjectRules: (
+    rule: AllowRule,
+    missing: readonly string[],
+    existing: readonly AllowRule[],
+  ) => string | null;
 }
 
 export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: KnownTargets) {
@@ -45,6 +51,11 @@ export function findUnmatchedRules(
     const { from, to } = rule;
     const Arguments = formatRuleArguments(rule).replaceAll("'", '');
     const names = { Rule: formatAllowRule(rule), Arguments };
+    const isSourceMissing = isNamedEndpoint(from) && evaluator.entriesOf(from).length === 0;
+    const missing = [isSourceMissing ? from : [], unmatched.has(to) ? to : []].flat();
+    const Fix =
+      missing.length === 0 ? null : known.adviseProjectRules(rule, missing, evaluator.rules);
+    const advice = Fix === null ? {} : { Fix };
     if (unmatched.has(to)) {
       const untrusted = isNamedEndpoint(to) ? tracker.explainUntrustedTarget(to, evaluator) : null;
       if (untrusted !== null)
@@ -52,12 +63,12 @@ export function findUnmatchedRules(
       const Reason = isNamedEndpoint(to)
         ? `no workload or host is called ${to}`
         : `${to} is outside the overlay and its routes`;
-      return [{ ...names, Side: 'target', Endpoint: to, Cause: 'missing', Reason }];
+      return [{ ...names, Side: 'target', Endpoint: to, Cause: 'missing', Reason, ...advice }];
     }
     if (!isNamedEndpoint(from) || evaluator.trustedAddresses(from).size > 0) return [];
     const Reason = explainUnmatchedSource(from, evaluator);
-    const Cause = evaluator.entriesOf(from).length === 0 ? 'missing' : 'untrusted';
-    return [{ ...names, Side: 'source', Endpoint: from, Cause, Reason }];
+    const Cause = isSourceMissing ? 'missing' : 'untrusted';
+    return [{ ...names, Side: 'source', Endpoint: from, Cause, Reason, ...advice }];
   });
 }
 

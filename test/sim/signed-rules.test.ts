@@ -68,7 +68,13 @@ class Host {
     const authority = authorityOf(this.members, () => mesh.isMembershipSynced());
     const onChange = (): void => void this.history.add(this.rules);
     this.history.clear();
-    this.source = createRuleSource({ authority, store: this.store, env: this.env, onChange });
+    this.source = createRuleSource({
+      authority,
+      store: this.store,
+      env: this.env,
+      domain: 'weave.local.',
+      onChange,
+    });
     onChange();
     this.node.connect(peers.map(({ node }) => node));
   }

@@ -111,6 +111,7 @@ export class FakeRouter {
               target: to,
               rules: [],
               unknown: [],
+              advice: null,
               untrustedTarget: null,
               isExternal: false,
               deniedConnections: [],

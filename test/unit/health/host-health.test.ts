@@ -6,6 +6,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/status-report.js';
+import { explainUnmatchedRules } from '../../../health/absent-hosts.js';
 import { findEndpoint } from '../../../health/find-endpoint.js';
 import {
   assessHostHealth,
@@ -363,4 +364,11 @@ test('an IPv6-only workload is found by its name and by any spelling of its addr
     code: 'endpoint-unknown',
     message: /probes only IPv4 addresses; test it with 'ping'/,
   });
+});
+
+test("the advice to add a rule's Compose project is kept while another host is absent", () => {
+  const names = { Rule: 'any -> db', Arguments: 'any db', Endpoint: 'db', Reason: '' };
+  const rule = { ...names, Side: 'target', Cause: 'missing', Fix: 'use db.shop' } as const;
+  const [explained] = explainUnmatchedRules([rule], reportOf([{ nickname: 'two', absent: 60 }]));
+  assert.deepEqual([explained?.Cause, explained?.Fix], ['unchecked', 'use db.shop']);
 });

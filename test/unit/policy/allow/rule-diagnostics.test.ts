@@ -39,7 +39,13 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands'
   const store = createStore();
   const env = testEnv();
   const start = (admin: NetworkMembership) =>
-    createRuleSource({ authority: authorityOf(admin), store, env, onChange: () => {} });
+    createRuleSource({
+      authority: authorityOf(admin),
+      store,
+      env,
+      domain: 'weave.local.',
+      onChange: () => {},
+    });
   start(createAdmin(1)).set([{ text: 'web [fd00::/64]:80/TCP', isActive: true }]);
   start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
   assert.deepEqual(env.health.all[0]?.fix?.text.match(/'[^']*'/g), [

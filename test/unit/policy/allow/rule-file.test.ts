@@ -24,12 +24,14 @@ test('an exported rule file parses to the same rules even if none of its DNS nam
   const rules = parse(`
     any db.known:53/udp
     nobody db.new.weave.local
+    app.shop db.shop.weave.local:6379
     10.0.0.0/8 '[2001:db8::/64]:80-90'
     2001:db8::1 2001:db8:1::/64
     web 192.0.2.1:9/sctp`);
   const exported = formatRuleFile(rules, DOMAIN);
   assert.deepEqual(parse(exported), rules);
   assert.match(exported, /^any db\.known\.weave\.local:53\/udp$/m);
+  assert.match(exported, /^app\.shop\.weave\.local db\.shop\.weave\.local:6379$/m);
 });
 
 test('the error for an invalid rule file lists the invalid lines', () => {

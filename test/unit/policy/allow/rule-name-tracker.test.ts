@@ -8,7 +8,12 @@ import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
-import { ALLOW_RULE_NFT_TABLE_REFS } from '../../../../policy/allow/compile-nft-tables.js';
+import { BlockedFlowHistory } from '../../../../policy/allow/blocked-flow-history.js';
+import {
+  ALLOW_RULE_NFT_TABLE_REFS,
+  SPOOFED_LOG_PREFIX,
+} from '../../../../policy/allow/compile-nft-tables.js';
+import { createKnownTargets } from '../../../../policy/allow/known-targets.js';
 import type { LocalNameHolders } from '../../../../policy/allow/local-name-tracker.js';
 import { formatCanonicalRule, parseRule } from '../../../../policy/allow/rule.js';
 import { RuleDiagnostics } from '../../../../policy/allow/rule-diagnostics.js';
@@ -482,7 +487,13 @@ test('every host predicts the rules of a VM or host whose DNS name has a suffix'
     for (const router of [host, admin]) {
       assert.deepEqual(predictTargets(router, DB), ['db'], name);
       const evaluator = router.names.createEvaluator(router.rules, 'predict');
-      assert.ok(isTargetMatched('db', evaluator, { names: () => new Set(), networks: () => [] }));
+      assert.ok(
+        isTargetMatched('db', evaluator, {
+          names: () => new Set(),
+          networks: () => [],
+          adviseProjectRules: () => null,
+        }),
+      );
     }
   }
 });
@@ -506,7 +517,11 @@ test('a protected VM that did not get its name is reported until the name resolv
 function findUnmatchedDb(router: Router) {
   router.evaluator();
   const evaluator = router.names.createEvaluator(router.rules, 'predict');
-  const known = { names: () => new Set<string>(), networks: () => [] };
+  const known = {
+    names: () => new Set<string>(),
+    networks: () => [],
+    adviseProjectRules: () => null,
+  };
   return findUnmatchedRules(evaluator, known, router.names).find(
     ({ Endpoint }) => Endpoint === 'db',
   );
@@ -559,4 +574,129 @@ test("a host's pings count as blocked unless a rule allows it all protocols", ()
   assert.equal(blocksPing(), false);
   assert.equal(blocksPing(parseRule('any', `${DB}:1-1024`)), true);
   assert.equal(blocksPing(parseRule(OTHER, DB)), false);
+});
+
+/** Returns a container ID that is different for each number. */
+const containerId = (number: number): string => number.toString(16).padStart(64, 'a');
+
+test('the replicas of a Compose service are a source on whichever hosts they run', () => {
+  let router = new Router();
+  for (const [round, host] of [SELF, WORKER, ADMIN, WORKER, SELF].entries()) {
+    router.rules = [parseRule('app.shop', 'db.shop')];
+    // A host and another project's service have the service's short name.
+    router.publish(ADMIN, 'app', '10.32.0.1', HOST);
+    router.publish(WORKER, 'app.blog', '10.32.0.2', CONTAINER);
+    assert.deepEqual([...router.evaluator().trustedAddresses('app.shop')], []);
+    router.publish(host, 'app.shop', DB, containerId(round));
+    router.publish(WORKER, 'app.shop', OTHER, containerId(round + 100));
+    assert.deepEqual([...router.evaluator().trustedAddresses('app.shop')].sort(), [DB, OTHER]);
+    assert.deepEqual(router.names.listWarnings(), []);
+    router = router.restart();
+  }
+});
+
+test('a recreated container is protected, and leaves nothing behind once it is removed', () => {
+  const router = new Router();
+  router.rules = [parseRule('app.shop', 'db.shop')];
+  let handleContainer = (_event: object): void => assert.fail('not subscribed');
+  const containerEvents = {
+    subscribe: (listener: { handleContainer: typeof handleContainer }) => {
+      ({ handleContainer } = listener);
+    },
+  };
+  const options = { bridge: 'weave', dnsPort: null, exemption: null };
+  const enforcement = new RuleEnforcement(options, { store: router.store, env: {} } as never);
+  Object.assign(enforcement, { names: router.names });
+  enforcement.connect({ identities: { names: { table: {} }, containerEvents } } as never);
+  const savedIds = (): string[] => {
+    router.evaluator();
+    return router.store.state.ruleNames.workloads.map(([id]) => id);
+  };
+  for (let index = 0; index < 10; index++) {
+    const id = containerId(index);
+    const workloads = [{ id, index, addresses: [DB], isRunning: true }];
+    router.subjects = { ...router.subjects, workloads };
+    router.publish(SELF, 'db.shop', DB, id);
+    assert.deepEqual(router.targetsAt(DB), ['db.shop']);
+    router.publish(SELF, 'db.shop', DB, id, 1);
+    router.subjects = { ...router.subjects, workloads: [] };
+    handleContainer({ kind: 'died', id });
+    assert.deepEqual(savedIds(), [id], 'a stopped container can start again');
+    handleContainer({ kind: 'destroyed', id });
+    assert.deepEqual(savedIds(), []);
+  }
+});
+
+test('a rule that names a Compose service without its project is reported with the rule to write', () => {
+  const router = new Router();
+  const services = ['app.shop', 'db.shop', 'app.blog', 'db.blog', 'db.wiki', 'proxy.edge'];
+  for (const [at, name] of services.entries())
+    router.publish(WORKER, name, `10.32.1.${at}`, containerId(at));
+  const commandsFor = (...lines: string[]): string[] => {
+    router.rules = lines.map((line) => parseRule(...(line.split(' ') as [string, string])));
+    const identities = { names: { table: router.table, domain } };
+    const known = {
+      ...createKnownTargets({} as never, identities as never),
+      names: () => new Set<string>(),
+    };
+    const evaluator = router.names.createEvaluator(router.rules, 'predict');
+    const [{ Fix = '' } = {}] = findUnmatchedRules(evaluator, known, router.names);
+    return [...Fix.matchAll(/'weave allow (.*?)'/g)].map(([, args = '']) =>
+      args.replaceAll('.weave.local', '.'),
+    );
+  };
+  assert.deepEqual(commandsFor('app db:6379'), [
+    'app.blog. db.blog.:6379',
+    'app.shop. db.shop.:6379',
+  ]);
+  assert.deepEqual(commandsFor('app db.shop'), ['app.shop. db.shop.']);
+  assert.deepEqual(commandsFor('app.shop db'), ['app.shop. db.shop.']);
+  assert.deepEqual(commandsFor('proxy app'), ['proxy.edge. app.blog.', 'proxy.edge. app.shop.']);
+  assert.deepEqual(commandsFor('any proxy:80'), ['any proxy.edge.:80']);
+  assert.deepEqual(commandsFor('any proxy', 'any proxy.edge'), [], 'the rule exists already');
+  assert.deepEqual(commandsFor('app.shop cache'), []);
+});
+
+test('a Compose container is displayed under the name that rules use, and never its ID', () => {
+  const router = new Router();
+  for (const name of ['3f2a3f2a3f2a.shop', 'app.shop', 'shop-app-1.shop']) {
+    const isAutomatic = name !== 'shop-app-1.shop';
+    const entry = { hostname: `${name}.${domain}`, type: 'A', data: DB, isAutomatic } as const;
+    router.table.merge([
+      { ...entry, origin: WORKER, containerId: CONTAINER, version: 0, tombstone: 0 },
+    ]);
+  }
+  assert.equal(router.evaluator().displayName(DB), 'shop-app-1.shop');
+  router.rules = [parseRule('app.shop', 'db.shop')];
+  assert.equal(router.evaluator().displayName(DB), 'app.shop');
+});
+
+test("a packet that was dropped only because it overtook its source's name is not listed as denied", () => {
+  const router = new Router();
+  router.rules = [parseRule('app.shop', 'db.shop:53/udp')];
+  router.publish(SELF, 'db.shop', DB, CONTAINER);
+  const history = new BlockedFlowHistory();
+  const drop = (port: number, prefix = ''): void => {
+    const header = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 32, 0, 6, 10, 32, 0, 5];
+    const packet = Buffer.from([...header, 200, 0, 0, port, 0, 8, 0, 0]);
+    history.handlePacket(packet, prefix, router.evaluator(), 0);
+  };
+  drop(53);
+  drop(55);
+  router.publish(WORKER, 'app.shop', OTHER, containerId(1));
+  history.handleNames(router.evaluator(), 60_000);
+  assert.equal(history.list(0).length, 2, 'the address may belong to another workload by then');
+  history.handleNames(router.evaluator(), 300);
+  // The kernel's log can also be read after the name has arrived.
+  drop(53);
+  drop(54);
+  drop(53, SPOOFED_LOG_PREFIX);
+  assert.deepEqual(
+    history.list(0).map(({ Text }) => Text),
+    [
+      'spoofed source app.shop -> db.shop udp/53',
+      'app.shop -> db.shop udp/54',
+      `${OTHER} -> db.shop udp/55`,
+    ],
+  );
 });
