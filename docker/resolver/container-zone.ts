@@ -86,7 +86,7 @@ export class ContainerZone {
       const full = `${name}${domain}`;
       return isSingleLabel(name) && this.#lookUp(full).length > 0 ? full : null;
     }
-    // As on Docker's own networks, a service exists only for containers that share a network with it.
+    // As with Docker, a service exists only for containers that share a network with it.
     const full = `${name}${project}.${domain}`;
     return this.#lookUp(full).some((entry) => this.#isReachable(entry)) ? full : null;
   }
