@@ -15,7 +15,7 @@ import type { HostNetwork } from '../host/host-network.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
-import type { DockerEngineClient } from './engine-client.js';
+import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
 import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
 import type { ConfiguredContainer } from './resolver/resolver-manager.js';
 import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.js';
@@ -59,32 +59,42 @@ export class ContainerNetworkConfigurator {
    */
   async setUpPending(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {
-      const { engines, host } = this.#deps;
+      const { engines } = this.#deps;
       const pending = this.#pendingLeases(renamed);
       const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
       if (networks.size === 0) return;
       for (const socket of await engines.responsiveSockets()) {
-        for (const network of networks) {
-          const found = await engines.network(socket, network);
-          const attachments = await host.attachments();
-          for (const [id, { Name, EndpointID }] of Object.entries(found?.Containers ?? {})) {
-            const lease = pending.find(({ endpoint }) => endpoint?.id === EndpointID);
-            // While a container is still being connected to the network, the engine lists a
-            // placeholder instead of the container ID.
-            if (lease === undefined || !isContainerId(id)) continue;
-            const replica = parseComposeReplica(await engines.labels(socket, id)) ?? undefined;
-            const networkProject = parseComposeProject(found?.Labels ?? {}) ?? undefined;
-            const project = replica?.project ?? networkProject;
-            await this.#setUp(
-              lease,
-              { id, name: Name, engine: socket, replica, project },
-              attachments,
-              project !== networkProject,
-            );
-          }
+        for (const id of networks) {
+          const network = await engines.network(socket, id);
+          if (network !== null) await this.#setUpNetwork(socket, network, pending);
         }
       }
     });
+  }
+
+  /** Sets up a network's containers concurrently, so that a slow one does not delay the others. */
+  async #setUpNetwork(
+    engine: string,
+    network: DockerNetwork,
+    pending: readonly DockerLease[],
+  ): Promise<void> {
+    const { engines, host, workloads } = this.#deps;
+    const networkProject = parseComposeProject(network.Labels ?? {}) ?? undefined;
+    const attachments = await host.attachments();
+    const results = await Promise.allSettled(
+      Object.entries(network.Containers ?? {}).map(async ([id, { Name: name, EndpointID }]) => {
+        const lease = pending.find(({ endpoint }) => endpoint?.id === EndpointID);
+        // While a container is still being connected to the network, the engine lists a
+        // placeholder instead of the container ID. Until it has started, inspecting it blocks.
+        if (lease === undefined || !isContainerId(id) || workloads.containerState(id) === 'stopped')
+          return;
+        const replica = parseComposeReplica(await engines.labels(engine, id)) ?? undefined;
+        const project = replica?.project ?? networkProject;
+        const container = { id, name, engine, replica, project };
+        await this.#setUp(lease, container, attachments, project !== networkProject);
+      }),
+    );
+    for (const result of results) if (result.status === 'rejected') throw result.reason;
   }
 
   /** Returns the leases whose container has joined the network but has not been set up yet. */

@@ -35,6 +35,8 @@ export interface ContainerResolverDeps {
 
 /** How long a query may wait for names. It is less than the 5 s after which most clients retry. */
 const MAX_HOLD_MS = 4000;
+/** How long a query for a short name may wait for the engine to identify the container. */
+const MAX_IDENTIFY_MS = 30_000;
 const HOLD_POLL_MS = 10;
 /** Docker tries up to three servers for 4 s each, but no client waits that long for one query. */
 const FORWARD_TIMEOUT_MS = 10_000;
@@ -131,12 +133,15 @@ export class ContainerResolver {
    */
   async #holdUntilKnown(name: string): Promise<void> {
     const { zone, clock, isStarting, expectsNames } = this.#deps;
+    const startedMs = clock.nowMs();
     const mustWait = (): boolean => {
-      if (zone.client.id === null) return isSingleLabel(name) || isStarting();
+      const heldMs = clock.nowMs() - startedMs;
+      if (zone.client.id === null && isSingleLabel(name)) return heldMs < MAX_IDENTIFY_MS;
+      if (heldMs >= MAX_HOLD_MS) return false;
+      if (zone.client.id === null) return isStarting();
       return zone.isOverlayName(name) && !zone.has(name) && expectsNames();
     };
-    const endMs = clock.nowMs() + MAX_HOLD_MS;
-    while (!this.#isClosed && mustWait() && clock.nowMs() < endMs) await delay(HOLD_POLL_MS);
+    while (!this.#isClosed && mustWait()) await delay(HOLD_POLL_MS);
   }
 
   /**

@@ -116,3 +116,39 @@ test('no names are registered for a container that leaves the network while it i
   };
   assert.deepEqual(await namesOf(WEB, leave), []);
 });
+
+test('a container that the engine cannot inspect does not keep the others from being set up', async () => {
+  const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const ids = ['1', '2'].map((digit) => digit.repeat(64));
+  for (const id of ids) {
+    const cidr = parseCidr(`10.36.0.${id[0]}/21`);
+    leases.use(cidr);
+    leases.update(cidr.address, {
+      endpoint: { id, network: NETWORK, sandbox: '/run/x', hasMulticastRoute: false },
+    });
+  }
+  const configured: string[] = [];
+  const Containers = Object.fromEntries(ids.map((id) => [id, { Name: 'web', EndpointID: id }]));
+  const attachment = { portName: 'vethwed22222222', isUp: true, cidrs: [] };
+  const configurator = new ContainerNetworkConfigurator({
+    leases,
+    engines: {
+      responsiveSockets: async () => ['/run/docker.sock'],
+      network: async () => ({ Containers }) as never,
+      labels: async (_socket, id) => (id === ids[0] ? assert.fail('no response') : {}),
+      aliases: async () => new Map(),
+    },
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    onConfigured: ({ container }) => void configured.push(container.id),
+    veths: { finishSetup: async () => {} },
+    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
+    workloads: {
+      containerState: () => 'running',
+      expectWorkload: () => {},
+      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+    },
+    names: null,
+  });
+  await assert.rejects(configurator.setUpPending(), /no response/);
+  assert.deepEqual(configured, [ids[1]]);
+});
