@@ -65,9 +65,9 @@ function resolverTest(name: string, body: (rig: Rig) => Promise<void>): void {
   e2e(name, ['nsenter', 'tar', 'unshare'], async (lab, t: TestContext) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
     await DockerHost.with(t, h1, async (docker) => {
-      const args = [...RANGE, ...docker.routerArgs];
+      const args = [...RANGE, ...docker.routerArgs, h2.address];
       await h2.startRouter({ args: RANGE });
-      await h1.startRouter({ args, peers: [h2.address] });
+      await h1.startRouter({ args });
       await h1.waitEstablished(h2);
       const { address: remote } = await Workload.join(h2, 'remote');
       for (const label of ['db.shop', 'cache.shop', 'printer'])
@@ -163,6 +163,9 @@ resolverTest(
     const shell = await docker.pidOf('shell');
     assert.deepEqual(await lookUp(shell, 'db'), [local, remote].sort());
 
+    // Docker's resolver would answer with this container, which reveals any query that reaches it.
+    await docker.run('cache', '--net=local');
+    await docker.ok('network', 'connect', 'local', 'shell');
     const old = h1.router;
     const answers = new Set<string>();
     h1.spawnRouter({ args: [...args, '--take-over'] });
