@@ -358,6 +358,11 @@ export class Mesh {
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
+  /** Returns the time since this router learned that the peer's router has started or stopped. */
+  msSinceStateChange(peer: PeerName): number {
+    return this.#peerStates.msSinceAnnouncement(peer);
+  }
+
   /** Returns whether the peer is in the topology and, if not, why it is absent. */
   peerState(peer: PeerName): PeerPresence {
     return this.#peerStates.presenceOf(peer);

@@ -239,6 +239,7 @@ export class RouterInstance {
     const workloads = await startWorkloads(config, {
       ...shared,
       peering: connectionService,
+      watchHost: (peer) => peers.liveness.watch(peer),
       members,
       sections,
       lans: lanGateway,

@@ -39,7 +39,10 @@ import {
   type AttachServiceConfig,
   type StoredHostOverlayAddresses,
 } from './attach-service.js';
-import { ContainerDirectory } from './containers/container-directory.js';
+import {
+  ContainerDirectory,
+  type ContainerDirectoryDeps,
+} from './containers/container-directory.js';
 import { LocalContainerTracker } from './containers/local-container-tracker.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-metrics.js';
@@ -92,6 +95,7 @@ export interface WorkloadsDeps {
     readonly hostnameResolver: { readonly texts: readonly string[] };
     targetCount(): number;
   };
+  readonly watchHost: ContainerDirectoryDeps['watchHost'];
   readonly lans: NameServiceDeps['lans'];
   /** The members of the network, or null if it has no password. */
   readonly members: NetworkMembership | null;
@@ -286,8 +290,15 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   };
   const ipam = await startAddresses(config, shared);
   if (ipam === null) await workloads.begin();
-  const { containers, localContainers } = startContainerDirectory(config, shared);
-  const names = await startNames(config, { ...shared, containers, localContainers });
+  const { containers, localContainers } = startContainerDirectory(config, {
+    ...shared,
+    hasNames: (id) => [...(names?.table.entriesOfContainer(id) ?? [])].length > 0,
+  });
+  const names: NameService | null = await startNames(config, {
+    ...shared,
+    containers,
+    localContainers,
+  });
   const vms =
     ipam &&
     new VmService(
@@ -324,14 +335,15 @@ async function startAddresses(
 /** Starts publishing this host's containers, and collecting those of the other hosts. */
 function startContainerDirectory(
   { engineSockets }: WorkloadsConfig,
-  deps: WorkloadsDeps & Pick<WorkloadParts, 'workloads' | 'workloadStore'>,
+  deps: WorkloadsDeps &
+    Pick<WorkloadParts, 'workloads' | 'workloadStore'> & { hasNames(id: string): boolean },
 ): { containers: ContainerDirectory; localContainers: LocalContainerTracker } {
   const { mesh } = deps.peering;
   const containers = new ContainerDirectory({
     localPeer: deps.name,
     records: mesh.records,
-    isReachable: (host) => mesh.routes.unicast.has(host),
-    hasLeft: (host) => ['left', 'removed'].includes(mesh.peerState(host)),
+    mesh,
+    watchHost: deps.watchHost,
   });
   const localContainers = new LocalContainerTracker({
     ...deps,

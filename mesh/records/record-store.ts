@@ -683,7 +683,11 @@ class RecordUpdate implements GossipData {
   }
 
   encode(): Iterable<Uint8Array> {
-    return encodeSignedRecords([...this.#slots].map(({ record }) => record));
+    const records = [...this.#slots].map(({ record }) => record);
+    // A container's health must arrive before its names, or it would briefly count as healthy.
+    const rank = ({ recordType }: SignedRecord): number =>
+      recordType === HOST_RECORD_TYPE.containers ? 0 : 1;
+    return encodeSignedRecords(records.sort((a, b) => rank(a) - rank(b)));
   }
 
   merge(other: GossipData): GossipData {

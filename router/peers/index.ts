@@ -87,6 +87,7 @@ export function createPeerManagementFeature(
     sleeve: deps.dataPlane.sleeve,
     clock: env.clock,
   });
+  env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
 
   const { dbPrefix } = config;
   const networkOptions = collectNetworkOptions(config, members?.psk ?? null);

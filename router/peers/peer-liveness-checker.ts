@@ -1,6 +1,7 @@
 /**
- * Tests on demand whether the other hosts are alive. Idle links are probed rarely, so a host that
- * loses power would otherwise look healthy for up to a minute.
+ * Tests whether other hosts are alive: all hosts on demand, and the watched hosts periodically.
+ * Idle links are probed rarely, so a host that loses power would otherwise look healthy for up to
+ * a minute.
  *
  * A neighbour is pinged over the data path, and a relayed host through gossip. If a host stays
  * silent, all routers are asked to test their links to it. Testing only the local link is not
@@ -31,6 +32,19 @@ const FALLBACK_MS = 500;
 const MAX_SUSPECTS = 64;
 /** Limits the echo replies and link tests that other hosts can cause. */
 const REQUEST_RATE = { capacity: 256, refillMs: 10 } as const;
+/** How long a host is probed after the last call to `watch`. */
+const WATCH_MS = 60_000;
+/**
+ * The interval between probes of a watched host, per host in the network. It keeps a host within
+ * half of REQUEST_RATE even if all others watch it.
+ */
+const WATCH_INTERVAL_PER_HOST_MS = 2 * REQUEST_RATE.refillMs;
+
+interface RunningCheck {
+  /** The hosts that have not replied yet. */
+  readonly silentPeers: Set<PeerName>;
+  readonly onAllReplied: () => void;
+}
 
 export interface PeerLivenessCheckerDeps {
   readonly mesh: Pick<Mesh, 'registerChannel' | 'routes' | 'topology' | 'records' | 'probeLink'>;
@@ -42,11 +56,13 @@ export class PeerLivenessChecker {
   readonly #deps: PeerLivenessCheckerDeps;
   readonly #sender: GossipSender;
   readonly #requestRateLimit: TokenBucket;
-  /** The hosts that have not replied during the current check. */
-  #silentPeers = new Set<PeerName>();
-  #onAllReplied = (): void => {};
+  /** The checks in progress: at most one of all hosts, and one of the watched hosts. */
+  readonly #runningChecks = new Set<RunningCheck>();
+  /** The time until which each host is watched. The size is limited by the number of hosts. */
+  readonly #watchedUntilMs = new Map<PeerName, number>();
+  #nextWatchCheckAtMs = 0;
   /** Resolves once every host has replied or lost its route, or after a few seconds. */
-  readonly check = singleFlight(() => this.#check());
+  readonly check = singleFlight(() => this.#check([...this.#deps.mesh.routes.unicast.keys()]));
 
   /** Registers the gossip channel, so the mesh must not have started yet. */
   constructor(deps: PeerLivenessCheckerDeps) {
@@ -55,7 +71,8 @@ export class PeerLivenessChecker {
     this.#sender = deps.mesh.registerChannel({
       name: 'liveness',
       onGossipUnicast: ([kind], source, nowMs) => {
-        if (kind === ECHO_REPLY) this.#handleReply(source);
+        if (kind === ECHO_REPLY)
+          for (const check of this.#runningChecks) markReplied(check, source);
         else if (kind === ECHO_REQUEST && this.#requestRateLimit.tryTake(nowMs))
           this.#sender.unicast(source, Uint8Array.of(ECHO_REPLY));
       },
@@ -69,21 +86,42 @@ export class PeerLivenessChecker {
     });
   }
 
-  async #check(): Promise<LivenessReply> {
+  /** Probes a host for the next minute, so that it loses its route within seconds if it dies. */
+  watch(peer: PeerName): void {
+    this.#watchedUntilMs.set(peer, this.#deps.clock.nowMs() + WATCH_MS);
+  }
+
+  /** Probes the watched hosts. Call this every second. */
+  async checkWatched(): Promise<void> {
+    const { mesh, clock } = this.#deps;
+    const nowMs = clock.nowMs();
+    for (const [peer, untilMs] of this.#watchedUntilMs) {
+      if (nowMs >= untilMs) this.#watchedUntilMs.delete(peer);
+    }
+    if (this.#watchedUntilMs.size === 0 || nowMs < this.#nextWatchCheckAtMs) return;
+    const { unicast } = mesh.routes;
+    this.#nextWatchCheckAtMs = nowMs + unicast.size * WATCH_INTERVAL_PER_HOST_MS;
+    await this.#check([...this.#watchedUntilMs.keys()].filter((peer) => unicast.has(peer)));
+  }
+
+  async #check(peers: readonly PeerName[]): Promise<LivenessReply> {
     const { mesh, clock } = this.#deps;
     // Weave Net 2 does not answer echo requests, so it can be probed only as a neighbour.
     const canProbe = (peer: PeerName): boolean =>
       peer !== mesh.topology.self.name &&
       (mesh.routes.unicast.get(peer) === peer || mesh.records.publishesRecords(peer));
-    this.#silentPeers = new Set([...mesh.routes.unicast.keys()].filter(canProbe));
+    const silentPeers = new Set(peers.filter(canProbe));
+    let onAllReplied = (): void => {};
     const allReplied = new Promise<void>((resolve) => {
-      this.#onAllReplied = resolve;
+      onAllReplied = resolve;
     });
+    const check = { silentPeers, onAllReplied };
+    this.#runningChecks.add(check);
     const listPending = (): PeerName[] =>
-      [...this.#silentPeers].filter((peer) => mesh.routes.unicast.has(peer));
+      [...silentPeers].filter((peer) => mesh.routes.unicast.has(peer));
     for (let round = 0; round < MAX_ROUNDS && listPending().length > 0; round++) {
       const pending = listPending();
-      for (const peer of pending) this.#probe(peer);
+      for (const peer of pending) this.#probe(peer, check);
       if (round >= ROUNDS_BEFORE_SUSPICION) {
         const suspects = pending.slice(0, MAX_SUSPECTS);
         for (const peer of suspects) mesh.probeLink(peer, clock.nowMs());
@@ -91,32 +129,32 @@ export class PeerLivenessChecker {
       }
       await waitAtMost(allReplied, ROUND_MS);
     }
+    this.#runningChecks.delete(check);
     const silent = listPending()
       .filter(canProbe)
       .map((peer) => mesh.topology.peers.get(peer)?.nickname || formatPeerName(peer));
-    if (this.#silentPeers.size > 0) await delay(FALLBACK_MS);
+    if (silentPeers.size > 0) await delay(FALLBACK_MS);
     return { silent };
   }
 
-  #probe(peer: PeerName): void {
+  #probe(peer: PeerName, check: RunningCheck): void {
     const { mesh, sleeve } = this.#deps;
     if (mesh.routes.unicast.get(peer) !== peer) {
       this.#sender.unicast(peer, Uint8Array.of(ECHO_REQUEST));
       return;
     }
-    const silent = this.#silentPeers;
     sleeve.ping(peer, 0).then(
       (result) => {
-        if (typeof result === 'number' && silent === this.#silentPeers) this.#handleReply(peer);
+        if (typeof result === 'number') markReplied(check, peer);
       },
       // The readiness probe reports a data plane that has stopped.
       () => {},
     );
   }
+}
 
-  #handleReply(peer: PeerName): void {
-    if (this.#silentPeers.delete(peer) && this.#silentPeers.size === 0) this.#onAllReplied();
-  }
+function markReplied({ silentPeers, onAllReplied }: RunningCheck, peer: PeerName): void {
+  if (silentPeers.delete(peer) && silentPeers.size === 0) onAllReplied();
 }
 
 /** @throws {DecodeError} If the payload ends in the middle of a peer name. */

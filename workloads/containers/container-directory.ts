@@ -4,6 +4,7 @@
  */
 import { equalBytes } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import {
@@ -14,6 +15,12 @@ import {
   MAX_SUMMARY_RECORDS,
 } from './container-summary.js';
 
+/**
+ * How long a host counts as reachable after its router has stopped or started, or this router has.
+ * The time covers an upgrade, during which the links are briefly down.
+ */
+const RESTART_GRACE_MS = 5_000;
+
 export interface ListedContainer extends ContainerSummary {
   readonly origin: PeerName;
   /** Whether the container's host is unreachable. The summary is then the last one received. */
@@ -23,9 +30,11 @@ export interface ListedContainer extends ContainerSummary {
 export interface ContainerDirectoryDeps {
   readonly localPeer: PeerName;
   readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
-  readonly isReachable: (host: PeerName) => boolean;
-  /** Returns whether a host has left the network, or an operator has removed it. */
-  readonly hasLeft: (host: PeerName) => boolean;
+  readonly mesh: Pick<Mesh, 'peerState' | 'msSinceStateChange'> & {
+    readonly routes: Pick<Mesh['routes'], 'unicast'>;
+  };
+  /** Has a host probed for a while, so that it loses its route within seconds if it dies. */
+  readonly watchHost: (host: PeerName) => void;
 }
 
 export class ContainerDirectory {
@@ -56,14 +65,20 @@ export class ContainerDirectory {
 
   list(): ListedContainer[] {
     return [...this.#summariesByHost].flatMap(([origin, summaries]) => {
-      if (origin !== this.#deps.localPeer && this.#deps.hasLeft(origin)) return [];
-      const isDown = !this.isReachable(origin);
+      const isDown = !this.#hasRoute(origin);
+      if (isDown && ['left', 'removed'].includes(this.#deps.mesh.peerState(origin))) return [];
       return [...summaries.values()].map((summary) => ({ ...summary, origin, isDown }));
     });
   }
 
-  isReachable(host: PeerName): boolean {
-    return host === this.#deps.localPeer || this.#deps.isReachable(host);
+  /**
+   * Returns whether a host's workloads can be reached. Idle links are probed rarely, so this also
+   * starts watching the host, which keeps later results current.
+   */
+  checkReachable(host: PeerName): boolean {
+    const { localPeer, mesh, watchHost } = this.#deps;
+    if (host !== localPeer) watchHost(host);
+    return this.#hasRoute(host) || mesh.msSinceStateChange(host) < RESTART_GRACE_MS;
   }
 
   /** Replaces this host's summaries. Only the records that change are sent. */
@@ -75,6 +90,10 @@ export class ContainerDirectory {
     // Decoding gives this host the same sanitised text as its peers.
     this.#store(this.#deps.localPeer, this.#localRecords.flatMap(decodeContainerSummaries));
     this.#publishChangedRecords();
+  }
+
+  #hasRoute(host: PeerName): boolean {
+    return host === this.#deps.localPeer || this.#deps.mesh.routes.unicast.has(host);
   }
 
   #publishChangedRecords(): void {

@@ -15,17 +15,20 @@ import { isReady } from './container-summary.js';
  */
 export function selectReplicas(
   entries: readonly DnsNameEntry[],
-  directory: Pick<ContainerDirectory, 'find' | 'isReachable'>,
+  directory: Pick<ContainerDirectory, 'find' | 'checkReachable'>,
 ): readonly DnsNameEntry[] {
   const regular = preferring(
     entries,
     ({ origin, containerId }) => directory.find(origin, containerId)?.replica?.number !== null,
   );
+  // Checking a host causes probes, which are pointless if the name has no other host.
+  const hasOneHost = regular.every(({ origin }) => origin === regular[0]?.origin);
   return preferring(regular, ({ origin, containerId }) => {
     // An external address does not depend on the host that registered it.
     if (containerId === EXTERNAL_ADDRESS_ID) return true;
     const summary = directory.find(origin, containerId);
-    return directory.isReachable(origin) && (summary === null || isReady(summary));
+    if (summary !== null && !isReady(summary)) return false;
+    return hasOneHost || directory.checkReachable(origin);
   });
 }
 

@@ -25,13 +25,23 @@ const EVENTS: ReadonlyMap<string, ContainerEvent['kind']> = new Map([
   ['health_status', 'health-changed'],
   ['pause', 'health-changed'],
   ['unpause', 'health-changed'],
+  ['kill', 'signalled'],
 ]);
 
 export interface ContainerEvent {
-  readonly kind: 'created' | 'started' | 'died' | 'destroyed' | 'renamed' | 'health-changed';
+  readonly kind:
+    | 'created'
+    | 'started'
+    | 'died'
+    | 'destroyed'
+    | 'renamed'
+    | 'health-changed'
+    | 'signalled';
   readonly id: string;
   /** The previous name of a renamed container. Docker reports it, but Podman does not. */
   readonly formerName?: string;
+  /** The number of the signal that a container was sent. Only Docker reports it. */
+  readonly signal?: number;
 }
 
 export interface ContainerEngineRequest {
@@ -111,7 +121,7 @@ function parseEvent(line: string): ContainerEvent | null {
     readonly status?: unknown;
     readonly Actor?: {
       readonly ID?: unknown;
-      readonly Attributes?: { readonly oldName?: unknown };
+      readonly Attributes?: { readonly oldName?: unknown; readonly signal?: unknown };
     };
   };
   try {
@@ -124,6 +134,7 @@ function parseEvent(line: string): ContainerEvent | null {
   const kind = EVENTS.get(action);
   const id = event.Actor?.ID;
   if (kind === undefined || typeof id !== 'string') return null;
+  if (kind === 'signalled') return { kind, id, signal: Number(event.Actor?.Attributes?.signal) };
   const formerName = event.Actor?.Attributes?.oldName;
   if (kind !== 'renamed' || typeof formerName !== 'string') return { kind, id };
   return { kind, id, formerName: formerName.replace(/^\//, '') };

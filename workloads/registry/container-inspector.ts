@@ -2,10 +2,13 @@
  * Queries container engines for the properties that determine a container's DNS names and health.
  * Source: Docker Engine API, "Inspect a container".
  */
+import { constants } from 'node:os';
 import * as z from 'zod';
 import type { ContainerHealth, ContainerInfo } from '../../core/container-types.js';
 import { getContainerEngineJson } from './container-engine-api.js';
 import { isContainerEngineAvailable } from './engine-availability.js';
+
+const DEFAULT_STOP_TIMEOUT_SECONDS = 10;
 
 const inspection = z.object({
   Id: z.string(),
@@ -23,11 +26,17 @@ const inspection = z.object({
     Hostname: z.string().default(''),
     Domainname: z.string().default(''),
     Labels: z.record(z.string(), z.string()).nullish(),
+    StopSignal: z.string().catch(''),
+    StopTimeout: z.number().positive().catch(DEFAULT_STOP_TIMEOUT_SECONDS),
   }),
 });
 
 export interface InspectedContainer extends ContainerInfo {
   readonly health: ContainerHealth;
+  /** The number of the signal that `docker stop` sends, or null if it is not a standard signal. */
+  readonly stopSignal: number | null;
+  /** How long `docker stop` waits by default before it kills the container. */
+  readonly stopTimeoutMs: number;
 }
 
 /**
@@ -50,6 +59,8 @@ export async function inspectContainer(
       id: Id,
       isRunning: State.Running,
       health: State.Paused ? 'paused' : (State.Health?.Status ?? 'none'),
+      stopSignal: parseSignal(Config.StopSignal || 'SIGTERM'),
+      stopTimeoutMs: Config.StopTimeout * 1000,
       name: Name.replace(/^\//, ''),
       hostname: Config.Hostname,
       domainname: Config.Domainname,
@@ -57,4 +68,10 @@ export async function inspectContainer(
     };
   }
   return null;
+}
+
+/** Parses a signal such as `SIGQUIT`, `quit` or `3`. */
+function parseSignal(text: string): number | null {
+  const name = `SIG${text.toUpperCase().replace(/^SIG/, '')}` as NodeJS.Signals;
+  return Number(text) || (constants.signals[name] ?? null);
 }

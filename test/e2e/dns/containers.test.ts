@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
 import { type FakeContainer, FakeEngine } from '../../support/fakes/engine.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -113,6 +113,76 @@ e2e(
     assert.deepEqual(await ask('quiet.weave.local'), []);
   },
 );
+
+e2e('DNS answers contain the healthy replicas on the reachable hosts', TOOLS, async (lab, t) => {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [h1, h2, h3] = hosts;
+  const startReplica = async (host: Host, number: number) => {
+    const socket = join(host.folder, 'engine.sock');
+    const engine = await FakeEngine.start(socket);
+    lab.onClose(() => engine.close());
+    const listen = '--dns-listen-address=127.0.0.1:53';
+    const args = ['--resolv-conf=', listen, '--docker-api', `unix://${socket}`];
+    const peers = hosts.slice(0, number - 1).map(({ address }) => address);
+    const options = { password: PASSWORD, peers, args };
+    await host.startRouter(options);
+    const { pid } = lab.start(lab.addNetns(`c${number}`), ['sleep', '600'], {
+      label: `c${number}`,
+    });
+    const id = `${number}`.repeat(64);
+    const container: FakeContainer = { id, pid, name: 'app', health: 'starting' };
+    engine.containers.push(container);
+    await host.weaveOk('attach', `10.40.0.${number}/16`, id);
+    return { engine, container, options };
+  };
+  const [r1, r2, r3] = [
+    await startReplica(h1, 1),
+    await startReplica(h2, 2),
+    await startReplica(h3, 3),
+  ];
+  await waitFullMesh(hosts);
+  /** Returns the last digits of the addresses of `app`. */
+  const ask = async (host: Host): Promise<string> => {
+    const addresses = await digShort(lab, host.netns, '127.0.0.1', 'app.weave.local');
+    return addresses
+      .map((address) => address.at(-1))
+      .sort()
+      .join('');
+  };
+  const becomes = (host: Host, digits: string) =>
+    waitFor(`the replicas ${digits}`, DEADLINE_MS, async () => (await ask(host)) === digits);
+  const listed = async (): Promise<string[]> =>
+    ((await h1.report()).WeaveNet?.Containers ?? [])
+      .map(({ ID, Health, IsDown }) => `${ID[0]} ${Health}${IsDown ? ' down' : ''}`)
+      .sort();
+
+  await becomes(h1, '123');
+  r3.engine.setHealth(r3.container, 'healthy');
+  await becomes(h1, '3');
+  // The router misses this event.
+  r1.engine.dropStreams();
+  r1.engine.setHealth(r1.container, 'healthy');
+  r2.engine.setHealth(r2.container, 'unhealthy');
+  await becomes(h2, '13');
+
+  // The new router cannot query its engine, so only the stored health keeps its replica out.
+  r2.engine.failure = 500;
+  const old = h2.router;
+  h2.spawnRouter({ ...r2.options, args: [...r2.options.args, '--take-over'] });
+  await old?.ended;
+  await becomes(h2, '13');
+  assert.equal(await ask(h1), '13');
+
+  // No workload sends traffic, so idle links alone would keep this host for over 35 s.
+  h3.block(h1, h2);
+  for (const host of [h1, h2]) host.block(h3);
+  const diedMs = performance.now();
+  await becomes(h1, '1');
+  t.diagnostic(`a dead host left the answers after ${Math.round(performance.now() - diedMs)} ms`);
+  assert.deepEqual(await listed(), ['1 healthy', '2 unhealthy', '3 healthy down']);
+  await h1.weaveOk('remove', '--yes', h3.name);
+  await waitFor('the removal', DEADLINE_MS, async () => (await listed()).length === 2);
+});
 
 e2e(
   "the DNS server answers on Docker's bridge before any container has started",

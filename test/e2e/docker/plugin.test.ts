@@ -71,6 +71,32 @@ const waitForName = (host: Host, name: string, address: string): Promise<true> =
 const reaches = async (docker: DockerHost, from: string, to: string): Promise<boolean> =>
   / 0% packet loss/.test(await docker.exec(from, 'ping', '-c', '1', '-w', '5', to));
 
+pluginTest('DNS leaves out starting, paused and stopping containers', async ({ host, docker }) => {
+  const becomes = (...names: string[]) =>
+    waitFor(`app to resolve to ${names}`, SOON_MS, async () => {
+      const stdout = await host.weaveOk('dns-lookup', 'app');
+      const wanted = await Promise.all(names.map((name) => docker.addressOf(name)));
+      return `${stdout.trim().split('\n').sort()}` === `${wanted.sort()}`;
+    });
+  await host.weaveOk('expose');
+  const check = ['--health-cmd=test -e /ready', '--health-interval=200ms'];
+  await docker.run('c1', '--net=weave', '--net-alias=app', ...check, '--health-start-period=1h');
+  await docker.run('c2', '--net=weave', '--net-alias=app', '--stop-signal=SIGWINCH');
+  await waitForName(host, 'c2', await docker.addressOf('c2'));
+  await becomes('c2');
+  await docker.exec('c1', 'sh', '-c', ': > /ready');
+  await becomes('c1', 'c2');
+  await docker.ok('pause', 'c2');
+  await becomes('c1');
+  await docker.ok('unpause', 'c2');
+  await becomes('c1', 'c2');
+  // The process ignores its stop signal, and so keeps its names.
+  await docker.ok('kill', '--signal=WINCH', 'c2');
+  await becomes('c1');
+  await docker.ok('restart', '-t', '0', 'c2');
+  await becomes('c1', 'c2');
+});
+
 pluginTest(
   'containers started with --net=weave get an address, DNS names and routes',
   async ({ host, docker }) => {

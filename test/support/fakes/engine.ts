@@ -8,6 +8,8 @@ export interface FakeContainer {
   readonly name: string;
   /** PID of the container's main process, or 0 if it is not running. */
   pid: number;
+  /** The result of the health check. Absent if the container has none. */
+  health?: 'starting' | 'healthy' | 'unhealthy';
   readonly hostname?: string;
   readonly domainname?: string;
   readonly labels?: Readonly<Record<string, string>>;
@@ -38,6 +40,11 @@ export class FakeEngine {
   die(container: FakeContainer): void {
     container.pid = 0;
     this.#emit('die', container);
+  }
+
+  setHealth(container: FakeContainer, health: 'healthy' | 'unhealthy'): void {
+    container.health = health;
+    this.#emit(`health_status: ${health}`, container);
   }
 
   /**
@@ -90,7 +97,7 @@ export class FakeEngine {
       JSON.stringify({
         Id: id,
         Name: `/${name}`,
-        State: { Running: pid > 0, Pid: pid },
+        State: { Running: pid > 0, Pid: pid, Health: found.health && { Status: found.health } },
         Config: { Hostname: hostname, Domainname: domainname, Labels: labels },
       }),
     );

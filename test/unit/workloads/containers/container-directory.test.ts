@@ -1,0 +1,266 @@
+/** Tests how container summaries are tracked, replicated and used to select DNS answers. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
+import { toHex } from '../../../../core/bytes.js';
+import type { ContainerHealth } from '../../../../core/container-types.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { LocalDnsZone } from '../../../../dns/local-zone.js';
+import type { DnsNameEntry } from '../../../../dns/name-entry.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import type { GossipData } from '../../../../mesh/gossip-channel.js';
+import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
+import { RecordStore } from '../../../../mesh/records/record-store.js';
+import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.js';
+import { ContainerDirectory } from '../../../../workloads/containers/container-directory.js';
+import {
+  type ContainerSummary,
+  decodeContainerSummaries,
+  encodeContainerSummaries,
+} from '../../../../workloads/containers/container-summary.js';
+import { LocalContainerTracker } from '../../../../workloads/containers/local-container-tracker.js';
+import { selectReplicas } from '../../../../workloads/containers/select-replicas.js';
+import type { InspectedContainer } from '../../../../workloads/registry/container-inspector.js';
+import { testEnv } from '../../../support/env.js';
+
+const [H1, H2, H3] = [1, 2, 3] as [PeerName, PeerName, PeerName];
+const SIGHUP = 1;
+const SIGTERM = 15;
+
+const idOf = (n: number): string => n.toString(16).padStart(64, '0');
+const summary = (n: number, health: ContainerHealth, number: number | null = n) => ({
+  id: idOf(n),
+  name: `shop-app-${n}`,
+  replica: { project: 'shop', service: 'app', number },
+  health,
+});
+
+/** Creates a host of a network without a password. */
+function createHost(localPeer: PeerName, wallMs = 1) {
+  const records = new RecordStore({
+    localPeer,
+    keys: null,
+    isPresent: () => true,
+    nowMs: () => 0,
+    wallMs: () => wallMs,
+    countEvent: () => {},
+  });
+  const sent: GossipData[] = [];
+  records.sender = { ...records.sender, broadcast: (data) => void sent.push(data) };
+  const view = { state: 'here' as PeerPresence, sinceRestartMs: 60_000 };
+  const unicast = new Map([H1, H2, H3].map((peer) => [peer, peer]));
+  const watched = new Set<PeerName>();
+  const directory = new ContainerDirectory({
+    localPeer,
+    records,
+    mesh: {
+      routes: { unicast },
+      peerState: () => view.state,
+      msSinceStateChange: () => view.sinceRestartMs,
+    },
+    watchHost: (host) => void watched.add(host),
+  });
+  const receiveFrom = (other: { records: RecordStore }): void => {
+    for (const payload of other.records.completeState()?.encode() ?? [])
+      records.onGossip(payload, H3, 0);
+  };
+  return { records, directory, sent, view, unicast, watched, receiveFrom };
+}
+
+test('summaries have a fixed encoding, and the longest ones fit in a record', () => {
+  const bytes = encodeContainerSummaries([summary(2, 'unhealthy')]);
+  assert.equal(toHex(bytes), `${idOf(2)}03000000020a73686f702d6170702d320473686f7003617070`);
+  assert.deepEqual(decodeContainerSummaries(bytes), [summary(2, 'unhealthy')]);
+  assert.throws(() => decodeContainerSummaries(bytes.subarray(0, -1)), { code: 'truncated' });
+  const tooMany = encodeContainerSummaries(Array(65).fill(summary(1, 'none')));
+  assert.throws(() => decodeContainerSummaries(tooMany), { code: 'record-invalid' });
+
+  const text = 'ü'.repeat(1000);
+  const replica = { project: text, service: text, number: 2 ** 40 };
+  const { directory } = createHost(H1);
+  directory.publish(
+    Array.from({ length: 1100 }, (_, n) => ({ id: idOf(n), name: text, replica, health: 'none' })),
+  );
+  assert.equal(directory.list().length, 1024);
+});
+
+test('only changed records are sent, ahead of names, and redeployments add no records', () => {
+  const { directory, records, sent } = createHost(H1);
+  records.publish(HOST_RECORD_TYPE.names, 0, Uint8Array.of(1));
+  directory.publish([]);
+  assert.equal(sent.length, 1);
+  for (let n = 1; n <= 100; n++) {
+    directory.publish([summary(n, 'healthy')]);
+    directory.publish([summary(n, 'healthy')]);
+  }
+  assert.equal(sent.length, 101);
+  const all = [...(records.completeState()?.encode() ?? [])].flatMap(decodeSignedRecords);
+  assert.deepEqual(
+    all.map(({ recordType }) => recordType),
+    [HOST_RECORD_TYPE.containers, HOST_RECORD_TYPE.names],
+  );
+});
+
+test('a restarted host withdraws the containers of its previous run, even if its clock went back', () => {
+  const [before, peer] = [createHost(H1, 1_000_000), createHost(H2)];
+  before.directory.publish(Array.from({ length: 70 }, (_, n) => summary(n, 'healthy')));
+  peer.receiveFrom(before);
+  assert.equal(peer.directory.list().length, 70);
+  const after = createHost(H1);
+  after.directory.publish([summary(99, 'starting')]);
+  after.receiveFrom(peer);
+  peer.receiveFrom(after);
+  const expected = { ...summary(99, 'starting'), origin: H1 };
+  assert.deepEqual(peer.directory.list(), [{ ...expected, isDown: false }]);
+  peer.unicast.delete(H1);
+  assert.deepEqual(peer.directory.list(), [{ ...expected, isDown: true }]);
+  peer.view.state = 'left';
+  assert.deepEqual(peer.directory.list(), []);
+});
+
+/** Registers one name for the given workloads. Workload `n` has the addresses 10.0.0.n and fd00::n. */
+function createZone(workloads: readonly [n: number, origin: PeerName, id?: string][]) {
+  const [local, remote] = [createHost(H1), createHost(H2)];
+  const nameTable = new DnsNameTable(H1);
+  for (const [n, origin, containerId = idOf(n)] of workloads) {
+    const entry = { hostname: 'app.weave.local.', origin, containerId, version: 0, tombstone: 0 };
+    const entries: DnsNameEntry[] = [
+      { ...entry, type: 'A', data: `10.0.0.${n}` },
+      { ...entry, type: 'AAAA', data: `fd00::${n}` },
+    ];
+    nameTable.merge(entries);
+  }
+  const zone = new LocalDnsZone(
+    { domain: 'weave.local.', ttlSeconds: 1 },
+    {
+      nameTable,
+      overlayNetworks: () => [],
+      selectReplicas: (entries) => selectReplicas(entries, local.directory),
+    },
+  );
+  /** Publishes the summaries of H1 and H2, and returns the workloads in the answer. */
+  const ask = (own: ContainerSummary[], others: ContainerSummary[] = []): string => {
+    local.directory.publish(own);
+    remote.directory.publish(others);
+    local.receiveFrom(remote);
+    const [a, aaaa] = ['A', 'AAAA'].map((type) => {
+      const answer = zone.resolve('app.weave.local.', type);
+      assert.ok(answer.kind === 'answer');
+      return answer.records.map(({ data }) => String(data).at(-1)).join('');
+    });
+    assert.equal(a, aaaa);
+    return a ?? '';
+  };
+  return { ...local, ask };
+}
+
+test('an answer has the ready replicas, or all replicas if none is ready', () => {
+  const { ask } = createZone([
+    [1, H1],
+    [2, H2],
+  ]);
+  assert.equal(ask([summary(1, 'none')], [summary(2, 'healthy')]), '12');
+  for (const health of ['starting', 'unhealthy', 'paused', 'stopping'] as const) {
+    assert.equal(ask([summary(1, health)], [summary(2, 'healthy')]), '2');
+    assert.equal(ask([summary(1, health)], [summary(2, health)]), '12');
+  }
+  assert.equal(ask([summary(1, 'starting')]), '2', 'a workload without a summary is ready');
+  assert.equal(
+    ask([], [summary(1, 'unhealthy')]),
+    '12',
+    "a host cannot describe another's container",
+  );
+});
+
+test('a one-off container is answered only if the name has no other workload', () => {
+  const oneOff = [summary(1, 'none', null)];
+  assert.equal(
+    createZone([
+      [1, H1],
+      [2, H2],
+    ]).ask(oneOff, [summary(2, 'unhealthy')]),
+    '2',
+  );
+  assert.equal(createZone([[1, H1]]).ask(oneOff), '1');
+});
+
+test('an unreachable host leaves the answers unless its router is restarting', () => {
+  const { ask, unicast, view, watched } = createZone([
+    [1, H1],
+    [2, H2],
+    [3, H3, 'weave:extern'],
+  ]);
+  unicast.clear();
+  assert.equal(ask([]), '13');
+  assert.deepEqual([...watched], [H2]);
+  view.sinceRestartMs = 1_000;
+  assert.equal(ask([]), '123');
+
+  const single = createZone([
+    [1, H2],
+    [2, H2],
+  ]);
+  assert.equal(single.ask([]), '12');
+  assert.equal(single.watched.size, 0);
+});
+
+function createTracker() {
+  const id = idOf(1);
+  const host = { nowMs: 0, isAttached: true, hasNames: false, isFailing: false };
+  const container = {
+    ...{ id, name: 'app', hostname: '', domainname: '', labels: {}, isRunning: true },
+    ...{ health: 'healthy' as ContainerHealth, stopSignal: SIGTERM, stopTimeoutMs: 30_000 },
+  } satisfies InspectedContainer;
+  const published: string[] = [];
+  const tracker = new LocalContainerTracker({
+    env: testEnv({ clock: { nowMs: () => host.nowMs, wallMs: () => 0 } }),
+    directory: { publish: ([first]) => void published.push(first?.health ?? 'absent') },
+    workloads: {
+      containerState: () => 'running',
+      registry: {
+        isAttached: () => host.isAttached,
+        attachedWorkloads: () =>
+          host.isAttached ? [{ id, port: 'veth', engine: null, spec: null, routes: [] }] : [],
+      },
+    },
+    workloadStore: { loaded: { containers: [] }, registerProvider: () => {}, markDirty: () => {} },
+    hasNames: () => host.hasNames,
+    inspect: async () => {
+      if (host.isFailing) throw new Error('no response');
+      return container;
+    },
+  });
+  const signal = (number: number): Promise<void> => {
+    tracker.handleContainer({ kind: 'signalled', id, signal: number });
+    return setImmediate();
+  };
+  return { id, tracker, host, container, published, signal };
+}
+
+test('only its stop signal marks a container as stopping, and only for its stop timeout', async () => {
+  const { tracker, host, published, signal } = createTracker();
+  await tracker.check();
+  await signal(SIGHUP);
+  assert.deepEqual(published, ['absent', 'healthy']);
+  await signal(SIGTERM);
+  host.nowMs = 30_000;
+  await tracker.check();
+  assert.deepEqual(published.slice(2), ['stopping']);
+  host.nowMs = 35_000;
+  await tracker.check();
+  assert.deepEqual(published.slice(2), ['stopping', 'healthy']);
+});
+
+test('a failed inspection is retried, and a summary outlasts the names', async () => {
+  const { id, tracker, host, container, published } = createTracker();
+  await tracker.check();
+  Object.assign(host, { isFailing: true, isAttached: false, hasNames: true });
+  container.health = 'unhealthy';
+  await tracker.refresh(id);
+  host.isFailing = false;
+  await tracker.check();
+  assert.deepEqual(published, ['absent', 'healthy', 'unhealthy']);
+  host.hasNames = false;
+  await tracker.check();
+  assert.deepEqual(published.slice(3), ['absent']);
+});
