@@ -4,9 +4,11 @@
  * `hosts`.
  */
 
+import type { ContainerHealth } from '../core/container-types.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
 import type { HealthLevel, HostState } from './host-state.js';
+import type { MemberRole } from './status-report.js';
 
 /**
  * The endpoints that the dashboard and `weave top` poll. They are read-only, so they are also
@@ -41,6 +43,8 @@ export interface NetworkOverview {
   readonly events: readonly NetworkEvent[];
   readonly workloads: readonly WorkloadSummary[];
   readonly rules: readonly AccessRuleSummary[];
+  /** The connections that the rules denied on this host in the last hour, newest first. */
+  readonly denied: readonly { readonly flow: string; readonly packets: number }[];
   readonly routes: readonly LanRouteSummary[];
   /** Multicast groups in use. */
   readonly groups: readonly MulticastGroupSummary[];
@@ -81,6 +85,10 @@ export interface HostStatusSummary {
   readonly dnsName: string | null;
   /** Fingerprint of the host key, or null if the host has no key. */
   readonly fingerprint: string | null;
+  /** The host's role, or null if it is not a member or the network has no password. */
+  readonly role: MemberRole | null;
+  /** Whether the host is known to run Weave Net 2, which does not announce its version. */
+  readonly isLegacy: boolean;
   /** Version of the host's router, or null if unknown. */
   readonly version: string | null;
   /** Uptime of the host's router, or null if unknown. */
@@ -107,10 +115,28 @@ export interface PeerConnectionSummary {
   readonly bytesReceived: number;
 }
 
+/**
+ * `running` is the state of a workload without a health check, `off` that of a VM that is shut
+ * down, and `down` that of any workload whose host cannot be reached.
+ */
+export type WorkloadState = Exclude<ContainerHealth, 'none'> | 'running' | 'off' | 'down';
+
 export interface WorkloadSummary {
-  /** The workload's DNS name, or the target given to `weave attach` if it has no DNS name. */
+  /** Identifies the workload on its host, for example a full container ID. */
+  readonly id: string;
+  /**
+   * The container's name or the target given to `weave attach`. If this host knows neither, it is
+   * one of the workload's DNS names without the domain.
+   */
   readonly name: string;
-  readonly address: string;
+  /** The Compose project, or null if Compose did not create the workload. */
+  readonly project: string | null;
+  readonly service: string | null;
+  readonly state: WorkloadState;
+  /** The known IPv4 addresses, or the IPv6 addresses if there are none. */
+  readonly addresses: readonly string[];
+  /** The DNS names, starting with that of the workload's service or container. */
+  readonly dnsNames: readonly string[];
   readonly host: number | null;
 }
 

@@ -133,6 +133,7 @@ export interface ExtendedDnsReport {
     readonly Hostname: string;
     readonly Address: string;
     readonly Origin: string;
+    readonly ContainerID: string;
   }[];
   readonly Queries: readonly {
     readonly Type: string;

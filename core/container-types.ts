@@ -6,6 +6,8 @@
  */
 export const isContainerId = (text: string): boolean => /^[0-9a-f]{64}$/.test(text);
 
+export const SHORT_CONTAINER_ID_LENGTH = 12;
+
 /** The placeholder container ID of DNS records that the user added without naming a container. */
 export const EXTERNAL_ADDRESS_ID = 'weave:extern';
 

@@ -5,12 +5,11 @@
  */
 
 import { parseComposeProject, parseComposeReplica } from '../core/compose-labels.js';
-import { isContainerId } from '../core/container-types.js';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../core/container-types.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';
 import type { NameService } from '../workloads/names/name-service.js';

@@ -3,10 +3,9 @@
  * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
  */
 
-import { isContainerId } from '../core/container-types.js';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import { createWarning } from '../core/problem.js';
-import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';
 import type { HostNetwork } from '../host/host-network.js';
 import { hasFlapped, readCarrierChanges } from '../host/linux/carrier-changes.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';

@@ -10,25 +10,23 @@ import {
   type NetworkOverview,
   OverviewLinkState,
   type PeerConnectionSummary,
-  type WorkloadSummary,
 } from '../api/network-overview.js';
 import type { PeerStatusReport, RouterStatusReport } from '../api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
 } from '../api/workload-endpoints.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-reason-descriptions.js';
 import {
   assessHostHealth,
-  compareNames,
   HOST_AREA,
   type HostHealth,
   isUnencryptedConnection,
   levelOf,
   listRemovals,
 } from './host-health.js';
+import { listWorkloads } from './list-workloads.js';
 import { problemsOf } from './problem-list.js';
 import { summarizeHealth } from './summarize-health.js';
 import { summarizeRoutes, summarizeRules } from './summarize-rules-and-routes.js';
@@ -48,8 +46,12 @@ export function buildDashboardOverview(
   const classified = assessHostHealth(report);
   const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
   const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
-  const workloads = workloadsOf(report, attachments, indexOf);
-  const names = new Map(workloads.map(({ name, address }) => [address, name]));
+  const workloads = listWorkloads(report, attachments);
+  const names = new Map(
+    workloads.flatMap(({ name, addresses, state }) =>
+      state === 'down' ? [] : addresses.map((address) => [address, name] as const),
+    ),
+  );
   const problems = problemsOf(report);
   const bySubject = new Map(
     classified.map(({ nickname }, index) => [`${HOST_AREA}/${nickname}`, index]),
@@ -72,8 +74,15 @@ export function buildDashboardOverview(
     links,
     removed: removedHosts(report),
     events,
-    workloads,
+    workloads: workloads.map(({ peer, records: _, attachments: __, ...workload }) => ({
+      ...workload,
+      host: indexOf.get(peer) ?? null,
+    })),
     rules: summarizeRules(report),
+    denied: (extras?.Rules?.Denied ?? []).map(({ Text, Packets }) => ({
+      flow: Text,
+      packets: Packets,
+    })),
     routes: summarizeRoutes(report),
     groups: buildMulticastStatusRows(extras?.Multicast),
     drops: dropsOf(report),
@@ -144,7 +153,8 @@ function hostsOf(
   const [cidr] =
     attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
   const holders = extras?.Members?.Hosts.filter(({ Status }) => Status !== 'shadowed');
-  const fingerprints = new Map(holders?.map((holder) => [holder.Peer, holder.Fingerprint]));
+  const members = new Map(holders?.map((holder) => [holder.Peer, holder]));
+  const legacy = new Set(extras?.Members?.LegacyPeers.map(({ Peer }) => Peer));
   const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
   const routers = new Map(extras?.Routers?.map((router) => [router.Peer, router]));
   const traffic = new Map(
@@ -154,6 +164,8 @@ function hostsOf(
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
+    const member = members.get(name ?? '');
+    const isLegacy = legacy.has(name ?? '') && router === undefined;
     const used = owner === undefined ? null : owner.Addresses - owner.Free;
     return {
       name,
@@ -163,7 +175,9 @@ function hostsOf(
       problem: problem?.message ?? '',
       address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
       dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
-      fingerprint: fingerprints.get(name ?? '') ?? null,
+      fingerprint: member?.Fingerprint ?? null,
+      role: isLegacy ? 'admin' : (member?.Role ?? null),
+      isLegacy,
       version: router?.Version ?? null,
       uptimeSeconds: router?.UptimeSeconds ?? null,
       addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
@@ -276,44 +290,6 @@ function linksOf(
     links: working.length > 3 * MAX_HEALTHY_LINKS_IN_OVERVIEW ? failing : [...failing, ...working],
     counts,
   };
-}
-
-/** Returns the workloads that have a DNS name on any host, plus all local workloads. */
-function workloadsOf(
-  report: RouterStatusReport,
-  attachments: readonly WorkloadAttachmentInfo[],
-  indexOf: ReadonlyMap<string | null, number>,
-): WorkloadSummary[] {
-  const live = (report.DNS?.Entries ?? []).filter(
-    ({ Tombstone, ContainerID }) =>
-      Tombstone === 0 &&
-      ContainerID !== EXPOSE_PSEUDO_CONTAINER_ID &&
-      ContainerID !== HOST_DNS_PSEUDO_CONTAINER_ID,
-  );
-  const keyOf = ({ Hostname, Origin, ContainerID }: (typeof live)[number]): string =>
-    `${Hostname} ${Origin} ${ContainerID}`;
-  const withIpv4 = new Set(live.filter(({ Address }) => !Address.includes(':')).map(keyOf));
-  // A workload's IPv6 address is normally derived from its IPv4 address and adds no information.
-  // List the IPv6 address only if the workload has no IPv4 address.
-  const named = live.filter((entry) => !entry.Address.includes(':') || !withIpv4.has(keyOf(entry)));
-  const known = new Set(live.map(({ Address }) => Address));
-  const workloads = attachments.filter(({ target }) => target !== EXPOSE_PSEUDO_CONTAINER_ID);
-  const here = workloads.flatMap(({ target, container, cidrs }) => {
-    const ipv4 = cidrs.filter((cidr) => !cidr.includes(':'));
-    return (ipv4.length > 0 ? ipv4 : cidrs).map((cidr) => ({
-      name: container?.name ?? target,
-      address: cidr.replace(/\/.*/, ''),
-      host: 0,
-    }));
-  });
-  return [
-    ...named.map(({ Hostname, Address: address, Origin }) => ({
-      name: Hostname.replace(/\.$/, ''),
-      address,
-      host: indexOf.get(Origin) ?? null,
-    })),
-    ...here.filter(({ address }) => !known.has(address)),
-  ].sort((a, b) => compareNames(a.name, b.name) || compareNames(a.address, b.address));
 }
 
 const portOwner = (port: string): string =>

@@ -4,22 +4,28 @@
  * Source: docs/reference/cli.md 5.
  */
 
+import { joinLabels } from '../api/host-labels.js';
+import type { WorkloadState } from '../api/network-overview.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
 } from '../api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../core/container-types.js';
+import { EXTERNAL_ADDRESS_ID, SHORT_CONTAINER_ID_LENGTH } from '../core/container-types.js';
 import { RequestError } from '../core/errors.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './absent-hosts.js';
+import { isWorkloadId, listWorkloads, type Workload } from './list-workloads.js';
+
+const MAX_SUGGESTED_NAMES = 5;
 
 /** API endpoint that resolves a host name, pod name, workload name or IP address. */
-export const NAME_LOOKUP_API_ENDPOINT = defineGetEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
-  query: ['name'],
-});
+export const NAME_LOOKUP_API_ENDPOINT = defineGetEndpoint<ResolvedEndpoint, 'name' | 'project'>(
+  '/endpoint',
+  { query: ['name', 'project'] },
+);
 
 /** The host or workload that a name resolves to, as returned by `GET /endpoint?name=NAME`. */
 export interface ResolvedEndpoint {
@@ -29,13 +35,24 @@ export interface ResolvedEndpoint {
   readonly address: string | null;
   /** Peer name of the host, or null if it is not known yet. */
   readonly peer: string | null;
+  /** The workload's Compose project, if it has one. */
+  readonly project?: string;
+  /** Present if several workloads have the name. */
+  readonly replicas?: {
+    readonly name: string;
+    readonly tested: Replica;
+    readonly others: readonly Replica[];
+  };
+}
+
+export interface Replica extends Pick<Workload, 'name' | 'peer' | 'state'> {
+  readonly address: string;
 }
 
 /** IPv4 is preferred, because the router cannot probe IPv6 addresses. */
 const preferIpv4 = (addresses: readonly string[]): string | undefined =>
   addresses.find((address) => !address.includes(':')) ?? addresses[0];
 
-export const SHORT_CONTAINER_ID_LENGTH = 12;
 /**
  * Matches a container ID prefix. At least four hex digits are required, although Docker itself
  * accepts any unique prefix.
@@ -95,25 +112,42 @@ export interface EndpointLookupState {
   readonly podAddresses: (name: string) => readonly string[];
 }
 
+interface Network extends Omit<EndpointLookupState, 'podAddresses'> {
+  readonly workloads: readonly Workload[];
+}
+
 /**
  * Resolves a name, trying hosts, overlay addresses, pods and other workloads in that order.
+ * @param project A Compose project whose short names, such as `db`, are tried first.
  * @throws {RequestError} `endpoint-unknown` if nothing matches, or if several hosts match.
  *   `endpoint-unchecked` if nothing matches, but an absent host may have the name.
  */
-export function findEndpoint(nameOrId: string, state: EndpointLookupState): ResolvedEndpoint {
-  const { report, attachments } = state;
-  const found =
-    findHost(nameOrId, report) ??
-    findByAddress(nameOrId, report, attachments) ??
-    findPod(nameOrId, state) ??
-    findWorkload(nameOrId, report, attachments);
-  if (found !== null) return found;
+export function findEndpoint(
+  nameOrId: string,
+  { report, attachments, podAddresses }: EndpointLookupState,
+  project = '',
+): ResolvedEndpoint {
+  const workloads = listWorkloads(report, attachments);
+  const network = { report, attachments, workloads };
   const absent = listAbsentHosts(report);
+  const found =
+    (project === '' ? null : findWorkload(`${nameOrId}.${project}`, network)) ??
+    findHost(nameOrId, report) ??
+    findByAddress(nameOrId, network) ??
+    findPod(nameOrId, podAddresses(nameOrId), network) ??
+    findNonWorkload(nameOrId, network) ??
+    findWorkload(nameOrId, network);
+  if (found !== null) return found;
   const host = absent.find(({ peer, nickname }) => [peer, nickname].includes(nameOrId));
   if (host !== undefined) return { label: host.nickname, address: null, peer: host.peer };
   const last = findOnAbsentHost(nameOrId, absent, report);
   if (last !== null) {
     return { label: `${nameOrId} (${last.address})`, address: last.address, peer: last.host.peer };
+  }
+  const suggestions = suggestProjectNames(nameOrId, network);
+  if (suggestions.length > 0) {
+    const text = `"${nameOrId}" exists only inside Compose projects; add the project: ${joinLabels(suggestions, MAX_SUGGESTED_NAMES)}`;
+    throw new RequestError('endpoint-unknown', text);
   }
   const address = parseIpOrNull(nameOrId);
   if (address !== null && isIpv6(address)) {
@@ -151,11 +185,10 @@ function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoin
   return peer === null ? null : { label: formatHostLabel(peer, report), address: null, peer };
 }
 
-/** Resolves an overlay address, and labels it with its DNS name if it has one. */
+/** Resolves an overlay address, and labels it with its workload's name or its DNS name. */
 function findByAddress(
   text: string,
-  report: RouterStatusReport,
-  attachments: readonly WorkloadAttachmentInfo[],
+  { report, attachments, workloads }: Network,
 ): ResolvedEndpoint | null {
   const { Router: router, DNS: dns } = report;
   const address = parseIpOrNull(text);
@@ -169,9 +202,15 @@ function findByAddress(
   const entry = dns?.Entries?.find((item) => item.Address === address && item.Tombstone === 0);
   // No probe could tell whether an unknown IPv6 address is in use.
   if (isIpv6(address) && here === undefined && entry === undefined) return null;
-  const name = entry?.Hostname.replace(/\.$/, '');
+  const workload = workloads
+    .filter(({ addresses, records }) =>
+      [...addresses, ...records.map((record) => record.address)].includes(address),
+    )
+    .sort(compareStates)[0];
+  const name = workload?.name ?? entry?.Hostname.replace(/\.$/, '');
   const label = name === undefined ? address : `${name} (${address})`;
-  if (here !== undefined) return { label, address, peer: router.Name };
+  const found = { label, address, ...(workload?.project && { project: workload.project }) };
+  if (here !== undefined) return { ...found, peer: router.Name };
   // The caller finds a reachable owner with a probe, which an absent owner cannot answer.
   const absent = listAbsentHosts(report);
   const owner =
@@ -180,7 +219,7 @@ function findByAddress(
       : absent.find(
           ({ peer }) => peer === entry.Origin && entry.ContainerID !== EXTERNAL_ADDRESS_ID,
         );
-  return { label, address, peer: owner?.peer ?? null };
+  return { ...found, peer: owner?.peer ?? null };
 }
 
 /**
@@ -188,32 +227,91 @@ function findByAddress(
  * that it runs on.
  */
 function findPod(
-  nameOrId: string,
-  { podAddresses, report, attachments }: EndpointLookupState,
+  name: string,
+  addresses: readonly string[],
+  network: Network,
 ): ResolvedEndpoint | null {
-  const address = preferIpv4(podAddresses(nameOrId));
+  const address = preferIpv4(addresses);
   if (address === undefined) return null;
-  const at = findHost(address, report) ?? findByAddress(address, report, attachments);
-  return { address, peer: null, ...at, label: `${nameOrId} (${address})` };
+  const at = findHost(address, network.report) ?? findByAddress(address, network);
+  return { address, peer: null, ...at, label: `${name} (${address})` };
 }
 
-function findWorkload(
-  nameOrId: string,
-  report: RouterStatusReport,
-  attachments: readonly WorkloadAttachmentInfo[],
-): ResolvedEndpoint | null {
-  const domain = report.DNS?.Domain ?? '';
-  const names = [nameOrId, `${nameOrId}.`, `${nameOrId}.${domain}`].map((name) =>
-    name.toLowerCase(),
+/** Returns the fully qualified names, without a final dot, that a typed name can stand for. */
+const expandName = (name: string, { DNS: dns }: RouterStatusReport): string[] =>
+  [name, `${name}.${dns?.Domain}`].map((full) => full.toLowerCase().replace(/\.$/, ''));
+
+/** Sorts the workloads that are most likely to answer first. */
+function compareStates(a: { state: WorkloadState }, b: { state: WorkloadState }): number {
+  const rank = (state: WorkloadState): number =>
+    state === 'healthy' || state === 'running' ? 0 : state === 'down' ? 2 : 1;
+  return rank(a.state) - rank(b.state);
+}
+
+/** Resolves a workload's DNS name, or else its container name, ID or attach target. */
+function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
+  const { report, attachments, workloads } = network;
+  const dnsNames = expandName(name, report);
+  const [attachment] = findAttachments(attachments, name);
+  const isLocalMatch = (workload: Workload): boolean =>
+    attachment !== undefined && workload.attachments.includes(attachment);
+  const select = (addressesOf: (workload: Workload) => readonly string[]) =>
+    workloads.flatMap((workload) => {
+      const address = preferIpv4(addressesOf(workload));
+      return address === undefined ? [] : { ...workload, address, isOwn: isLocalMatch(workload) };
+    });
+  const byDnsName = select(({ records }) =>
+    records.flatMap((record) => (dnsNames.includes(record.name) ? record.address : [])),
   );
+  const byName = select((workload) => {
+    if (isLocalMatch(workload)) return attachment?.cidrs.map(stripPrefixLength) ?? [];
+    return workload.name === name ? workload.addresses : [];
+  });
+  const hasLiveRecord = byDnsName.some(({ state }) => state !== 'down');
+  // As in Docker's commands, a container name means the local container if there is one.
+  const [tested, ...others] = (hasLiveRecord || byName.length === 0 ? byDnsName : byName).sort(
+    (a, b) => Number(b.isOwn) - Number(a.isOwn) || compareStates(a, b),
+  );
+  if (tested === undefined) return null;
+  const { address, project } = tested;
+  const toReplica = ({ name, address, peer, state }: Replica) => ({ name, address, peer, state });
+  return {
+    address,
+    // An IPv4 address is located with a probe, because its record may be out of date.
+    peer: tested.state === 'down' ? tested.peer : null,
+    ...findByAddress(address, network),
+    label: `${name} (${address})`,
+    ...(project !== null && { project }),
+    ...(others.length > 0 && {
+      replicas: { name, tested: toReplica(tested), others: others.map(toReplica) },
+    }),
+  };
+}
+
+/** Resolves `weave:expose`, a host's DNS name, or a DNS name that was added without a workload. */
+function findNonWorkload(name: string, network: Network): ResolvedEndpoint | null {
+  const { report, attachments } = network;
+  const names = expandName(name, report).map((full) => `${full}.`);
   const registered = (report.DNS?.Entries ?? [])
-    .filter(({ Hostname, Tombstone }) => Tombstone === 0 && names.includes(Hostname.toLowerCase()))
+    .filter(({ Tombstone, ContainerID }) => Tombstone === 0 && !isWorkloadId(ContainerID))
+    .filter(({ Hostname }) => names.includes(Hostname.toLowerCase()))
     .flatMap(({ Address }) => parseIpOrNull(Address) ?? []);
-  const cidrs = findAttachments(attachments, nameOrId)[0]?.cidrs ?? [];
-  const address = preferIpv4([...registered, ...cidrs.map(stripPrefixLength)]);
-  if (address === undefined) return null;
-  const at = findByAddress(address, report, attachments);
-  return at && { ...at, label: `${nameOrId} (${address})` };
+  const own = attachments.find(({ target }) => target === name && !isWorkloadId(target));
+  const address = preferIpv4([...registered, ...(own?.cidrs ?? []).map(stripPrefixLength)]);
+  const at = address === undefined ? null : findByAddress(address, network);
+  return at && { ...at, label: `${name} (${address})` };
+}
+
+/** Returns the names in Compose projects that a short name could mean, such as `db.shop`. */
+function suggestProjectNames(name: string, { report, workloads }: Network): string[] {
+  const domain = `.${report.DNS?.Domain.replace(/\.$/, '')}`;
+  const full = name.toLowerCase().replace(/\.$/, '');
+  const short = full.endsWith(domain) ? full.slice(0, -domain.length) : full;
+  return workloads.flatMap(({ project, dnsNames }) =>
+    project !== null && dnsNames.includes(`${short}.${project}${domain}`)
+      ? `${short}.${project}`
+      : [],
+  );
 }
 
 /** Returns a host's nickname, followed by its peer name if the nickname is ambiguous. */

@@ -20,6 +20,7 @@ import { flag, numberValue, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';
+import { describeReplicas } from '../describe-replicas.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 
@@ -84,6 +85,7 @@ export const ping = defineCommand({
       report = await router.report();
     }
     await assertOnOverlay(target, report, context);
+    if (!context.isJsonOutput) context.stdout(describeReplicas(target, report));
     const run = new PingSession(context, report, target);
     setExitCode(
       await (sweep
@@ -133,6 +135,7 @@ class PingSession {
       target: label,
       address,
       peer,
+      replicas: this.#target.replicas,
       probes: count,
       answers: answered.length,
       lossPercent,

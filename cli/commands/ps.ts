@@ -1,37 +1,54 @@
 /**
- * `weave ps [NAME...]` lists the workloads that are attached to the overlay on this host. The first
- * line shows the host's own overlay addresses.
+ * `weave ps` shows a table of the whole network's workloads on a terminal. If its output is piped
+ * or workloads are named, it lists this host's attachments in the format of Weave Net 2.
  * Source: docs/reference/cli.md 5.
  */
 
+import type { RouterStatusReport } from '../../api/status-report.js';
 import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
 import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../core/container-types.js';
 import {
   findAttachments,
+  formatHostLabel,
   isPod,
-  SHORT_CONTAINER_ID_LENGTH,
   workloadDisplayName,
 } from '../../health/find-endpoint.js';
+import { listWorkloads } from '../../health/list-workloads.js';
 import { list } from '../argument-types.js';
-import { defineCommand, printResult } from '../command-interface.js';
+import { checkLiveness } from '../check-peer-liveness.js';
+import {
+  type CommandContext,
+  defineCommand,
+  joinLines,
+  printResult,
+} from '../command-interface.js';
+import { formatTable } from '../format-table.js';
+
+const COLUMNS = ['NAME', 'PROJECT', 'HOST', 'STATE', 'ADDRESS', 'DNS NAME'];
 
 export const ps = defineCommand({
   command: 'ps [WORKLOAD..]',
-  describe: 'list attached workloads with MAC and IP addresses',
-  builder: (yargs) => yargs.positional('WORKLOAD', list('the workloads to list (default: all)')),
+  describe: 'list workloads with their hosts, health and addresses',
+  builder: (yargs) =>
+    yargs.positional(
+      'WORKLOAD',
+      list('print only the MAC and IP addresses of these local workloads'),
+    ),
   async handler({ context, WORKLOAD: names }) {
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
+    if (names.length === 0 && (context.isJsonOutput || context.host.terminalRows() !== null)) {
+      await checkLiveness(context);
+      printWorkloads(context, await context.router.report(), attachments);
+      return;
+    }
     const line = (
       attachment: WorkloadAttachmentInfo,
       name = workloadDisplayName(attachment),
     ): string =>
       [name, attachment.mac, ...attachment.cidrs, ...(attachment.isOff ? ['(off)'] : [])].join(' ');
     if (names.length === 0) {
-      printResult(
-        context,
-        attachments.map((attachment) => `${line(attachment)}\n`).join(''),
-        attachments,
-      );
+      context.stdout(joinLines(attachments.map((attachment) => line(attachment))));
       return;
     }
     const chosen = names.map((name) => findAttachments(attachments, name));
@@ -50,3 +67,20 @@ export const ps = defineCommand({
     printResult(context, text.join(''), chosen.flat());
   },
 });
+
+function printWorkloads(
+  context: CommandContext,
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
+): void {
+  const labels = new Map<string, string>();
+  const workloads = listWorkloads(report, attachments).map(({ records: _, ...workload }) => {
+    const host = labels.get(workload.peer) ?? formatHostLabel(workload.peer, report);
+    labels.set(workload.peer, host);
+    return { ...workload, host };
+  });
+  const rows = workloads.map(({ name, project, host, state, addresses, dnsNames }) =>
+    [name, project, host, state, addresses.join(','), dnsNames[0]].map((cell) => cell || '-'),
+  );
+  printResult(context, joinLines(formatTable(COLUMNS, rows)), workloads);
+}

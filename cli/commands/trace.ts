@@ -25,6 +25,7 @@ import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import { describeReplicas } from '../describe-replicas.js';
 import {
   buildTraceProbe,
   diagnoseFirewallDrops,
@@ -54,8 +55,11 @@ export const trace = defineCommand({
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
-    const source = await locate(from, report, context);
-    const destination = await locate(to, report, context, report.WeaveNet?.LanRoutes !== undefined);
+    const source = await locate({ name: from }, report, context);
+    // A short name means what it would mean to the source.
+    const query = { name: to, ...(source.project && { project: source.project }) };
+    const hasRoutes = report.WeaveNet?.LanRoutes !== undefined;
+    const destination = await locate(query, report, context, hasRoutes);
     const hops =
       source.peer === null || destination.peer === null
         ? null
@@ -92,6 +96,8 @@ export const trace = defineCommand({
     const line = ({ label, address, peer }: ResolvedEndpoint): string =>
       address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
     const text = [
+      describeReplicas(source, report),
+      describeReplicas(destination, report),
       line(source),
       ...legs.map(({ to: next, details }) => {
         const more = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
@@ -125,13 +131,13 @@ export const trace = defineCommand({
  * @param hasRoutes Whether to treat an address in an advertised network as being on its gateway.
  */
 async function locate(
-  nameOrAddress: string,
+  query: { readonly name: string; readonly project?: string },
   report: RouterStatusReport,
   context: CommandContext,
   hasRoutes = false,
 ): Promise<ResolvedEndpoint> {
   const { router } = context;
-  const found = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: nameOrAddress });
+  const found = await router.call(NAME_LOOKUP_API_ENDPOINT, query);
   if (found.address === null) return found;
   const address = parseIp(found.address);
   const routes = (hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [])

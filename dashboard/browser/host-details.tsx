@@ -5,7 +5,7 @@ import { formatBitRate } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
 import { CopyButton } from './controls.js';
 import { HistoryCharts } from './history-charts.js';
-import { formatHostCount, type NetworkStatus } from './use-network-status.js';
+import { formatHostCount, type NetworkStatus, versionOf } from './use-network-status.js';
 
 const MAX_WORKLOADS = 25;
 
@@ -23,7 +23,7 @@ export function HostDetails({
   const workloads = network.workloads
     .filter((workload) => workload.host === index)
     .slice(0, MAX_WORKLOADS)
-    .map((workload) => `${workload.name} (${workload.address})`);
+    .map((workload) => workload.name);
   const mtu = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
   const properties: Record<string, ComponentChildren> = {
     Problem: host.problem || null,
@@ -31,7 +31,8 @@ export function HostDetails({
     'DNS name': dnsName && <CopyButton>{dnsName}</CopyButton>,
     'Peer name': name && <CopyButton>{name}</CopyButton>,
     Key: host.fingerprint,
-    Version: host.version,
+    Role: host.role,
+    Version: versionOf(host),
     Uptime: uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds),
     Underlay: path && <CopyButton>{path.underlay}</CopyButton>,
     Traffic: rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,

@@ -6,14 +6,13 @@ import { formatDuration } from '../../core/duration.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
 import { Sparkline } from './history-charts.js';
 import { Table, type TableCardProps } from './tables.js';
-import { countVersions, hasRecovered, hostId, type NetworkStatus } from './use-network-status.js';
+import { hasRecovered, hostId, type NetworkStatus, versionOf } from './use-network-status.js';
 
 export function HostTable({ network, search }: TableCardProps) {
   const hosts = network.hosts
     .map((host, index) => ({ host, rank: rankOf(network, host, index) }))
     .filter((_, index) => search.matchingHosts.has(index))
     .sort((a, b) => b.rank - a.rank);
-  const usualVersion = countVersions(network)[0]?.[0];
   const headings = (
     <tr>
       <th>Host</th>
@@ -38,7 +37,7 @@ export function HostTable({ network, search }: TableCardProps) {
     <Card title="Hosts">
       <Table id="hosts" headings={headings} emptyText="No matching hosts">
         {hosts.map(({ host }) => (
-          <HostRow key={hostId(host)} network={network} host={host} usualVersion={usualVersion} />
+          <HostRow key={hostId(host)} network={network} host={host} />
         ))}
       </Table>
       {network.removed.length > 0 && (
@@ -60,12 +59,11 @@ const rankOf = (network: NetworkStatus, host: HostStatusSummary, index: number):
 interface HostRowProps {
   readonly network: NetworkStatus;
   readonly host: HostStatusSummary;
-  /** The most common router version. The row shows the host's version only if it differs. */
-  readonly usualVersion: string | undefined;
 }
 
-function HostRow({ network, host, usualVersion }: HostRowProps) {
-  const { name, level, state, path, address, version, uptimeSeconds } = host;
+function HostRow({ network, host }: HostRowProps) {
+  const { name, level, state, path, address, role, uptimeSeconds } = host;
+  const facts = [role, versionOf(host)].filter((fact) => fact !== null);
   const hour = network.history.hosts[name ?? ''];
   const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
   const { sent = 0, received = 0 } = network.rates.get(name) ?? {};
@@ -74,7 +72,7 @@ function HostRow({ network, host, usualVersion }: HostRowProps) {
     <tr>
       <td>
         <HostButton host={host} />
-        {version !== null && version !== usualVersion && <small>{version}</small>}
+        {facts.length > 0 && <small>{facts.join(', ')}</small>}
       </td>
       <td class={`state ${level}`}>
         <StatusIcon level={level} state={state} />

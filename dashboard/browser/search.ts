@@ -1,5 +1,5 @@
 /** Matches the text in the search box against hosts and table rows. */
-import type { NetworkOverview } from '../../api/network-overview.js';
+import type { NetworkOverview, WorkloadSummary } from '../../api/network-overview.js';
 
 export interface Search {
   /** Returns whether any of the texts contains the query, ignoring case. */
@@ -12,13 +12,21 @@ export interface Search {
   readonly isEmpty: boolean;
 }
 
+export const searchTermsOf = ({ name, project, addresses, dnsNames }: WorkloadSummary) => [
+  name,
+  project,
+  ...addresses,
+  ...dnsNames,
+];
+
 export function createSearch({ hosts, workloads }: NetworkOverview, query: string): Search {
   const wanted = query.trim().toLowerCase();
   const matches: Search['matches'] = (...texts) =>
     texts.some((text) => text?.toLowerCase().includes(wanted));
   const matchingHosts = new Set<number>();
-  for (const { host, name, address } of workloads) {
-    if (host !== null && matches(name, address)) matchingHosts.add(host);
+  for (const workload of workloads) {
+    const { host } = workload;
+    if (host !== null && matches(...searchTermsOf(workload))) matchingHosts.add(host);
   }
   for (const [index, { nickname, name, address, dnsName, path }] of hosts.entries()) {
     if (matches(nickname, name, address, dnsName, path?.underlay)) matchingHosts.add(index);

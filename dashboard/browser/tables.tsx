@@ -1,9 +1,11 @@
 /** The tables of workloads, rules, routes, flows, multicast groups, dropped frames and events. */
 import type { VNode } from 'preact';
 import { useState } from 'preact/hooks';
+import type { HealthLevel } from '../../api/host-state.js';
+import type { WorkloadState } from '../../api/network-overview.js';
 import { formatBitRate, formatEventSuffix } from '../../api/overview-format.js';
-import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
-import type { Search } from './search.js';
+import { Card, Command, CopyButton, HostButton, StatusIcon } from './controls.js';
+import { type Search, searchTermsOf } from './search.js';
 import type { NetworkStatus } from './use-network-status.js';
 
 /** Tables with more rows than this are truncated until the user clicks "Show all". */
@@ -61,29 +63,50 @@ export interface TableCardProps {
   readonly search: Search;
 }
 
+const WORKLOAD_LEVELS: Partial<Record<WorkloadState, HealthLevel>> = {
+  unhealthy: 'warning',
+  down: 'fault',
+};
+
 export function WorkloadTable({ network: { workloads, hosts }, search }: TableCardProps) {
-  const emptyText = search.isEmpty
-    ? 'No workloads are attached to this host or registered in DNS'
-    : 'No matching workloads';
+  const emptyText = search.isEmpty ? 'No workloads are attached' : 'No matching workloads';
+  const hasProjects = workloads.some(({ project }) => project !== null);
+  const headings = [
+    'Name',
+    ...(hasProjects ? ['Project'] : []),
+    'Host',
+    'State',
+    'Address',
+    'DNS name',
+  ];
+  const needsAttention = (state: WorkloadState): number => Number(state in WORKLOAD_LEVELS);
   return (
     <Card title="Workloads">
-      <Table
-        id="workloads"
-        headings={headingRow(['Name', 'Address', 'Host'])}
-        emptyText={emptyText}
-      >
+      <Table id="workloads" headings={headingRow(headings)} emptyText={emptyText}>
         {workloads
-          .filter(({ name, address, host }) =>
-            search.matches(name, address, hosts[host ?? -1]?.nickname),
+          .filter((workload) =>
+            search.matches(...searchTermsOf(workload), hosts[workload.host ?? -1]?.nickname),
           )
-          .map(({ name, address, host }) => (
-            <tr key={`${name} ${address}`}>
+          // These must stay visible when the table is truncated.
+          .sort((a, b) => needsAttention(b.state) - needsAttention(a.state))
+          .map(({ id, name, project, host, state, addresses, dnsNames: [dnsName] }) => (
+            <tr key={`${hosts[host ?? -1]?.name} ${id}`}>
               <td>{name}</td>
-              <td class="address">
-                <CopyButton>{address}</CopyButton>
-              </td>
+              {hasProjects && <td class={project ? undefined : 'none'}>{project ?? '–'}</td>}
               <td>
                 <HostButton host={hosts[host ?? -1]} />
+              </td>
+              <td class={`state ${WORKLOAD_LEVELS[state] ?? ''}`}>{state}</td>
+              <td class={addresses.length > 0 ? 'address' : 'none'}>
+                {addresses.length === 0 && '–'}
+                {addresses.map((address) => (
+                  <div key={address}>
+                    <CopyButton>{address}</CopyButton>
+                  </div>
+                ))}
+              </td>
+              <td class={dnsName ? undefined : 'none'}>
+                {dnsName ? <CopyButton>{dnsName}</CopyButton> : '–'}
               </td>
             </tr>
           ))}
@@ -113,6 +136,26 @@ export const RuleTable = ({ network, search }: TableCardProps) => (
           </tr>
         ))}
     </Table>
+    <Table
+      id="denied"
+      headings={headingRow(['Denied in the last hour'], 'Packets')}
+      emptyText={search.isEmpty ? 'No denied connections' : 'No matching denied connections'}
+    >
+      {network.denied
+        .filter(({ flow }) => search.matches(flow))
+        .map(({ flow, packets }) => (
+          <tr key={flow}>
+            <td>{flow}</td>
+            <td class="number" data-label="denied packets">
+              {packets.toLocaleString('en')}
+            </td>
+          </tr>
+        ))}
+    </Table>
+    <p class="note">
+      Only connections denied on {network.hosts[0]?.nickname} are listed. For the others, run{' '}
+      <Command text="weave allow" /> on the destination's host.
+    </p>
   </Card>
 );
 

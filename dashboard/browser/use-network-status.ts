@@ -113,11 +113,14 @@ export const hasRecovered = (
 /** Returns each router version with the number of hosts that run it, most common first. */
 export function countVersions({ hosts }: NetworkStatus): (readonly [string, number])[] {
   const counts = new Map<string, number>();
-  for (const { version } of hosts) {
+  for (const version of hosts.map(versionOf)) {
     if (version !== null) counts.set(version, (counts.get(version) ?? 0) + 1);
   }
   return [...counts].sort((a, b) => b[1] - a[1]);
 }
+
+export const versionOf = ({ version, isLegacy }: HostStatusSummary): string | null =>
+  isLegacy ? '2.x' : version;
 
 export const formatHostCount = (count: number): string =>
   `${count} ${count === 1 ? 'host' : 'hosts'}`;

@@ -43,6 +43,8 @@ export interface DnsNameLookup {
     'lookUp' | 'lookUpWithHidden' | 'guard' | 'lookUpReverse' | 'entriesOf' | 'localPeer'
   >;
   readonly domain: string;
+  /** Returns the name, without the domain, of the service or container that has a record. */
+  mainNameOf?(entry: DnsNameEntry): string | null;
 }
 
 /**
@@ -370,16 +372,20 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns a display name for an address, preferring a rule's target, then a rule's source, and
-   * then a name that is not automatic, unlike a container's short ID. Falls back to the address.
+   * Returns a display name for an address, preferring a rule's target, then a rule's source, then
+   * its Compose service or container name, and then a name that is not automatic, unlike a
+   * container's short ID. Falls back to the address.
    */
   displayName(address: Ip): string {
-    const names = this.#entriesAt(address)
-      .sort((a, b) => Number(a.isAutomatic === true) - Number(b.isAutomatic === true))
-      .map((entry) => stripDnsDomain(entry.hostname, this.#names.domain));
+    const entries = this.#entriesAt(address).sort(
+      (a, b) => Number(a.isAutomatic === true) - Number(b.isAutomatic === true),
+    );
+    const names = entries.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain));
+    const mainNames = entries.map((entry) => this.#names.mainNameOf?.(entry));
     return (
       names.find((name) => this.targets.includes(name)) ??
       names.find((name) => this.rules.some(({ from }) => from === name)) ??
+      names.find((name) => mainNames.includes(name)) ??
       names[0] ??
       address
     );

@@ -33,6 +33,7 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-r
 import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
 import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
 import {
+  type DnsNameLookup,
   type DnsRecordTrustPolicy,
   OWN_NAME_RANK,
   RuleEvaluator,
@@ -79,7 +80,7 @@ export interface RuleNamesDeps {
 }
 
 export interface RuleNamesNetwork {
-  readonly names: { readonly table: DnsNameTable; readonly domain: string };
+  readonly names: DnsNameLookup & { readonly table: DnsNameTable };
   readonly publishers: PublisherCheck;
   readonly records: Pick<RecordPubSub, 'publish' | 'subscribe'>;
   readonly nicknameOf: (peer: PeerName) => string;

@@ -147,18 +147,18 @@ export interface EndpointLookupSources {
   readonly podAddresses: (pod: string) => readonly string[];
 }
 
-type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
+type FindEndpoint = (name: string, project?: string) => Promise<ResolvedEndpoint>;
 
 /**
  * Creates the function that finds the overlay address and host of a target given to a command such
  * as `weave ping`. The target is an IP address, or the name of a host, pod or other workload.
  */
 export function createEndpointResolver(sources: EndpointLookupSources): FindEndpoint {
-  return async (name) => {
+  return async (name, project) => {
     const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
-    return findEndpoint(name, { report, attachments, podAddresses: sources.podAddresses });
+    return findEndpoint(name, { report, attachments, podAddresses: sources.podAddresses }, project);
   };
 }
 
 export const createEndpointLookupRoute = (find: FindEndpoint): Route =>
-  createGetRoute(NAME_LOOKUP_API_ENDPOINT, ({ name = '' }) => find(name));
+  createGetRoute(NAME_LOOKUP_API_ENDPOINT, ({ name = '', project }) => find(name, project));

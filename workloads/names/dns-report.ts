@@ -76,10 +76,11 @@ export function buildExtendedDnsReport(input: DnsReportInput): ExtendedDnsReport
   // A name from `weave dns-add` does not say which host has its address.
   const lastSeen = (input.lastSeen ?? [])
     .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
-    .map(({ hostname, data, origin }) => ({
+    .map(({ hostname, data, origin, containerId }) => ({
       Hostname: escapeUnprintable(hostname),
       Address: data,
       Origin: formatPeerName(origin),
+      ContainerID: escapeUnprintable(containerId),
     }));
   return {
     Addresses: [...addresses],

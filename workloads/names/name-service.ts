@@ -25,6 +25,7 @@ import {
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { HostNameGuard } from '../../dns/host-name-guard.js';
 import { registerDnsReplication } from '../../dns/legacy/nameserver-gossip-channel.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
@@ -246,6 +247,14 @@ export class NameService implements DnsNameOperations {
 
   addressAndPort(): string {
     return this.server.addressAndPort();
+  }
+
+  /** Returns the name, without the domain, of the service or container that has a record. */
+  mainNameOf({ origin, containerId }: DnsNameEntry): string | null {
+    const container = this.#deps.containers.find(origin, containerId);
+    if (container === null) return null;
+    const { name, replica } = container;
+    return (replica ? `${replica.service}.${replica.project}` : name).toLowerCase();
   }
 
   list() {

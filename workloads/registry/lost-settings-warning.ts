@@ -1,9 +1,8 @@
 /** Reports the namespaces and containers that are attached, but missing from `workloads.json`. */
 import { readFileSync } from 'node:fs';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import { isContainerId } from '../../core/container-types.js';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../core/container-types.js';
 import { createWarning, type Problem } from '../../core/problem.js';
-import { SHORT_CONTAINER_ID_LENGTH } from '../../health/find-endpoint.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
 

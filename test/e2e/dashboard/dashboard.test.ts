@@ -17,7 +17,7 @@ import {
   nicknameOf,
   type SimulatedFaults,
   syntheticHistory,
-  syntheticReport,
+  syntheticReportWithRoles as syntheticReport,
 } from '../../support/browser/synthetic-network.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { FakeRouter } from '../../support/fakes/router.js';
@@ -32,7 +32,7 @@ const TRAFFIC = '#hosts [data-label=traffic]:not(.none)';
 
 /** The screenshots in docs/status-page/, keyed by the number of hosts. */
 const SCREENSHOTS = new Map([
-  [3, { name: 'three-hosts', height: 720, colorScheme: 'light' } as const],
+  [3, { name: 'three-hosts', height: 760, colorScheme: 'light' } as const],
   [30, { name: '30-hosts', height: 1010, colorScheme: 'light' } as const],
   [300, { name: '300-hosts', height: 880, colorScheme: 'dark' } as const],
 ]);
@@ -50,7 +50,7 @@ e2e(
     const { hosts } = switchedHosts(lab, 3);
     const args = ['--sample-flows', '--ipalloc-range', '10.32.0.0/16'];
     await startMesh(hosts, { password: PASSWORD, args });
-    const [w1, w2] = await attachWorkloadPerHost(hosts);
+    const [w1, w2, w3] = await attachWorkloadPerHost(hosts);
     const [h1, h2, h3] = hosts as [Host, Host, Host];
     const address = (await h1.weaveOk('expose')).trim();
     const { page, errors } = await openPage(t, program, h1.netns);
@@ -65,11 +65,15 @@ e2e(
     await h2.weaveOk('allow', 'web', 'db:5432');
     await waitForText(page, '#rules', /^web -> db tcp.5432matches nothing.*added by host2$/);
     await h2.weaveOk('allow', '--remove', 'web', 'db:5432');
+    await h3.weaveOk('dns-add', w3?.netns ?? '', '-h', 'cache.weave.local');
+    await waitForText(page, '#workloads tr', /^cachehost3running/);
+    await waitForText(page, '#hosts tr', /^host2admin, \d/);
     await h3.stopRouter('SIGKILL');
     // The host disappears from the topology, but the dashboard and other diagnostics still report
     // it.
     await waitForText(page, 'h1', /^host3 can't be reached/);
     await waitForText(page, '#problems', /^host3: .*no router is running on that host/);
+    await waitForText(page, '#workloads tr', /^cachehost3down/);
     await waitForText(page, '#events', /host3: .*no router/);
     assert.match(await h1.weaveOk('events'), /host3 has joined\n(.*\n)*.* host3: .*no router/);
     assert.match(
@@ -280,8 +284,8 @@ test('a newly opened dashboard highlights a slow host and a past outage in a 300
     assert.match(notes, /Versions differ: 3.0.1 \(299 hosts\), 3.0.0 \(1 host\)$/);
   }
   const rows = await page.evaluate<string[]>(visibleText('#hosts tr'));
-  assert.match(rows[0] ?? '', new RegExp(`^${slow}3.0.0relayed`));
-  assert.match(rows[1] ?? '', new RegExp(`^${away}connected`));
+  assert.match(rows[0] ?? '', new RegExp(`^${slow}worker, 3.0.0relayed`));
+  assert.match(rows[1] ?? '', new RegExp(`^${away}worker, 3.0.1connected`));
   const sparkline = page
     .locator('#hosts tr')
     .nth(1)
@@ -305,7 +309,7 @@ test('updates keep the focus, the selections and the scroll position, and never 
   await page.locator('#hosts').getByText(moved).focus();
   await page.evaluate('scrollTo(0, 40)');
   control.reporter.base = syntheticReport(30, { lossy: 20 });
-  await waitForText(page, '#hosts tr:first-child', new RegExp(`^${moved}lossy`));
+  await waitForText(page, '#hosts tr:first-child', new RegExp(`^${moved}worker, 3.0.1lossy`));
   assert.deepEqual(await page.locator('#hosts :focus').allInnerTexts(), [moved]);
   assert.equal(await page.evaluate('getSelection().toString()'), 'shop-3.weave.local');
   assert.equal(await page.locator('#details h2').textContent(), selected);
@@ -331,6 +335,7 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
     const json: NetworkOverview = {
       ...JSON.parse(original.replaceAll(nicknameOf(6), name)),
       rules: [{ rule: name, origin: name, unmatchedReason: name }],
+      denied: [{ flow: name, packets: 1 }],
       routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
       flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
       groups: [{ group: '239.0.0.1', from: [name], to: [name] }],
@@ -345,6 +350,7 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
     'details',
     'workloads',
     'rules',
+    'denied',
     'routes',
     'flows',
     'groups',

@@ -5,9 +5,10 @@
  *
  * @tools docker docker-compose iptables
  */
+import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
+import { e2e, PASSWORD } from '../../support/e2e.js';
 import { DockerHost, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -50,8 +51,12 @@ e2e(
     await DockerHost.with(t, h1, async (first) => {
       await DockerHost.with(t, h2, async (second) => {
         const range = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
-        await h1.startRouter({ args: [...range, ...first.routerArgs] });
-        await h2.startRouter({ args: [...range, ...second.routerArgs], peers: [h1.address] });
+        await h1.startRouter({ password: PASSWORD, args: [...range, ...first.routerArgs] });
+        await h2.startRouter({
+          password: PASSWORD,
+          args: [...range, ...second.routerArgs],
+          peers: [h1.address],
+        });
         await h1.waitEstablished(h2);
         const up = async (host: Host, docker: DockerHost, ...services: string[]): Promise<void> => {
           await waitFor('the Docker network weave', SOON_MS, async () => {
@@ -78,6 +83,24 @@ e2e(
         await waitFor('reply to multicast from the other host', SOON_MS, async () => {
           const replies = await first.exec('shop_web_1', 'ping', '-c', '3', '-w', '5', GROUP);
           return replies.includes(`from ${address}:`);
+        });
+
+        const listed: { name: string; host: string; dnsNames: string[] }[] = JSON.parse(
+          await h1.weaveOk('ps', '--output=json'),
+        );
+        assert.deepEqual(
+          listed.map(({ name, host, dnsNames }) => `${name} ${host} ${dnsNames[0]}`),
+          [
+            'shop_db_1 host1 db.shop.weave.local',
+            'shop_job_1 host2 job.shop.weave.local',
+            'shop_web_1 host1 web.shop.weave.local',
+          ],
+        );
+        await h1.weaveOk('allow', 'web.shop', 'db.shop');
+        const db = await first.addressOf('shop_db_1');
+        await waitFor('the denied flow, named by its services', SOON_MS, async () => {
+          await second.exec('shop_job_1', 'ping', '-c', '1', '-w', '1', db);
+          return (await h1.weaveOk('allow')).includes('job.shop -> db.shop icmp');
         });
       });
     });

@@ -11,6 +11,7 @@ import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { DashboardHistorySource } from '../../../dashboard/http-routes.js';
 import { emptyReport } from '../fakes/reporter.js';
+import { composeContainer, dnsEntry } from '../fakes/workload-report.js';
 import { withProblems } from '../problems.js';
 
 /** Faults to simulate. Each value is a host index. */
@@ -101,7 +102,7 @@ const SITES = ['ams', 'fra', 'lhr', 'sin', 'nyc'];
 
 export const nicknameOf = (index: number): string =>
   `${SITES[index % SITES.length]}-node-${Math.floor(index / SITES.length) + 1}`;
-const nameOf = (index: number): string => formatPeerName((FIRST_NAME + index) as PeerName);
+export const nameOf = (index: number): string => formatPeerName((FIRST_NAME + index) as PeerName);
 const addressOf = (index: number): string => `192.0.${2 + (index >> 8)}.${(index + 1) & 255}:6783`;
 const overlayOf = (index: number, part: number): string =>
   `10.${32 + part}.${index >> 8}.${(index + 1) & 255}`;
@@ -119,6 +120,11 @@ export function syntheticReport(
   const all = Array.from({ length: count }, (_, index) => index);
   const present = all.filter((index) => index !== stopped);
   const others = all.slice(1);
+  const blog = ['web', 'app', 'db'].flatMap((service, index) =>
+    present.includes(index)
+      ? composeContainer(nameOf(index), 'blog', service, [overlayOf(index, 8)], 'healthy')
+      : [],
+  );
   const peers = present.map((index) => ({
     Name: nameOf(index),
     NickName: nicknameOf(index),
@@ -170,7 +176,6 @@ export function syntheticReport(
     Reachable: index !== stopped,
     UnreachableSeconds: index === stopped ? 340 : 0,
   }));
-  const entry = { Tombstone: 0, Version: 1 };
   return withProblems({
     ...base,
     Router: {
@@ -198,25 +203,19 @@ export function syntheticReport(
       Upstream: [],
       Address: '',
       TTL: 1,
-      Entries: present.flatMap((index) => [
-        {
-          ...entry,
-          Hostname: `shop-${index}.weave.local.`,
-          Address: overlayOf(index, 8),
-          Origin: nameOf(index),
-          ContainerID: 'x',
-        },
-        {
-          ...entry,
-          Hostname: `${nicknameOf(index)}.weave.local.`,
-          Address: overlayOf(index, 0),
-          Origin: nameOf(index),
-          ContainerID: 'weave:host',
-        },
-      ]),
+      Entries: [
+        ...blog.flatMap(({ entries }) => entries),
+        ...present
+          .filter((index) => index > 2)
+          .map((index) => dnsEntry(nameOf(index), 'x', `shop-${index}`, overlayOf(index, 8))),
+        ...present.map((index) =>
+          dnsEntry(nameOf(index), 'weave:host', nicknameOf(index), overlayOf(index, 0)),
+        ),
+      ],
     },
     WeaveNet: {
       Connections: extras,
+      Containers: blog.map(({ container }) => container),
       Ipam: { Owners: owners },
       Routers: present.map((index) => ({
         Peer: nameOf(index),
@@ -231,4 +230,19 @@ export function syntheticReport(
       DataPlane: { Drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, Traffic: traffic },
     } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   });
+}
+
+/** Like `syntheticReport`, for a network in which the first host is the only admin. */
+export function syntheticReportWithRoles(
+  ...args: Parameters<typeof syntheticReport>
+): RouterStatusReport {
+  const report = syntheticReport(...args);
+  const Hosts = Array.from({ length: args[0] }, (_, index) => ({
+    Peer: nameOf(index),
+    NickName: nicknameOf(index),
+    Role: index === 0 ? 'admin' : 'worker',
+    Status: 'active',
+  }));
+  const Members = { Status: 'member', Hosts, LegacyPeers: [], Removed: [] };
+  return { ...report, WeaveNet: { ...report.WeaveNet, Members } } as unknown as RouterStatusReport;
 }

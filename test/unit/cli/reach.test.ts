@@ -8,6 +8,7 @@ import { test } from 'node:test';
 import type { PeerConnectionReport, RouterStatusReport } from '../../../api/status-report.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
+import { composeContainer, withWorkloads } from '../../support/fakes/workload-report.js';
 import { type CliFixture, fixture } from './fixture.js';
 
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
@@ -316,4 +317,71 @@ test('weave trace explains the policies between IPv6-only pods, and reports no f
   const { code, stdout } = await weave(['trace', 'six/a', 'six/b']);
   assert.match(stdout, /^Path: not checked.*\nPolicies: allowed\n/m);
   assert.equal(code, 0);
+});
+
+/** Runs two projects. The service `app.shop` has an unhealthy replica on host1. */
+async function composeMesh(t: Parameters<typeof fixture>[0]): Promise<CliFixture> {
+  const made = await mesh(t);
+  const local = composeContainer(H1, 'shop', 'app', ['10.32.0.1'], 'unhealthy');
+  const workloads = [
+    local,
+    composeContainer(H2, 'shop', 'app', ['10.32.0.2', 'fd00::2'], 'healthy'),
+    composeContainer(H3, 'shop', 'db', ['10.32.0.3']),
+    composeContainer(H2, 'blog', 'db', ['10.32.0.4']),
+  ];
+  made.control.reporter.base = withWorkloads(meshReport(), workloads);
+  const { ID: id, Name: name } = local.container;
+  made.control.attachments.attached = [
+    { target: id, container: { id, name }, mac: '02:00:00:00:00:01', cidrs: ['10.32.0.1/12'] },
+  ];
+  for (const { Address, Origin } of workloads.flatMap(({ entries }) => entries))
+    made.control.peers.pings.set(Address, answer(0.5, Origin));
+  return made;
+}
+
+test('weave trace and weave ping say which replica they test, and how to choose another', async (t) => {
+  const { weave } = await composeMesh(t);
+  for (const command of [
+    ['trace', 'host3'],
+    ['ping', '--count=1'],
+  ]) {
+    const linesFor = async (name: string) => (await weave([...command, name])).stdout.split('\n');
+    assert.deepEqual((await linesFor('app.shop.weave.local')).slice(0, 2), [
+      'app.shop.weave.local has 2 replicas; testing shop-app-1 on host2, healthy',
+      '  To test another, use its address: 10.32.0.1 (shop-app-1 on host1, unhealthy)',
+    ]);
+    assert.match((await linesFor('shop-app-1'))[0] ?? '', /testing shop-app-1 on host1/);
+    const chosen = (await linesFor('10.32.0.1')).join('\n');
+    assert.match(chosen, /^shop-app-1 \(10\.32\.0\.1\) (is )?on /m);
+    assert.doesNotMatch(`${chosen} ${await linesFor('db.shop')}`, /replicas/);
+  }
+});
+
+test("a short name means the source's project, and otherwise the error lists the projects", async (t) => {
+  const { weave } = await composeMesh(t);
+  for (const source of ['shop-app-1', '10.32.0.2'])
+    assert.match((await weave(['trace', source, 'db'])).stdout, /^db\.shop \(10\.32\.0\.3\) on/m);
+  for (const name of ['db', 'db.weave.local']) {
+    const { code, stderr } = await weave(['trace', 'host1', name]);
+    assert.equal(code, 2);
+    assert.match(stderr, /only inside Compose projects; add the project: db\.blog, db\.shop\n/);
+  }
+});
+
+test("weave ps lists all hosts' workloads on a terminal, and keeps its format in a pipe", async (t) => {
+  const { host, weave } = await composeMesh(t);
+  assert.match((await weave(['ps'])).stdout, /^\w{12} 02:00:00:00:00:01 10\.32\.0\.1\/12\n$/);
+  const [first] = JSON.parse((await weave(['ps', '--output=json'])).stdout);
+  assert.deepEqual([first.project, first.service, first.host], ['blog', 'db', 'host2']);
+  host.rows = 24;
+  assert.deepEqual((await weave(['ps'])).stdout.split('\n'), [
+    'NAME        PROJECT  HOST   STATE      ADDRESS    DNS NAME',
+    'blog-db-1   blog     host2  running    10.32.0.4  db.blog.weave.local',
+    'shop-app-1  shop     host1  unhealthy  10.32.0.1  app.shop.weave.local',
+    'shop-app-1  shop     host2  healthy    10.32.0.2  app.shop.weave.local',
+    'shop-db-1   shop     host3  running    10.32.0.3  db.shop.weave.local',
+    '',
+  ]);
+  const named = await weave(['ps', 'shop-app-1']);
+  assert.equal(named.stdout, 'shop-app-1 02:00:00:00:00:01 10.32.0.1/12\n');
 });

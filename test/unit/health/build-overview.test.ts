@@ -89,6 +89,10 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
   });
   assert.equal(problems[0]?.message, `the rule web -> bd protects nothing, because ${Reason}`);
   assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: Reason }]);
+  const Denied = [{ Text: 'evil -> db tcp/5432', Packets: 3 }];
+  assert.deepEqual(overviewWith({ Rules: { ...Rules, Denied } }).denied, [
+    { flow: 'evil -> db tcp/5432', packets: 3 },
+  ]);
   const untrusted = [{ ...Unmatched[0], Cause: 'untrusted', Fix: 'add the name on an admin' }];
   const [warning] = overviewWith({ Rules: { ...Rules, Unmatched: untrusted } }).problems;
   assert.match(JSON.stringify(warning ?? null), /protects nothing.*add the name on an admin/);

@@ -1,0 +1,147 @@
+/**
+ * Lists each workload in the network once, for `weave ps`, the dashboard and name lookups.
+ *
+ * A workload is identified by its host and its ID there. Three sources describe it, and any of them
+ * may be missing: its attachments (local workloads only), its container summary (not published by
+ * Weave Net 2), and its DNS records.
+ */
+
+import type { WorkloadState, WorkloadSummary } from '../api/network-overview.js';
+import type { ContainerReport, RouterStatusReport } from '../api/status-report.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../api/workload-endpoints.js';
+import {
+  EXTERNAL_ADDRESS_ID,
+  HOST_DNS_PSEUDO_CONTAINER_ID,
+  isContainerId,
+  SHORT_CONTAINER_ID_LENGTH,
+} from '../core/container-types.js';
+import { parseIpOrNull, stripPrefixLength } from '../core/ip.js';
+import { listAbsentHosts } from './absent-hosts.js';
+import { compareNames } from './host-health.js';
+
+/** An A or AAAA record. The name is in lower case and has no final dot. */
+interface AddressRecord {
+  readonly name: string;
+  readonly address: string;
+}
+
+export interface Workload extends Omit<WorkloadSummary, 'host'> {
+  /** The peer name of the workload's host. */
+  readonly peer: string;
+  readonly records: readonly AddressRecord[];
+  /** The workload's interfaces. Empty if it is on another host. */
+  readonly attachments: readonly WorkloadAttachmentInfo[];
+}
+
+interface WorkloadSources {
+  readonly peer: string;
+  readonly id: string;
+  readonly attachments: WorkloadAttachmentInfo[];
+  readonly records: AddressRecord[];
+  container: ContainerReport | null;
+}
+
+/** Returns false for the IDs under which hosts and external addresses are listed. */
+export const isWorkloadId = (id: string): boolean =>
+  ![EXPOSE_PSEUDO_CONTAINER_ID, HOST_DNS_PSEUDO_CONTAINER_ID, EXTERNAL_ADDRESS_ID].includes(id);
+
+/** Returns the workloads, sorted by project and name. Those of absent hosts are `down`. */
+export function listWorkloads(
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
+): Workload[] {
+  const absent = new Set(listAbsentHosts(report).map(({ peer }) => peer));
+  const domain = report.DNS?.Domain.toLowerCase().replace(/\.$/, '') ?? '';
+  return collectSources(report, attachments, absent)
+    .map((sources) => describeWorkload(sources, domain, absent.has(sources.peer)))
+    .sort(
+      (a, b) =>
+        compareNames(a.project ?? '', b.project ?? '') ||
+        compareNames(a.name, b.name) ||
+        compareNames(a.addresses[0] ?? '', b.addresses[0] ?? '') ||
+        compareNames(a.peer, b.peer),
+    );
+}
+
+function collectSources(
+  { Router: { Name: localPeer }, DNS: dns, WeaveNet: extras }: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
+  absent: ReadonlySet<string>,
+): WorkloadSources[] {
+  const byId = new Map<string, WorkloadSources>();
+  const find = (peer: string, id: string) => byId.get(`${peer} ${id}`);
+  const findOrAdd = (peer: string, id: string): WorkloadSources => {
+    const sources = find(peer, id) ?? { peer, id, attachments: [], records: [], container: null };
+    byId.set(`${peer} ${id}`, sources);
+    return sources;
+  };
+  const byLocalAddress = new Map<string, WorkloadSources>();
+  for (const attachment of attachments) {
+    const { target, container, cidrs, isOff, mac } = attachment;
+    if (!isWorkloadId(target)) continue;
+    // A VM that is off can have the same name as its replacement.
+    const sources = findOrAdd(localPeer, isOff ? mac : (container?.id ?? target));
+    sources.attachments.push(attachment);
+    for (const cidr of cidrs) byLocalAddress.set(stripPrefixLength(cidr), sources);
+  }
+  // What is remembered about a host counts only until it returns or leaves the network.
+  for (const container of extras?.Containers ?? []) {
+    if (!container.IsDown || absent.has(container.Peer))
+      findOrAdd(container.Peer, container.ID).container = container;
+  }
+  const entries = [
+    ...(dns?.Entries ?? []).filter(({ Tombstone }) => Tombstone === 0),
+    ...(extras?.Dns?.LastSeen ?? []).filter(({ Origin }) => absent.has(Origin)),
+  ];
+  for (const { Origin: peer, ContainerID: id, Hostname, Address: address } of entries) {
+    if (!isWorkloadId(id) || parseIpOrNull(address) === null) continue;
+    // The records of VMs and pods have IDs that their attachments lack.
+    const local = peer === localPeer ? byLocalAddress.get(address) : undefined;
+    const { records } = find(peer, id) ?? local ?? findOrAdd(peer, id);
+    records.push({ name: Hostname.toLowerCase().replace(/\.$/, ''), address });
+  }
+  return [...byId.values()];
+}
+
+function describeWorkload(sources: WorkloadSources, domain: string, isDown: boolean): Workload {
+  const { peer, id, container, records, attachments } = sources;
+  const [attachment] = attachments;
+  const ownName = container?.Name ?? attachment?.container?.name ?? null;
+  const mainName = container?.Service ? `${container.Service}.${container.Project}` : ownName;
+  const isMain = (name: string): boolean => name === `${mainName}.${domain}`.toLowerCase();
+  const shortId = isContainerId(id) ? id.slice(0, SHORT_CONTAINER_ID_LENGTH) : id;
+  const dnsNames = [...new Set(records.map(({ name }) => name))]
+    // A container's default hostname is its short ID.
+    .filter((name) => !isContainerId(id) || !name.startsWith(`${shortId}.`))
+    .sort((a, b) => Number(isMain(b)) - Number(isMain(a)) || compareNames(a, b));
+  const target = attachment?.container === null ? attachment.target : null;
+  const dnsLabel = dnsNames[0]?.endsWith(`.${domain}`)
+    ? dnsNames[0].slice(0, -domain.length - 1)
+    : dnsNames[0];
+  const all =
+    attachment === undefined
+      ? records.map(({ address }) => address)
+      : attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
+  // An IPv6 address is normally derived from an IPv4 address, and then adds no information.
+  const ipv4 = all.filter((address) => !address.includes(':'));
+  return {
+    id,
+    name: ownName ?? target ?? dnsLabel ?? shortId,
+    project: container?.Project ?? null,
+    service: container?.Service ?? null,
+    state: isDown ? 'down' : stateOf(sources),
+    addresses: [...new Set(ipv4.length > 0 ? ipv4 : all)].sort(compareNames),
+    dnsNames,
+    peer,
+    records,
+    attachments,
+  };
+}
+
+function stateOf({ container, attachments }: WorkloadSources): WorkloadState {
+  if (attachments[0]?.isOff) return 'off';
+  return container === null || container.Health === 'none' ? 'running' : container.Health;
+}
