@@ -28,6 +28,7 @@ import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { ContainerNetworkConfigurator } from './container-network-configurator.js';
 import { ContainerReconnector } from './container-reconnector.js';
 import { WAIT_ENTRY_POINT } from './container-rewrite.js';
+import { DeferredStarts } from './deferred-starts.js';
 import type { DockerStatus } from './docker-report.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
 import { DockerEngineClient } from './engine-client.js';
@@ -45,6 +46,7 @@ import type { PluginCounters } from './plugin-request-handler.js';
 import { PluginSocket } from './plugin-socket.js';
 import { ProxiedContainers } from './proxied-containers.js';
 import { DockerProxyService } from './proxy-service.js';
+import { ReservationMatcher } from './reservation-matcher.js';
 import { ResolverManager } from './resolver/resolver-manager.js';
 import { dockerStateSection, type StoredLease } from './state.js';
 import { KernelVethManager } from './veth-manager.js';
@@ -97,6 +99,7 @@ export class DockerService implements WorkloadListener {
   readonly #proxiedContainers: ProxiedContainers;
   readonly #reconnector: ContainerReconnector;
   readonly #resolvers: ResolverManager;
+  readonly #deferredStarts: DeferredStarts;
   readonly #queue = new SerialQueue();
   #pluginSockets: PluginSocket[] = [];
   #proxy: DockerProxyService | null = null;
@@ -134,10 +137,20 @@ export class DockerService implements WorkloadListener {
     const engines = new DockerEngineClient(engineSockets);
     this.#engines = engines;
     this.#veths = new KernelVethManager(bridge, { ...hostDeps, connector });
+    this.#deferredStarts = new DeferredStarts({ engines, isStopping: () => this.#isStopping, env });
     this.#ipamDriver = new IpamDriver({
       allocator: ipam,
       leases: this.#leases,
-      findStartingContainers: (ids) => this.#engines.findStartingContainers(ids),
+      reservations: new ReservationMatcher({
+        engines,
+        isWatched: (engine) => workloads.containerState('', engine) !== null,
+        deferredStarts: this.#deferredStarts,
+      }),
+      findForeignNetwork: async (subnet) =>
+        await this.#networkManager.findForeign(
+          await engines.responsiveSockets(),
+          formatCidr(subnet),
+        ),
       isAddressPresent: (address) => this.#isAddressPresent(address),
       timeoutSignal: (ms) => AbortSignal.timeout(ms),
       onReleased: (lease) => this.#removeNames(lease),
@@ -195,6 +208,7 @@ export class DockerService implements WorkloadListener {
     this.#networkDriver = new NetworkDriver({
       leases: this.#leases,
       ipam: this.#ipamDriver,
+      universe: ipam?.universe ?? null,
       veths: this.#veths,
       networks: this.#networkManager,
       ipv6Mapping: hostDeps.ipv6Mapping,
@@ -225,6 +239,14 @@ export class DockerService implements WorkloadListener {
       ),
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnector.retry(),
+      ),
+      scheduler.every(RETRY_INTERVAL_MS, 'start Docker containers', () =>
+        this.#deferredStarts.retry(),
+      ),
+      scheduler.every(RETRY_INTERVAL_MS, 'expire Docker reservations', () =>
+        this.#ipamDriver.expireReservations(
+          ({ id, engine }) => workloads.containerState(id, engine) === 'gone',
+        ),
       ),
       scheduler.every(RETRY_INTERVAL_MS, 'scan Docker containers', async () => {
         if (this.#needsScan) await this.#scanContainers();
@@ -326,6 +348,15 @@ export class DockerService implements WorkloadListener {
    * listed. This compensates for any container events that were missed.
    */
   async handleContainersListed(): Promise<void> {
+    try {
+      await this.#reconcile();
+    } finally {
+      // This comes last, because a container can only get back an address that has been released.
+      if (this.#isServing) void this.#deferredStarts.startAll();
+    }
+  }
+
+  async #reconcile(): Promise<void> {
     await this.#queue.run('engine', async () => {
       const sockets = await this.#engines.responsiveSockets();
       // Do nothing if the service is shutting down. A new router process may already be listening

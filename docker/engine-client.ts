@@ -5,29 +5,25 @@
  */
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
+import { type ComposeReplica, parseComposeReplica } from '../core/compose-labels.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { waitAtMost } from '../core/io/wait-at-most.js';
 import { sendContainerEngineRequest } from '../workloads/registry/container-engine-api.js';
 import { isContainerEngineAvailable } from '../workloads/registry/engine-availability.js';
 
-const PING_TIMEOUT_MS = 1000;
+/** How long an engine must leave a ping unanswered to count as silent. */
+const SILENCE_MS = 2000;
 /**
  * Timeout for creating or deleting a network. It is long because the engine calls the plugin during
  * these requests.
  */
 const CHANGE_TIMEOUT_MS = 60_000;
-/**
- * Minimum time to wait for Docker to answer a container inspect request. Docker blocks these
- * requests while it is starting a container, so a timeout is taken to mean that the container is
- * starting.
- */
-const MIN_INSPECT_MS = 150;
-const INSPECT_FACTOR = 5;
 
 /** Directories whose presence shows that a Docker engine has run on this host. */
 const DOCKER_DIRECTORIES = ['/var/lib/docker', '/run/docker'];
 /** The HTTP status that the engine returns if the object to create already exists. */
 const HTTP_CONFLICT = 409;
+const HTTP_NOT_MODIFIED = 304;
 /** Matches Node's message for a failed connect(2), such as "connect ECONNREFUSED". */
 const CONNECT_FAILURE = /\bconnect E[A-Z]+/;
 
@@ -38,7 +34,10 @@ const network = z.object({
   Driver: z.string(),
   Options: z.record(z.string(), z.string()).nullish(),
   Labels: z.record(z.string(), z.string()).nullish(),
-  IPAM: z.object({ Config: z.array(z.object({ Subnet: z.string().optional() })).nullish() }),
+  IPAM: z.object({
+    Driver: z.string().optional(),
+    Config: z.array(z.object({ Subnet: z.string().optional() })).nullish(),
+  }),
   /**
    * The running containers on the network, keyed by container ID. Docker includes this field when a
    * single network is inspected, but not when networks are listed.
@@ -49,11 +48,24 @@ const network = z.object({
 });
 const commands = z.array(z.object({ Id: z.string(), Command: z.string().default('') }));
 const strings = z.array(z.string()).nullish();
+const listing = z.array(
+  z.object({
+    Id: z.string(),
+    Names: strings,
+    State: z.string().default(''),
+    Labels: z.record(z.string(), z.string()).nullish(),
+    HostConfig: z.object({ NetworkMode: z.string().default('') }).nullish(),
+  }),
+);
 const image = z.object({ Config: z.record(z.string(), z.unknown()).nullish() });
 const creation = z.object({
   Id: z.string(),
   Name: z.string().default(''),
-  State: z.object({ Running: z.boolean(), Restarting: z.boolean().default(false) }),
+  State: z.object({
+    Running: z.boolean(),
+    Restarting: z.boolean().default(false),
+    Error: z.string().default(''),
+  }),
   Path: z.string().default(''),
   Config: z.object({
     Env: strings,
@@ -100,6 +112,17 @@ export interface DockerEndpointSpec {
   readonly aliases?: readonly string[];
 }
 
+export interface ListedContainer {
+  readonly id: string;
+  readonly name: string;
+  /** The socket path of the container's engine. */
+  readonly engine: string;
+  /** The engine's word for the state, such as `running`, `restarting` or `exited`. */
+  readonly state: string;
+  readonly networkMode: string;
+  readonly replica: ComposeReplica | undefined;
+}
+
 export interface DockerContainerConfig {
   readonly id: string;
   readonly name: string;
@@ -111,6 +134,8 @@ export interface DockerContainerConfig {
   /** Whether the container has a restart policy, so that the engine starts it automatically. */
   readonly hasRestartPolicy: boolean;
   readonly isRunning: boolean;
+  /** Why the last attempt to start the container failed. Empty if it succeeded. */
+  readonly startError: string;
   /** The container's mounts, keyed by their paths in the container. */
   readonly mounts: ReadonlyMap<string, { readonly hostPath: string; readonly isReadOnly: boolean }>;
   /** Whether `--add-host` defines an address for the container's own hostname. */
@@ -124,6 +149,8 @@ export class DockerEngineClient {
    * path is added when its engine first responds.
    */
   readonly #isDockerBySocket = new Map<string, boolean>();
+  /** The unanswered ping of each engine. It resolves after SILENCE_MS at the latest. */
+  readonly #pings = new Map<string, Promise<void>>();
 
   /**
    * Creates a client for the given Unix sockets. Sockets that turn out to belong to Podman are
@@ -185,13 +212,9 @@ export class DockerEngineClient {
     return { responsive, silent };
   }
 
-  /**
-   * Lists the networks that use one of the given drivers.
-   * @throws {WeaveError} `container-engine-failed`
-   */
-  async networks(socket: string, drivers: readonly string[]): Promise<readonly DockerNetwork[]> {
-    const all = z.array(network).parse(await get(socket, '/networks'));
-    return all.filter(({ Driver }) => drivers.includes(Driver));
+  /** @throws {WeaveError} `container-engine-failed` */
+  async networks(socket: string): Promise<readonly DockerNetwork[]> {
+    return z.array(network).parse(await get(socket, '/networks'));
   }
 
   /**
@@ -265,6 +288,7 @@ export class DockerEngineClient {
       networkMode: HostConfig.NetworkMode,
       hasRestartPolicy: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
       isRunning: State.Running && !State.Restarting,
+      startError: State.Error,
       mounts: new Map(
         Mounts?.map(({ Source, Destination, RW }) => [
           Destination,
@@ -283,6 +307,11 @@ export class DockerEngineClient {
     return (
       commands.parse(await get(socket, `/containers/json?all=true&filters=${filters}`)).length > 0
     );
+  }
+
+  /** Starts a container. It is not an error if the container is already running. */
+  async start(socket: string, id: string): Promise<void> {
+    await change(socket, 'POST', `/containers/${id}/start`, undefined, HTTP_NOT_MODIFIED);
   }
 
   /** Kills a container. It is not an error if the container has already stopped. */
@@ -348,49 +377,44 @@ export class DockerEngineClient {
     return new Map(networks.map(({ NetworkID, Aliases }) => [NetworkID, Aliases ?? []]));
   }
 
+  /** Lists all containers, newest first. The engine answers even if some of them are locked. */
+  async listContainers(socket: string): Promise<ListedContainer[]> {
+    const all = listing.parse(await get(socket, '/containers/json?all=true'));
+    return all.map(({ Id, Names, State, Labels, HostConfig }) => ({
+      id: Id,
+      // The other names, such as /web/db, belong to links.
+      name: Names?.find((name) => name.lastIndexOf('/') === 0)?.slice(1) ?? '',
+      engine: socket,
+      state: State,
+      networkMode: HostConfig?.NetworkMode ?? '',
+      replica: parseComposeReplica(Labels ?? {}) ?? undefined,
+    }));
+  }
+
+  /** Waits while the engine has locked a container, as it does to start or connect it. */
+  async waitUntilUnlocked({ engine, id }: ListedContainer): Promise<void> {
+    // Use a long timeout, because Docker logs every cancelled request as an error.
+    const request = { path: `/containers/${id}/json`, timeoutMs: CHANGE_TIMEOUT_MS };
+    await sendContainerEngineRequest(engine, request);
+  }
+
   /**
-   * Determines which of the given containers Docker is currently starting, and returns their IDs.
-   * Returns null if no Docker engine responds.
-   *
-   * Docker locks a container while starting it. A container is therefore considered to be starting
-   * if its inspect request stalls while Docker answers other requests promptly.
+   * Reports whether an engine accepts connections but does not answer. Calls share one ping, so
+   * only the first call has to wait.
    */
-  async findStartingContainers(ids: readonly string[]): Promise<ReadonlySet<string> | null> {
-    const responding: string[] = [];
-    const startedMs = performance.now();
-    await Promise.all(
-      this.#sockets.map(async (socket) => {
-        if (!isContainerEngineAvailable(socket)) return;
-        const request = { path: '/_ping', timeoutMs: PING_TIMEOUT_MS };
-        if ((await sendContainerEngineRequest(socket, request).catch(() => null)) !== null)
-          responding.push(socket);
-      }),
-    );
-    const waitMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
-    // Ignore Podman sockets. Podman would immediately answer 404 for a Docker container, and a
-    // prompt answer is taken to mean that the container is not starting.
-    if (responding.some((socket) => !this.#isDockerBySocket.has(socket)))
-      await this.#detectDocker(responding);
-    const dockerSockets = responding.filter(
-      (socket) => this.#isDockerBySocket.get(socket) !== false,
-    );
-    if (dockerSockets.length === 0) return null;
-    const unanswered = new Set(ids);
-    const inspect = async (id: string): Promise<void> => {
-      // Use a long timeout so that a blocked inspect request is not cancelled. Docker logs every
-      // cancelled request as an error.
-      const request = { path: `/containers/${id}/json`, timeoutMs: CHANGE_TIMEOUT_MS };
-      const replies = dockerSockets.map(async (socket) => {
-        const { status } = await sendContainerEngineRequest(socket, request);
-        if (status !== 200) throw failed(`${status}`);
-      });
-      // Wait until one engine has returned the container, or until the request has failed on every
-      // engine.
-      await Promise.any(replies).catch(() => {});
-      unanswered.delete(id);
-    };
-    await waitAtMost(Promise.all(ids.map(inspect)), waitMs);
-    return new Set(unanswered);
+  async isSilent(socket: string): Promise<boolean> {
+    let ping = this.#pings.get(socket);
+    if (ping === undefined) {
+      const request = { path: '/_ping', timeoutMs: CHANGE_TIMEOUT_MS };
+      const forget = (): boolean => this.#pings.delete(socket);
+      ping = waitAtMost(
+        sendContainerEngineRequest(socket, request).then(forget, forget),
+        SILENCE_MS,
+      );
+      this.#pings.set(socket, ping);
+    }
+    await ping;
+    return this.#pings.get(socket) === ping;
   }
 }
 

@@ -2,19 +2,33 @@
  * The plugin's IPAM driver, which gives container engines addresses from the router's allocator.
  *
  *   RequestAddress ─┬─ specific address ────────────────────> claim it
- *                   └─ any ─ restarted container? ─ yes ─> reuse its previous address
- *                                                 └ no ──> allocate
+ *                   └─ any ─ reserved for it? ─ yes ─> reuse its previous address
+ *                                             └ no ──> allocate
  *
  * Source: docs/reference/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
  */
 import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
-import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, parseIp } from '../core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  cidrsOverlap,
+  formatCidr,
+  type Ip,
+  isIpv6,
+  parseIp,
+} from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import { ANONYMOUS_OWNER_ID, EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
+import { ANONYMOUS_OWNER_ID } from '../ipam/allocator-types.js';
 import type { IpamClient } from '../ipam/io/ipam-client.js';
 import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from './address-pool.js';
-import type { DockerLease, DockerLeases } from './leases.js';
+import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
+import {
+  createBridgeDriverError,
+  createIpv6PoolError,
+  createOutsideRangeError,
+} from './network-advice.js';
+import type { ReservationMatcher } from './reservation-matcher.js';
 
 /**
  * The part of the IP allocator that the Docker IPAM driver uses. The allocator needs an owner ID
@@ -23,6 +37,8 @@ import type { DockerLease, DockerLeases } from './leases.js';
  */
 export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
+  /** The whole allocation range. */
+  readonly universe: Cidr;
   readonly client: Pick<
     IpamClient,
     'allocate' | 'claim' | 'listProblems' | 'freeIfOwnedBy' | 'findOwner'
@@ -35,11 +51,11 @@ export interface IpamDriverDeps {
   /** The address allocator, or null if IPAM is disabled. */
   readonly allocator: DockerAddressAllocator | null;
   readonly leases: DockerLeases;
-  /**
-   * Returns the subset of the given container IDs that an engine is currently starting, or null if
-   * no engine responds.
-   */
-  readonly findStartingContainers: (ids: readonly string[]) => Promise<ReadonlySet<string> | null>;
+  readonly reservations: Pick<ReservationMatcher, 'match'>;
+  /** Finds a network that takes a subnet from this driver, but has another network driver. */
+  readonly findForeignNetwork: (
+    subnet: Cidr,
+  ) => Promise<{ readonly Name: string; readonly Driver: string } | null>;
   /** Reports whether the address is configured on a local workload's interface. */
   readonly isAddressPresent: (address: Ip) => Promise<boolean>;
   /** Returns a signal that aborts after the given time. */
@@ -62,6 +78,8 @@ export interface DockerAddressRequest {
 }
 
 const GATEWAY = 'com.docker.network.gateway';
+/** The option in which Docker 29 and later send the name of the requesting container. */
+const ENDPOINT_NAME = 'com.docker.network.endpoint.name';
 /**
  * The pool reported for a network that was created without a subnet. Docker rejects any other pool
  * that overlaps a route of the host, as the default subnet does, and asks again forever. The real
@@ -79,12 +97,7 @@ const REQUEST_TIMEOUT_MS = 20_000;
  * an address that was reserved for a stopped container.
  */
 const SEARCH_TIMEOUT_MS = 2_000;
-/**
- * Maximum number of stopped containers to inspect when trying to identify which container is
- * requesting an address. If there are more, only the most recently stopped containers are
- * inspected.
- */
-const MAX_INSPECTED = 64;
+const MAX_NEW_POOLS = 256;
 
 export class IpamDriver {
   readonly #deps: IpamDriverDeps;
@@ -93,23 +106,34 @@ export class IpamDriver {
    * connections to the plugin.
    */
   readonly #queue = new SerialQueue();
+  /**
+   * The subnets, by pool ID, for which the network driver has not been asked to create a network.
+   * Either the engine is about to ask, or the network uses another driver.
+   */
+  readonly #newPools = new Map<string, string>();
 
   constructor(deps: IpamDriverDeps) {
     this.#deps = deps;
   }
 
   requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
-    if (V6) {
-      const text =
-        "IPv6 pools are not supported; create the network without --ipv6, because each container's IPv6 address is derived from its IPv4 address";
-      throw new RequestError('pool-invalid', text);
-    }
+    if (V6) throw createIpv6PoolError();
     const pool = createAddressPool(Pool, SubPool, this.#requireAllocator.defaultSubnet);
-    const subnet = formatCidr(pool.subnet);
+    const PoolID = formatPoolId(pool);
+    const subnet = Pool === '' ? UNSPECIFIED_POOL : formatCidr(pool.subnet);
+    if (Pool !== '' && this.#newPools.size < MAX_NEW_POOLS) this.#newPools.set(PoolID, subnet);
     // Docker allocates a gateway address unless the driver supplies one. The overlay needs no
     // gateway, so supply the subnet's network address as a placeholder.
-    const Data = { [GATEWAY]: subnet };
-    return { PoolID: formatPoolId(pool), Pool: Pool === '' ? UNSPECIFIED_POOL : subnet, Data };
+    return { PoolID, Pool: subnet, Data: { [GATEWAY]: subnet } };
+  }
+
+  releasePool(id: string): void {
+    this.#newPools.delete(id);
+  }
+
+  /** Records that the network driver has created a network with this subnet. */
+  handleNetworkCreated(subnet: string): void {
+    for (const [id, each] of this.#newPools) if (each === subnet) this.#newPools.delete(id);
   }
 
   /**
@@ -119,17 +143,41 @@ export class IpamDriver {
   async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
     const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
     const signal = this.#deps.timeoutSignal(REQUEST_TIMEOUT_MS);
-    if (Address === '') return formatCidr(await this.#leaseAnyAddress(pool, signal));
+    const isGateway = Options['RequestAddressType'] === GATEWAY;
+    const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID, pool));
+    if (Address === '') {
+      const name = Options[ENDPOINT_NAME];
+      return formatCidr(
+        await this.#leaseAnyAddress(pool, typeof name === 'string' ? name : null, signal),
+      );
+    }
     const cidr = { address: parseIp(Address), prefixLength: pool.subnet.prefixLength };
     if (!cidrContains(pool.subnet, cidr.address)) {
       const text = `${Address} is outside the network's subnet ${formatCidr(pool.subnet)}`;
       throw new RequestError('address-outside', text);
     }
-    const isGateway = Options['RequestAddressType'] === GATEWAY;
-    if (!isPlaceholderGateway(pool, cidr.address)) {
-      await this.#queue.run(Address, () => this.#leaseExactAddress(cidr, isGateway, signal));
+    if (isPlaceholderGateway(pool, cidr.address)) return formatCidr(cidr);
+    const limit = isForNetwork ? this.#deps.timeoutSignal(SEARCH_TIMEOUT_MS) : signal;
+    try {
+      await this.#queue.run(Address, () => this.#leaseExactAddress(cidr, limit));
+    } catch (error) {
+      // Every host asks for a network's gateway and auxiliary addresses. One claim keeps
+      // them from containers. If a container made this request, CreateEndpoint repeats the claim.
+      if (!isForNetwork) throw error;
     }
     return formatCidr(cidr);
+  }
+
+  /**
+   * Reports whether the engine is still creating the pool's network.
+   * @throws {RequestError} If the network was created with the bridge driver.
+   */
+  async #isNetworkBeingCreated(id: string, { subnet }: AddressPool): Promise<boolean> {
+    if (!this.#newPools.has(id)) return false;
+    const foreign = await this.#deps.findForeignNetwork(subnet);
+    if (foreign?.Driver === 'bridge') throw createBridgeDriverError(foreign.Name);
+    if (foreign !== null) this.#newPools.delete(id);
+    return foreign === null;
   }
 
   /**
@@ -171,14 +219,37 @@ export class IpamDriver {
     await this.#free(address);
   }
 
-  /** Frees all addresses that are reserved for a container, after the engine has removed it. */
-  async forgetContainer(container: string): Promise<void> {
-    const reserved = this.#deps.leases
+  /**
+   * Ends a container's reservations after the engine has removed it. Those of a Compose replica are
+   * kept for a while, for the container that replaces it.
+   */
+  async forgetContainer(id: string): Promise<void> {
+    const { leases } = this.#deps;
+    const reserved = leases
       .list()
-      .filter((lease) => lease.isReleased && lease.container?.id === container);
+      .filter((lease) => lease.isReleased && lease.container?.id === id);
+    const isKept = ({ container, isFixed }: DockerLease): boolean =>
+      container?.replica?.number != null && isFixed !== true;
+    for (const { cidr } of reserved.filter(isKept)) leases.startExpiry(cidr.address);
+    await this.#dropLeases(reserved.filter((lease) => !isKept(lease)));
+  }
+
+  /** Frees the reservations that are no longer needed. Call this periodically. */
+  async expireReservations(isRemoved: (container: LeaseOwnerContainer) => boolean): Promise<void> {
+    const { leases } = this.#deps;
+    // A replacement that exits before it is identified leaves the lease to its removed predecessor.
+    for (const { container, isReleased, expiresAtMs } of leases.list()) {
+      if (isReleased && expiresAtMs === undefined && container !== null && isRemoved(container))
+        await this.forgetContainer(container.id);
+    }
+    for (const { cidr } of leases.listSuperseded()) leases.startExpiry(cidr.address);
+    await this.#dropLeases(leases.listExpired());
+  }
+
+  async #dropLeases(leases: readonly DockerLease[]): Promise<void> {
     // Drop all the leases concurrently. If they were dropped one at a time, Docker could reuse one
     // of the remaining addresses while this function waited for a disk write.
-    await Promise.all(reserved.map(({ cidr }) => this.dropLease(cidr.address)));
+    await Promise.all(leases.map(({ cidr }) => this.dropLease(cidr.address)));
   }
 
   async #free(address: Ip): Promise<void> {
@@ -213,11 +284,10 @@ export class IpamDriver {
     );
   }
 
-  async #leaseExactAddress(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
+  async #leaseExactAddress(cidr: Cidr, signal: AbortSignal): Promise<void> {
     const { leases, isAddressPresent } = this.#deps;
     const { address } = cidr;
     const owner = this.#requireAllocator.client.findOwner(address);
-    if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
     if (owner !== null && owner !== address) throw inUse(cidr, owner);
     const lease = leases.findByAddress(address);
     if (owner !== null && lease?.isReleased !== true) {
@@ -230,7 +300,7 @@ export class IpamDriver {
     // Check the owner again, because the address may have been released during the await above.
     const isFree = this.#requireAllocator.client.findOwner(address) === null;
     if (isFree) await this.#claim(cidr, signal);
-    leases.use(cidr);
+    leases.use(cidr, { isFixed: true });
   }
 
   /** Claims a specific address, which requires the approval of the peer that owns its range. */
@@ -242,38 +312,26 @@ export class IpamDriver {
     );
   }
 
-  async #leaseAnyAddress(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
-    const { leases } = this.#deps;
-    const starting = await this.#findRestartingContainers(pool.range);
+  async #leaseAnyAddress(
+    pool: AddressPool,
+    name: string | null,
+    signal: AbortSignal,
+  ): Promise<Cidr> {
+    const { leases, reservations } = this.#deps;
+    const { client, universe } = this.#requireAllocator;
+    if (!cidrsOverlap(pool.range, universe)) throw createOutsideRangeError(pool.range, universe);
+    const matches = await reservations.match(leases.listInRange(pool.range), name);
     // Choose a reservation and take it without awaiting in between, because a concurrent request
     // may want the same one.
-    const previous = leases
-      .listReleased(pool.range)
-      .filter(
-        ({ cidr: { address } }) => this.#requireAllocator.client.findOwner(address) === address,
-      )
-      .find(({ container }) => starting.has(container?.id ?? ''));
+    const previous = matches.find(({ cidr: { address }, container }) => {
+      const now = leases.findByAddress(address);
+      const isUnchanged = now?.isReleased === true && now.container?.id === container?.id;
+      return isUnchanged && client.findOwner(address) === address;
+    });
     const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
     leases.use(cidr);
     return cidr;
-  }
-
-  /**
-   * Returns the IDs of the containers that have a reservation in `range` and are starting again.
-   *
-   * Docker's address request does not identify the container, so this method looks for any stopped
-   * container that Docker is now starting. As a result, two containers that start at the same time
-   * may swap addresses.
-   */
-  async #findRestartingContainers(range: Cidr): Promise<ReadonlySet<string>> {
-    const { leases, findStartingContainers } = this.#deps;
-    const stopped = leases.listReleased(range).slice(-MAX_INSPECTED);
-    const ids = stopped.flatMap(({ container }) => container?.id ?? []);
-    if (ids.length === 0) return new Set();
-    // If the engine does not respond, assume that it is starting up and restoring all of its
-    // containers.
-    return (await findStartingContainers(ids)) ?? new Set(ids);
   }
 
   async #allocate(range: Cidr, signal: AbortSignal): Promise<Cidr> {
@@ -283,14 +341,14 @@ export class IpamDriver {
       const request = { ...ANONYMOUS_OWNER, subnet: range };
       return (await this.#requireAllocator.client.allocate(request, { signal })).cidr;
     };
-    if (leases.listReleased(range).length > 0) {
+    if (leases.findReclaimable(range) !== null) {
       try {
         return await allocate(timeoutSignal(SEARCH_TIMEOUT_MS));
       } catch (error) {
         if (errorCode(error) !== 'ipam-cancelled') throw error;
       }
-      const [oldest] = leases.listReleased(range);
-      if (oldest !== undefined) {
+      const oldest = leases.findReclaimable(range);
+      if (oldest !== null) {
         log.info('no free addresses; reusing the address of a stopped container', {
           address: formatCidr(oldest.cidr),
           container: oldest.container?.name,

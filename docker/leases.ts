@@ -1,22 +1,30 @@
 /**
  * Tracks the addresses that are leased to Docker containers. An engine releases an address when a
  * container stops, and requests one when it starts again. In between, the address stays reserved so
- * that the container can get it back.
+ * that the container can get it back. The reservation of a Compose replica outlives its container
+ * for a while, because Compose replaces a container in order to update it.
  *
  *             reuse
  *          ┌────────┐
- *   add ─> used ─> released ─> drop      container removed, or the address is needed
+ *   add ─> used ─> released ─> drop      container removed, expired, or the address is needed
  *            └────────────────> drop     released before its container was identified
  */
 import type { Clock } from '../core/clock.js';
 import type { ComposeReplica } from '../core/compose-labels.js';
-import { type Cidr, cidrContains, type Ip } from '../core/ip.js';
+import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../core/ip.js';
 
 /**
  * Maximum time that an engine is expected to take between requesting an address and configuring it
  * on an interface.
  */
 const SET_UP_MS = 60_000;
+/**
+ * How long an address stays reserved after its container was removed or received another address.
+ * It is short because other hosts cannot reclaim the address when a subnet is full.
+ */
+const RETENTION_MS = 60 * 60_000;
+/** Maximum number of reservations that are waiting to expire. */
+const MAX_EXPIRING = 256;
 
 /** A Docker endpoint, which is a container's interface on one network. */
 export interface DockerEndpoint {
@@ -61,12 +69,23 @@ export interface DockerLease {
    * ReleaseAddress request for it.
    */
   readonly isExternal: boolean;
+  /** Whether the user chose the address, and may want to move it to another host. */
+  readonly isFixed?: boolean | undefined;
+  /** The wall-clock time at which the reservation ends. Absent while a container depends on it. */
+  readonly expiresAtMs?: number | undefined;
   /**
    * The time at which the engine last requested the address, or -Infinity if that was before this
    * process started.
    */
   readonly leasedAtMs: number;
 }
+
+/** Returns a key that is equal for a container and the containers that replace it. */
+export const getOwnerKey = ({
+  id,
+  replica,
+}: Pick<LeaseOwnerContainer, 'id' | 'replica'>): string =>
+  replica?.number == null ? id : `${replica.project}/${replica.service}/${replica.number}`;
 
 export class DockerLeases {
   /**
@@ -101,13 +120,45 @@ export class DockerLeases {
     return this.list().find(({ endpoint }) => endpoint?.id === id) ?? null;
   }
 
+  listInRange(range: Cidr): readonly DockerLease[] {
+    return this.list().filter(({ cidr }) => cidrContains(range, cidr.address));
+  }
+
   /**
-   * Returns the leases in `range` that are reserved for stopped containers. The lease that was
-   * released longest ago comes first.
+   * Returns the reservation in `range` that is least likely to be missed: the oldest that is
+   * expiring, or else the oldest.
    */
-  listReleased(range: Cidr): readonly DockerLease[] {
-    return this.list().filter(
-      ({ isReleased, cidr }) => isReleased && cidrContains(range, cidr.address),
+  findReclaimable(range: Cidr): DockerLease | null {
+    const reserved = this.listInRange(range).filter(({ isReleased }) => isReleased);
+    return reserved.find(({ expiresAtMs }) => expiresAtMs !== undefined) ?? reserved[0] ?? null;
+  }
+
+  /** Lets a reservation expire, unless it is already expiring. */
+  startExpiry(address: Ip): void {
+    if (this.findByAddress(address)?.expiresAtMs !== undefined) return;
+    this.update(address, { expiresAtMs: this.#clock.wallMs() + RETENTION_MS });
+  }
+
+  /** Returns the reservations whose owner has since received another address in the same subnet. */
+  listSuperseded(): readonly DockerLease[] {
+    const seen = new Set<string>();
+    return this.list()
+      .toReversed()
+      .filter(({ cidr, container, isReleased, expiresAtMs }) => {
+        if (container === null || expiresAtMs !== undefined) return false;
+        const key = `${getOwnerKey(container)} ${formatCidr(networkOf(cidr))}`;
+        const hasNewer = seen.has(key);
+        seen.add(key);
+        return isReleased && hasNewer;
+      });
+  }
+
+  listExpired(): readonly DockerLease[] {
+    const nowMs = this.#clock.wallMs();
+    const expiring = this.list().filter(({ expiresAtMs }) => expiresAtMs !== undefined);
+    return expiring.filter(
+      ({ expiresAtMs = 0 }, index) =>
+        expiresAtMs <= nowMs || index < expiring.length - MAX_EXPIRING,
     );
   }
 
@@ -118,10 +169,18 @@ export class DockerLeases {
   }
 
   /** Marks an address as in use, creating its lease if necessary. */
-  use(cidr: Cidr, { isExternal } = { isExternal: false }): void {
+  use(cidr: Cidr, { isExternal = false, isFixed = false } = {}): void {
     const container = this.findByAddress(cidr.address)?.container ?? null;
     const leasedAtMs = this.#clock.nowMs();
-    this.#set({ cidr, isReleased: false, endpoint: null, container, isExternal, leasedAtMs });
+    this.#set({
+      cidr,
+      isReleased: false,
+      endpoint: null,
+      container,
+      isExternal,
+      isFixed,
+      leasedAtMs,
+    });
   }
 
   /** Updates the given fields of a lease, if the lease exists. */

@@ -9,16 +9,19 @@
  */
 import type { Env } from '../core/env.js';
 import { RequestError } from '../core/errors.js';
-import { type Cidr, formatCidr, parseCidr } from '../core/ip.js';
+import { type Cidr, cidrsOverlap, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
+import { createDockerIpamError, createOverlapError } from './network-advice.js';
 
 export interface NetworkDriverDeps {
   readonly leases: DockerLeases;
-  readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release'>;
+  readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release' | 'handleNetworkCreated'>;
+  /** The router's allocation range, or null if IPAM is disabled. */
+  readonly universe: Cidr | null;
   readonly veths: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
@@ -60,6 +63,7 @@ export interface NetworkSettingsStore {
 export interface DockerCreateNetworkRequest {
   readonly NetworkID: string;
   readonly Options: Readonly<Record<string, unknown>>;
+  readonly IPv4Data: readonly { readonly AddressSpace: string; readonly Pool: string }[];
 }
 
 export interface DockerEndpointRequest {
@@ -77,6 +81,8 @@ export interface DockerInterfaceAddresses {
   readonly MacAddress: string;
 }
 
+/** The address space of Docker's built-in IPAM driver. */
+const DOCKER_ADDRESS_SPACE = 'LocalDefault';
 const USER_OPTIONS = 'com.docker.network.generic';
 export const MULTICAST_OPTION = 'works.weave.multicast';
 /**
@@ -99,9 +105,16 @@ export class NetworkDriver {
 
   /**
    * Validates and stores the options of a new network.
-   * @throws {RequestError} `option-invalid`
+   * @param scope The driver's scope. If it is global, Docker coordinates addresses between hosts.
+   * @throws {RequestError} `option-invalid`, `ipam-driver-missing`
    */
-  createNetwork({ NetworkID, Options }: DockerCreateNetworkRequest): void {
+  createNetwork(
+    { NetworkID, Options, IPv4Data }: DockerCreateNetworkRequest,
+    scope: 'local' | 'global',
+  ): void {
+    const usesDockerIpam = IPv4Data.some((data) => data.AddressSpace === DOCKER_ADDRESS_SPACE);
+    if (usesDockerIpam && scope === 'local' && this.#deps.universe !== null)
+      throw createDockerIpamError();
     const given = Object(Options[USER_OPTIONS] ?? {}) as Readonly<Record<string, unknown>>;
     const settings = parseNetworkOptions(given);
     for (const option of Object.keys(given)) {
@@ -109,6 +122,7 @@ export class NetworkDriver {
       this.#deps.env.log.warn('ignoring an unknown Docker network option', { option });
     }
     this.#deps.networks.set(NetworkID, settings);
+    for (const { Pool } of IPv4Data) this.#deps.ipam.handleNetworkCreated(Pool);
   }
 
   deleteNetwork(id: string): void {
@@ -175,6 +189,7 @@ export class NetworkDriver {
 
   join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
     const { leases, veths, networks } = this.#deps;
+    this.#assertNoOverlap(EndpointID, sandbox);
     const others = leases
       .list()
       .flatMap(({ endpoint }) => endpoint ?? [])
@@ -196,6 +211,17 @@ export class NetworkDriver {
       StaticRoutes: hasMulticastRoute ? [route] : null,
       DisableGatewayService: false,
     };
+  }
+
+  /** Fails with advice where Docker would fail with a route conflict. */
+  #assertNoOverlap(id: string, sandbox: string): void {
+    const { leases, universe } = this.#deps;
+    const joining = leases.findByEndpoint(id);
+    if (joining === null || universe === null || sandbox === '') return;
+    for (const { cidr, endpoint } of leases.list()) {
+      if (endpoint?.sandbox === sandbox && endpoint.id !== id && cidrsOverlap(cidr, joining.cidr))
+        throw createOverlapError(networkOf(cidr), networkOf(joining.cidr), universe);
+    }
   }
 
   leave(id: string): void {

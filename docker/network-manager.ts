@@ -171,7 +171,22 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     return problems;
   }
 
+  /** Finds a network that takes a subnet from the plugin's IPAM driver, but has another driver. */
+  async findForeign(sockets: readonly string[], subnet: string): Promise<DockerNetwork | null> {
+    const lists = sockets.map((socket) => this.#deps.engines.networks(socket).catch(() => []));
+    const isForeign = ({ Driver, IPAM }: DockerNetwork): boolean =>
+      IPAM.Driver === this.#meshDriver &&
+      !this.#isOwnDriver(Driver) &&
+      IPAM.Config?.some(({ Subnet }) => Subnet === subnet) === true;
+    return (await Promise.all(lists)).flat().find(isForeign) ?? null;
+  }
+
+  #isOwnDriver(driver: string): boolean {
+    return driver === this.#meshDriver || driver === this.#globalDriver;
+  }
+
   async #listNetworks(socket: string): Promise<readonly DockerNetwork[]> {
-    return await this.#deps.engines.networks(socket, [this.#meshDriver, this.#globalDriver]);
+    const all = await this.#deps.engines.networks(socket);
+    return all.filter(({ Driver }) => this.#isOwnDriver(Driver));
   }
 }

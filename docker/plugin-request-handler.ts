@@ -59,7 +59,14 @@ const NetworkID = id('expected a network ID');
 const EndpointID = id('expected an endpoint ID');
 
 const endpoint = z.object({ NetworkID, EndpointID });
-const createNetwork = z.object({ NetworkID, Options: options });
+const createNetwork = z.object({
+  NetworkID,
+  Options: options,
+  IPv4Data: z
+    .array(z.object({ AddressSpace: text, Pool: text }))
+    .nullish()
+    .transform((value) => value ?? []),
+});
 const createEndpoint = endpoint.extend({
   Interface: z
     .object({
@@ -91,11 +98,14 @@ function handler<T>(schema: z.ZodType<T>, work: (body: T) => ReturnType<Handler>
   };
 }
 
-function networkRoutes(network: NetworkDriver, scope: string): Record<string, Handler> {
+function networkRoutes(
+  network: NetworkDriver,
+  scope: PluginServerOptions['scope'],
+): Record<string, Handler> {
   return {
     '/NetworkDriver.GetCapabilities': () => ({ Err: '', Scope: scope, ConnectivityScope: '' }),
     '/NetworkDriver.CreateNetwork': handler(createNetwork, (request) => {
-      network.createNetwork(request);
+      network.createNetwork(request, scope);
       return {};
     }),
     '/NetworkDriver.DeleteNetwork': handler(z.object({ NetworkID }), (request) => {
@@ -147,7 +157,10 @@ function ipamRoutes(ipam: IpamDriver): Record<string, Handler> {
     '/IpamDriver.RequestPool': handler(requestPool, (request) =>
       ipam.requestPool({ ...request, V6: request.V6 === true }),
     ),
-    '/IpamDriver.ReleasePool': () => ({}),
+    '/IpamDriver.ReleasePool': handler(z.object({ PoolID: text }), ({ PoolID }) => {
+      ipam.releasePool(PoolID);
+      return {};
+    }),
     '/IpamDriver.RequestAddress': handler(requestAddress, async (request) => ({
       Address: await ipam.requestAddress(request),
       Data: {},

@@ -43,7 +43,8 @@ export async function removeNetworks(
   const problems: string[] = [];
   for (const socket of await engines.runningSockets()) {
     try {
-      for (const { Id } of await engines.networks(socket, [basename(pluginSocket, '.sock')])) {
+      for (const { Id, Driver } of await engines.networks(socket)) {
+        if (Driver !== basename(pluginSocket, '.sock')) continue;
         const plugin = await listen({ kind: 'unix', path: pluginSocket }, acknowledge, () => {});
         await engines.deleteNetwork(socket, Id).finally(() => plugin.close());
       }

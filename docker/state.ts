@@ -26,6 +26,8 @@ const lease = z.object({
     })
     .nullable(),
   isExternal: z.boolean(),
+  isFixed: z.boolean().optional(),
+  expiresAtMs: z.number().optional(),
 });
 const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });
 const schema = z.object({

@@ -144,10 +144,16 @@ pluginTest(
       await docker.ok('rm', '-f', name);
     }
 
-    // Docker's built-in IPAM could pick an address that is in use on another host.
-    await docker.ok('network', 'create', '--driver=weavemesh', '--subnet=10.36.9.0/24', 'foreign');
-    await docker.run('c4', '--net=foreign', '--ip=10.36.9.7');
-    assert.ok((await getAddressOwners(host)).has('10.36.9.7'), 'claimed from the allocator');
+    // Each way to write a network that would not work on a second host is refused with advice.
+    const refusal = async (...args: string[]) => (await docker.docker(...args)).stderr;
+    const drivers = /--driver=weavemesh --ipam-driver=weavemesh/;
+    assert.match(await refusal('network', 'create', '--driver=weavemesh', 'foreign'), drivers);
+    await docker.ok('network', 'create', '--ipam-driver=weavemesh', '--subnet=10.36.9.0/24', 'lan');
+    assert.match(await refusal('run', '--rm', '--net=lan', IMAGE, 'true'), drivers);
+    assert.match(await refusal('network', 'connect', 'shop', 'c1'), /--subnet=10\.36\.240\.0\/20/);
+    await docker.ok(...create, '--subnet=10.36.240.0/20', '--gateway=10.36.240.1', 'advised');
+    await docker.ok('network', 'connect', 'advised', 'c1');
+    assert.equal(await docker.addressOf('c1', 'advised'), '10.36.240.2');
 
     const wrong = await docker.docker(...create, '--opt=works.weave.multicast=perhaps', 'wrong');
     assert.match(wrong.stderr, /unrecognized value "perhaps" for option works\.weave\.multicast/);
@@ -166,7 +172,7 @@ pluginTest(
     await waitForName(host, 'blue', '');
 
     const stopping = await host.weave('stop');
-    assert.match(stopping.stderr, /c1, c2, c3, c4 are attached to a Weave Net Docker network/);
+    assert.match(stopping.stderr, /c1, c2, c3 are attached to a Weave Net Docker network/);
   },
 );
 
@@ -219,6 +225,58 @@ pluginTest(
     await host.weaveOk('reset');
     assert.doesNotMatch(await docker.ok('network', 'ls'), /weave/);
   },
+);
+
+pluginTest(
+  'Compose replicas keep their addresses when they are replaced, and after a reboot',
+  async ({ host, docker, args }) => {
+    const create = ['network', 'create', '--driver=weavemesh', '--ipam-driver=weavemesh', 'shop'];
+    const up = async (service: string): Promise<void> => {
+      const labels = ['project=shop', `service=${service}`, 'container-number=1'];
+      const flags = labels.map((label) => `--label=com.docker.compose.${label}`);
+      await docker.run(service, '--net=shop', '--restart=always', '--stop-timeout=0', ...flags);
+    };
+    const services = ['db', 'app', 'web'];
+    const check = async (when: string): Promise<void> => {
+      for (const [index, service] of services.entries()) {
+        const address = await waitFor(`${service} ${when}`, SOON_MS, async () => {
+          const found = await docker.addressOf(service, 'shop');
+          return found.startsWith('10.') && found;
+        });
+        assert.equal(address, `10.36.0.${index + 1}`, `${service} ${when}`);
+        await waitFor(`the name of ${service} ${when}`, SOON_MS, async () => {
+          const { body } = await host.api('GET', '/status/dns');
+          return new RegExp(`^${service}\\.shop\\S* +${address} `, 'm').test(body);
+        });
+      }
+    };
+    await docker.ok(...create);
+    for (const service of services) await up(service);
+    await check('at first');
+
+    await docker.ok('rm', '-f', ...services);
+    await docker.ok('network', 'rm', 'shop');
+    await docker.ok(...create);
+    await docker.run('other', '--net=shop');
+    for (const service of services.toReversed()) await up(service);
+    await check('after replacing the containers and their network');
+
+    await docker.run('sidecar', '--net=container:app', '--restart=always', '--stop-timeout=0');
+    await host.stopRouter('SIGKILL');
+    await docker.cutPower();
+    await host.startRouter({ args });
+    await docker.start();
+    await check('after a power failure');
+    await waitFor('the sidecar', SOON_MS, async () =>
+      (await docker.exec('sidecar', 'ip', 'addr')).includes('10.36.0.2/21'),
+    );
+    assert.equal(await docker.pidOf('other'), '0', 'started without a restart policy');
+
+    await docker.stop();
+    await docker.start();
+    await check('after a dockerd restart');
+  },
+  { liveRestore: false },
 );
 
 pluginTest(

@@ -14,6 +14,7 @@ import {
   mkdirSync,
   readdirSync,
   readFileSync,
+  rmSync,
   symlinkSync,
   writeFileSync,
 } from 'node:fs';
@@ -120,6 +121,18 @@ export class DockerHost {
     this.#daemon = null;
   }
 
+  /** Kills the daemon and its containers, and discards what a host keeps in /run. */
+  async cutPower(): Promise<void> {
+    const state = join(this.#folder, 'exec');
+    this.#daemon?.kill('SIGKILL');
+    killNow(Number(readFileSync(join(state, 'containerd/containerd.pid'), 'utf8')));
+    await this.#daemon?.ended;
+    this.#daemon = null;
+    this.#killContainers();
+    unmountBelow(state);
+    for (const path of [state, join(this.#folder, 'docker.pid')]) rmSync(path, { recursive: true });
+  }
+
   async start(): Promise<void> {
     // Keep the host's network namespace, but leave the mount namespace of `ip netns exec`, which
     // hides cgroups.
@@ -224,15 +237,23 @@ export class DockerHost {
   /** Kills leftover containers and shims, and unmounts everything in the daemon's directory. */
   #cleanUp(): void {
     this.#mounts?.kill('SIGKILL');
+    this.#killContainers();
+    unmountBelow(this.#folder);
+  }
+
+  #killContainers(): void {
     for (const pid of shimsOf(this.#folder)) {
       for (const child of childrenOf(pid)) killNow(child);
       killNow(pid);
     }
-    const mounts = readFileSync('/proc/self/mounts', 'utf8').split('\n');
-    const ours = mounts.map((line) => line.split(' ')[1] ?? '');
-    for (const path of ours.filter((each) => each.startsWith(this.#folder)).reverse()) {
-      spawnSync('umount', ['-l', path]);
-    }
+  }
+}
+
+function unmountBelow(folder: string): void {
+  const mounts = readFileSync('/proc/self/mounts', 'utf8').split('\n');
+  const paths = mounts.map((line) => line.split(' ')[1] ?? '');
+  for (const path of paths.filter((each) => each.startsWith(folder)).reverse()) {
+    spawnSync('umount', ['-l', path]);
   }
 }
 

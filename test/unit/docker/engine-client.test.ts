@@ -9,8 +9,7 @@ import { DockerEngineClient } from '../../../docker/engine-client.js';
 import { DockerNetworkManager } from '../../../docker/network-manager.js';
 import { removeNetworks } from '../../../docker/remove-networks.js';
 import { testEnv } from '../../support/env.js';
-
-const CONTAINER = 'c'.repeat(64);
+import { waitFor } from '../../support/wait.js';
 
 async function listen(t: TestContext, path: string, answer: RequestListener): Promise<string> {
   const server = createServer(answer);
@@ -28,16 +27,18 @@ function createDirectory(t: TestContext): string {
   return directory;
 }
 
-test('an unresponsive Docker engine is treated as still starting, even if Podman responds', async (t) => {
+test('an engine is silent only while it accepts connections without answering', async (t) => {
   const folder = createDirectory(t);
-  const docker = await listen(t, join(folder, 'docker'), () => {});
-  const podman = await listen(t, join(folder, 'podman'), ({ url }, response) => {
-    if (url === '/_ping') response.end('OK');
-    else if (url === '/version') response.end('{"Components":[{"Name":"Podman Engine"}]}');
-    else response.writeHead(404).end('{"message":"no such container"}');
+  const engines = new DockerEngineClient([]);
+  let answer: (() => void) | null = null;
+  const docker = await listen(t, join(folder, 'docker'), (_, response) => {
+    if (answer === null) answer = () => void response.end('OK');
+    else response.end('OK');
   });
-  const engines = new DockerEngineClient([docker, podman]);
-  assert.equal(await engines.findStartingContainers([CONTAINER]), null);
+  assert.equal(await engines.isSilent(docker), true);
+  (answer as (() => void) | null)?.();
+  await waitFor('the answer', 5000, async () => !(await engines.isSilent(docker)));
+  assert.equal(await engines.isSilent(join(folder, 'missing')), false);
 });
 
 test('an engine that does not answer is an error, but the socket of a stopped engine is not', async (t) => {

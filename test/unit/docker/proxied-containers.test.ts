@@ -46,6 +46,7 @@ async function addressesAfterListing(variable: string, saved: string) {
     isRunning: false,
     mounts: new Map([['/w', { hostPath: '/wait', isReadOnly: true }]]),
     hasOwnHostsEntry: false,
+    startError: '',
   };
   await containers.handleListed([container]);
   return registry.getSpec(ID)?.cidrs;
