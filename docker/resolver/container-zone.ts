@@ -14,6 +14,8 @@ export interface DnsClientContainer {
   /** The container's ID, or null until the engine has identified it. */
   readonly id: string | null;
   readonly project: string | null;
+  /** Whether it comes from `docker compose run`, and so is not a replica of its service. */
+  readonly isOneOff?: boolean;
   /** The container's IPv4 and IPv6 addresses on the overlay, with their prefix lengths. */
   readonly cidrs: readonly Cidr[];
 }
@@ -95,6 +97,7 @@ export class ContainerZone {
     const reachable = entries.filter((entry) => this.#isReachable(entry));
     const candidates = reachable.length > 0 ? reachable : entries;
     const healthy = this.#deps.selectReplicas(candidates);
+    if (this.client.isOneOff) return healthy;
     const isClient = ({ containerId }: DnsNameEntry): boolean => containerId === this.client.id;
     // A replica that is not healthy yet may need all of its peers to form a quorum.
     return candidates.some(isClient) && !healthy.some(isClient) ? candidates : healthy;

@@ -145,7 +145,12 @@ export class ResolverManager {
       const { zone, container } = this.#sandboxes.get(path) ?? this.#add(path, joinedAtMs, known);
       const cidrs = ipv6Mapping.withDerived(held.map(({ cidr }) => cidr));
       if (zone !== null)
-        zone.client = { id: container?.id ?? null, project: container?.project ?? null, cidrs };
+        zone.client = {
+          id: container?.id ?? null,
+          project: container?.project ?? null,
+          isOneOff: container?.replica?.number === null,
+          cidrs,
+        };
     }
   }
 

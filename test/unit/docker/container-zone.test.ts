@@ -86,6 +86,9 @@ test('only a replica that is not healthy sees the other unhealthy replicas of it
     createZone('shop', records, [1, 3]).resolve('etcd.'),
     '10.40.1.1 10.40.1.2 10.40.1.3',
   );
+  const { zone, resolve } = createZone('shop', records, [1, 3]);
+  zone.client = { ...zone.client, isOneOff: true };
+  assert.equal(resolve('etcd.'), '10.40.1.2');
 });
 
 test("a public name may point to another project's container, but that container's alias may not", () => {
