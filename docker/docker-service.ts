@@ -209,6 +209,7 @@ export class DockerService implements WorkloadListener {
       leases: this.#leases,
       ipam: this.#ipamDriver,
       universe: ipam?.universe ?? null,
+      isEngineStandalone: () => engines.isStandalone(),
       veths: this.#veths,
       networks: this.#networkManager,
       ipv6Mapping: hostDeps.ipv6Mapping,

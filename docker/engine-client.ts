@@ -28,6 +28,10 @@ const HTTP_NOT_MODIFIED = 304;
 const CONNECT_FAILURE = /\bconnect E[A-Z]+/;
 
 const version = z.object({ Components: z.array(z.object({ Name: z.string() })).nullish() });
+const standalone = z.object({
+  Swarm: z.object({ LocalNodeState: z.literal('inactive') }),
+  ClusterStore: z.literal('').optional(),
+});
 const network = z.object({
   Id: z.string(),
   Name: z.string(),
@@ -183,6 +187,13 @@ export class DockerEngineClient {
   async runningSockets(): Promise<readonly string[]> {
     const { responsive, silent } = await this.#detectDocker(this.#availableSockets());
     return [...responsive, ...silent];
+  }
+
+  /** Reports whether the engines say that they have neither a swarm nor a cluster store. */
+  async isStandalone(): Promise<boolean> {
+    const sockets = await this.responsiveSockets();
+    const infos = await Promise.all(sockets.map((each) => get(each, '/info').catch(() => null)));
+    return infos.length > 0 && infos.every((info) => standalone.safeParse(info).success);
   }
 
   #availableSockets(): readonly string[] {

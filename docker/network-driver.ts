@@ -22,6 +22,8 @@ export interface NetworkDriverDeps {
   readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release' | 'handleNetworkCreated'>;
   /** The router's allocation range, or null if IPAM is disabled. */
   readonly universe: Cidr | null;
+  /** Reports whether the engine is known to have neither a swarm nor a cluster store. */
+  readonly isEngineStandalone: () => Promise<boolean>;
   readonly veths: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
@@ -81,8 +83,8 @@ export interface DockerInterfaceAddresses {
   readonly MacAddress: string;
 }
 
-/** The address space of Docker's built-in IPAM driver. */
-const DOCKER_ADDRESS_SPACE = 'LocalDefault';
+/** The address spaces of Docker's built-in IPAM driver. */
+const DOCKER_ADDRESS_SPACES = ['LocalDefault', 'GlobalDefault'];
 const USER_OPTIONS = 'com.docker.network.generic';
 export const MULTICAST_OPTION = 'works.weave.multicast';
 /**
@@ -105,15 +107,18 @@ export class NetworkDriver {
 
   /**
    * Validates and stores the options of a new network.
-   * @param scope The driver's scope. If it is global, Docker coordinates addresses between hosts.
+   * @param scope The driver's scope. If it is global, a Docker cluster can coordinate addresses.
    * @throws {RequestError} `option-invalid`, `ipam-driver-missing`
    */
-  createNetwork(
+  async createNetwork(
     { NetworkID, Options, IPv4Data }: DockerCreateNetworkRequest,
     scope: 'local' | 'global',
-  ): void {
-    const usesDockerIpam = IPv4Data.some((data) => data.AddressSpace === DOCKER_ADDRESS_SPACE);
-    if (usesDockerIpam && scope === 'local' && this.#deps.universe !== null)
+  ): Promise<void> {
+    const { universe, isEngineStandalone } = this.#deps;
+    const usesDockerIpam = IPv4Data.some((data) =>
+      DOCKER_ADDRESS_SPACES.includes(data.AddressSpace),
+    );
+    if (usesDockerIpam && universe !== null && (scope === 'local' || (await isEngineStandalone())))
       throw createDockerIpamError();
     const given = Object(Options[USER_OPTIONS] ?? {}) as Readonly<Record<string, unknown>>;
     const settings = parseNetworkOptions(given);

@@ -104,8 +104,8 @@ function networkRoutes(
 ): Record<string, Handler> {
   return {
     '/NetworkDriver.GetCapabilities': () => ({ Err: '', Scope: scope, ConnectivityScope: '' }),
-    '/NetworkDriver.CreateNetwork': handler(createNetwork, (request) => {
-      network.createNetwork(request, scope);
+    '/NetworkDriver.CreateNetwork': handler(createNetwork, async (request) => {
+      await network.createNetwork(request, scope);
       return {};
     }),
     '/NetworkDriver.DeleteNetwork': handler(z.object({ NetworkID }), (request) => {

@@ -148,6 +148,9 @@ pluginTest(
     const refusal = async (...args: string[]) => (await docker.docker(...args)).stderr;
     const drivers = /--driver=weavemesh --ipam-driver=weavemesh/;
     assert.match(await refusal('network', 'create', '--driver=weavemesh', 'foreign'), drivers);
+    // Docker 20.10 refuses the global driver itself.
+    const global = await refusal('network', 'create', '--driver=weave', 'global');
+    assert.match(global, /not a swarm manager|--ipam-driver=weavemesh/);
     await docker.ok('network', 'create', '--ipam-driver=weavemesh', '--subnet=10.36.9.0/24', 'lan');
     assert.match(await refusal('run', '--rm', '--net=lan', IMAGE, 'true'), drivers);
     assert.match(await refusal('network', 'connect', 'shop', 'c1'), /--subnet=10\.36\.240\.0\/20/);

@@ -88,6 +88,7 @@ class PluginRig {
   isRestoring = false;
   /** Whether the engine sends container names, like Docker 29. */
   sendsNames = false;
+  isStandalone = false;
   startingId: string | null = null;
   foreignNetwork: { Name: string; Driver: string } | null = null;
   nowMs = 0;
@@ -126,6 +127,7 @@ class PluginRig {
       leases: this.leases,
       ipam,
       universe: this.addresses.universe,
+      isEngineStandalone: async () => this.isStandalone,
       veths: {
         create: async (endpoint, mac, mtu) => {
           this.mtu = mtu;
@@ -414,7 +416,10 @@ test("a network with Docker's own IPAM driver is refused, unless Docker coordina
   const { Err } = await create(new PluginRig(), 'LocalDefault');
   assert.match(String(Err), /^ {4}ipam: \{ driver: weavemesh \}$.*--ipam-driver=weavemesh/ms);
   assert.deepEqual(await create(new PluginRig(), 'third-party'), {});
-  assert.deepEqual(await create(new PluginRig('global'), 'LocalDefault'), {});
+  const global = new PluginRig('global');
+  assert.deepEqual(await create(global, 'LocalDefault'), {});
+  global.isStandalone = true;
+  assert.equal((await create(global, 'GlobalDefault'))['Err'], Err);
 });
 
 test("a network's gateway and auxiliary addresses may already be claimed by another host", async () => {
