@@ -99,7 +99,7 @@ pluginTest('DNS leaves out starting, paused and stopping containers', async ({ h
 
 pluginTest(
   'containers started with --net=weave get an address, DNS names and routes',
-  async ({ host, docker }) => {
+  async ({ host, docker, args }) => {
     await docker.run('c1', '--net=weave');
     await docker.run('c2', '--net=weave', '--net-alias=shop', '--hostname=web');
     const first = await docker.addressOf('c1');
@@ -153,6 +153,7 @@ pluginTest(
     assert.match(global, /not a swarm manager|--ipam-driver=weavemesh/);
     await docker.ok('network', 'create', '--ipam-driver=weavemesh', '--subnet=10.36.9.0/24', 'lan');
     assert.match(await refusal('run', '--rm', '--net=lan', IMAGE, 'true'), drivers);
+    await docker.ok('network', 'rm', 'lan');
     assert.match(await refusal('network', 'connect', 'shop', 'c1'), /--subnet=10\.36\.240\.0\/20/);
     await docker.ok(...create, '--subnet=10.36.240.0/20', '--gateway=10.36.240.1', 'advised');
     await docker.ok('network', 'connect', 'advised', 'c1');
@@ -176,6 +177,8 @@ pluginTest(
 
     const stopping = await host.weave('stop');
     assert.match(stopping.stderr, /c1, c2, c3 are attached to a Weave Net Docker network/);
+    // Without the plugin, Docker would take minutes to remove the containers.
+    await host.startRouter({ args });
   },
 );
 
