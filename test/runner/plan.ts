@@ -10,6 +10,7 @@ import type { RunOptions } from './run-options.js';
  */
 const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
+  'e2e/docker/compose',
   'e2e/chaos',
   'e2e/host/docker',
   'e2e/mesh/join',

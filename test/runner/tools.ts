@@ -96,7 +96,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   kubectl: large({ kubectl: 'kubernetes-client' }),
   lintian: large({ lintian: 'lintian' }),
   logrotate: large({ logrotate: 'logrotate' }),
-  python3: large({ python3: 'python3' }),
+  python3: large({ python3: 'python3', '/usr/bin/python3': 'python3' }),
   'qemu-aarch64': large(
     process.arch === 'x64'
       ? {
@@ -106,6 +106,8 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
       : {},
   ),
   qrencode: large({ qrencode: 'qrencode' }),
+  // This is the server's binary under another name, in a package that starts no service.
+  redis: large({ 'redis-check-rdb': 'redis-tools' }),
   rpm: large({ rpm: 'rpm', rpmbuild: 'rpm' }),
   'systemd-analyze': large({ 'systemd-analyze': 'systemd' }),
   'systemd-nspawn': large({ 'systemd-nspawn': 'systemd-container', debootstrap: 'debootstrap' }),
@@ -114,11 +116,11 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   zsh: large({ zsh: 'zsh' }),
 
   docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX, ...C_COMPILER }),
-  'docker-compose': service({ 'docker-compose': 'docker-compose' }),
   firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
   // test/support/cluster/programs.ts downloads Kubernetes itself.
   kubernetes: service({ containerd: 'containerd', runc: 'runc' }),
   miniupnpd: service({ miniupnpd: 'miniupnpd-nftables' }),
+  nginx: service({ nginx: 'nginx' }),
   podman: service({ podman: 'podman', runc: 'runc', '/usr/lib/podman/netavark': 'netavark' }),
   prometheus: service({ prometheus: 'prometheus', promtool: 'prometheus' }),
   // This package would replace systemd-resolved, so it is treated like a service.

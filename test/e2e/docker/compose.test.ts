@@ -1,108 +1,339 @@
 /**
- * Runs three services from one Compose file on two hosts, each with its own Docker daemon.
+ * Runs examples/compose/ with the commands from docs/docker.md, and disrupts it while clients keep
+ * sending requests. The number of failed requests in each step is reported, but not asserted.
  *
- *   web, db ── dockerd ── [h1] router ══ [h2] router ── dockerd ── job
+ *              host1            host2      host3
+ *   shop       web, app         app, db    app       the example, with its rules
+ *              static nginx                          resolves `app` only when it starts
+ *   blog       web, app, db                app       the same files without rules, so that nothing
+ *                                                    but DNS keeps shop's requests away from it
  *
- * @tools docker docker-compose iptables
+ * @tools docker iptables nginx python3 redis
  */
 import assert from 'node:assert/strict';
-import { writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { DockerHost, IMAGE } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
+import type { TestContext } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import type { Problem } from '../../../core/problem.js';
+import { installFromCondaForge } from '../../support/conda-forge.js';
+import { e2e } from '../../support/e2e.js';
+import { requireDocker } from '../../support/lab/docker.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { IMAGE_PROGRAMS, packStandInImages } from '../../support/lab/stand-in-images.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { runOk } from '../../support/shell.js';
+import { NEAR } from '../../support/lab/underlay.js';
+import { WholeHost } from '../../support/lab/whole-host.js';
+import type { HttpOutcome } from '../../support/traffic/http-agent.js';
+import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
+const EXAMPLE = join(projectRoot, 'examples/compose');
+const AGENT = fileURLToPath(new URL('../../support/traffic/http-agent.js', import.meta.url));
 const SOON_MS = 20_000;
-const SERVICES = ['web', 'db', 'job'];
-/** The all-hosts multicast group. Containers reply to pings to it if the sysctl below is set. */
-const GROUP = '224.0.0.1';
-const ANSWERS = { 'net.ipv4.icmp_echo_ignore_broadcasts': '0' };
+/** The number of consecutive good responses that count as recovery. */
+const STREAK = 20;
+/** blog's visit counter starts here, so that every response shows which database it came from. */
+const BLOG_FIRST_VISIT = 1_000_000;
+const STATIC_NGINX_CONFIG = 'server { listen 80; location / { proxy_pass http://app:8000; } }';
 
-/**
- * Builds the Compose file from docs/docker.md. It sets the DNS server itself, because the test has
- * no daemon.json.
- */
-const composeFile = (dns: string): string =>
-  JSON.stringify({
-    version: '3.7',
-    services: Object.fromEntries(
-      SERVICES.map((name) => [
-        name,
-        {
-          image: IMAGE,
-          command: 'sleep 1000',
-          sysctls: ANSWERS,
-          dns: [dns],
-          dns_search: ['shop.weave.local'],
-        },
-      ]),
-    ),
-    networks: { default: { name: 'weave', external: true } },
+type Project = 'shop' | 'blog';
+
+/** The commands in the guide's two blocks: the first deployment, and a redeployment. */
+const [DEPLOY = [], REDEPLOY = []] = [
+  ...readFileSync(join(projectRoot, 'docs/docker.md'), 'utf8').matchAll(
+    /^<!-- tested: test\/e2e\/docker\/compose\.test\.ts -->\n```text\n(.*?)^```/gms,
+  ),
+].map(([, block = '']) =>
+  [...block.matchAll(/^host(\d)# (.*)/gm)].map(([, host, command = '']) => ({
+    index: Number(host) - 1,
+    command,
+  })),
+);
+
+/** A client outside the overlay that keeps requesting a port that host1 publishes. */
+class Client {
+  readonly name: string;
+  readonly project: Project;
+  readonly #logPath: string;
+
+  constructor(lab: Lab, netns: string, name: string, project: Project, port: number) {
+    this.name = name;
+    this.project = project;
+    const argv = [process.execPath, AGENT, `http://192.0.2.1:${port}/`];
+    this.#logPath = lab.start(netns, argv, { label: `client-${port}` }).logPath;
+  }
+
+  /** Returns the finished requests that were sent in the given period, in the order of sending. */
+  outcomes(fromMs = 0, untilMs = Number.POSITIVE_INFINITY) {
+    const lines = readFileSync(this.#logPath, 'utf8').split('\n').slice(0, -1);
+    return lines
+      .map((line) => JSON.parse(line) as HttpOutcome)
+      .filter(({ sentMs }) => sentMs >= fromMs && sentMs < untilMs)
+      .sort((a, b) => a.sentMs - b.sentMs)
+      .map((outcome) => ({
+        ...outcome,
+        replica: /served by (\w+)/.exec(outcome.body)?.[1],
+        visit: Number(/^visit (\d+)/.exec(outcome.body)?.[1]),
+      }));
+  }
+
+  /** Waits for a streak of new requests that all succeed, served by exactly these replicas. */
+  async waitServedBy(replicas: readonly string[]): Promise<void> {
+    const fromMs = Date.now();
+    await waitFor(`${this.name} to be served by ${replicas}`, SOON_MS, () => {
+      const streak = this.outcomes(fromMs).slice(-STREAK);
+      const seen = streak.map(({ status, replica, body }) => (status === 200 ? replica : body));
+      assert.deepEqual(new Set(seen), new Set(replicas));
+      return streak.length === STREAK;
+    });
+  }
+}
+
+/** Runs a command in the example's directory and returns its output. Throws if it fails. */
+async function type(host: WholeHost, command: string): Promise<string> {
+  const { code, output } = await host.type(`cd ${EXAMPLE}; ${command}`);
+  assert.equal(code, 0, `${command}\n${output}`);
+  return output;
+}
+
+const inspect = async (host: WholeHost, container: string, field: string): Promise<string> =>
+  (await host.ok(`docker inspect -f '{{${field}}}' ${container}`)).trim();
+
+const addressOf = (host: WholeHost, project: Project, service: string): Promise<string> =>
+  inspect(
+    host,
+    `${project}-${service}-1`,
+    `.NetworkSettings.Networks.${project}_default.IPAddress`,
+  );
+
+async function problemsOn(host: WholeHost): Promise<string[]> {
+  const output = await host.ok('weave doctor --output=json || true');
+  const { problems } = JSON.parse(output) as { problems: Problem[] };
+  return problems.map(({ message }) => message);
+}
+
+async function waitNoProblems(hosts: readonly WholeHost[]): Promise<void> {
+  const waits = hosts.map((host) =>
+    waitFor('weave doctor to find no problems', SOON_MS, async () => {
+      assert.deepEqual(await problemsOn(host), []);
+      return true;
+    }),
+  );
+  await Promise.all(waits);
+}
+
+/** Boots a host, and starts the router before Docker, as the systemd unit does. */
+async function powerOn(host: WholeHost): Promise<void> {
+  await host.powerOn();
+  await host.ok('mkdir -p /run/docker/plugins; weave launch');
+  await host.startDocker();
+}
+
+/** Boots three hosts that have Docker, Compose and the images. */
+async function bootHosts(lab: Lab, composeFolder: string) {
+  const { hosts, switchNetns } = switchedHosts(lab, 3, {
+    network: { ...NEAR, ipv4: '192.0.2.' },
+    underlay: '4',
   });
+  lab.ip(switchNetns, ['addr add 192.0.2.100/24 dev br0']);
+  const boots = hosts.map(async (host) => {
+    const machine = await WholeHost.boot(host, {});
+    const imports = packStandInImages(machine.pathOf('/tmp'));
+    await machine.startDocker();
+    await machine.ok(`set -e; cd /tmp; ${imports.join('; ')}; rm *.tar
+      mkdir -p /root/.docker/cli-plugins
+      ln -sf ${composeFolder}/docker-compose /root/.docker/cli-plugins/`);
+    return machine;
+  });
+  const machines = (await Promise.all(boots)) as [WholeHost, WholeHost, WholeHost];
+  return { machines, clientNetns: switchNetns };
+}
+
+function printLogs(t: TestContext, hosts: readonly WholeHost[]): void {
+  for (const [index, host] of hosts.entries()) {
+    for (const log of ['/var/log/weave.log', '/var/log/dockerd.log']) {
+      if (!existsSync(host.pathOf(log))) continue;
+      const lines = readFileSync(host.pathOf(log), 'utf8').split('\n').slice(-30);
+      t.diagnostic(`--- host${index + 1} ${log}\n${lines.join('\n')}`);
+    }
+  }
+}
 
 e2e(
-  'Compose services reach each other by name across hosts',
-  ['docker-compose'],
+  'the Compose example keeps serving, and never from another project',
+  IMAGE_PROGRAMS,
   async (lab, t) => {
-    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-    await DockerHost.with(t, h1, async (first) => {
-      await DockerHost.with(t, h2, async (second) => {
-        const range = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
-        await h1.startRouter({ password: PASSWORD, args: [...range, ...first.routerArgs] });
-        await h2.startRouter({
-          password: PASSWORD,
-          args: [...range, ...second.routerArgs],
-          peers: [h1.address],
-        });
-        await h1.waitEstablished(h2);
-        const up = async (host: Host, docker: DockerHost, ...services: string[]): Promise<void> => {
-          await waitFor('the Docker network weave', SOON_MS, async () => {
-            return (await docker.docker('network', 'inspect', 'weave')).code === 0;
-          });
-          const dns = (await host.weaveOk('expose')).trim();
-          const file = join(host.folder, 'compose.yaml');
-          writeFileSync(file, composeFile(dns));
-          const command = ['docker-compose', '-p', 'shop', '-f', file, 'up', '-d', ...services];
-          await runOk(command, { env: { DOCKER_HOST: `unix://${docker.socket}` } });
-        };
-        await up(h1, first, 'web', 'db');
-        await up(h2, second, 'job');
-        const reaches = (docker: DockerHost, from: string, to: string): Promise<true> =>
-          waitFor(`${from} to reach ${to}`, SOON_MS, async () => {
-            const reply = await docker.exec(`shop_${from}_1`, 'ping', '-c', '1', '-w', '5', to);
-            return / 0% packet loss/.test(reply);
-          });
-        await reaches(first, 'web', 'db');
-        await reaches(first, 'db', 'job');
-        await reaches(second, 'job', 'web');
+    if (!requireDocker(t)) return;
+    const [composeFolder] = installFromCondaForge('compose-5', ['docker-compose=5']);
+    if (composeFolder === undefined) return t.skip('needs micromamba, to install Docker Compose');
+    const { machines: hosts, clientNetns } = await bootHosts(lab, composeFolder);
+    const [host1, host2, host3] = hosts;
 
-        const address = await second.addressOf('shop_job_1');
-        await waitFor('reply to multicast from the other host', SOON_MS, async () => {
-          const replies = await first.exec('shop_web_1', 'ping', '-c', '3', '-w', '5', GROUP);
-          return replies.includes(`from ${address}:`);
-        });
+    /** The project of every replica that has ever run, by hostname. */
+    const projectOf = new Map<string, Project>();
+    const replicasOn = async (project: Project, ...where: WholeHost[]): Promise<string[]> => {
+      const names = await Promise.all(
+        where.map((host) => inspect(host, `${project}-app-1`, '.Config.Hostname')),
+      );
+      for (const name of names) projectOf.set(name, project);
+      return names;
+    };
+    const clients: Client[] = [];
+    const addClient = (name: string, project: Project, port: number): Client => {
+      clients.push(new Client(lab, clientNetns, name, project, port));
+      return clients.at(-1) as Client;
+    };
+    const steps: { title: string; fromMs: number; untilMs: number }[] = [];
+    const step = async (title: string, body: () => Promise<void>): Promise<void> => {
+      const fromMs = Date.now();
+      await body().finally(() => steps.push({ title, fromMs, untilMs: Date.now() }));
+    };
+    /** Waits until every client is served by all replicas of its project. */
+    const waitRecovered = async (): Promise<void> => {
+      const waits = clients.map(async (client) => {
+        const where = client.project === 'shop' ? hosts : [host1, host3];
+        await client.waitServedBy(await replicasOn(client.project, ...where));
+      });
+      await Promise.all(waits);
+    };
+    const shopAddresses = (): Promise<string[]> =>
+      Promise.all([
+        addressOf(host2, 'shop', 'db'),
+        ...hosts.map((host) => addressOf(host, 'shop', 'app')),
+      ]);
+    /** Checks the rules by address, from containers on the target's host and on other hosts. */
+    const assertRulesEnforced = async (): Promise<void> => {
+      const [db, app1, app2] = await shopAddresses();
+      const cases = [
+        [host3, 'shop-app-1', `${db} 6379`, 'open'],
+        [host1, 'shop-web-1', `${app2} 8000`, 'open'],
+        [host1, 'shop-web-1', `${db} 6379`, 'closed'],
+        [host3, 'blog-app-1', `${db} 6379`, 'closed'],
+        [host1, 'blog-web-1', `${app1} 8000`, 'closed'],
+        [host1, 'blog-web-1', `${app2} 8000`, 'closed'],
+      ] as const;
+      const checks = cases.map(async ([host, from, to, expected]) => {
+        const connect = `nc -w ${expected === 'open' ? 20 : 1} ${to} && echo open || echo closed`;
+        const result = await host.ok(`docker exec ${from} sh -c '${connect}'`);
+        assert.equal(result.trim(), expected, `${from} to ${to}`);
+      });
+      await Promise.all(checks);
+    };
 
-        const listed: { name: string; host: string; dnsNames: string[] }[] = JSON.parse(
-          await h1.weaveOk('ps', '--output=json'),
+    try {
+      await step('first deployment', async () => {
+        let token = '';
+        for (const { index, command } of DEPLOY) {
+          const output = await type(hosts[index] as WholeHost, command.replace('TOKEN', token));
+          token = /echo (weave-\S+) \| weave join/.exec(output)?.[1] ?? token;
+        }
+      });
+      const shop = addClient('shop', 'shop', 8080);
+      await step('first requests', waitRecovered);
+      const addresses = await shopAddresses();
+      writeFileSync(host1.pathOf('/root/static.conf'), STATIC_NGINX_CONFIG);
+      await host1.ok(`docker run -d --net shop_default --network-alias web -p 8081:80 \
+      -v /root/static.conf:/etc/nginx/conf.d/default.conf nginx:alpine`);
+      addClient('static nginx', 'shop', 8081);
+      await waitRecovered();
+
+      await step('second project', async () => {
+        const up = 'PORT=8082 docker compose -p blog up -d --no-deps';
+        await type(host1, `${up} db`);
+        await waitFor("blog's database", SOON_MS, async () => {
+          const set = `printf 'SET visits ${BLOG_FIRST_VISIT}\\r\\nQUIT\\r\\n'`;
+          return (await host1.ok(`${set} | docker exec -i blog-db-1 nc 127.0.0.1 6379`)).includes(
+            '+OK',
+          );
+        });
+        await Promise.all([type(host1, `${up} --wait app web`), type(host3, `${up} --wait app`)]);
+        addClient('blog', 'blog', 8082);
+        await waitRecovered();
+        await Promise.all([assertRulesEnforced(), waitNoProblems(hosts)]);
+      });
+
+      await step('ten redeployments', async () => {
+        for (let round = 0; round < 10; round += 1) {
+          const host = hosts[round % hosts.length] as WholeHost;
+          const before = await replicasOn('shop', host);
+          for (const { command } of REDEPLOY) await type(host, command);
+          assert.notDeepEqual(await replicasOn('shop', host), before);
+        }
+        assert.deepEqual(await shopAddresses(), addresses);
+        await waitRecovered();
+      });
+
+      await step('unhealthy replica', async () => {
+        // The replica loses its database, and answers every request with status 503.
+        const fromMs = Date.now();
+        await host3.ok(`docker exec shop-app-1 sh -c 'echo 127.0.0.1 db >/etc/hosts'`);
+        await waitFor('an error from the replica', SOON_MS, () =>
+          shop.outcomes(fromMs).some(({ status }) => status === 503),
         );
-        assert.deepEqual(
-          listed.map(({ name, host, dnsNames }) => `${name} ${host} ${dnsNames[0]}`),
-          [
-            'shop_db_1 host1 db.shop.weave.local',
-            'shop_job_1 host2 job.shop.weave.local',
-            'shop_web_1 host1 web.shop.weave.local',
-          ],
-        );
-        await h1.weaveOk('allow', 'web.shop', 'db.shop');
-        const db = await first.addressOf('shop_db_1');
-        await waitFor('the denied flow, named by its services', SOON_MS, async () => {
-          await second.exec('shop_job_1', 'ping', '-c', '1', '-w', '1', db);
-          return (await h1.weaveOk('allow')).includes('job.shop -> db.shop icmp');
+        await shop.waitServedBy(await replicasOn('shop', host1, host2));
+        await host3.ok(`docker exec shop-app-1 sh -c ': >/etc/hosts'`);
+        await waitRecovered();
+      });
+
+      await step("reboot of the database's host", async () => {
+        await host2.cutPower();
+        await powerOn(host2);
+        await waitRecovered();
+        assert.deepEqual(await shopAddresses(), addresses);
+        await assertRulesEnforced();
+      });
+
+      await step('dead host', async () => {
+        await host3.cutPower();
+        await shop.waitServedBy(await replicasOn('shop', host1, host2));
+        await waitFor('weave doctor to name the dead host', SOON_MS, async () => {
+          assert.match(await host1.ok('! weave doctor'), /^FAULT +to host3: unreachable/m);
+          return true;
+        });
+        await waitFor("the dead host's replica to leave DNS", SOON_MS, async () => {
+          const answer = await host1.ok('docker exec shop-web-1 nslookup -type=a app');
+          assert.deepEqual(answer.match(/\b10\.[\d.]+/g)?.sort(), addresses.slice(1, 3).sort());
+          return true;
         });
       });
-    });
+
+      await step('return of the dead host', async () => {
+        await powerOn(host3);
+        await waitRecovered();
+        assert.deepEqual(await shopAddresses(), addresses);
+      });
+
+      await step('upgrade of all routers', async () => {
+        for (const host of hosts) await type(host, 'weave launch --take-over');
+        await waitRecovered();
+        await Promise.all([assertRulesEnforced(), waitNoProblems(hosts)]);
+      });
+
+      for (const client of clients) {
+        const strays = client.outcomes().filter(({ replica, visit }) => {
+          if (replica !== undefined && projectOf.get(replica) !== client.project) return true;
+          return client.project === 'shop' ? visit >= BLOG_FIRST_VISIT : visit < BLOG_FIRST_VISIT;
+        });
+        assert.deepEqual(strays, [], `${client.name} reached the other project`);
+      }
+    } catch (error) {
+      printLogs(t, hosts);
+      throw error;
+    } finally {
+      for (const { title, fromMs, untilMs } of steps) {
+        const counts = clients.flatMap((client) => {
+          const all = client.outcomes(fromMs, untilMs);
+          const failed = all.filter(({ status }) => status !== 200);
+          return all.length === 0 ? [] : `${client.name} ${failed.length} of ${all.length}`;
+        });
+        const seconds = Math.round((untilMs - fromMs) / 1000);
+        t.diagnostic(
+          `${title} (${seconds} s), failed requests: ${counts.join(', ') || 'none sent'}`,
+        );
+      }
+    }
+    // Docker removes the containers' cgroups, which would otherwise remain on the test machine.
+    await Promise.all(hosts.map((host) => host.ok('docker rm -f $(docker ps -aq)')));
   },
 );

@@ -164,7 +164,9 @@ for (const { title, text } of sections) {
       const machine = await WholeHost.boot(host, names);
       const isLaptop = host === hosts.at(-1) && steps.some((step) => step.host === 'laptop');
       machines.set(isLaptop ? 'laptop' : host.nickname, machine);
-      if (hasDocker && !isLaptop) await machine.startDocker();
+      if (!hasDocker || isLaptop) continue;
+      await machine.startDocker();
+      await machine.importBusyboxImages();
     }
     let token = '';
     for (const { host, command, output, code } of steps) {

@@ -3,34 +3,22 @@
  * from KUBERNETES_BIN or installed from conda-forge. Other tools may also be in PATH.
  */
 
-import { spawnSync } from 'node:child_process';
-import {
-  accessSync,
-  constants,
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  renameSync,
-  rmSync,
-} from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { accessSync, constants } from 'node:fs';
+import { join, resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
-import { inOuterNetwork } from '../outer-network.js';
+import { installFromCondaForge } from '../conda-forge.js';
 import { requireRealRoot } from '../requirements.js';
-import { projectRoot } from '../vectors.js';
 
 /**
  * Kubernetes version to install from conda-forge. Override it with, for example,
  * `KUBERNETES_VERSION=1.33.4 npm test -- cluster`.
  */
 const VERSION = process.env['KUBERNETES_VERSION'] ?? '1.34';
-const INSTALL = ['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'];
 const KUBERNETES_PACKAGES = [
   ...['etcd', 'coredns', 'kubernetes-helm'],
   ...['server', 'node', 'client'].map((part) => `kubernetes-${part}=${VERSION}`),
 ];
-const INSTALL_TIMEOUT_MS = 300_000;
 
 const PLUGIN_FOLDER = '/usr/lib/cni';
 const PLUGINS = ['portmap', 'loopback', 'bridge', 'host-local'] as const;
@@ -57,33 +45,11 @@ let own: readonly string[] | null = null;
  */
 function ownFolder(): readonly string[] {
   const named = process.env['KUBERNETES_BIN'] ?? '';
-  own ??= named === '' ? installed(`kubernetes-${VERSION}`, KUBERNETES_PACKAGES) : [resolve(named)];
+  own ??=
+    named === ''
+      ? installFromCondaForge(`kubernetes-${VERSION}`, KUBERNETES_PACKAGES)
+      : [resolve(named)];
   return own;
-}
-
-/**
- * Installs conda-forge packages in `.tmp/NAME`, unless that directory exists. Returns a list with the
- * directory of their binaries, or an empty list if the installation failed.
- */
-function installed(name: string, packages: readonly string[]): string[] {
-  const folder = join(projectRoot, '.tmp', name);
-  if (!existsSync(folder)) {
-    mkdirSync(dirname(folder), { recursive: true });
-    const started = mkdtempSync(`${folder}.`);
-    const made = join(started, 'made');
-    const [program = '', ...args] = inOuterNetwork([...INSTALL, ...packages, '-p', made]);
-    const { status } = spawnSync(program, args, {
-      stdio: ['ignore', 'ignore', 'inherit'],
-      timeout: INSTALL_TIMEOUT_MS,
-    });
-    try {
-      if (status === 0) renameSync(made, folder);
-    } catch {
-      // Another test finished installing first.
-    }
-    rmSync(started, { recursive: true });
-  }
-  return existsSync(folder) ? [join(folder, 'bin')] : [];
 }
 
 /**
@@ -91,7 +57,7 @@ function installed(name: string, packages: readonly string[]): string[] {
  * unavailable. Debian's build cannot be used, because it lacks Kubernetes service discovery.
  */
 export function findPrometheusWithDiscovery(): string | null {
-  const [folder] = installed('prometheus', ['prometheus']);
+  const [folder] = installFromCondaForge('prometheus', ['prometheus']);
   return folder === undefined ? null : join(folder, 'prometheus');
 }
 

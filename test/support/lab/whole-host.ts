@@ -3,35 +3,36 @@
  * terminal. It starts from an overlay of the test machine's files, as if the package had just been
  * installed.
  */
-import { spawn } from 'node:child_process';
+import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
+import { once } from 'node:events';
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { POST_INSTALL_SCRIPT } from '../../../deploy/package/maintainer-scripts.js';
 import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script.js';
-import { type RunResult, run, runOk } from '../shell.js';
+import { type RunResult, run, runOk, runSync } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
 import { ENGINE_PATH, OTHER_ENGINE, packImage } from './docker.js';
 import type { Host } from './host.js';
+import { addAddresses } from './underlay.js';
 
 const BOOT_DEADLINE_MS = 10_000;
 const IMAGES = ['busybox', 'nginx', 'redis'];
 
 /**
- * Boot script. Its arguments are an empty directory, the hostname and any paths to share with the
+ * Boot script. Its arguments are the directory that holds the host's disk, the hostname and any paths to share with the
  * test machine.
  */
 const BOOT = `
 folder=$1 name=$2; shift 2
-mount -t tmpfs host "$folder"
-mkdir "$folder/upper" "$folder/work" "$folder/root"
-cd "$folder/root"
+mkdir -p "$folder/upper" "$folder/work" "$folder/root"
 mount -t overlay host -o "lowerdir=/,upperdir=$folder/upper,workdir=$folder/work" "$folder/root"
 cd "$folder/root"
-for path in run tmp var/lib/docker var/lib/weave; do
-  mkdir -p $path; mount -t tmpfs tmpfs $path
+for path in run tmp; do mount -t tmpfs tmpfs $path; done
+for path in var/lib/docker var/lib/weave; do
+  mkdir -p $path "$folder/$path"; mount --bind "$folder/$path" $path
 done
 # After them, as the project may be in /tmp.
 for path in /dev "$@"; do
@@ -39,11 +40,14 @@ for path in /dev "$@"; do
   mount --rbind "$path" ".$path"
 done
 mount -t proc proc proc
+cat proc/sys/kernel/random/uuid >run/boot-id
+mount --bind run/boot-id proc/sys/kernel/random/boot_id
 mount -t sysfs sysfs sys
 mount --rbind /sys/fs/cgroup sys/fs/cgroup
-rm -rf etc/weave etc/netns
+[ -e "$folder/installed" ] || rm -rf etc/weave etc/netns
+touch "$folder/installed"
 hostname "$name"
-mkdir .outside
+mkdir -p .outside
 pivot_root . .outside
 cd /
 umount -l /.outside
@@ -51,32 +55,70 @@ touch /run/booted
 exec sleep infinity`;
 
 export class WholeHost {
-  readonly #pid: number;
+  readonly #host: Host;
+  readonly #disk: string;
+  /** The parent of the host's init process. It exits after all of the host's processes have. */
+  #launcher: ChildProcess | null = null;
+  /** PID of the host's init process. */
+  #pid = 0;
 
-  private constructor(pid: number) {
-    this.#pid = pid;
+  private constructor(host: Host) {
+    this.#host = host;
+    this.#disk = join(host.folder, 'files');
   }
 
   /** Boots the host. `names` maps hostnames to addresses for /etc/hosts. */
   static async boot(host: Host, names: Readonly<Record<string, string>>): Promise<WholeHost> {
-    const { lab, netns, nickname } = host;
-    const folder = join(host.folder, 'files');
-    mkdirSync(folder);
+    const booted = new WholeHost(host);
+    mkdirSync(booted.#disk);
+    runSync(['mount', '-t', 'tmpfs', 'host', booted.#disk]);
+    host.lab.onClose(() => {
+      booted.#launcher?.kill('SIGKILL');
+      spawnSync('umount', ['-l', booted.#disk]);
+    });
+    await booted.#startInit();
+    booted.#install(host.nickname, names);
+    await booted.ok(POST_INSTALL_SCRIPT);
+    return booted;
+  }
+
+  /** Kills all processes, after taking the link down so that no other host is notified. */
+  async cutPower(): Promise<void> {
+    this.#host.lab.ip(this.#host.netns, ['link set eth0 down']);
+    const exited = once(this.#launcher as ChildProcess, 'exit');
+    process.kill(this.#pid, 'SIGKILL');
+    await exited;
+  }
+
+  /**
+   * Boots again after `cutPower`, with the same disk, a new boot ID and a new network namespace
+   * that has only `eth0` and its addresses. Starts neither the router nor Docker.
+   */
+  async powerOn(): Promise<void> {
+    const { lab, netns, label, addresses } = this.#host;
+    const spare = lab.addNetns(`${label}-spare`);
+    lab.ip(netns, [`link set eth0 netns ${spare}`]);
+    lab.removeNetns(netns);
+    lab.addNetns(label);
+    lab.ip(spare, [`link set eth0 netns ${netns}`]);
+    lab.removeNetns(spare);
+    lab.ip(netns, [...addAddresses(addresses, 'eth0'), 'link set eth0 up']);
+    await this.#startInit();
+  }
+
+  async #startInit(): Promise<void> {
+    const { netns, nickname } = this.#host;
     // Use nsenter, because `ip netns exec` hides the cgroup mounts.
     const inside = [`--net=/run/netns/${netns}`, 'unshare', '--mount', '--uts', '--pid'];
-    const shell = ['--fork', '--kill-child', 'sh', '-ec', BOOT, 'sh', folder, nickname];
+    const shell = ['--fork', '--kill-child', 'sh', '-ec', BOOT, 'sh', this.#disk, nickname];
     const argv = [...inside, ...shell, projectRoot, process.execPath, ...OTHER_ENGINE];
     const child = spawn('nsenter', argv, { stdio: 'inherit' });
-    lab.onClose(() => void child.kill('SIGKILL'));
-    const started = await waitFor(`boot of ${nickname}`, BOOT_DEADLINE_MS, () => {
+    this.#launcher = child;
+    this.#pid = await waitFor(`boot of ${nickname}`, BOOT_DEADLINE_MS, () => {
       const first = readFileSync(`/proc/${child.pid}/task/${child.pid}/children`, 'utf8');
       const pid = Number(first.split(' ')[0]);
       return existsSync(`/proc/${pid}/root/run/booted`) && pid;
     });
-    const booted = new WholeHost(started);
-    booted.#install(nickname, names);
-    await booted.ok(POST_INSTALL_SCRIPT);
-    return booted;
   }
 
   #install(name: string, names: Readonly<Record<string, string>>): void {
@@ -90,17 +132,25 @@ export class WholeHost {
   }
 
   #write(path: string, text: string, mode = 0o644): void {
-    const file = `/proc/${this.#pid}/root${path}`;
+    const file = this.pathOf(path);
     writeFileSync(file, text);
     chmodSync(file, mode);
   }
 
-  /** Starts Docker and imports a busybox image under each name in IMAGES. */
+  /** Returns the path at which the test can access a file of this host. */
+  pathOf(path: string): string {
+    return `/proc/${this.#pid}/root${path}`;
+  }
+
   async startDocker(): Promise<void> {
-    packImage(`/proc/${this.#pid}/root/tmp`);
-    await this.ok(`dockerd --storage-driver=vfs >/var/log/dockerd.log 2>&1 &
-      until docker version >/dev/null 2>&1; do sleep 0.1; done
-      for name in ${IMAGES.join(' ')}; do
+    await this.ok(`dockerd --storage-driver=vfs >>/var/log/dockerd.log 2>&1 &
+      until docker version >/dev/null 2>&1; do sleep 0.1; done`);
+  }
+
+  /** Imports a busybox image under each name in IMAGES. */
+  async importBusyboxImages(): Promise<void> {
+    packImage(this.pathOf('/tmp'));
+    await this.ok(`for name in ${IMAGES.join(' ')}; do
         docker import --change 'CMD ["sleep", "1000"]' /tmp/image.tar $name
       done`);
   }

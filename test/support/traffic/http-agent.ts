@@ -1,0 +1,34 @@
+/**
+ * Requests the URL in its argument at a fixed rate, without waiting for earlier responses, and
+ * prints each outcome as a line of JSON.
+ */
+import { get } from 'node:http';
+import { text } from 'node:stream/consumers';
+
+const INTERVAL_MS = 100;
+const TIMEOUT_MS = 3000;
+
+export interface HttpOutcome {
+  /** When the request was sent, in Unix milliseconds. */
+  readonly sentMs: number;
+  /** The HTTP status, or 0 if there was no complete response in time. */
+  readonly status: number;
+  readonly body: string;
+}
+
+function request(url: string): Promise<Omit<HttpOutcome, 'sentMs'>> {
+  return new Promise((resolve, reject) => {
+    get(url, { agent: false, signal: AbortSignal.timeout(TIMEOUT_MS) }, (response) => {
+      text(response).then((body) => resolve({ status: response.statusCode ?? 0, body }), reject);
+    }).on('error', reject);
+  });
+}
+
+setInterval(async () => {
+  const sentMs = Date.now();
+  const outcome = await request(process.argv[2] ?? '').catch((error: Error) => ({
+    status: 0,
+    body: error.message,
+  }));
+  console.log(JSON.stringify({ sentMs, ...outcome }));
+}, INTERVAL_MS);
