@@ -106,7 +106,8 @@ export const CONNECTION_ERRORS = {
   'tcp-ehostunreach': {
     code: 'host-unreachable',
     message: 'no route to host',
-    fix: checkRoute,
+    // The kernel also reports this error when a host on the same LAN does not answer ARP requests.
+    fix: (parameters) => `check that the host is switched on; if it is, ${checkRoute(parameters)}`,
   },
   unresolvable: {
     code: 'host-not-found',

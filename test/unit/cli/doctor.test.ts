@@ -301,7 +301,10 @@ test('weave doctor HOST tests the router port of that host and uses the resolved
     },
   };
   assert.deepEqual(await problemsIn(sources, 'member'), []);
-  assert.match((await problemIn(sources, 'other')).fix?.text ?? '', /'ip route get 192\.0\.2\.9'/);
+  assert.match(
+    (await problemIn(sources, 'other')).fix?.text ?? '',
+    /switched on.*'ip route get 192\.0\.2\.9'/,
+  );
   assert.deepEqual(dialled, ['other:7000']);
 });
 
