@@ -123,6 +123,20 @@ async function waitNoProblems(hosts: readonly WholeHost[]): Promise<void> {
   await Promise.all(waits);
 }
 
+/** Waits until `weave ps` lists shop's replicas once each, with these states in host order. */
+async function waitReplicaStates(host: WholeHost, states: readonly string[]): Promise<void> {
+  await waitFor(`weave ps to show ${states}`, SOON_MS, async () => {
+    const rows = (await type(host, 'weave ps')).matchAll(
+      /^shop-app-1 +shop +(\S+) +(\S+) +\S+ +app\.shop\.weave\.local$/gm,
+    );
+    assert.deepEqual(
+      [...rows].map(([, name, state]) => `${name} ${state}`).sort(),
+      states.map((state, index) => `host${index + 1} ${state}`),
+    );
+    return true;
+  });
+}
+
 /** Boots a host, and starts the router before Docker, as the systemd unit does. */
 async function powerOn(host: WholeHost): Promise<void> {
   await host.powerOn();
@@ -251,6 +265,9 @@ e2e(
         addClient('blog', 'blog', 8082);
         await waitRecovered();
         await Promise.all([assertRulesEnforced(), waitNoProblems(hosts)]);
+        await waitFor('the denied flow, named by its services', SOON_MS, async () =>
+          (await host2.ok('weave allow')).includes('app.blog -> db.shop tcp/6379'),
+        );
       });
 
       await step('ten redeployments', async () => {
@@ -272,6 +289,7 @@ e2e(
           shop.outcomes(fromMs).some(({ status }) => status === 503),
         );
         await shop.waitServedBy(await replicasOn('shop', host1, host2));
+        await waitReplicaStates(host1, ['healthy', 'healthy', 'unhealthy']);
         await host3.ok(`docker exec shop-app-1 sh -c ': >/etc/hosts'`);
         await waitRecovered();
       });
@@ -287,6 +305,7 @@ e2e(
       await step('dead host', async () => {
         await host3.cutPower();
         await shop.waitServedBy(await replicasOn('shop', host1, host2));
+        await waitReplicaStates(host1, ['healthy', 'healthy', 'down']);
         await waitFor('weave doctor to name the dead host', SOON_MS, async () => {
           assert.match(await host1.ok('! weave doctor'), /^FAULT +to host3: unreachable/m);
           return true;
