@@ -180,6 +180,8 @@ export class WholeHost {
   }
 
   get #inside(): string[] {
-    return ['nsenter', `--target=${this.#pid}`, '--all', 'env', `PATH=${ENGINE_PATH}`];
+    // The test runner's TMPDIR does not exist on this host.
+    const env = ['env', '--unset=TMPDIR', `PATH=${ENGINE_PATH}`];
+    return ['nsenter', `--target=${this.#pid}`, '--all', ...env];
   }
 }
