@@ -75,8 +75,11 @@ export class ContainerZone {
     const owner = this.#deps.findProject(address);
     if (owner === project) return false;
     if (isSingleLabel(name)) return true;
-    // An alias can contain dots, but a public name can also point to a container.
-    return owner !== null && this.#lookUp(`${name}${owner}.${this.#deps.domain}`).length > 0;
+    if (owner === null) return false;
+    // The name can be an alias with dots, or `db.weave`, which is `db` on the shared network. But a
+    // public name can also point to a container.
+    const relative = name.replace(/\.weave\.$/, '.');
+    return this.#lookUp(`${relative}${owner}.${this.#deps.domain}`).length > 0;
   }
 
   /** Returns the full name of the workloads that a relative name denotes, or null if none exist. */
@@ -88,8 +91,11 @@ export class ContainerZone {
       const full = `${name}${domain}`;
       return isSingleLabel(name) && this.#lookUp(full).length > 0 ? full : null;
     }
+    // Docker also accepts a name that is followed by the name of its network.
+    const network = `${project}_default.`;
+    const relative = name.endsWith(`.${network}`) ? name.slice(0, -network.length) : name;
+    const full = `${relative}${project}.${domain}`;
     // As with Docker, a service exists only for containers that share a network with it.
-    const full = `${name}${project}.${domain}`;
     return this.#lookUp(full).some((entry) => this.#isReachable(entry)) ? full : null;
   }
 

@@ -76,6 +76,7 @@ test('a service is answered with its address on the network that it shares with 
   ]);
   assert.equal(resolve('app.'), '10.40.1.2');
   assert.equal(resolve('app.shop.weave.local.'), '10.40.1.2');
+  assert.equal(resolve('app.shop_default.'), '10.40.1.2');
   assert.equal(resolve('db.'), 'forward');
 });
 
@@ -95,4 +96,5 @@ test("a public name may point to another project's container, but that container
   const { zone } = createZone('shop', [['mail.internal.blog', 2, '10.40.1.2']]);
   const isRefused = (name: string): boolean => zone.isOutsideProject(name, parseIp('10.40.1.2'));
   assert.deepEqual(['mail.', 'mail.internal.', 'example.com.'].map(isRefused), [true, true, false]);
+  assert.ok(isRefused('mail.internal.weave.'));
 });
