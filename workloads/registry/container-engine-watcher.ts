@@ -23,6 +23,11 @@ const RETRY_BACKOFF = { firstMs: 1000, maxMs: 20_000, factor: 1.5 };
  * because the engine's containers have no overlay addresses until the router has reconnected.
  */
 const MAX_STOPPED_MS = 5_000;
+/**
+ * The delay between checks for an engine's socket. At boot, the router starts before the engine,
+ * and some containers stay stopped until the router has connected to it.
+ */
+const SOCKET_POLL_MS = 1000;
 
 const STOPPED = new Set(['created', 'exited', 'dead', 'stopped']);
 const containers = z.array(z.object({ Id: z.string(), State: z.string().default('running') }));
@@ -139,7 +144,7 @@ class WatchedEngine {
     this.#timer = null;
     this.#connectionGeneration++;
     if (existsSync(this.socketPath)) void this.#connect(this.#connectionGeneration);
-    else this.#startLater(RETRY_BACKOFF.maxMs);
+    else this.#startLater(SOCKET_POLL_MS);
   }
 
   async #connect(run: number): Promise<void> {

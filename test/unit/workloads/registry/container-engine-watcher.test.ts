@@ -178,3 +178,20 @@ test('a stopped container engine is polled with backoff', async (t) => {
   }
   assert.ok(polls >= 12 && polls < 20, `${polls} times within a minute`);
 });
+
+test('an engine that starts after the router is noticed within a second', async (t) => {
+  const { engine } = rig(t);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  let polls = 0;
+  const handlers = { onEvent: () => {}, onListed: () => {} };
+  const watch = new ContainerEngineWatcher([engine.path], handlers, silentLogger, async () => {
+    polls += 1;
+    return false;
+  });
+  t.after(() => watch.stop());
+  watch.start();
+  await engine.start();
+  assert.equal(polls, 0);
+  t.mock.timers.tick(1000);
+  assert.equal(polls, 1);
+});
