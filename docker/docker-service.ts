@@ -47,7 +47,7 @@ import { PluginSocket } from './plugin-socket.js';
 import { ProxiedContainers } from './proxied-containers.js';
 import { DockerProxyService } from './proxy-service.js';
 import { ReservationMatcher } from './reservation-matcher.js';
-import { ResolverManager } from './resolver/resolver-manager.js';
+import { ResolverManager, type ResolverManagerDeps } from './resolver/resolver-manager.js';
 import { dockerStateSection, type StoredLease } from './state.js';
 import { KernelVethManager } from './veth-manager.js';
 
@@ -78,6 +78,7 @@ export interface DockerServiceDeps {
   readonly names: NameService | null;
   /** Whether the router has had time to receive the other hosts' names since it started. */
   readonly hasRemoteNames: () => boolean;
+  readonly linger: ResolverManagerDeps['linger'];
   readonly env: Env;
 }
 
@@ -168,6 +169,7 @@ export class DockerService implements WorkloadListener {
       netns: hostDeps.netns,
       names,
       hasRemoteNames: deps.hasRemoteNames,
+      linger: deps.linger,
       hasOtherNetworks: async ({ engine, id }) =>
         [...(await engines.aliases(engine, id)).keys()].some(
           (network) => !this.#networkManager.has(network),
@@ -224,7 +226,6 @@ export class DockerService implements WorkloadListener {
   async start(): Promise<void> {
     const { workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
-    if (this.#options.config.managed === null) this.#resolvers.start();
     await this.#dropOrphanedLeases();
     await this.#endpointMonitor.start();
     const { managed } = this.#options.config;
@@ -269,6 +270,14 @@ export class DockerService implements WorkloadListener {
     this.#proxy = null;
     await Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close()));
     await this.#resolvers.stop();
+  }
+
+  /**
+   * Starts answering DNS queries in the running containers. Call this before the previous router
+   * exits, because a client waits five seconds before it repeats a lost query.
+   */
+  startResolvers(): void {
+    if (this.#options.config.managed === null) this.#resolvers.start();
   }
 
   /** Call this before `stop` if another router is about to take over. */

@@ -30,7 +30,7 @@ export interface DockerFeatureConfig {
  */
 export interface DockerFeature
   extends RouterFeature,
-    Pick<DockerService, 'start' | 'prepareHandOver' | 'discard' | 'renumber'> {}
+    Pick<DockerService, 'startResolvers' | 'start' | 'prepareHandOver' | 'discard' | 'renumber'> {}
 
 export interface ManagedPluginSocket extends RouterFeature {
   readonly socket: PluginSocket;
@@ -73,6 +73,7 @@ export async function createDockerFeature(
   return {
     routes: createDockerRoutes(service),
     report: () => ({ ...buildDockerReport(service.status()), counters: service.counters }),
+    startResolvers: () => service.startResolvers(),
     start: () => service.start(),
     prepareHandOver: () => service.prepareHandOver(),
     discard: () => service.discard(),

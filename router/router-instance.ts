@@ -8,7 +8,7 @@
  *                  protected by `weave allow` rules are blocked before any frame is forwarded.
  *   3. Mesh        Create everything that exchanges state with peers, so that no message is missed.
  *                  Then replace the old data plane (the pause begins) and connect (the pause ends).
- *   4. Services    Start network policies before anything can add a pod, then CNI and Docker.
+ *   4. Services    Start network policies before anything can add a pod, then CNI.
  *   5. API         Serve the routes of all features. The router is ready after this step.
  *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
  *
@@ -110,9 +110,9 @@ export class RouterInstance {
     this.host = this.#addFeature('firewall', await inspectHost(this.context));
 
     const forwarding = await this.#startForwarding(this.host, takeOver);
-    const mesh = await this.#createMesh(forwarding);
+    const mesh = await this.#createMesh(forwarding, pluginSocket);
     await this.#connectToPeers(mesh);
-    const parts = await this.#startServices(mesh, pluginSocket);
+    const parts = await this.#startServices(mesh);
     await this.#startApi(parts);
     await this.#startBackgroundWork(parts, previousRange);
 
@@ -176,7 +176,10 @@ export class RouterInstance {
    * Creates the mesh and the features that exchange state with peers. No connections are opened
    * yet.
    */
-  async #createMesh(parts: HostNetworkingComponents): Promise<HostAndMeshComponents> {
+  async #createMesh(
+    parts: HostNetworkingComponents,
+    pluginSocket: ManagedPluginSocket | null,
+  ): Promise<HostAndMeshComponents> {
     const { config, env, store, shutdown } = this.context;
     const { onIdentityChange, kubernetes } = this.#deps;
     const { hostFeature, rules, dataPlane } = parts;
@@ -283,7 +286,17 @@ export class RouterInstance {
     });
     blocksPing = allow.blocksPing;
     this.#addFeature('allow rules', allow);
-    return { ...parts, peers, multicast, rttExchange, lanGateway, exitNode, workloads, membership };
+
+    const docker = await createDockerFeature(config, {
+      ...shared,
+      ...workloads,
+      openedPluginSocket: pluginSocket?.socket ?? null,
+      hasRemoteNames: isSynced,
+      linger: this.context.linger,
+    });
+    this.#addFeature('Docker', docker)?.startResolvers();
+    const features = { multicast, lanGateway, exitNode, workloads, membership, docker };
+    return { ...parts, ...features, peers, rttExchange };
   }
 
   async #connectToPeers(parts: HostAndMeshComponents): Promise<void> {
@@ -301,10 +314,7 @@ export class RouterInstance {
     connectionService.watchNetworkChanges();
   }
 
-  async #startServices(
-    parts: HostAndMeshComponents,
-    pluginSocket: ManagedPluginSocket | null,
-  ): Promise<AllRouterComponents> {
+  async #startServices(parts: HostAndMeshComponents): Promise<AllRouterComponents> {
     const { config, env, store, version } = this.context;
     const { processEnv, kubernetes } = this.#deps;
     const { hostFeature, dataPlane, peers, rttExchange, workloads } = parts;
@@ -322,14 +332,6 @@ export class RouterInstance {
     const podIpFamilies = () => kubernetes?.podFamilies ?? FAMILIES;
     const cni = createCniFeature(config, { ...shared, ...workloads, podIpFamilies, kubernetes });
     this.#addFeature('CNI service', cni);
-    const openedPluginSocket = pluginSocket?.socket ?? null;
-    const docker = await createDockerFeature(config, {
-      ...shared,
-      ...workloads,
-      openedPluginSocket,
-      hasRemoteNames: () => peers.connectionService.isInitialSyncDone(),
-    });
-    this.#addFeature('Docker', docker);
     this.#addFeature('pod network report', kubernetes?.podNetwork(cni) ?? null);
     this.#addFeature('installation', this.#deps.installation);
     dataPlane.startFlowSampling();
@@ -364,7 +366,7 @@ export class RouterInstance {
     const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#addFeature('peer commands', peerApi);
     this.#addFeature('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
-    return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
+    return { ...parts, policies, cni, api, reporting, dashboard, peerApi };
   }
 
   async #startApi(parts: AllRouterComponents): Promise<void> {

@@ -55,6 +55,7 @@ export interface HostAndMeshComponents extends HostNetworkingComponents {
   readonly rttExchange: RttExchange;
   readonly lanGateway: LanGateway;
   readonly exitNode: ExitNodeFeature;
+  readonly docker: DockerFeature | null;
   readonly workloads: WorkloadsFeature;
   readonly membership: MembershipFeature | null;
 }
@@ -63,7 +64,6 @@ export interface HostAndMeshComponents extends HostNetworkingComponents {
 export interface AllRouterComponents extends HostAndMeshComponents {
   readonly policies: NetworkPolicyFeature | null;
   readonly cni: CniFeature;
-  readonly docker: DockerFeature | null;
   readonly api: RouterHttpApi;
   readonly reporting: StatusReportingFeature;
   readonly dashboard: Dashboard;

@@ -7,6 +7,7 @@ import { checkSyscall, Errno, errno, libc } from './libc.js';
 import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
 import {
   AF_INET,
+  SO_REUSEPORT,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
@@ -18,7 +19,8 @@ const SOCK_STREAM = 1;
 const SO_REUSEADDR = 2;
 
 /**
- * Opens a non-blocking socket that is bound to `local`, and returns its descriptor.
+ * Opens a non-blocking socket that is bound to `local`, and returns its descriptor. Another
+ * process of the same user can share a fixed port, as a new router does during an upgrade.
  * @param remote If given, the socket starts to connect to this address.
  * @throws {SysError} For example `EADDRINUSE`.
  */
@@ -38,6 +40,7 @@ export function openInetSocket(
   };
   try {
     if (transport === 'tcp') setIntSocketOption(fd, SOL_SOCKET, SO_REUSEADDR, 1);
+    if (local.port !== 0) setIntSocketOption(fd, SOL_SOCKET, SO_REUSEPORT, 1);
     checkSyscall(libc.bind(fd, encode(local), SOCKADDR_IN_BYTES), 'bind', formatEndpoint(local));
     if (remote === undefined) return fd;
     const result = libc.connect(fd, encode(remote), SOCKADDR_IN_BYTES);

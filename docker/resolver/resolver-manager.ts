@@ -25,6 +25,8 @@ export interface ResolverManagerDeps {
   readonly hasRemoteNames: () => boolean;
   /** Whether a container is also on a Docker network that is not part of the overlay. */
   readonly hasOtherNetworks: (container: LeaseOwnerContainer) => Promise<boolean>;
+  /** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
+  readonly linger: { readonly isEnabled: boolean; postpone(stop: () => Promise<void>): void };
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly env: Env;
 }
@@ -102,8 +104,8 @@ export class ResolverManager {
   }
 
   /**
-   * Prepares for an upgrade. Until the next router has started, queries then go unanswered and are
-   * repeated. Docker's resolver would deny that the other hosts' containers exist.
+   * Prepares for an upgrade. If this router exits before the next one listens, queries go unanswered
+   * and are repeated. Docker's resolver would deny that the other hosts' containers exist.
    */
   prepareHandOver(): void {
     if (this.#state !== 'running') return;
@@ -120,8 +122,12 @@ export class ResolverManager {
     this.#sandboxes.clear();
     for (const sandbox of this.#state === 'running' ? sandboxes : [])
       this.#attempt(sandbox, () => sandbox.diversion?.stop());
+    const { linger } = this.#deps;
+    const keepsAnswering = this.#state === 'handing-over' && linger.isEnabled;
     this.#state = 'stopped';
-    await Promise.all(sandboxes.map(close));
+    const closeAll = async (): Promise<void> => void (await Promise.all(sandboxes.map(close)));
+    if (keepsAnswering) linger.postpone(closeAll);
+    else await closeAll();
   }
 
   /** Adds and removes sandboxes to match the leases. */
