@@ -104,8 +104,8 @@ export class ResolverManager {
   }
 
   /**
-   * Prepares for an upgrade. If this router exits before the next one listens, queries go unanswered
-   * and are repeated. Docker's resolver would deny that the other hosts' containers exist.
+   * Prepares for an upgrade. If this router exits before the next one listens, queries go
+   * unanswered and are repeated. Docker's resolver would deny that remote containers exist.
    */
   prepareHandOver(): void {
     if (this.#state !== 'running') return;
