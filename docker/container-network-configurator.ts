@@ -1,7 +1,7 @@
 /**
  * Finishes setting up containers that have joined one of the plugin's networks. This covers the
- * steps that Docker does not perform: setting interface sysctls, sending a gratuitous ARP and
- * registering DNS names.
+ * steps that Docker does not perform: setting interface sysctls, adding the IPv6 address, sending a
+ * gratuitous ARP and registering DNS names.
  */
 
 import { parseComposeProject, parseComposeReplica } from '../core/compose-labels.js';
@@ -133,7 +133,7 @@ export class ContainerNetworkConfigurator {
     const isKnown = before?.id === container.id;
     if (!isKnown) leases.update(cidr.address, { container });
     this.#registerPort(container.id, port, attachments);
-    await veths.finishSetup(attachment, container.id);
+    const present = await veths.finishSetup(attachment, container.id, cidr);
     const aliases =
       (await engines.aliases(container.engine, container.id)).get(endpoint.network) ?? [];
     if (hasLeft()) return;
@@ -148,7 +148,7 @@ export class ContainerNetworkConfigurator {
     const former = isRenamed
       ? { container: before.name, givenNames: validName(before.name) }
       : null;
-    const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
+    const cidrs = this.#configuredCidrs(present, [formatCidr(cidr)]);
     await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
     if (isRenamed) leases.update(cidr.address, { container });
     const { netnsPath } = attachment;
@@ -160,7 +160,7 @@ export class ContainerNetworkConfigurator {
    * addresses and their derived IPv6 addresses, excluding any that are not configured on the
    * interface. For example, a container that started before IPv6 was enabled has no IPv6 address.
    */
-  #configuredCidrs({ cidrs }: AttachedWorkload, given: readonly string[]): readonly string[] {
+  #configuredCidrs(cidrs: readonly string[], given: readonly string[]): readonly string[] {
     return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
   }
 
@@ -188,7 +188,7 @@ export class ContainerNetworkConfigurator {
       );
       if (attachment === undefined) return;
       const former = { container: formerName, givenNames: [] };
-      const cidrs = this.#configuredCidrs(attachment, spec.cidrs);
+      const cidrs = this.#configuredCidrs(attachment.cidrs, spec.cidrs);
       await names?.handleWorkloadAttached(id, cidrs, spec.names, former);
     });
   }

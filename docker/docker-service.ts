@@ -214,7 +214,6 @@ export class DockerService implements WorkloadListener {
       isEngineStandalone: () => engines.isStandalone(),
       veths: this.#veths,
       networks: this.#networkManager,
-      ipv6Mapping: hostDeps.ipv6Mapping,
       env,
     });
   }

@@ -9,9 +9,7 @@
  */
 import type { Env } from '../core/env.js';
 import { RequestError } from '../core/errors.js';
-import { type Cidr, cidrsOverlap, formatCidr, networkOf, parseCidr } from '../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
-import { IPV6_MIN_MTU } from '../core/limits.js';
+import { type Cidr, cidrsOverlap, networkOf, parseCidr } from '../core/ip.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
@@ -26,7 +24,6 @@ export interface NetworkDriverDeps {
   readonly isEngineStandalone: () => Promise<boolean>;
   readonly veths: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly env: Env;
 }
 
@@ -75,11 +72,6 @@ export interface DockerEndpointRequest {
 
 export interface DockerInterfaceAddresses {
   readonly Address: string;
-  /**
-   * The container's IPv6 address, as chosen by Docker. It is empty unless the network has IPv6
-   * enabled and uses a third-party IPAM driver.
-   */
-  readonly AddressIPv6: string;
   readonly MacAddress: string;
 }
 
@@ -135,9 +127,8 @@ export class NetworkDriver {
   }
 
   /**
-   * Handles Docker's CreateEndpoint request by creating a veth pair. Returns the MAC address and
-   * the IPv6 address of the new interface. An address that Docker has already chosen is left out of
-   * the result.
+   * Handles Docker's CreateEndpoint request by creating a veth pair. Returns the MAC address of the
+   * new interface, unless Docker has already chosen it.
    * @param wanted The addresses that Docker chose. It is null if the network has no IPAM driver,
    *   and the request then fails.
    * @throws {RequestError} If the address is in use or the interface cannot be created.
@@ -145,8 +136,8 @@ export class NetworkDriver {
   async createEndpoint(
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
-  ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
-    const { leases, ipam, veths, networks, ipv6Mapping } = this.#deps;
+  ): Promise<{ readonly MacAddress?: string }> {
+    const { leases, ipam, veths, networks } = this.#deps;
     if (wanted === null) {
       const text =
         'the request has no Interface field; create the network with an IPAM driver, such as weavemesh';
@@ -166,16 +157,8 @@ export class NetworkDriver {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
       }
-      const derivedIpv6 =
-        cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? ipv6Mapping.toIpv6(cidr) : null;
-      // Return only the interface fields that the request left empty. The engine rejects a response
-      // that includes a field that the engine has already set.
-      return {
-        ...(given === null ? { MacAddress: mac } : {}),
-        ...(derivedIpv6 === null || wanted.AddressIPv6 !== ''
-          ? {}
-          : { AddressIPv6: formatCidr(derivedIpv6) }),
-      };
+      // The engine rejects a response that includes a field that the engine has already set.
+      return given === null ? { MacAddress: mac } : {};
     } catch (error) {
       if (cidr !== null && !isAllocated) await ipam.release(cidr.address);
       throw error;

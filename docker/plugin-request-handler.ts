@@ -71,7 +71,6 @@ const createEndpoint = endpoint.extend({
   Interface: z
     .object({
       Address: text,
-      AddressIPv6: text,
       MacAddress: text.refine((mac) => mac === '' || /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(mac), {
         error: 'expected a MAC address like 0e:77:0a:20:00:01',
       }),

@@ -3,7 +3,8 @@
  * into the container.
  */
 import { WEAVE_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
-import { parseCidr } from '../core/ip.js';
+import { type Cidr, formatCidr, isIpv6, parseCidr } from '../core/ip.js';
+import { IPV6_MIN_MTU } from '../core/limits.js';
 import { parseMac } from '../core/mac.js';
 import { buildNeighbourSysctls } from '../host/bridge/sysctls.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
@@ -25,7 +26,7 @@ const ID_CHARS = 8;
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
 const LEGACY_ID_CHARS = 9;
 
-type KernelVethManagerDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl'> & {
+type KernelVethManagerDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'ipv6Mapping'> & {
   readonly connector: WorkloadConnector;
 };
 
@@ -79,18 +80,31 @@ export class KernelVethManager implements EndpointVethManager {
   /**
    * Finishes configuring an interface after Docker has moved it into the container. It sets the
    * alias of the bridge port, which `weave ps` reads. It then tunes the container's neighbour
-   * cache, and announces the container's addresses to the network.
+   * cache, adds the IPv6 address that is derived from `leased`, and announces the container's
+   * addresses to the network. Returns the interface's addresses.
+   *
+   * Docker must not learn of the IPv6 address. It would add it to /etc/hosts, and the many entry
+   * points that use `$(hostname -i)` would get two addresses.
    */
   async finishSetup(
     { portName, netnsPath, interfaceName, cidrs }: AttachedWorkload,
     alias: string,
-  ): Promise<void> {
-    const { ip, netns, sysctl } = this.#deps;
+    leased: Cidr,
+  ): Promise<readonly string[]> {
+    const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
     ip.change(netns.host, [{ setLink: portName, alias }]);
     const inside = netns.open(netnsPath);
     try {
-      sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, cidrs.map(parseCidr)));
+      const present = cidrs.map(parseCidr);
+      const needsIpv6 =
+        !present.some(({ address }) => isIpv6(address)) &&
+        (ip.link(inside, interfaceName)?.mtu ?? 0) >= IPV6_MIN_MTU;
+      const derived = needsIpv6 ? ipv6Mapping.toIpv6(leased) : null;
+      const addresses = derived === null ? present : [...present, derived];
+      sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, addresses));
+      if (derived !== null) ip.change(inside, [{ addAddress: derived, dev: interfaceName }]);
       await netns.announceAddresses(inside, interfaceName);
+      return addresses.map(formatCidr);
     } finally {
       inside.close();
     }

@@ -109,9 +109,16 @@ pluginTest(
     assert.ok(await reaches(docker, 'c1', second));
     for (const name of ['c2', 'shop', 'web']) await waitForName(host, name, second);
     assert.match(await docker.exec('c1', 'ip', 'route'), /^224\.0\.0\.0\/4 dev ethwe0/m);
+    await waitForName(host, 'c1', first);
     assert.match(await host.weaveOk('ps', 'c1'), / 10\.36\.0\.1\/21 fd\S+::a24:1\/117\n$/);
     const [, ipv6 = ''] = / (fd\S+)\/117\n$/.exec(await host.weaveOk('ps', 'c2')) ?? [];
     assert.ok(await reaches(docker, 'c1', ipv6));
+    // Entry points expect `hostname -i` to print one address.
+    const own = (await docker.exec('c2', 'cat', '/etc/hosts')).match(/\S+(?=\sweb$)/gm);
+    assert.deepEqual(
+      own?.map((address) => address.replace('::ffff:', '')),
+      [second],
+    );
     const { body: names } = await host.api('GET', '/status/dns');
     assert.match(names, new RegExp(`^shop +${ipv6} `, 'm'));
     assert.match(await host.weaveOk('status'), /Service: plugin \(legacy\)\n +DriverName: weave\n/);

@@ -28,7 +28,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
     onConfigured: () => {},
-    veths: { finishSetup: async () => {} },
+    veths: { finishSetup: async ({ cidrs }) => cidrs },
     host: {
       attachments: async () => [
         {
@@ -92,7 +92,7 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     onConfigured: () => {},
-    veths: { finishSetup: async () => {} },
+    veths: { finishSetup: async ({ cidrs }) => cidrs },
     host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
     workloads: {
       containerState: () => 'running',
@@ -140,7 +140,7 @@ test('a container that the engine cannot inspect does not keep the others from b
     },
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     onConfigured: ({ container }) => void configured.push(container.id),
-    veths: { finishSetup: async () => {} },
+    veths: { finishSetup: async ({ cidrs }) => cidrs },
     host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
     workloads: {
       containerState: () => 'running',

@@ -7,7 +7,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RequestError } from '../../../core/errors.js';
 import { type Ip, parseCidr } from '../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../core/log.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import { createFault } from '../../../core/problem.js';
@@ -137,7 +136,6 @@ class PluginRig {
         containerVethName: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
-      ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/96')),
       networks: {
         get: (id) => networks.get(id) ?? null,
         set: (id, settings) => networks.set(id, settings),
@@ -267,10 +265,9 @@ test('the Docker network and IPAM drivers respond in the format that container e
   assert.equal(Address, '10.36.0.1/16');
   const endpoint = { NetworkID, EndpointID };
   const create = { ...endpoint, Interface: { Address, AddressIPv6: '', MacAddress: '' } };
-  // The endpoint gets an IPv6 address even if the network was created without IPv6.
   assert.deepEqual(await rig.ask('NetworkDriver.CreateEndpoint', create), {
     Err: '',
-    Interface: { MacAddress: '0e:77:0a:24:00:01', AddressIPv6: 'fd00:1:2::a24:1/112' },
+    Interface: { MacAddress: '0e:77:0a:24:00:01' },
   });
   assert.deepEqual(await rig.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: '/run/a' }), {
     Err: '',
@@ -544,7 +541,7 @@ test('an address chosen by the Docker engine is reserved in IPAM until its endpo
       EndpointID: endpointId(digit),
       Interface: { Address: '10.36.7.2/24', MacAddress: '0E:00:00:00:00:07' },
     });
-  const taken = { Err: '', Interface: { AddressIPv6: 'fd00:1:2::a24:702/120' } };
+  const taken = { Err: '', Interface: {} };
   assert.deepEqual(await create(1), taken);
   assert.equal(rig.links.get(endpointId(1)), '0E:00:00:00:00:07');
   assert.match(String((await create(2))['Err']), /already in use on this host/);
