@@ -90,7 +90,7 @@ export class ContainerNetworkConfigurator {
         const replica = parseComposeReplica(await engines.labels(engine, id)) ?? undefined;
         const project = replica?.project ?? networkProject;
         const container = { id, name, engine, replica, project };
-        await this.#setUp(lease, container, attachments, project !== networkProject);
+        await this.#setUp(lease, container, attachments, network.Name, project !== networkProject);
       }),
     );
     for (const result of results) if (result.status === 'rejected') throw result.reason;
@@ -117,6 +117,7 @@ export class ContainerNetworkConfigurator {
     lease: DockerLease,
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
+    networkName: string,
     isOnSharedNetwork: boolean,
   ): Promise<void> {
     const { engines, leases, veths, names } = this.#deps;
@@ -152,7 +153,9 @@ export class ContainerNetworkConfigurator {
     await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
     if (isRenamed) leases.update(cidr.address, { container });
     const { netnsPath } = attachment;
-    this.#deps.onConfigured({ container, sandbox: endpoint.sandbox, netnsPath, isOnSharedNetwork });
+    const network = { id: endpoint.network, name: networkName };
+    const { sandbox } = endpoint;
+    this.#deps.onConfigured({ container, sandbox, netnsPath, isOnSharedNetwork, network });
   }
 
   /**

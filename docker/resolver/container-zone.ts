@@ -18,6 +18,8 @@ export interface DnsClientContainer {
   readonly isOneOff?: boolean;
   /** The container's IPv4 and IPv6 addresses on the overlay, with their prefix lengths. */
   readonly cidrs: readonly Cidr[];
+  /** The same addresses, by the name of their Docker network in lower case. */
+  readonly networks: ReadonlyMap<string, readonly Cidr[]>;
 }
 
 export interface ContainerZoneDeps {
@@ -33,7 +35,7 @@ export interface ContainerZoneDeps {
 
 /** All names are in lower case and end with a dot. */
 export class ContainerZone {
-  client: DnsClientContainer = { id: null, project: null, cidrs: [] };
+  client: DnsClientContainer = { id: null, project: null, cidrs: [], networks: new Map() };
   readonly #deps: ContainerZoneDeps;
   readonly #zone: Pick<LocalDnsZone, 'resolve'>;
 
@@ -45,9 +47,10 @@ export class ContainerZone {
   /** Answers a query. The result `forward` means that Docker's resolver must answer it. */
   resolve(name: string, type: string): DnsZoneLookupResult {
     const qualified = this.#qualify(name);
-    if (qualified === null)
+    const answer =
+      qualified === null ? this.#resolveOnNetwork(name, type) : this.#zone.resolve(qualified, type);
+    if (answer === null)
       return isSingleLabel(name) ? { kind: 'forward' } : this.#zone.resolve(name, type);
-    const answer = this.#zone.resolve(qualified, type);
     // The overlay's SOA record does not cover the name as it was queried.
     return answer.kind === 'answer' ? { ...answer, authorities: [] } : answer;
   }
@@ -74,12 +77,9 @@ export class ContainerZone {
     if (project === null || !this.isOverlayAddress(address)) return false;
     const owner = this.#deps.findProject(address);
     if (owner === project) return false;
-    if (isSingleLabel(name)) return true;
-    if (owner === null) return false;
-    // The name can be an alias with dots, or `db.weave`, which is `db` on the shared network. But a
-    // public name can also point to a container.
-    const relative = name.replace(/\.weave\.$/, '.');
-    return this.#lookUp(`${relative}${owner}.${this.#deps.domain}`).length > 0;
+    if (isSingleLabel(name) || this.#splitNetwork(name) !== null) return true;
+    // An alias can contain dots, but a public name can also point to a container.
+    return owner !== null && this.#lookUp(`${name}${owner}.${this.#deps.domain}`).length > 0;
   }
 
   /** Returns the full name of the workloads that a relative name denotes, or null if none exist. */
@@ -91,12 +91,32 @@ export class ContainerZone {
       const full = `${name}${domain}`;
       return isSingleLabel(name) && this.#lookUp(full).length > 0 ? full : null;
     }
-    // Docker also accepts a name that is followed by the name of its network.
-    const network = `${project}_default.`;
-    const relative = name.endsWith(`.${network}`) ? name.slice(0, -network.length) : name;
-    const full = `${relative}${project}.${domain}`;
     // As with Docker, a service exists only for containers that share a network with it.
+    const full = `${name}${project}.${domain}`;
     return this.#lookUp(full).some((entry) => this.#isReachable(entry)) ? full : null;
+  }
+
+  /** Answers a name in Docker's form `db.shop_default`. Returns null if there is no such name. */
+  #resolveOnNetwork(name: string, type: string): DnsZoneLookupResult | null {
+    const split = this.#splitNetwork(name);
+    const qualified = split && this.#qualify(split.relative);
+    if (split === null || qualified === null) return null;
+    const isOnNetwork = ({ data }: DnsNameEntry): boolean => {
+      const address = parseIpOrNull(data);
+      return address !== null && split.cidrs.some((cidr) => cidrContains(cidr, address));
+    };
+    if (!this.#lookUp(qualified).some(isOnNetwork)) return null;
+    const zone = this.#deps.createZone((entries) => this.#select(entries.filter(isOnNetwork)));
+    return zone.resolve(qualified, type);
+  }
+
+  /** Splits a name that ends with the name of one of the client's networks. */
+  #splitNetwork(name: string): { relative: string; cidrs: readonly Cidr[] } | null {
+    for (const [network, cidrs] of this.client.networks) {
+      if (name.endsWith(`.${network}.`))
+        return { relative: name.slice(0, -`${network}.`.length), cidrs };
+    }
+    return null;
   }
 
   #select(entries: readonly DnsNameEntry[]): readonly DnsNameEntry[] {

@@ -6,7 +6,7 @@
  */
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Ip } from '../../core/ip.js';
+import type { Cidr, Ip } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { createFault } from '../../core/problem.js';
 import type { NetnsHandle, NetnsManager } from '../../host/linux/host-deps.js';
@@ -39,12 +39,15 @@ export interface ConfiguredContainer {
   readonly netnsPath: string;
   /** Whether the container belongs to a project, and the network that it joined does not. */
   readonly isOnSharedNetwork: boolean;
+  readonly network: { readonly id: string; readonly name: string };
 }
 
 interface Sandbox {
   readonly joinedAtMs: number;
   readonly zone: ContainerZone | null;
   container: LeaseOwnerContainer | null;
+  /** The names of the networks that the container has joined, by ID. */
+  readonly networkNames: Map<string, string>;
   /** Null until the namespace has been found. */
   netns: NetnsHandle | null;
   diversion: DnsDiversion | null;
@@ -92,10 +95,12 @@ export class ResolverManager {
     sandbox: path,
     netnsPath,
     isOnSharedNetwork,
+    network,
   }: ConfiguredContainer): void {
     const sandbox = this.#sandboxes.get(path);
     if (sandbox === undefined || this.#state !== 'running') return;
     sandbox.container = container;
+    sandbox.networkNames.set(network.id, network.name.toLowerCase());
     this.handleLeasesChanged();
     if (sandbox.netns === null) this.#enter(sandbox, netnsPath);
     if (isOnSharedNetwork && sandbox.resolver !== null)
@@ -148,14 +153,22 @@ export class ResolverManager {
     for (const [path, held] of leasesByPath) {
       // The lease of a container that has only just joined may still name its previous owner.
       const known = Number.isFinite(joinedAtMs) ? null : (held[0]?.container ?? null);
-      const { zone, container } = this.#sandboxes.get(path) ?? this.#add(path, joinedAtMs, known);
+      const { zone, container, networkNames } =
+        this.#sandboxes.get(path) ?? this.#add(path, joinedAtMs, known);
       const cidrs = ipv6Mapping.withDerived(held.map(({ cidr }) => cidr));
+      const networks = new Map<string, readonly Cidr[]>();
+      for (const [id, name] of networkNames) {
+        const lease = held.find(({ endpoint }) => endpoint?.network === id);
+        if (lease === undefined) networkNames.delete(id);
+        else networks.set(name, ipv6Mapping.withDerived([lease.cidr]));
+      }
       if (zone !== null)
         zone.client = {
           id: container?.id ?? null,
           project: container?.project ?? null,
           isOneOff: container?.replica?.number === null,
           cidrs,
+          networks,
         };
     }
   }
@@ -172,7 +185,14 @@ export class ResolverManager {
         findProject: (address) => this.#findProject(address),
       });
     const unopened = { netns: null, diversion: null, resolver: null, failure: null };
-    const sandbox: Sandbox = { joinedAtMs, zone, container, otherNetworks: null, ...unopened };
+    const sandbox: Sandbox = {
+      joinedAtMs,
+      zone,
+      container,
+      networkNames: new Map(),
+      otherNetworks: null,
+      ...unopened,
+    };
     this.#sandboxes.set(path, sandbox);
     this.#enter(sandbox, path);
     if (names !== null && sandbox.netns === null) this.#pollForNamespaces();

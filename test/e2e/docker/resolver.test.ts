@@ -123,6 +123,8 @@ resolverTest(
       assert.deepEqual(await lookUp(app, 'mail', transport), []);
     }
     assert.deepEqual(await lookUp(app, 'mail.internal'), []);
+    assert.deepEqual(await lookUp(app, 'db.weave'), shopDbs);
+    assert.deepEqual(await lookUp(app, 'mail.weave'), []);
     // Docker's resolver has no upstream server here, so it may not respond.
     assert.deepEqual((await lookUp(app, 'printer', 'udp', 1000)) ?? [], []);
     assert.deepEqual(await lookUp(app, 'db.blog.weave.local'), [blogDb]);

@@ -44,7 +44,9 @@ function createZone(
         .split('.')
         .at(-1) ?? null,
   });
-  zone.client = { id: idOf(1), project, cidrs: [parseCidr('10.40.1.1/24')] };
+  const cidrs = [parseCidr('10.40.1.1/24')];
+  const networks = new Map(['weave', 'shop_default'].map((name) => [name, cidrs]));
+  zone.client = { id: idOf(1), project, cidrs, networks };
   const resolve = (name: string): string => {
     const result = zone.resolve(name, 'A');
     return result.kind === 'forward' ? 'forward' : result.records.map(({ data }) => data).join(' ');
@@ -78,6 +80,28 @@ test('a service is answered with its address on the network that it shares with 
   assert.equal(resolve('app.shop.weave.local.'), '10.40.1.2');
   assert.equal(resolve('app.shop_default.'), '10.40.1.2');
   assert.equal(resolve('db.'), 'forward');
+});
+
+test('NAME.NETWORK resolves to the addresses on that network, and only within the project', () => {
+  const { zone, resolve } = createZone('shop', [
+    ['app.shop', 2, '10.40.1.2'],
+    ['app.shop', 2, '10.40.2.2'],
+    ['db.shop', 3, '10.40.2.3'],
+    ['db.blog', 4, '10.40.1.4'],
+  ]);
+  const [front, back] = [parseCidr('10.40.1.1/24'), parseCidr('10.40.2.1/24')];
+  const networks = new Map([
+    ['shared', [front]],
+    ['shop_back', [back]],
+  ]);
+  zone.client = { ...zone.client, cidrs: [front, back], networks };
+  assert.deepEqual(['app.shared.', 'app.shop_back.', 'db.shared.', 'db.other.'].map(resolve), [
+    '10.40.1.2',
+    '10.40.2.2',
+    'forward',
+    'forward',
+  ]);
+  assert.ok(zone.isOutsideProject('db.shared.', parseIp('10.40.1.4')));
 });
 
 test('only a replica that is not healthy sees the other unhealthy replicas of its service', () => {
