@@ -32,6 +32,7 @@ import { DeferredStarts } from './deferred-starts.js';
 import type { DockerStatus } from './docker-report.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
 import { DockerEngineClient } from './engine-client.js';
+import { EngineOutageMonitor } from './engine-outage-monitor.js';
 import { IpamDriver } from './ipam-driver.js';
 import { type DockerLease, DockerLeases } from './leases.js';
 import {
@@ -101,6 +102,7 @@ export class DockerService implements WorkloadListener {
   readonly #reconnector: ContainerReconnector;
   readonly #resolvers: ResolverManager;
   readonly #deferredStarts: DeferredStarts;
+  readonly #outageMonitor: EngineOutageMonitor;
   readonly #queue = new SerialQueue();
   #pluginSockets: PluginSocket[] = [];
   #proxy: DockerProxyService | null = null;
@@ -138,13 +140,34 @@ export class DockerService implements WorkloadListener {
     const engines = new DockerEngineClient(engineSockets);
     this.#engines = engines;
     this.#veths = new KernelVethManager(bridge, { ...hostDeps, connector });
-    this.#deferredStarts = new DeferredStarts({ engines, isStopping: () => this.#isStopping, env });
+    const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
+    this.#networkManager = new DockerNetworkManager(
+      { ...config, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
+      workloadStore.loaded.networks,
+      { engines, onChange, env },
+    );
+    workloadStore.registerProvider('networks', () => this.#networkManager.list());
+    this.#deferredStarts = new DeferredStarts(workloadStore.loaded.failedStarts, {
+      engines,
+      isStopping: () => this.#isStopping,
+      drivers: this.#networkManager.drivers,
+      onChange,
+      env,
+    });
+    workloadStore.registerProvider('failedStarts', () => this.#deferredStarts.listFailures());
+    const isWatched = (engine: string): boolean => workloads.containerState('', engine) !== null;
+    this.#outageMonitor = new EngineOutageMonitor(engineSockets, {
+      leases: this.#leases,
+      isWatched,
+      isDockerInstalled: () => engines.isDockerInstalled(),
+      env,
+    });
     this.#ipamDriver = new IpamDriver({
       allocator: ipam,
       leases: this.#leases,
       reservations: new ReservationMatcher({
         engines,
-        isWatched: (engine) => workloads.containerState('', engine) !== null,
+        isWatched,
         deferredStarts: this.#deferredStarts,
       }),
       findForeignNetwork: async (subnet) =>
@@ -157,13 +180,6 @@ export class DockerService implements WorkloadListener {
       onReleased: (lease) => this.#removeNames(lease),
       env,
     });
-    const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
-    this.#networkManager = new DockerNetworkManager(
-      { ...config, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
-      workloadStore.loaded.networks,
-      { engines, onChange, env },
-    );
-    workloadStore.registerProvider('networks', () => this.#networkManager.list());
     this.#resolvers = new ResolverManager({
       leases: this.#leases,
       netns: hostDeps.netns,
@@ -237,6 +253,9 @@ export class DockerService implements WorkloadListener {
       }),
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () =>
         this.#endpointMonitor.check(),
+      ),
+      scheduler.every(MONITOR_INTERVAL_MS, 'check Docker engines', () =>
+        this.#outageMonitor.check(),
       ),
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnector.retry(),
@@ -339,6 +358,7 @@ export class DockerService implements WorkloadListener {
   }
 
   handleContainer({ kind, id, formerName }: ContainerEvent): void {
+    if (kind === 'started' || kind === 'destroyed') this.#deferredStarts.clearFailure(id);
     if (kind === 'started') {
       void this.#configurator.setUpPending().catch((error) => this.#logFailure(error));
       void this.#proxiedContainers.handleStarted(id).catch((error) => this.#scanLater(error));
@@ -466,7 +486,10 @@ export class DockerService implements WorkloadListener {
     const opened = scope === 'global' ? this.#deps.openedPluginSocket : null;
     const socket = opened ?? (await PluginSocket.listen(path));
     this.#pluginSockets.push(socket);
-    socket.serve({ scope }, { network: this.#networkDriver, ipam, counters: this.counters, log });
+    // A request shows that an engine is running, and it may be about to defer its containers.
+    const onRequest = (): void => this.#deps.workloads.resetEngineBackoff();
+    const { counters } = this;
+    socket.serve({ scope }, { network: this.#networkDriver, ipam, counters, onRequest, log });
     log.info('serving the Docker network plugin', { socket: path });
   }
 

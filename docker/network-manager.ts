@@ -66,6 +66,11 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     );
   }
 
+  /** The names under which Docker knows the plugin's drivers. */
+  get drivers(): readonly string[] {
+    return [this.#meshDriver, this.#globalDriver];
+  }
+
   list(): [string, DockerNetworkSettings][] {
     return [...this.#networks];
   }

@@ -29,6 +29,7 @@ export interface PluginServerDeps {
   /** The IPAM driver, or null if the engine allocates addresses itself. */
   readonly ipam: IpamDriver | null;
   readonly counters: PluginCounters;
+  readonly onRequest: () => void;
   readonly log: Logger;
 }
 
@@ -185,7 +186,7 @@ function parseBody(text: string): unknown {
 /** Creates the HTTP request listener that serves the plugin protocol. */
 export function createPluginListener(
   { scope }: PluginServerOptions,
-  { network, ipam, counters, log }: PluginServerDeps,
+  { network, ipam, counters, onRequest, log }: PluginServerDeps,
 ): RequestListener {
   const implemented = ipam === null ? ['NetworkDriver'] : ['NetworkDriver', 'IpamDriver'];
   const handlers: Record<string, Handler> = {
@@ -199,6 +200,7 @@ export function createPluginListener(
       path,
       handle: async ({ body }, response) => {
         counters['docker-requests'] += 1;
+        onRequest();
         sendResponse(response, 200, CONTENT_TYPE, JSON.stringify(await handle(body)));
       },
     }),

@@ -45,12 +45,16 @@ const schema = z.object({
       aliases: z.array(z.string()).readonly(),
     }),
   ),
+  /** The stored form of `FailedStart` in deferred-starts.ts. */
+  failedStarts: z
+    .array(z.object({ id: z.string(), name: z.string(), engine: z.string(), error: z.string() }))
+    .default([]),
 });
 
 export type StoredLease = Readonly<z.infer<typeof lease>>;
 
 export const dockerStateSection: WorkloadStoreSectionSpec<z.infer<typeof schema>> = {
   schema,
-  empty: { leases: [], networks: [], reconnections: [] },
+  empty: { leases: [], networks: [], reconnections: [], failedStarts: [] },
   leasedAddresses: ({ leases }) => leases.map(({ cidr }) => cidr),
 };

@@ -67,6 +67,11 @@ export class ContainerEngineWatcher {
     for (const engine of this.#engines) engine.stop();
   }
 
+  /** Shortens the wait for the next attempt to connect to each unreachable engine. */
+  resetBackoff(): void {
+    for (const engine of this.#engines) engine.resetBackoff();
+  }
+
   /**
    * Returns a container's state, or null if an engine that might have it is unreachable.
    * @param id The full container ID.
@@ -116,6 +121,7 @@ class WatchedEngine {
   #bufferedEvents: ContainerEvent[] = [];
   #retryDelayMs = RETRY_BACKOFF.firstMs;
   #timer: NodeJS.Timeout | null = null;
+  #timerDelayMs = 0;
   #endStream: (() => void) | null = null;
   #wasConnected = false;
 
@@ -145,6 +151,14 @@ class WatchedEngine {
     this.#connectionGeneration++;
     if (existsSync(this.socketPath)) void this.#connect(this.#connectionGeneration);
     else this.#startLater(SOCKET_POLL_MS);
+  }
+
+  resetBackoff(): void {
+    this.#retryDelayMs = RETRY_BACKOFF.firstMs;
+    // Leave a short timer running, or frequent calls would postpone the attempt for ever.
+    if (this.#timer === null || this.#timerDelayMs <= RETRY_BACKOFF.firstMs) return;
+    clearTimeout(this.#timer);
+    this.#startLater(RETRY_BACKOFF.firstMs);
   }
 
   async #connect(run: number): Promise<void> {
@@ -231,6 +245,7 @@ class WatchedEngine {
   }
 
   #startLater(delayMs: number): void {
+    this.#timerDelayMs = delayMs;
     this.#timer = setTimeout(() => this.start(), delayMs);
     this.#timer.unref();
   }

@@ -177,6 +177,11 @@ export class WorkloadRegistryRunner {
     this.#engineWatcher.stop();
   }
 
+  /** Reconnects soon to the engines that are unreachable. Call this on a sign that one is back. */
+  resetEngineBackoff(): void {
+    this.#engineWatcher.resetBackoff();
+  }
+
   /**
    * Returns the state of the container with the given full ID, or null if its engine is
    * unreachable.

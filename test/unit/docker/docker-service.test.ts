@@ -49,7 +49,7 @@ function makeService({
     {
       workloadStore: {
         section: () => ({
-          loaded: { leases: stored, networks: [], reconnections: [] },
+          loaded: { leases: stored, networks: [], reconnections: [], failedStarts: [] },
           registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
           markDirty: () => {},
           waitUntilSaved: async () => null,

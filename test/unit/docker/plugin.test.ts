@@ -143,7 +143,7 @@ class PluginRig {
       },
       env: testEnv(),
     });
-    const deps = { network, ipam, counters: this.counters, log: silentLogger };
+    const deps = { network, ipam, counters: this.counters, onRequest: () => {}, log: silentLogger };
     this.#app = createPluginListener({ scope }, deps);
   }
 
@@ -355,7 +355,7 @@ test('containers that an engine restores anonymously are started one at a time',
   // The first start collides with that of a container that keeps crashing.
   const crashing = rig.lock('crashing', 'restarting');
   const started: string[] = [];
-  const starts: DeferredStarts = new DeferredStarts({
+  const starts: DeferredStarts = new DeferredStarts([], {
     engines: {
       runningSockets: async () => ['x'],
       listContainers: async () => [...rig.containers.values()].reverse(),
@@ -374,6 +374,8 @@ test('containers that an engine restores anonymously are started one at a time',
       },
     },
     isStopping: () => false,
+    drivers: [],
+    onChange: () => {},
     env: testEnv(),
   });
   await starts.startAll();

@@ -195,3 +195,27 @@ test('an engine that starts after the router is noticed within a second', async 
   t.mock.timers.tick(1000);
   assert.equal(polls, 1);
 });
+
+test('resetting the backoff brings the next attempt forward, however often it is repeated', async (t) => {
+  const { engine } = rig(t);
+  await engine.start();
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  let polls = 0;
+  const handlers = { onEvent: () => {}, onListed: () => {} };
+  const watch = new ContainerEngineWatcher([engine.path], handlers, silentLogger, async () => {
+    polls += 1;
+    return false;
+  });
+  t.after(() => watch.stop());
+  watch.start();
+  await setImmediate();
+  while (polls < 6) {
+    t.mock.timers.tick(1000);
+    await setImmediate();
+  }
+  for (let step = 0; step < 4; step++) {
+    watch.resetBackoff();
+    t.mock.timers.tick(250);
+  }
+  assert.equal(polls, 7);
+});
