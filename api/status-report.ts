@@ -582,6 +582,8 @@ export interface ContainerReport {
   /** The replica's number. Null outside Compose, and for a container of `docker compose run`. */
   readonly Replica: number | null;
   readonly Health: ContainerHealth;
+  /** The IPv4 overlay addresses with their prefix lengths. Absent or empty if they are unknown. */
+  readonly Cidrs?: readonly string[];
   /** Whether the host is unreachable. The other fields are then the last ones received. */
   readonly IsDown: boolean;
 }

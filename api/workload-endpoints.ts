@@ -159,6 +159,8 @@ export interface WorkloadAttachmentInfo {
    */
   readonly mac: string;
   readonly cidrs: readonly string[];
+  /** Whether this is a VM. The router cannot see a VM's prefix lengths, and assumes them. */
+  readonly isVm?: boolean;
   /** Whether this is a powered-off VM. Its addresses remain reserved. */
   readonly isOff?: boolean;
 }

@@ -74,7 +74,7 @@ export function buildDashboardOverview(
     links,
     removed: removedHosts(report),
     events,
-    workloads: workloads.map(({ peer, records: _, attachments: __, ...workload }) => ({
+    workloads: workloads.map(({ peer, records: _, attachments: __, cidrs: ___, ...workload }) => ({
       ...workload,
       host: indexOf.get(peer) ?? null,
     })),

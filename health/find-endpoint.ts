@@ -33,6 +33,8 @@ export interface ResolvedEndpoint {
   readonly label: string;
   /** The overlay address, or null if the name refers to a host. */
   readonly address: string | null;
+  /** Present if the name also stands for other IPv4 addresses of the same workload. */
+  readonly otherAddresses?: readonly string[];
   /** Peer name of the host, or null if it is not known yet. */
   readonly peer: string | null;
   /** The workload's Compose project, if it has one. */
@@ -257,14 +259,17 @@ function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
     attachment !== undefined && workload.attachments.includes(attachment);
   const select = (addressesOf: (workload: Workload) => readonly string[]) =>
     workloads.flatMap((workload) => {
-      const address = preferIpv4(addressesOf(workload));
-      return address === undefined ? [] : { ...workload, address, isOwn: isLocalMatch(workload) };
+      const named = addressesOf(workload);
+      const address = preferIpv4(named);
+      if (address === undefined) return [];
+      return { ...workload, address, named, isOwn: isLocalMatch(workload) };
     });
   const byDnsName = select(({ records }) =>
     records.flatMap((record) => (dnsNames.includes(record.name) ? record.address : [])),
   );
   const byName = select((workload) => {
-    if (isLocalMatch(workload)) return attachment?.cidrs.map(stripPrefixLength) ?? [];
+    if (isLocalMatch(workload))
+      return workload.attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
     return workload.name === name ? workload.addresses : [];
   });
   const hasLiveRecord = byDnsName.some(({ state }) => state !== 'down');
@@ -273,7 +278,8 @@ function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
     (a, b) => Number(b.isOwn) - Number(a.isOwn) || compareStates(a, b),
   );
   if (tested === undefined) return null;
-  const { address, project } = tested;
+  const { address, project, named } = tested;
+  const otherAddresses = named.filter((other) => other !== address && !other.includes(':'));
   const toReplica = ({ name, address, peer, state }: Replica) => ({ name, address, peer, state });
   return {
     address,
@@ -281,6 +287,7 @@ function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
     peer: tested.state === 'down' ? tested.peer : null,
     ...findByAddress(address, network),
     label: `${name} (${address})`,
+    ...(otherAddresses.length > 0 && { otherAddresses }),
     ...(project !== null && { project }),
     ...(others.length > 0 && {
       replicas: { name, tested: toReplica(tested), others: others.map(toReplica) },

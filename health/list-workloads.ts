@@ -32,6 +32,8 @@ export interface Workload extends Omit<WorkloadSummary, 'host'> {
   /** The peer name of the workload's host. */
   readonly peer: string;
   readonly records: readonly AddressRecord[];
+  /** The IPv4 addresses with their prefix lengths. Empty if the prefix lengths are unknown. */
+  readonly cidrs: readonly string[];
   /** The workload's interfaces. Empty if it is on another host. */
   readonly attachments: readonly WorkloadAttachmentInfo[];
 }
@@ -137,6 +139,12 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
     dnsNames,
     peer,
     records,
+    cidrs:
+      attachment === undefined
+        ? (container?.Cidrs ?? [])
+        : attachments
+            .flatMap(({ cidrs, isVm }) => (isVm ? [] : cidrs))
+            .filter((cidr) => !cidr.includes(':')),
     attachments,
   };
 }

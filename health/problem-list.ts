@@ -16,6 +16,7 @@ import {
 } from '../core/problem.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
+import { findRulesAcrossSubnets } from './shared-subnets.js';
 
 /** The allocator's problems that are only symptoms if this host reaches no other host. */
 const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
@@ -43,6 +44,7 @@ export function assembleProblems(
     ...reported.filter(({ code }) => !(hidesSymptoms && SYMPTOMS_OF_ISOLATION.has(code))),
     ...findPathMtuProblems(report, hosts),
     ...findRuleProblems(report),
+    ...findRulesAcrossSubnets(report),
     ...findMulticastProblems(report),
   ]).sort((a, b) => compareSeverities(a.severity, b.severity));
 }

@@ -276,7 +276,7 @@ export class AttachService implements AttachOperations {
           .map(({ id, name }) => ({ id, name }));
         return { target, container, mac, cidrs, ...(sidecars.length > 0 ? { sidecars } : {}) };
       }),
-      ...machines,
+      ...machines.map((machine) => ({ ...machine, isVm: true })),
     ];
   }
 

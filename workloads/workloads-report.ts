@@ -63,7 +63,7 @@ export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
 }
 
 function describeContainer(container: ListedContainer): ContainerReport {
-  const { origin, id, name, replica, health, isDown } = container;
+  const { origin, id, name, replica, health, cidrs, isDown } = container;
   return {
     Peer: formatPeerName(origin),
     ID: id,
@@ -72,6 +72,7 @@ function describeContainer(container: ListedContainer): ContainerReport {
     Service: replica?.service ?? null,
     Replica: replica?.number ?? null,
     Health: health,
+    Cidrs: cidrs,
     IsDown: isDown,
   };
 }

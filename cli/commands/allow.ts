@@ -15,6 +15,8 @@ import {
   listAbsentHosts,
 } from '../../health/absent-hosts.js';
 import { assessHostHealth } from '../../health/host-health.js';
+import { formatProblemLines } from '../../health/problem-list.js';
+import { findRulesAcrossSubnets } from '../../health/shared-subnets.js';
 import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
@@ -298,6 +300,7 @@ function enforcementGaps(report: RouterStatusReport): string[] {
     ['stopped', 'absent', 'unreachable'].includes(state),
   );
   return [
+    ...findRulesAcrossSubnets(report).flatMap((problem) => formatProblemLines(problem, 'Warning')),
     ...listed('Not enforced on', report.WeaveNet?.Rules?.Unenforced ?? []),
     ...listed(
       'These hosts are unreachable and will keep the previous rules until they reconnect',

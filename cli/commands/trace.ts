@@ -21,6 +21,7 @@ import {
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../health/find-endpoint.js';
+import { chooseSharedSubnet } from '../../health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
@@ -55,11 +56,18 @@ export const trace = defineCommand({
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
-    const source = await locate({ name: from }, report, context);
+    const first = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: from });
     // A short name means what it would mean to the source.
-    const query = { name: to, ...(source.project && { project: source.project }) };
+    const query = { name: to, ...(first.project && { project: first.project }) };
+    const second = await router.call(NAME_LOOKUP_API_ENDPOINT, query);
     const hasRoutes = report.WeaveNet?.LanRoutes !== undefined;
-    const destination = await locate(query, report, context, hasRoutes);
+    const routes = hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [];
+    const isRouted = [first, second].some((end) => findRoutesTo(end, routes).length > 0);
+    const { mismatch, ...ends } = isRouted
+      ? { source: first, destination: second, mismatch: null }
+      : chooseSharedSubnet(first, second, report, attachments);
+    const source = await locate(ends.source, [], report, context);
+    const destination = await locate(ends.destination, routes, report, context);
     const hops =
       source.peer === null || destination.peer === null
         ? null
@@ -92,7 +100,7 @@ export const trace = defineCommand({
           ? `no reply from ${missing.map(({ label }) => label).join(' and ')}${hint}`
           : hops === null && !isPathUnchecked
             ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
-            : null;
+            : mismatch && `${mismatch.message}\n  -> ${mismatch.fix}`;
     const line = ({ label, address, peer }: ResolvedEndpoint): string =>
       address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
     const text = [
@@ -125,25 +133,30 @@ export const trace = defineCommand({
   },
 });
 
+type LanRoute = { readonly network: string; readonly activeGateway: string | null };
+
+/** Returns the advertised networks that contain an end's address, most specific first. */
+const findRoutesTo = ({ address }: ResolvedEndpoint, routes: readonly LanRoute[]) =>
+  routes
+    .map(({ network, activeGateway }) => ({ cidr: parseCidr(network), activeGateway }))
+    .filter(({ cidr }) => address !== null && cidrContains(cidr, parseIp(address)))
+    .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
+
 /**
- * Resolves a name or address, and finds out which host it is on. An IPv4 overlay address is pinged,
+ * Finds out which host one end of the path is on. An IPv4 overlay address is pinged,
  * and the reply identifies the host. Without a reply, `peer` is null, unless the host is absent.
- * @param hasRoutes Whether to treat an address in an advertised network as being on its gateway.
+ * @param advertised The networks whose addresses count as being on their gateway.
  */
 async function locate(
-  query: { readonly name: string; readonly project?: string },
+  found: ResolvedEndpoint,
+  advertised: readonly LanRoute[],
   report: RouterStatusReport,
   context: CommandContext,
-  hasRoutes = false,
 ): Promise<ResolvedEndpoint> {
   const { router } = context;
-  const found = await router.call(NAME_LOOKUP_API_ENDPOINT, query);
   if (found.address === null) return found;
   const address = parseIp(found.address);
-  const routes = (hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [])
-    .map(({ network, activeGateway }) => ({ cidr: parseCidr(network), activeGateway }))
-    .filter(({ cidr }) => cidrContains(cidr, address))
-    .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
+  const routes = findRoutesTo(found, advertised);
   const route = routes.find(({ activeGateway }) => activeGateway !== null);
   if (route !== undefined) return { ...found, peer: route.activeGateway };
   if (isIpv6(address) || (found.peer !== null && found.peer !== report.Router.Name)) return found;

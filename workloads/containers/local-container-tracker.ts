@@ -8,6 +8,7 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { SerialQueue } from '../../core/serial-queue.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import type { ContainerEvent } from '../registry/container-engine-api.js';
 import type { InspectedContainer } from '../registry/container-inspector.js';
 import type { WorkloadListener, WorkloadRegistryRunner } from '../registry/registry-runner.js';
@@ -17,12 +18,22 @@ import type { ContainerSummary } from './container-summary.js';
 
 /** The time that an engine needs, after a container's stop timeout, to kill it and report that. */
 const KILL_MS = 5_000;
+/** The interval between scans for address changes that no event reports, such as `ip address add`. */
+const ADDRESS_SCAN_INTERVAL_MS = 60_000;
 
 export interface LocalContainerTrackerDeps {
   readonly env: Pick<Env, 'log' | 'clock'>;
   readonly directory: Pick<ContainerDirectory, 'publish'>;
   readonly workloads: Pick<WorkloadRegistryRunner, 'containerState'> & {
-    readonly registry: Pick<WorkloadRegistryRunner['registry'], 'attachedWorkloads' | 'isAttached'>;
+    readonly registry: Pick<
+      WorkloadRegistryRunner['registry'],
+      'attachedWorkloads' | 'isAttached' | 'ports'
+    >;
+  };
+  readonly host: {
+    attachments(): Promise<
+      readonly Pick<AttachedWorkload, 'target' | 'ident' | 'portName' | 'cidrs'>[]
+    >;
   };
   readonly workloadStore: Pick<WorkloadStore, 'registerProvider' | 'markDirty'> & {
     readonly loaded: Pick<WorkloadStore['loaded'], 'containers'>;
@@ -35,7 +46,10 @@ export interface LocalContainerTrackerDeps {
 export class LocalContainerTracker implements WorkloadListener {
   readonly #deps: LocalContainerTrackerDeps;
   /** The summaries by container ID. The size is limited by the number of attached containers. */
-  readonly #summaries = new Map<string, ContainerSummary>();
+  readonly #summaries = new Map<string, Omit<ContainerSummary, 'cidrs'>>();
+  /** The IPv4 addresses by container ID, as of the last scan of the bridge's ports. */
+  #cidrs = new Map<string, string[]>();
+  #nextScanMs = 0;
   /** The attached containers that have been inspected since they last may have changed. */
   readonly #upToDate = new Set<string>();
   /**
@@ -52,14 +66,14 @@ export class LocalContainerTracker implements WorkloadListener {
    * the moment its names are restored until its engine has been queried.
    */
   constructor(deps: LocalContainerTrackerDeps) {
-    const { workloads, workloadStore, directory } = deps;
+    const { workloads, workloadStore } = deps;
     this.#deps = deps;
     this.#log = new RateLimitedLog(deps.env);
     for (const summary of workloadStore.loaded.containers) {
       if (workloads.registry.isAttached(summary.id)) this.#summaries.set(summary.id, summary);
     }
     workloadStore.registerProvider('containers', () => [...this.#summaries.values()]);
-    directory.publish([...this.#summaries.values()]);
+    this.#publish();
   }
 
   /**
@@ -70,6 +84,7 @@ export class LocalContainerTracker implements WorkloadListener {
   async refresh(id: string, event?: ContainerEvent): Promise<void> {
     if (!isContainerId(id)) return;
     this.#upToDate.add(id);
+    this.#nextScanMs = 0;
     try {
       await this.#queue.run(id, async () => {
         if (event?.kind === 'started') this.#stoppingUntilMs.delete(id);
@@ -86,6 +101,10 @@ export class LocalContainerTracker implements WorkloadListener {
   handleContainer(event: ContainerEvent): void {
     const { id } = event;
     if (this.#summaries.has(id) || this.#upToDate.has(id)) void this.refresh(id, event);
+  }
+
+  async handlePortsChanged(): Promise<void> {
+    this.#nextScanMs = 0;
   }
 
   async handleContainersListed(): Promise<void> {
@@ -109,6 +128,26 @@ export class LocalContainerTracker implements WorkloadListener {
       if (this.#upToDate.has(id) || !isContainerId(id)) continue;
       if (workloads.containerState(id) !== null) await this.refresh(id);
     }
+    if (this.#summaries.size > 0 && env.clock.nowMs() >= this.#nextScanMs)
+      await this.#scanAddresses();
+  }
+
+  async #scanAddresses(): Promise<void> {
+    const { host, workloads, env } = this.#deps;
+    this.#nextScanMs = env.clock.nowMs() + ADDRESS_SCAN_INTERVAL_MS;
+    // If the scan fails, unknown addresses are better than outdated ones.
+    const attachments = await host.attachments().catch(() => []);
+    const ports = workloads.registry.ports();
+    const found = new Map<string, string[]>();
+    for (const { target, ident, portName, cidrs } of attachments) {
+      // The registry knows only one port. The others have the container's ID as their alias.
+      const id = [ports.get(portName) ?? '', target, ident].find(isContainerId);
+      if (id === undefined) continue;
+      found.set(id, [...(found.get(id) ?? []), ...cidrs.filter((cidr) => !cidr.includes(':'))]);
+    }
+    if (JSON.stringify([...found]) === JSON.stringify([...this.#cidrs])) return;
+    this.#cidrs = found;
+    this.#publish();
   }
 
   #update(id: string, container: InspectedContainer | null, signal?: number): void {
@@ -117,25 +156,32 @@ export class LocalContainerTracker implements WorkloadListener {
       if (signal === stopSignal)
         this.#stoppingUntilMs.set(id, this.#deps.env.clock.nowMs() + stopTimeoutMs + KILL_MS);
       const health = this.#stoppingUntilMs.has(id) ? 'stopping' : container.health;
-      const summary: ContainerSummary = { id, name, replica: parseComposeReplica(labels), health };
+      const summary = { id, name, replica: parseComposeReplica(labels), health };
       if (JSON.stringify(summary) === JSON.stringify(this.#summaries.get(id))) return;
       this.#summaries.set(id, summary);
-      this.#publish();
+      this.#saveAndPublish();
       return;
     }
     // The names are removed when the engine reports the exit, and the summary must outlast them.
     const state = this.#deps.workloads.containerState(id);
-    if ((state === 'stopped' || state === 'gone') && this.#summaries.delete(id)) this.#publish();
+    if ((state === 'stopped' || state === 'gone') && this.#summaries.delete(id))
+      this.#saveAndPublish();
   }
 
   #remove(id: string): void {
     this.#upToDate.delete(id);
     this.#stoppingUntilMs.delete(id);
-    if (this.#summaries.delete(id)) this.#publish();
+    if (this.#summaries.delete(id)) this.#saveAndPublish();
+  }
+
+  #saveAndPublish(): void {
+    this.#publish();
+    this.#deps.workloadStore.markDirty();
   }
 
   #publish(): void {
-    this.#deps.directory.publish([...this.#summaries.values()]);
-    this.#deps.workloadStore.markDirty();
+    this.#deps.directory.publish(
+      [...this.#summaries].map(([id, each]) => ({ ...each, cidrs: this.#cidrs.get(id) ?? [] })),
+    );
   }
 }

@@ -61,7 +61,7 @@ const name = z.object({
   /** Whether the router derived the name from a container. */
   isAutomatic: z.optional(z.boolean()),
 });
-/** The schema of `ContainerSummary`. */
+/** The schema of `ContainerSummary`, without the addresses. */
 const container = z.object({
   id: z.string().refine(isContainerId),
   name: z.string(),

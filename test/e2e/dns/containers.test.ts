@@ -157,6 +157,10 @@ e2e('DNS answers contain the healthy replicas on the reachable hosts', TOOLS, as
       .sort();
 
   await becomes(h1, '123');
+  await waitFor("the containers' subnets", DEADLINE_MS, async () => {
+    const cidrs = (await h1.report()).WeaveNet?.Containers?.flatMap(({ Cidrs }) => Cidrs ?? []);
+    return `${cidrs?.sort()}` === '10.40.0.1/16,10.40.0.2/16,10.40.0.3/16';
+  });
   r3.engine.setHealth(r3.container, 'healthy');
   await becomes(h1, '3');
   // The router misses this event.

@@ -133,6 +133,12 @@ pluginTest(
     await waitForName(host, 'till', '10.36.8.9');
     await docker.run('c3', '--net=own');
     assert.ok(await reaches(docker, 'c3', '10.36.8.9'));
+    await waitFor("both of c1's subnets in its summary", SOON_MS, async () => {
+      const summary = (await host.report()).WeaveNet?.Containers?.find(({ Name }) => Name === 'c1');
+      return `${summary?.Cidrs?.toSorted()}` === '10.36.0.1/21,10.36.8.9/24';
+    });
+    assert.match(await host.weaveOk('trace', 'c3', 'c1'), /^c1 \(10\.36\.8\.9\) on/m);
+    assert.match((await host.weave('trace', 'c3', 'c2')).stdout, /FAULT: .* different subnets/);
     assert.doesNotMatch(await docker.exec('c3', 'ip', 'route'), /224/);
     assert.match(await docker.exec('c3', 'ip', 'link', 'show', 'ethwe0'), /mtu 1200/);
     const taken = await docker.docker('run', '--net=own', '--ip=10.36.8.9', IMAGE, 'true');

@@ -1,6 +1,7 @@
 /** Builds the parts of a report that describe workloads: container summaries and DNS entries. */
 import { createHash } from 'node:crypto';
 import type { ContainerReport, RouterStatusReport } from '../../../api/status-report.js';
+import { stripPrefixLength } from '../../../core/ip.js';
 
 export const dnsEntry = (Origin: string, ContainerID: string, name: string, Address: string) => ({
   Hostname: `${name}.weave.local.`,
@@ -16,19 +17,24 @@ interface ReportedWorkload {
   readonly entries: readonly ReturnType<typeof dnsEntry>[];
 }
 
-/** Describes the first replica of a service, with the names that a router gives it. */
+/**
+ * Describes the first replica of a service, with the names that a router gives it.
+ * @param cidrs The addresses. Omit a prefix length to leave it unknown.
+ */
 export function composeContainer(
   Peer: string,
   Project: string,
   Service: string,
-  addresses: readonly string[],
+  cidrs: readonly string[],
   Health: ContainerReport['Health'] = 'none',
 ): Required<ReportedWorkload> {
   const Name = `${Project}-${Service}-1`;
   const ID = createHash('sha256').update(`${Peer} ${Name}`).digest('hex');
   const names = [Name, ...[ID.slice(0, 12), Name, Service].map((name) => `${name}.${Project}`)];
+  const addresses = cidrs.map(stripPrefixLength);
+  const Cidrs = cidrs.filter((cidr) => cidr.includes('/'));
   return {
-    container: { Peer, ID, Name, Project, Service, Replica: 1, Health, IsDown: false },
+    container: { Peer, ID, Name, Project, Service, Replica: 1, Health, Cidrs, IsDown: false },
     entries: names.flatMap((name) => addresses.map((address) => dnsEntry(Peer, ID, name, address))),
   };
 }

@@ -6,6 +6,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerConnectionReport, RouterStatusReport } from '../../../api/status-report.js';
+import { assembleProblems } from '../../../health/problem-list.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { composeContainer, withWorkloads } from '../../support/fakes/workload-report.js';
@@ -366,6 +367,61 @@ test("a short name means the source's project, and otherwise the error lists the
     assert.equal(code, 2);
     assert.match(stderr, /only inside Compose projects; add the project: db\.blog, db\.shop\n/);
   }
+});
+
+const IN_SUBNETS = [
+  composeContainer(H2, 'monitoring', 'prom', ['10.40.1.3/12']),
+  composeContainer(H2, 'shop', 'web', ['10.46.0.1/16']),
+  composeContainer(H2, 'shop', 'api', ['10.46.0.2/16', '10.47.0.2/16']),
+  composeContainer(H3, 'shop', 'db', ['10.47.0.3/16']),
+  composeContainer(H3, 'shop', 'old', ['10.45.0.4']),
+];
+
+test('weave trace uses a shared subnet, and fails between workloads that have none', async (t) => {
+  const { control, weave } = await mesh(t);
+  control.reporter.base = withWorkloads(meshReport(), IN_SUBNETS);
+  for (const { Address, Origin } of IN_SUBNETS.flatMap(({ entries }) => entries))
+    control.peers.pings.set(Address, answer(0.5, Origin));
+  for (const [from, to, code, expected] of [
+    [
+      'prom.monitoring',
+      'db.shop',
+      1,
+      /^FAULT: .*\(10.32.0.0\/12 and 10.47.0.0\/16\).*\n {2}-> put/m,
+    ],
+    ['db.shop', 'prom.monitoring', 1, /\(10.47.0.0\/16 and 10.32.0.0\/12\)/],
+    ['blue', 'db.shop', 1, /different subnets/],
+    ['web.shop', 'db', 1, /\(10.46.0.0\/16 and 10.47.0.0\/16\)/],
+    ['web.shop', '10.47.0.2', 1, /-> use the destination's address 10.46.0.2 instead/],
+    ['api.shop', 'db', 0, /^api.shop \(10.47.0.2\) on host2/m],
+    ['db.shop', 'api', 0, /^api.shop \(10.47.0.2\) on host2/m],
+    ['web.shop', 'api', 0, /^api.shop \(10.46.0.2\) on host2/m],
+    ['web.shop', 'old', 0, /^old.shop/m],
+    ['host1', 'db.shop', 0, /^db.shop/m],
+  ] as const) {
+    const result = await weave(['trace', from, to]);
+    assert.match(result.stdout, expected);
+    assert.equal(result.code, code, result.stdout);
+  }
+  control.attachments.attached = control.attachments.attached.map((each) => ({
+    ...each,
+    isVm: true,
+  }));
+  assert.equal((await weave(['trace', 'blue', 'db.shop'])).code, 0);
+});
+
+test('a rule is reported only if its containers are known to share no subnet', () => {
+  const report = withWorkloads(meshReport(), IN_SUBNETS);
+  const sources = ['prom.monitoring', 'api.shop', 'old.shop', 'any', '10.46.0.0/16'];
+  const Rules = { Rules: sources.map((source) => `${source} -> db.shop tcp/5432`) };
+  const problems = assembleProblems(
+    { ...report, WeaveNet: { ...report.WeaveNet, Rules } } as unknown as RouterStatusReport,
+    [],
+  );
+  assert.deepEqual(
+    problems.flatMap(({ code, subject }) => (code === 'rule-across-subnets' ? subject : [])),
+    ['rules/prom.monitoring -> db.shop tcp/5432'],
+  );
 });
 
 test("weave ps lists all hosts' workloads on a terminal, and keeps its format in a pipe", async (t) => {

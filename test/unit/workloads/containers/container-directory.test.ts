@@ -33,6 +33,7 @@ const summary = (n: number, health: ContainerHealth, number: number | null = n) 
   name: `shop-app-${n}`,
   replica: { project: 'shop', service: 'app', number },
   health,
+  cidrs: [`10.32.0.${n}/12`],
 });
 
 /** Creates a host of a network without a password. */
@@ -69,9 +70,17 @@ function createHost(localPeer: PeerName, wallMs = 1) {
 
 test('summaries have a fixed encoding, and the longest ones fit in a record', () => {
   const bytes = encodeContainerSummaries([summary(2, 'unhealthy')]);
-  assert.equal(toHex(bytes), `${idOf(2)}03000000020a73686f702d6170702d320473686f7003617070`);
+  assert.equal(
+    toHex(bytes),
+    `${idOf(2)}03000000020a73686f702d6170702d320473686f7003617070010a2000020c`,
+  );
   assert.deepEqual(decodeContainerSummaries(bytes), [summary(2, 'unhealthy')]);
   assert.throws(() => decodeContainerSummaries(bytes.subarray(0, -1)), { code: 'truncated' });
+  const longPrefix = Uint8Array.of(...bytes.subarray(0, -1), 33);
+  assert.throws(() => decodeContainerSummaries(longPrefix), { code: 'record-invalid' });
+  const cidrs = Array(8).fill('10.32.0.1/12');
+  const crowded = { ...summary(1, 'none'), cidrs: [...cidrs, '10.48.0.1/16'] };
+  assert.deepEqual(decodeContainerSummaries(encodeContainerSummaries([crowded]))[0]?.cidrs, []);
   const tooMany = encodeContainerSummaries(Array(65).fill(summary(1, 'none')));
   assert.throws(() => decodeContainerSummaries(tooMany), { code: 'record-invalid' });
 
@@ -79,7 +88,7 @@ test('summaries have a fixed encoding, and the longest ones fit in a record', ()
   const replica = { project: text, service: text, number: 2 ** 40 };
   const { directory } = createHost(H1);
   directory.publish(
-    Array.from({ length: 1100 }, (_, n) => ({ id: idOf(n), name: text, replica, health: 'none' })),
+    Array.from({ length: 1100 }, (_, n) => ({ ...summary(n, 'none'), name: text, replica, cidrs })),
   );
   assert.equal(directory.list().length, 1024);
 });
@@ -212,12 +221,23 @@ function createTracker() {
     ...{ health: 'healthy' as ContainerHealth, stopSignal: SIGTERM, stopTimeoutMs: 30_000 },
   } satisfies InspectedContainer;
   const published: string[] = [];
+  const cidrs = ['10.46.0.1/16', 'fd00::1/112'];
+  const ports = [{ target: '7', ident: '7', portName: 'veth', cidrs }];
+  const latest = { cidrs: [] as readonly string[] };
   const tracker = new LocalContainerTracker({
     env: testEnv({ clock: { nowMs: () => host.nowMs, wallMs: () => 0 } }),
-    directory: { publish: ([first]) => void published.push(first?.health ?? 'absent') },
+    directory: {
+      publish: ([first]) => {
+        const health = first?.health ?? 'absent';
+        if (health !== published.at(-1)) published.push(health);
+        latest.cidrs = first?.cidrs ?? [];
+      },
+    },
+    host: { attachments: async () => ports },
     workloads: {
       containerState: () => 'running',
       registry: {
+        ports: () => new Map([['veth', id]]),
         isAttached: () => host.isAttached,
         attachedWorkloads: () =>
           host.isAttached ? [{ id, port: 'veth', engine: null, spec: null, routes: [] }] : [],
@@ -234,8 +254,27 @@ function createTracker() {
     tracker.handleContainer({ kind: 'signalled', id, signal: number });
     return setImmediate();
   };
-  return { id, tracker, host, container, published, signal };
+  return { id, tracker, host, container, published, signal, ports, latest };
 }
+
+test("a summary follows the IPv4 addresses on all of the container's ports", async () => {
+  const { id, tracker, host, ports, latest } = createTracker();
+  await tracker.check();
+  assert.deepEqual(latest.cidrs, ['10.46.0.1/16']);
+  const second = { target: id, ident: '7', portName: 'veth2', cidrs: ['10.47.0.1/16'] };
+  ports.push(second, { target: '8', ident: idOf(2), portName: 'veth3', cidrs: ['10.48.0.1/16'] });
+  await tracker.refresh(id);
+  await tracker.check();
+  assert.deepEqual(latest.cidrs, ['10.46.0.1/16', '10.47.0.1/16']);
+  second.cidrs = ['10.49.0.1/16'];
+  host.nowMs = 60_000;
+  await tracker.check();
+  assert.deepEqual(latest.cidrs, ['10.46.0.1/16', '10.49.0.1/16']);
+  ports.splice(1);
+  await tracker.handlePortsChanged();
+  await tracker.check();
+  assert.deepEqual(latest.cidrs, ['10.46.0.1/16']);
+});
 
 test('only its stop signal marks a container as stopping, and only for its stop timeout', async () => {
   const { tracker, host, published, signal } = createTracker();

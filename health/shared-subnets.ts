@@ -1,0 +1,132 @@
+/**
+ * Finds workloads that cannot reach each other because they share no subnet. Hosts do not route
+ * between overlay subnets, so each end must have the other's address in one of its own subnets.
+ * Only IPv4 is considered, and nothing is reported about a workload whose subnets are unknown.
+ */
+
+import type { RouterStatusReport } from '../api/status-report.js';
+import type { WorkloadAttachmentInfo } from '../api/workload-endpoints.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  networkOf,
+  parseCidr,
+  stripPrefixLength,
+} from '../core/ip.js';
+import { createWarning, type Problem } from '../core/problem.js';
+import { isPod, type ResolvedEndpoint } from './find-endpoint.js';
+import { listWorkloads, type Workload } from './list-workloads.js';
+
+const MAX_REPORTED_RULES = 5;
+/** Maximum number of replicas at each end of a rule that is checked. All pairs are compared. */
+const MAX_COMPARED_REPLICAS = 32;
+
+const SHARE_A_SUBNET =
+  'put both in one subnet; with Compose, give each a network with the same subnet on every host, and recreate the networks that change';
+
+const listSubnets = (cidrs: readonly Cidr[]): string[] => [
+  ...new Set(cidrs.map((cidr) => formatCidr(networkOf(cidr)))),
+];
+
+const explainNoSharedSubnet = (from: readonly Cidr[], to: readonly Cidr[]): string =>
+  `they are in different subnets (${listSubnets(from).join(', ')} and ${listSubnets(to).join(', ')}), and hosts do not route between overlay subnets`;
+
+const areInSharedSubnet = (a: Cidr, b: Cidr): boolean =>
+  cidrContains(a, b.address) && cidrContains(b, a.address);
+
+/**
+ * Chooses a source and a destination address between which packets pass in both directions.
+ * @param own All addresses of the destination. Replies can leave through any of their subnets.
+ */
+function findAddressPair(
+  from: readonly Cidr[],
+  to: readonly Cidr[],
+  own = to,
+): readonly [Cidr, Cidr] | undefined {
+  const pairs = from.flatMap((a) => to.map((b) => [a, b] as const));
+  return (
+    pairs.find(([a, b]) => areInSharedSubnet(a, b)) ??
+    pairs.find(
+      ([a, b]) => cidrContains(a, b.address) && own.some((cidr) => cidrContains(cidr, a.address)),
+    )
+  );
+}
+
+export interface TracedEnds {
+  readonly source: ResolvedEndpoint;
+  readonly destination: ResolvedEndpoint;
+  /** Why the ends cannot reach each other, and what to do. Null unless that is known. */
+  readonly mismatch: { readonly message: string; readonly fix: string } | null;
+}
+
+/** Moves the ends of a trace to their addresses in a shared subnet, if they are workloads. */
+export function chooseSharedSubnet(
+  source: ResolvedEndpoint,
+  destination: ResolvedEndpoint,
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
+): TracedEnds {
+  const workloads = listWorkloads(report, attachments).filter(
+    (workload) => workload.state !== 'down' && !workload.attachments.some(isPod),
+  );
+  /** Returns the addresses of an end's workload, starting with the one that was resolved. */
+  const cidrsOf = ({ address }: ResolvedEndpoint): Cidr[] => {
+    const isResolved = (cidr: string): boolean => stripPrefixLength(cidr) === address;
+    const [owner, other] = workloads.filter(({ cidrs }) => cidrs.some(isResolved));
+    // An anycast address has several owners.
+    if (owner === undefined || other !== undefined) return [];
+    return owner.cidrs
+      .toSorted((a, b) => Number(isResolved(b)) - Number(isResolved(a)))
+      .map(parseCidr);
+  };
+  const [from, own] = [cidrsOf(source), cidrsOf(destination)];
+  if (from.length === 0 || own.length === 0) return { source, destination, mismatch: null };
+  const named = [destination.address, ...(destination.otherAddresses ?? [])];
+  const to = own.filter(({ address }) => named.includes(address));
+  const pair = findAddressPair(from, to, own);
+  if (pair !== undefined) {
+    const [a, b] = pair;
+    return { source: moveTo(source, a), destination: moveTo(destination, b), mismatch: null };
+  }
+  const usable = findAddressPair(from, own)?.[1].address;
+  const mismatch = {
+    message: `${source.label} cannot reach ${destination.label}: ${explainNoSharedSubnet(from, to)}`,
+    fix: usable === undefined ? SHARE_A_SUBNET : `use the destination's address ${usable} instead`,
+  };
+  return { source, destination, mismatch };
+}
+
+function moveTo(end: ResolvedEndpoint, { address }: Cidr): ResolvedEndpoint {
+  const { otherAddresses: _, ...rest } = end;
+  return { ...rest, address, label: end.label.replace(`(${end.address})`, `(${address})`) };
+}
+
+/** Warns about the rules between containers of which no source can reach any target. */
+export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
+  const { Rules: section, Containers: containers = [] } = report.WeaveNet ?? {};
+  if (section === undefined) return [];
+  // Most networks have one subnet, and need no list of workloads.
+  if (listSubnets(containers.flatMap(({ Cidrs }) => Cidrs ?? []).map(parseCidr)).length < 2)
+    return [];
+  const byName = new Map<string, Set<Workload>>();
+  for (const workload of listWorkloads(report, [])) {
+    for (const { name } of workload.records)
+      byName.set(name, (byName.get(name) ?? new Set()).add(workload));
+  }
+  const domain = report.DNS?.Domain.toLowerCase().replace(/\.$/, '');
+  const cidrsOf = (name: string): Cidr[] => {
+    const replicas = [...(byName.get(`${name}.${domain}`) ?? [])];
+    const isKnown = replicas.every(({ cidrs }) => cidrs.length > 0);
+    if (!isKnown || replicas.length > MAX_COMPARED_REPLICAS) return [];
+    return replicas.flatMap(({ cidrs }) => cidrs.map(parseCidr));
+  };
+  return section.Rules.flatMap((rule) => {
+    const [source = '', , target = ''] = rule.split(' ');
+    const [from, to] = [cidrsOf(source), cidrsOf(target)];
+    if (from.length === 0 || to.length === 0) return [];
+    if (from.some((a) => to.some((b) => areInSharedSubnet(a, b)))) return [];
+    const text = `the rule ${rule} allows nothing, because ${source} cannot reach ${target}: ${explainNoSharedSubnet(from, to)}`;
+    return createWarning('rule-across-subnets', `rules/${rule}`, text, SHARE_A_SUBNET);
+  }).slice(0, MAX_REPORTED_RULES);
+}
