@@ -32,7 +32,7 @@ export interface ContainerNetworkConfiguratorDeps {
     readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
   };
   /** The name service, or null if DNS is disabled. */
-  readonly names: Pick<NameService, 'handleWorkloadAttached'> | null;
+  readonly names: Pick<NameService, 'handleWorkloadAttached' | 'handleWorkloadDetached'> | null;
   /** Called when a container's interface is up and its names are registered. */
   readonly onConfigured: (configured: ConfiguredContainer) => void;
 }
@@ -62,12 +62,15 @@ export class ContainerNetworkConfigurator {
       const pending = this.#pendingLeases(renamed);
       const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
       if (networks.size === 0) return;
+      const results: PromiseSettledResult<void>[] = [];
       for (const socket of await engines.responsiveSockets()) {
         for (const id of networks) {
           const network = await engines.network(socket, id);
-          if (network !== null) await this.#setUpNetwork(socket, network, pending);
+          if (network !== null)
+            results.push(...(await this.#setUpNetwork(socket, network, pending)));
         }
       }
+      for (const result of results) if (result.status === 'rejected') throw result.reason;
     });
   }
 
@@ -76,11 +79,11 @@ export class ContainerNetworkConfigurator {
     engine: string,
     network: DockerNetwork,
     pending: readonly DockerLease[],
-  ): Promise<void> {
+  ): Promise<PromiseSettledResult<void>[]> {
     const { engines, host, workloads } = this.#deps;
     const networkProject = parseComposeProject(network.Labels ?? {}) ?? undefined;
     const attachments = await host.attachments();
-    const results = await Promise.allSettled(
+    return await Promise.allSettled(
       Object.entries(network.Containers ?? {}).map(async ([id, { Name: name, EndpointID }]) => {
         const lease = pending.find(({ endpoint }) => endpoint?.id === EndpointID);
         // While a container is still being connected to the network, the engine lists a
@@ -93,7 +96,6 @@ export class ContainerNetworkConfigurator {
         await this.#setUp(lease, container, attachments, network.Name, project !== networkProject);
       }),
     );
-    for (const result of results) if (result.status === 'rejected') throw result.reason;
   }
 
   /** Returns the leases whose container has joined the network but has not been set up yet. */
@@ -138,7 +140,6 @@ export class ContainerNetworkConfigurator {
     const aliases =
       (await engines.aliases(container.engine, container.id)).get(endpoint.network) ?? [];
     if (hasLeft()) return;
-    this.#configuredEndpoints.add(endpoint.id);
     // Docker adds the container's short ID to the aliases.
     const shortId = container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
     const chosen = aliases.filter((alias) => alias !== shortId);
@@ -150,12 +151,18 @@ export class ContainerNetworkConfigurator {
       ? { container: before.name, givenNames: validName(before.name) }
       : null;
     const cidrs = this.#configuredCidrs(present, [formatCidr(cidr)]);
-    await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
+    try {
+      await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
+    } finally {
+      // The container can resolve other names even if its own could not be registered.
+      const { netnsPath } = attachment;
+      const network = { id: endpoint.network, name: networkName };
+      const { sandbox } = endpoint;
+      this.#deps.onConfigured({ container, sandbox, netnsPath, isOnSharedNetwork, network });
+    }
+    if (hasLeft()) return names?.handleWorkloadDetached(container.id, [formatCidr(cidr)]);
+    this.#configuredEndpoints.add(endpoint.id);
     if (isRenamed) leases.update(cidr.address, { container });
-    const { netnsPath } = attachment;
-    const network = { id: endpoint.network, name: networkName };
-    const { sandbox } = endpoint;
-    this.#deps.onConfigured({ container, sandbox, netnsPath, isOnSharedNetwork, network });
   }
 
   /**

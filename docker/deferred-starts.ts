@@ -140,8 +140,9 @@ export class DeferredStarts {
     const config = await engines.container(engine, id);
     if (config === null) return false;
     const { startError, hasRestartPolicy } = config;
+    if (!hasRestartPolicy) return false;
     if (startError.includes(DEFERRED)) return true;
-    if (!hasRestartPolicy || this.#attempted.has(id)) return false;
+    if (this.#attempted.has(id)) return false;
     return drivers.some((driver) => isPluginUnreachable(startError, driver));
   }
 

@@ -100,9 +100,14 @@ export class KernelVethManager implements EndpointVethManager {
         !present.some(({ address }) => isIpv6(address)) &&
         (ip.link(inside, interfaceName)?.mtu ?? 0) >= IPV6_MIN_MTU;
       const derived = needsIpv6 ? ipv6Mapping.toIpv6(leased) : null;
-      const addresses = derived === null ? present : [...present, derived];
+      let addresses = derived === null ? present : [...present, derived];
       sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, addresses));
-      if (derived !== null) ip.change(inside, [{ addAddress: derived, dev: interfaceName }]);
+      try {
+        if (derived !== null) ip.change(inside, [{ addAddress: derived, dev: interfaceName }]);
+      } catch {
+        // IPv6 is disabled in the container. It still needs its IPv4 names.
+        addresses = present;
+      }
       await netns.announceAddresses(inside, interfaceName);
       return addresses.map(formatCidr);
     } finally {

@@ -102,7 +102,7 @@ const DNS_PORT = 53;
 /**
  * Maximum query size. A legitimate single-question query is always smaller, even with EDNS options.
  */
-const MAX_QUERY_BYTES = 4096;
+export const MAX_QUERY_BYTES = 4096;
 
 export interface DnsQueryClient {
   /** The client's IP address, or another string that identifies a container. */

@@ -7,7 +7,7 @@ import { decode } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
 import { isSingleLabel } from '../../core/domain-name.js';
 import { type Ip, parseIp } from '../../core/ip.js';
-import type { DnsQueryClient } from '../../dns/io/dns-server.js';
+import { type DnsQueryClient, MAX_QUERY_BYTES } from '../../dns/io/dns-server.js';
 import { type DnsTransport, queryUpstream } from '../../dns/io/query-upstream.js';
 import { listenForDnsOverTcp } from '../../dns/io/tcp-listener.js';
 import { type DnsSocketListener, listenForDnsOverUdp } from '../../dns/io/udp-listener.js';
@@ -42,6 +42,8 @@ const HOLD_POLL_MS = 10;
 const FORWARD_TIMEOUT_MS = 10_000;
 /** How long to wait for Docker's resolver if only its own containers are of interest. */
 const LOCAL_TIMEOUT_MS = 200;
+/** The TTL of Docker's own records, which tells them from those of an upstream server. */
+const DOCKER_TTL_SECONDS = 600;
 /** Limits on unanswered queries, each of which can hold a socket. */
 const MAX_PENDING = 256;
 const MAX_PENDING_OF_ALL = 2048;
@@ -103,24 +105,33 @@ export class ContainerResolver {
   }
 
   async #serve(message: Buffer, transport: DnsTransport, reply: Reply): Promise<void> {
-    const { zone, allPending, handleQuery } = this.#deps;
-    if (this.#pendingCount >= MAX_PENDING || allPending.count >= MAX_PENDING_OF_ALL)
-      return reply(null);
+    const { zone, handleQuery } = this.#deps;
+    // The time to parse a crafted message grows with the square of its size.
+    const parsed = message.length > MAX_QUERY_BYTES ? null : parseDnsQuery(message);
+    const name = parsed?.kind === 'query' ? parsed.query.name : null;
+    if (name !== null) {
+      await this.#holdUntilKnown(name);
+      // A short name could mean another project's service. The client will ask again.
+      if (zone.client.id === null && isSingleLabel(name)) return reply(null);
+      const local = await this.#findOnOtherNetworks(name, message, transport);
+      if (local !== null) return reply(local);
+    }
+    const forward = () => this.#forward(name ?? '', message, transport);
+    const address = `container ${this.#netns.inode}`;
+    await handleQuery(message, { address, transport, reply, container: { zone, forward } });
+  }
+
+  /**
+   * Runs a step for which a query must wait, or returns null if too many are waiting. A query that
+   * can be answered immediately is never limited, so a dead upstream server cannot block it.
+   */
+  async #whilePending<T>(wait: () => Promise<T>): Promise<T | null> {
+    const { allPending } = this.#deps;
+    if (this.#pendingCount >= MAX_PENDING || allPending.count >= MAX_PENDING_OF_ALL) return null;
     this.#pendingCount++;
     allPending.count++;
     try {
-      const parsed = parseDnsQuery(message);
-      const name = parsed.kind === 'query' ? parsed.query.name : null;
-      if (name !== null) {
-        await this.#holdUntilKnown(name);
-        // A short name could mean another project's service. The client will ask again.
-        if (zone.client.id === null && isSingleLabel(name)) return reply(null);
-        const local = await this.#findOnOtherNetworks(name, message, transport);
-        if (local !== null) return reply(local);
-      }
-      const forward = () => this.#forward(name ?? '', message, transport);
-      const address = `container ${this.#netns.inode}`;
-      await handleQuery(message, { address, transport, reply, container: { zone, forward } });
+      return await wait();
     } finally {
       this.#pendingCount--;
       allPending.count--;
@@ -141,7 +152,10 @@ export class ContainerResolver {
       if (zone.client.id === null) return isStarting();
       return zone.isOverlayName(name) && !zone.has(name) && expectsNames();
     };
-    while (!this.#isClosed && mustWait()) await delay(HOLD_POLL_MS);
+    if (!mustWait()) return;
+    await this.#whilePending(async () => {
+      while (!this.#isClosed && mustWait()) await delay(HOLD_POLL_MS);
+    });
   }
 
   /**
@@ -156,14 +170,18 @@ export class ContainerResolver {
   ): Promise<Buffer | null> {
     const { zone, hasOtherNetworks } = this.#deps;
     const mayConflict = zone.client.project === null && isSingleLabel(name) && zone.has(name);
-    if (!mayConflict || !(await hasOtherNetworks())) return null;
-    const answer = await this.#askDocker(message, transport, LOCAL_TIMEOUT_MS);
-    const addresses = answer === null ? [] : listAddresses(answer);
+    if (!mayConflict || !(await this.#whilePending(hasOtherNetworks))) return null;
+    const answer = await this.#whilePending(() =>
+      this.#askDocker(message, transport, LOCAL_TIMEOUT_MS),
+    );
+    const addresses = answer === null ? [] : listAddresses(answer, DOCKER_TTL_SECONDS);
     return addresses.some((address) => !zone.isOverlayAddress(address)) ? answer : null;
   }
 
   async #forward(name: string, message: Buffer, transport: DnsTransport): Promise<Buffer | Rcode> {
-    const answer = await this.#askDocker(message, transport, FORWARD_TIMEOUT_MS);
+    const answer = await this.#whilePending(() =>
+      this.#askDocker(message, transport, FORWARD_TIMEOUT_MS),
+    );
     if (answer === null) return 'SERVFAIL';
     const { zone } = this.#deps;
     const isForeign = listAddresses(answer).some((address) => zone.isOutsideProject(name, address));
@@ -201,12 +219,18 @@ export class ContainerResolver {
   }
 }
 
-/** Returns the IPv4 and IPv6 addresses in a response. A malformed response has none. */
-function listAddresses(response: Buffer): Ip[] {
+/**
+ * Returns the IPv4 and IPv6 addresses in a response. A malformed response has none.
+ * @param ttlSeconds If given, records with another TTL are skipped.
+ */
+function listAddresses(response: Buffer, ttlSeconds?: number): Ip[] {
   try {
-    const { answers = [] } = decode(response);
+    // A container with NET_ADMIN can forge this response, so limit the work here too.
+    const { answers = [] } = response.length > MAX_QUERY_BYTES ? {} : decode(response);
     return answers.flatMap((record) =>
-      record.type === 'A' || record.type === 'AAAA' ? parseIp(record.data) : [],
+      (record.type === 'A' || record.type === 'AAAA') && record.ttl === (ttlSeconds ?? record.ttl)
+        ? parseIp(record.data)
+        : [],
     );
   } catch {
     return [];

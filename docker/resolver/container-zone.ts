@@ -70,11 +70,12 @@ export class ContainerZone {
 
   /**
    * Returns whether an address that Docker's resolver found for a name is outside the client's
-   * project. Docker knows nothing of projects, so on a shared network it finds any project's `db`.
+   * project, or inside one if the client has none. Docker knows nothing of projects, so on a shared
+   * network it finds any project's `db`.
    */
   isOutsideProject(name: string, address: Ip): boolean {
     const { project } = this.client;
-    if (project === null || !this.isOverlayAddress(address)) return false;
+    if (!this.isOverlayAddress(address)) return false;
     const owner = this.#deps.findProject(address);
     if (owner === project) return false;
     if (isSingleLabel(name) || this.#splitNetwork(name) !== null) return true;

@@ -17,6 +17,7 @@ import { NETLINK_NETFILTER, NetlinkEventSocket } from '../../sys/netlink/netlink
 import {
   acceptVerdict,
   dropVerdict,
+  matchAfter,
   matchNetwork,
   matchProtocol,
   matchTransportBytes,
@@ -65,13 +66,13 @@ export class DnsDiversion {
     try {
       this.#commit(buildDiversion({ isOwned: true }));
     } catch {
-      this.keepAfterExit();
+      this.#commit(buildDiversion({ isOwned: false }));
     }
   }
 
   /** Keeps diverting queries after this process has exited, so that they wait for its successor. */
-  keepAfterExit(): void {
-    this.#commit(buildDiversion({ isOwned: false }));
+  keepUntil(untilWallMs: number): void {
+    this.#commit(buildDiversion({ isOwned: false, untilWallMs }));
   }
 
   stop(): void {
@@ -103,9 +104,17 @@ export class DnsDiversion {
 const withoutTable = (table: string): NftablesBatch =>
   new NftablesBatch(NFPROTO_IPV4).addTable(table).deleteTable(table);
 
-function buildDiversion({ isOwned }: { readonly isOwned: boolean }): NftablesBatch {
+function buildDiversion({
+  isOwned,
+  untilWallMs,
+}: {
+  readonly isOwned: boolean;
+  readonly untilWallMs?: number;
+}): NftablesBatch {
   const batch = withoutTable(DIVERSION.table).addTable(DIVERSION.table, { isOwned });
   batch.addChain(DIVERSION).addRule(DIVERSION, acceptForwardedQueries());
+  if (untilWallMs !== undefined)
+    batch.addRule(DIVERSION, [...matchAfter(untilWallMs), acceptVerdict]);
   for (const { protocol, checksumOffset } of [UDP, TCP]) {
     const rewrite = (side: Side, from: number, to: number): NftExpression[] => [
       ...matchResolver(protocol, side, from),

@@ -66,6 +66,8 @@ const POLL_MS = 2;
 const MAX_POLL_MS = 60_000;
 /** How long a container that has joined a network may delay the queries for unknown names. */
 const START_MS = 5000;
+/** If no router has taken over by then, queries go to Docker's resolver again. */
+const HAND_OVER_MS = 60_000;
 const OTHER_NETWORKS_CACHE_MS = 5000;
 
 export class ResolverManager {
@@ -115,9 +117,10 @@ export class ResolverManager {
   prepareHandOver(): void {
     if (this.#state !== 'running') return;
     this.#state = 'handing-over';
+    const untilWallMs = this.#deps.env.clock.wallMs() + HAND_OVER_MS;
     for (const sandbox of this.#sandboxes.values()) {
       if (sandbox.resolver !== null)
-        this.#attempt(sandbox, () => sandbox.diversion?.keepAfterExit());
+        this.#attempt(sandbox, () => sandbox.diversion?.keepUntil(untilWallMs));
     }
   }
 
@@ -162,10 +165,16 @@ export class ResolverManager {
         if (lease === undefined) networkNames.delete(id);
         else networks.set(name, ipv6Mapping.withDerived([lease.cidr]));
       }
+      // A container outside Compose can be on the networks of several projects.
+      const [project = null] = held
+        .flatMap(
+          (lease) => (lease.container?.id === container?.id && lease.container?.project) || [],
+        )
+        .sort();
       if (zone !== null)
         zone.client = {
           id: container?.id ?? null,
-          project: container?.project ?? null,
+          project,
           isOneOff: container?.replica?.number === null,
           cidrs,
           networks,

@@ -45,6 +45,10 @@ const MESSAGE = {
 } as const;
 const POLICY_ACCEPT = 1;
 const META_IIFNAME = 6;
+const META_TIME_NS = 30;
+const CMP_GREATER = 4;
+const BYTE_ORDER = { source: 1, target: 2, operation: 3, bytes: 4, wordBytes: 5 } as const;
+const HOST_TO_NETWORK = 1;
 const NFTA_TABLE_FLAGS = 2;
 const NFT_TABLE_F_OWNER = 2;
 const PAYLOAD = { register: 1, base: 2, offset: 3, bytes: 4 } as const;
@@ -212,17 +216,47 @@ export const gotoVerdict = (chain: string): NftExpression => verdict(GOTO, chain
 export const counterExpression: NftExpression = { name: 'counter', write: () => {} };
 export const notrackExpression: NftExpression = { name: 'notrack', write: () => {} };
 
-const equals = (value: Uint8Array): NftExpression => ({
+const compare = (operation: number, value: Uint8Array): NftExpression => ({
   name: 'cmp',
   write: (inner) => {
     inner
       .attribute(NFT_CMP_ATTRIBUTES.register, u32(REGISTER))
-      .attribute(NFT_CMP_ATTRIBUTES.operation, u32(NFT_CMP_EQ))
+      .attribute(NFT_CMP_ATTRIBUTES.operation, u32(operation))
       .nest(NFT_CMP_ATTRIBUTES.data, (data) => {
         data.attribute(NFT_DATA_ATTRIBUTES.value, value);
       });
   },
 });
+
+const equals = (value: Uint8Array): NftExpression => compare(NFT_CMP_EQ, value);
+
+const loadMeta = (key: number): NftExpression => ({
+  name: 'meta',
+  write: (inner) => {
+    inner
+      .attribute(NFT_META_ATTRIBUTES.register, u32(REGISTER))
+      .attribute(NFT_META_ATTRIBUTES.key, u32(key));
+  },
+});
+
+/** Returns expressions that match every packet after a Unix time. This requires Linux 5.4. */
+export function matchAfter(wallMs: number): NftExpression[] {
+  const nanoseconds = Buffer.alloc(8);
+  nanoseconds.writeBigUInt64BE(BigInt(Math.round(wallMs)) * 1_000_000n);
+  // The kernel compares bytes, so the time must be big-endian.
+  const toBigEndian: NftExpression = {
+    name: 'byteorder',
+    write: (inner) => {
+      inner
+        .attribute(BYTE_ORDER.source, u32(REGISTER))
+        .attribute(BYTE_ORDER.target, u32(REGISTER))
+        .attribute(BYTE_ORDER.operation, u32(HOST_TO_NETWORK))
+        .attribute(BYTE_ORDER.bytes, u32(8))
+        .attribute(BYTE_ORDER.wordBytes, u32(8));
+    },
+  };
+  return [loadMeta(META_TIME_NS), toBigEndian, compare(CMP_GREATER, nanoseconds)];
+}
 
 /**
  * Returns expressions that match the input interface by name. The interface does not have to exist
@@ -231,15 +265,7 @@ const equals = (value: Uint8Array): NftExpression => ({
 export function matchInputInterface(interfaceName: string): NftExpression[] {
   const name = Buffer.alloc(INTERFACE_NAME_BYTES);
   name.write(interfaceName, 'latin1');
-  const load: NftExpression = {
-    name: 'meta',
-    write: (inner) => {
-      inner
-        .attribute(NFT_META_ATTRIBUTES.register, u32(REGISTER))
-        .attribute(NFT_META_ATTRIBUTES.key, u32(META_IIFNAME));
-    },
-  };
-  return [load, equals(name)];
+  return [loadMeta(META_IIFNAME), equals(name)];
 }
 
 /** Field offsets in the IPv4 header. */

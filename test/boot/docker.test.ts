@@ -48,6 +48,6 @@ test('containers on two hosts installed from the package reach each other by nam
     );
   }
   await p1.ok('docker run -d --net=weave --name db busybox sleep 600');
-  const ping = 'docker run --rm --net=weave $(weave dns-args) busybox ping -c 3 db';
+  const ping = 'docker run --rm --net=weave busybox ping -c 3 db';
   assert.match(await p2.ok(ping), /3 packets transmitted, 3 packets received/);
 });

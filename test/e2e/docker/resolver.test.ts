@@ -10,7 +10,7 @@ import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
 import { parseIp } from '../../../core/ip.js';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
-import { DOCKER_RESOLVER } from '../../../docker/resolver/dns-diversion.js';
+import { DnsDiversion, DOCKER_RESOLVER } from '../../../docker/resolver/dns-diversion.js';
 import { openInetSocket } from '../../../sys/inet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { e2e } from '../../support/e2e.js';
@@ -132,6 +132,7 @@ resolverTest(
 
     // Outside projects, short names are global, but a container on a local network comes first.
     assert.deepEqual(await lookUp(plain, 'printer'), [remote]);
+    assert.deepEqual(await lookUp(plain, 'db'), []);
     await docker.run('printer', '--net=local');
     assert.deepEqual(await lookUp(plain, 'printer'), [await docker.addressOf('printer', 'local')]);
 
@@ -185,6 +186,15 @@ resolverTest(
     assert.deepEqual([...answers], [remote]);
 
     await h1.weaveOk('stop');
+    assert.deepEqual(await lookUp(shell, 'db'), [local]);
+
+    // If no router follows a hand-over, the diversion ends by itself.
+    const netns = { path: `/proc/${shell}/ns/net`, inode: 0, close: () => {} };
+    const diversion = new DnsDiversion(netns);
+    diversion.keepUntil(Date.now() + 600_000);
+    assert.equal(await lookUp(shell, 'db', 'udp', 500), null);
+    diversion.keepUntil(Date.now() - 1000);
+    diversion.close();
     assert.deepEqual(await lookUp(shell, 'db'), [local]);
 
     // The router reports a container in which it cannot listen.

@@ -44,6 +44,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
       registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
     },
     names: {
+      handleWorkloadDetached: () => {},
       handleWorkloadAttached: async (_id, cidrs, names) => named.push(`${names} ${cidrs}`) > 0,
     },
   });
@@ -99,7 +100,10 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
       expectWorkload: () => {},
       registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
     },
-    names: { handleWorkloadAttached: async (_id, _cidrs, names) => named.push(...names) > 0 },
+    names: {
+      handleWorkloadDetached: () => {},
+      handleWorkloadAttached: async (_id, _cidrs, names) => named.push(...names) > 0,
+    },
   }).setUpPending();
   return named;
 }
@@ -151,4 +155,44 @@ test('a container that the engine cannot inspect does not keep the others from b
   });
   await assert.rejects(configurator.setUpPending(), /no response/);
   assert.deepEqual(configured, [ids[1]]);
+});
+
+test('a failed registration is repeated, and is undone if the container has left meanwhile', async () => {
+  const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const id = '1'.repeat(64);
+  leases.use(CIDR);
+  leases.update(CIDR.address, {
+    endpoint: { id, network: NETWORK, sandbox: '/run/x', hasMulticastRoute: false },
+  });
+  const events: string[] = [];
+  const attachment = { portName: 'vethwed11111111', isUp: true, cidrs: [] };
+  const configurator = new ContainerNetworkConfigurator({
+    leases,
+    engines: {
+      responsiveSockets: async () => ['/run/docker.sock'],
+      network: async () => ({ Containers: { [WEB]: { Name: 'web', EndpointID: id } } }) as never,
+      labels: async () => ({}),
+      aliases: async () => new Map(),
+    },
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    onConfigured: () => void events.push('identified'),
+    veths: { finishSetup: async () => [] },
+    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
+    workloads: {
+      containerState: () => 'running',
+      expectWorkload: () => {},
+      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+    },
+    names: {
+      handleWorkloadAttached: async () => {
+        if (events.length === 0) throw new Error('too many names');
+        leases.update(CIDR.address, { isReleased: true, endpoint: null });
+        return true;
+      },
+      handleWorkloadDetached: () => void events.push('removed'),
+    },
+  });
+  await assert.rejects(configurator.setUpPending(), /too many names/);
+  await configurator.setUpPending();
+  assert.deepEqual(events, ['identified', 'identified', 'removed']);
 });
