@@ -154,7 +154,8 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     'workloads/containers/container-summary.ts',
     (s) =>
       decodeContainerSummaries(
-        afterHeader(37, [s('shop-db-1'), s('shop'), s('db')].map(withLength).join('')),
+        // The empty string stands for an empty list of addresses.
+        afterHeader(37, [s('shop-db-1'), s('shop'), s('db'), ''].map(withLength).join('')),
       ),
   ],
   roundTrips: 'no strings',
