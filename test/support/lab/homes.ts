@@ -96,7 +96,9 @@ uuid=00000000-0000-0000-0000-000000000000
 allow 1024-65535 0.0.0.0/0 1024-65535
 `,
   );
-  lab.start(router, ['miniupnpd', '-d', '-f', path], { label: 'miniupnpd' });
+  // With the default PID file, it exits if any process has the PID of an earlier run.
+  const pidFile = join(lab.folder, 'miniupnpd.pid');
+  lab.start(router, ['miniupnpd', '-d', '-f', path, '-P', pidFile], { label: 'miniupnpd' });
 }
 
 /** Simulates a gateway reboot: flushes conntrack and switches to ports starting at `firstPort`. */
