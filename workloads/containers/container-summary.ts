@@ -31,7 +31,7 @@ export interface ContainerSummary {
   readonly cidrs: readonly string[];
 }
 
-/** With strings of the maximum length, this many summaries take 30 KiB of a record's 32 KiB. */
+/** Maximum number of summaries per record. At their largest, they take 30 KiB of its 32 KiB. */
 export const MAX_SUMMARIES_PER_RECORD = 64;
 /** Maximum number of records per host. They cover all 1,023 ports that a Linux bridge can have. */
 export const MAX_SUMMARY_RECORDS = 16;

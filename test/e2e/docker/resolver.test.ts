@@ -188,7 +188,7 @@ resolverTest(
     await h1.weaveOk('stop');
     assert.deepEqual(await lookUp(shell, 'db'), [local]);
 
-    // If no router follows a hand-over, the diversion ends by itself.
+    // If no router follows a hand-over, the diversion expires.
     const netns = { path: `/proc/${shell}/ns/net`, inode: 0, close: () => {} };
     const diversion = new DnsDiversion(netns);
     diversion.keepUntil(Date.now() + 600_000);
