@@ -254,6 +254,9 @@ export class DockerService implements WorkloadListener {
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () =>
         this.#endpointMonitor.check(),
       ),
+      scheduler.every(MONITOR_INTERVAL_MS, 'check DNS in containers', () =>
+        this.#resolvers.reportFailures(),
+      ),
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker engines', () =>
         this.#outageMonitor.check(),
       ),

@@ -68,6 +68,8 @@ const MAX_POLL_MS = 60_000;
 const START_MS = 5000;
 /** If no router has taken over by then, queries go to Docker's resolver again. */
 const HAND_OVER_MS = 60_000;
+/** How long a container may remain unidentified before that is reported. */
+const MAX_SET_UP_MS = 120_000;
 const OTHER_NETWORKS_CACHE_MS = 5000;
 
 export class ResolverManager {
@@ -107,7 +109,7 @@ export class ResolverManager {
     if (sandbox.netns === null) this.#enter(sandbox, netnsPath);
     if (isOnSharedNetwork && sandbox.resolver !== null)
       this.#attempt(sandbox, () => sandbox.diversion?.setGuard(true));
-    this.#reportFailures();
+    this.reportFailures();
   }
 
   /**
@@ -151,7 +153,7 @@ export class ResolverManager {
       this.#sandboxes.delete(path);
       this.#attempt(sandbox, () => removeRules(sandbox));
       void close(sandbox);
-      if (sandbox.failure !== null) this.#reportFailures();
+      if (sandbox.failure !== null) this.reportFailures();
     }
     for (const [path, held] of leasesByPath) {
       // The lease of a container that has only just joined may still name its previous owner.
@@ -294,10 +296,11 @@ export class ResolverManager {
 
   #fail(sandbox: Sandbox, error: unknown): void {
     sandbox.failure ??= errorText(error);
-    this.#reportFailures();
+    this.reportFailures();
   }
 
-  #reportFailures(): void {
+  /** Reports the containers that cannot resolve names. Call this every few seconds. */
+  reportFailures(): void {
     const problems = [...this.#sandboxes.values()].flatMap(({ container, failure }) =>
       container === null || failure === null
         ? []
@@ -308,6 +311,20 @@ export class ResolverManager {
             `free port 6787 in the container if a program uses it, and run 'docker restart ${container.name}'`,
           ),
     );
+    for (const sandbox of this.#sandboxes.values()) {
+      const { container, netns, zone } = sandbox;
+      if (container !== null || netns === null || zone === null) continue;
+      if (!Number.isFinite(sandbox.joinedAtMs) || this.#ageOf(sandbox) < MAX_SET_UP_MS) continue;
+      const address = zone.client.cidrs[0]?.address;
+      problems.push(
+        createFault(
+          'container-not-set-up',
+          `Docker/${address}`,
+          `the container at ${address} could not be set up, so it has no DNS names and cannot resolve short names`,
+          "look for the cause in the router's log, and restart the container",
+        ),
+      );
+    }
     this.#deps.env.health.set('DNS in containers', problems);
   }
 }
