@@ -7,6 +7,11 @@ export const DEFAULT_HTTP_ADDRESS = '127.0.0.1:6784';
 export const DEFAULT_STATUS_ADDRESS = '127.0.0.1:6782';
 /** Root-only Unix socket of the control API. The CLI tries it before TCP. */
 export const DEFAULT_SOCKET_PATH = '/run/weave/weave.sock';
+/**
+ * A file next to the control socket, which exists if the Kubernetes node has been set up for pods
+ * since it last booted.
+ */
+export const NODE_SET_UP_MARKER_FILE = 'configured';
 /** Listen address for network policy metrics, the same as in Weave Net 2. */
 export const DEFAULT_NPC_METRICS_ADDRESS = ':6781';
 

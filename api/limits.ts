@@ -31,6 +31,11 @@ export const CNI_TIMEOUT_MS = 100_000;
  * CNI_TIMEOUT_MS, this is less than the four minutes that the kubelet allows for a pod sandbox.
  */
 export const CNI_ROUTER_WAIT_MS = 120_000;
+/**
+ * How long a CNI ADD waits for a router that is not running, once the node has been set up. This
+ * covers a take-over or a restart after a crash.
+ */
+export const CNI_ROUTER_RESTART_WAIT_MS = 3_000;
 
 /**
  * How long the response to `GET /metrics` is cached. Building it takes tens of milliseconds, and

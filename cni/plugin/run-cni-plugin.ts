@@ -22,7 +22,7 @@ import {
   parsePodIdFromCniArgs,
   SUPPORTED_CNI_VERSIONS,
 } from '../../api/cni-endpoint.js';
-import { CNI_ROUTER_WAIT_MS } from '../../api/limits.js';
+import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../api/limits.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
 const RETRY_INTERVAL_MS = 500;
@@ -49,6 +49,8 @@ export interface CniPluginDeps {
     command: CniCommand,
     stdin: string,
   ) => Promise<string>;
+  /** Returns whether a router has set up this Kubernetes node since it last booted. */
+  readonly isNodeSetUp: () => boolean;
   /** Returns the time on a monotonic clock. */
   readonly nowMs: () => number;
   readonly sleep: (ms: number) => Promise<void>;
@@ -170,17 +172,24 @@ function makeRequest(
  * After a reboot, the kubelet starts the router's pod and all other pods at the same time, and it
  * reports every failed ADD as a FailedCreatePodSandBox event. Repeating an ADD is safe, because the
  * command is idempotent.
+ *
+ * Once the node has been set up, the wait for a stopped router is short. On a full node, this pod
+ * may have taken the room of the router's pod, and the kubelet cannot evict it during an ADD.
  */
 async function askWithRetries(
   request: CniRequest,
-  { sendToRouter, nowMs, sleep }: CniPluginDeps,
+  { sendToRouter, isNodeSetUp, nowMs, sleep }: CniPluginDeps,
 ): Promise<CniReply | null> {
   const deadlineMs = nowMs() + CNI_ROUTER_WAIT_MS;
+  let lastSeenMs = nowMs();
   for (;;) {
     const reply = await sendToRouter(request);
-    const isTemporary =
-      reply === null || ('error' in reply && reply.error.code === CniErrorCode.tryAgainLater);
-    if (!isTemporary || nowMs() >= deadlineMs) return reply;
+    if (reply !== null) lastSeenMs = nowMs();
+    const shouldRetry =
+      reply === null
+        ? nowMs() - lastSeenMs < CNI_ROUTER_RESTART_WAIT_MS || !isNodeSetUp()
+        : 'error' in reply && reply.error.code === CniErrorCode.tryAgainLater;
+    if (!shouldRetry || nowMs() >= deadlineMs) return reply;
     await sleep(RETRY_INTERVAL_MS);
   }
 }

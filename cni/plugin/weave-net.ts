@@ -7,19 +7,21 @@
  * The plugin starts once per request, so it imports rarely used code on demand. It is bundled as
  * CommonJS, which does not allow top-level `await`.
  */
+import { existsSync } from 'node:fs';
+import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_SOCKET_PATH,
+  NODE_SET_UP_MARKER_FILE,
 } from '../../api/default-addresses-and-paths.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.js';
 import { sendCniRequestToRouter } from './send-to-router.js';
 
 const { env } = process;
-const router = createHttpTransport([
-  { kind: 'unix', path: env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH },
-]);
+const socketPath = env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH;
+const router = createHttpTransport([{ kind: 'unix', path: socketPath }]);
 const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL_DIR;
 
 async function readInput(): Promise<string> {
@@ -40,6 +42,7 @@ void runCniPlugin(pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? '')
     const { runDelegatedPlugin } = await import('./run-delegated-plugin.js');
     return await runDelegatedPlugin(type, command, stdin, env);
   },
+  isNodeSetUp: () => existsSync(join(dirname(socketPath), NODE_SET_UP_MARKER_FILE)),
   nowMs: () => process.uptime() * 1000,
   sleep,
 }).then(({ stdout, exitCode }) => {

@@ -9,7 +9,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
 import { CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
 import { findConflistProblems, updateConflist } from '../../api/cni-conflist-update.js';
-import { DEFAULT_SOCKET_PATH } from '../../api/default-addresses-and-paths.js';
+import {
+  DEFAULT_SOCKET_PATH,
+  NODE_SET_UP_MARKER_FILE,
+} from '../../api/default-addresses-and-paths.js';
 import {
   DEFAULT_BRIDGE_NAME,
   LEGACY_DATABASE_FILES,
@@ -164,6 +167,7 @@ export class NodeFileManager {
     if (!usesMultus(files)) return getMultusDisabledWarning(files);
     createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install({ withReference: false });
+    await this.#markConfigured();
     return null;
   }
 
@@ -177,7 +181,7 @@ export class NodeFileManager {
    * reboot.
    */
   get #configuredMarkerPath(): string {
-    return join(this.#options.runDirectory, 'configured');
+    return join(this.#options.runDirectory, NODE_SET_UP_MARKER_FILE);
   }
 
   /**

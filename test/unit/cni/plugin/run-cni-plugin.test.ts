@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { CniError, type CniReply, type CniRequest } from '../../../../api/cni-endpoint.js';
-import { CNI_ROUTER_WAIT_MS } from '../../../../api/limits.js';
+import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../../api/limits.js';
 import { type CniPluginDeps, runCniPlugin } from '../../../../cni/plugin/run-cni-plugin.js';
 
 const ENV = {
@@ -24,6 +24,7 @@ interface Given {
   readonly reply?: CniReply | null;
   /** The replies that precede `reply`. */
   readonly earlier?: readonly (CniReply | null)[];
+  readonly isNodeSetUp?: boolean;
 }
 
 async function call({
@@ -32,6 +33,7 @@ async function call({
   stdin,
   reply = null,
   earlier = [],
+  isNodeSetUp = false,
 }: Given) {
   let waitedMs = 0;
   const asked: CniRequest[] = [];
@@ -44,6 +46,7 @@ async function call({
       asked.push(request);
       return asked.length > earlier.length ? reply : (earlier[asked.length - 1] ?? null);
     },
+    isNodeSetUp: () => isNodeSetUp,
     nowMs: () => waitedMs,
     sleep: async (ms) => {
       waitedMs += ms;
@@ -101,6 +104,18 @@ test('an ADD for a Kubernetes pod waits for a limited time until the router is a
     { env: { CNI_ARGS: 'K8S_POD_NAME=web' } },
   ];
   for (const given of immediate) assert.equal((await call(given)).waitedMs, 0);
+});
+
+test('an ADD waits long for a stopped router only until the node has been set up after a reboot', async () => {
+  const env = { CNI_ARGS: 'K8S_POD_NAME=web;K8S_POD_UID=1' };
+  assert.equal((await call({ env })).waitedMs, CNI_ROUTER_WAIT_MS);
+  const stopped = await call({ env, isNodeSetUp: true });
+  assert.deepEqual([stopped.waitedMs, stopped.output?.['code']], [CNI_ROUTER_RESTART_WAIT_MS, 11]);
+  // A router that responds already has its room on the node, so it is worth waiting for.
+  const busy = { error: { code: 11, msg: 'busy', details: '' } };
+  const earlier = [...Array.from({ length: 20 }, () => busy), null];
+  const restarted = await call({ env, isNodeSetUp: true, earlier, reply: { result: {} } });
+  assert.equal(restarted.exitCode, 0);
 });
 
 test('if its request to the router fails, the CNI plugin releases the address that a third-party IPAM plugin allocated', async () => {

@@ -219,7 +219,7 @@ test('node setup reports a leftover CNI configuration from another network if it
 });
 
 test('when Weave Net is a secondary network, the CNI plugin is installed only if Multus is present', async (t) => {
-  const { files, bin, conflist } = fakeHost(t);
+  const { files, bin, conflist, run } = fakeHost(t);
   const folder = dirname(conflist);
   mkdirSync(folder, { recursive: true });
   files.assertNotPrimaryNetwork();
@@ -232,6 +232,7 @@ test('when Weave Net is a secondary network, the CNI plugin is installed only if
   assert.equal(await files.installForMultus(), null);
   assert.deepEqual(readdirSync(folder).length, 2);
   assert.ok(existsSync(join(bin, 'weave-net')) && !existsSync(join(bin, 'portmap')));
+  assert.ok(existsSync(join(run, 'configured')), 'the plugin knows that the node is set up');
   await files.writeConflist();
   assert.throws(() => files.assertNotPrimaryNetwork(), /is already this cluster's primary network/);
 });
