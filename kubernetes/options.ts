@@ -50,16 +50,6 @@ export interface KubernetesConfig {
   readonly isSecondNetwork: boolean;
 }
 
-/**
- * The environment variable that puts a router into trial mode, in which it checks that it could
- * take over from the running router and then exits. See node/rollout-coordinator.ts.
- */
-export const TRIAL_VARIABLE = 'WEAVE_TRIAL';
-/**
- * The exit status of a successful trial. It is not 0, which an unrelated image might also return.
- */
-export const TRIAL_PASSED_EXIT_CODE = 42;
-
 /** Maps each router option to the environment variable that sets it and to its default value. */
 export const MANIFEST_ENV_VARIABLES_BY_OPTION = {
   nickname: ['HOSTNAME', ''],

@@ -5,7 +5,6 @@
  */
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
 import type { HostFeature } from '../host/index.js';
-import { TRIAL_PASSED_EXIT_CODE, TRIAL_VARIABLE } from '../kubernetes/options.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
 import { warmUpMesh } from '../mesh/warm-up.js';
 import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
@@ -29,16 +28,8 @@ export function createRouterTakeOver(
 ): RouterTakeOver {
   const { config, env } = run.context;
   let probeOptions: HandshakeProbeOptions | null = null;
-  const exitAfterCheck = (hasPassed: boolean): never => {
-    if (hasPassed) env.log.info('the trial passed; this router could take over');
-    else env.log.error('the trial failed, because no other router is running on this host');
-    return process.exit(hasPassed ? TRIAL_PASSED_EXIT_CODE : 1);
-  };
-  // The temporary router of a dry run inherits the variable, but runs without `--take-over`.
-  const isTrial = config.takeOver && processEnv[TRIAL_VARIABLE] === '1';
   return new RouterTakeOver(config, {
     env,
-    ...(isTrial ? { exitAfterCheck } : {}),
     dryRun: async () => {
       const failure = await tryDryRun(run, processEnv);
       // Warm up after the dry run, because V8 discards compiled code that stays unused for long.

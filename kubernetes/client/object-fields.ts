@@ -30,6 +30,7 @@ export const conditionsSchema = z
       status: z.string(),
       reason: z.string().nullish(),
       message: z.string().nullish(),
+      lastTransitionTime: z.string().nullish(),
     }),
   )
   .nullish();

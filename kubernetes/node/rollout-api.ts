@@ -5,7 +5,6 @@
 import * as z from 'zod';
 import type { KubernetesClient } from '../client/client.js';
 import { conditionsSchema } from '../client/object-fields.js';
-import { TRIAL_VARIABLE } from '../options.js';
 import { NODES_PATH, POD_LABEL } from './cluster-api.js';
 import { podUsageSchema, quantitiesSchema } from './node-capacity.js';
 
@@ -20,7 +19,6 @@ export const UNSCHEDULED = 'spec.nodeName=';
 const TIMEOUT_MS = 3_000;
 /** The timeout for listing the Weave Net pods of all nodes. */
 const CLUSTER_LIST_TIMEOUT_MS = 30_000;
-const READY_MOUNT_PATH = '/run/ready';
 
 const nodeTermSchema = z.object({
   matchFields: z.array(z.object({ values: z.array(z.string()) })).nullish(),
@@ -34,47 +32,21 @@ const affinitySchema = z.object({
     })
     .nullish(),
 });
-/**
- * The container fields needed to test a new Weave Net version in an ephemeral container. The volume
- * mounts are copied from the running pod, and the other fields from its replacement.
- */
-const containerSchema = z.object({
-  image: z.string(),
-  imagePullPolicy: z.string().optional(),
-  command: z.array(z.string()).optional(),
-  args: z.array(z.string()).optional(),
-  env: z.array(z.unknown()).optional(),
-  envFrom: z.array(z.unknown()).optional(),
-  securityContext: z.unknown().optional(),
-  volumeMounts: z
-    .array(z.looseObject({ mountPath: z.string(), subPath: z.string().optional() }))
-    .optional(),
-});
-const trialStatusSchema = z.object({
-  name: z.string(),
-  state: z.object({
-    waiting: z.object({ reason: z.string().optional() }).optional(),
-    terminated: z.object({ exitCode: z.number() }).optional(),
-  }),
-});
 const podFieldsSchema = z.object({
   metadata: z.object({
     name: z.string(),
     namespace: z.string(),
     labels: z.record(z.string(), z.string()).nullish(),
     deletionTimestamp: z.string().nullish(),
+    ownerReferences: z.array(z.object({ kind: z.string(), name: z.string() })).nullish(),
   }),
   spec: z.object({
     nodeName: z.string().nullish(),
     affinity: affinitySchema.nullish(),
-    containers: z.array(containerSchema),
-    ephemeralContainers: z.array(z.object({ name: z.string() })).nullish(),
   }),
-  status: z.object({
-    conditions: conditionsSchema,
-    ephemeralContainerStatuses: z.array(trialStatusSchema).nullish(),
-  }),
+  status: z.object({ conditions: conditionsSchema }),
 });
+const daemonSetSchema = z.object({ spec: z.object({ minReadySeconds: z.number().default(0) }) });
 const listSchema = z.object({ items: z.array(z.unknown()) });
 const nodeSchema = z.object({
   status: z.object({ allocatable: quantitiesSchema, conditions: conditionsSchema }),
@@ -85,22 +57,19 @@ export function parseRolloutPod(object: unknown) {
   const { metadata, spec, status } = podFieldsSchema.parse(object);
   const required = spec.affinity?.nodeAffinity?.requiredDuringSchedulingIgnoredDuringExecution;
   const condition = (wanted: string) => status.conditions?.find(({ type }) => type === wanted);
+  const ready = condition('Ready');
   return {
     name: metadata.name,
     namespace: metadata.namespace,
     /** The node on which the pod runs, or for which the DaemonSet controller has created it. */
     nodeName: spec.nodeName || required?.nodeSelectorTerms[0]?.matchFields?.[0]?.values[0],
-    revision: metadata.labels?.['controller-revision-hash'],
+    daemonSet: metadata.ownerReferences?.find(({ kind }) => kind === 'DaemonSet')?.name,
     hasRouterLabel: `name=${metadata.labels?.['name']}` === POD_LABEL,
     isExclusive: metadata.labels?.[ANTI_AFFINITY_LABEL] !== undefined,
     isTerminating: metadata.deletionTimestamp != null,
-    isReady: condition('Ready')?.status === 'True',
+    /** The wall-clock time at which the pod became ready, or null if it is not ready. */
+    readySinceMs: ready?.status === 'True' ? Date.parse(ready.lastTransitionTime ?? '') : null,
     isUnschedulable: condition('PodScheduled')?.reason === 'Unschedulable',
-    container: spec.containers[0],
-    ephemeralContainers: (spec.ephemeralContainers ?? []).map(({ name }) => ({
-      name,
-      ...status.ephemeralContainerStatuses?.find((trial) => trial.name === name)?.state,
-    })),
     usage: podUsageSchema.parse(object),
   };
 }
@@ -147,18 +116,30 @@ export class RolloutApi {
     return { allocatable, isReady };
   }
 
+  /** Returns how long a pod must be ready before its DaemonSet counts it as available. */
+  async minReadyMs({ daemonSet }: RolloutPod): Promise<number> {
+    if (daemonSet === undefined) return 0;
+    const value = await this.#client.requestJson({
+      method: 'GET',
+      path: `/apis/apps/v1/namespaces/${encodeURIComponent(this.#namespace)}/daemonsets/${encodeURIComponent(daemonSet)}`,
+      permission: `get daemonsets/${daemonSet} in ${this.#namespace}`,
+      timeoutMs: TIMEOUT_MS,
+    });
+    return daemonSetSchema.parse(value).spec.minReadySeconds * 1000;
+  }
+
   /**
    * Adds or removes `ANTI_AFFINITY_LABEL`. The request goes to the status subresource, because the
    * permission to patch the pod itself would also allow replacing its image.
    */
   setAntiAffinityLabel(pod: string, isExclusive: boolean): Promise<void> {
     const labels = { [ANTI_AFFINITY_LABEL]: isExclusive ? 'true' : null };
-    return this.#patch(pod, 'status', { metadata: { labels } });
+    return this.#patchStatus(pod, { metadata: { labels } });
   }
 
   /** Reserves a node's resources for a pending pod, so that lower-priority pods can't use them. */
   nominate(pod: string, nodeName: string): Promise<void> {
-    return this.#patch(pod, 'status', { status: { nominatedNodeName: nodeName } });
+    return this.#patchStatus(pod, { status: { nominatedNodeName: nodeName } });
   }
 
   /**
@@ -167,27 +148,7 @@ export class RolloutApi {
    */
   retire(pod: string): Promise<void> {
     const conditions = [{ type: 'Ready', status: 'False', reason: 'ReplacedInPlace' }];
-    return this.#patch(pod, 'status', { status: { conditions } });
-  }
-
-  /**
-   * Starts a preflight test of a new Weave Net version. The container of the replacement pod
-   * (`successor`) is run as an ephemeral container inside the currently running pod (`host`).
-   */
-  startTrialContainer(name: string, host: RolloutPod, successor: RolloutPod): Promise<void> {
-    const trial = {
-      ...successor.container,
-      name,
-      env: [...(successor.container?.env ?? []), { name: TRIAL_VARIABLE, value: '1' }],
-      // Omit the readiness volume, so that the test container cannot overwrite the running pod's
-      // readiness file. Also omit subPath mounts, which ephemeral containers may not have.
-      volumeMounts: host.container?.volumeMounts?.filter(
-        ({ mountPath, subPath }) => mountPath !== READY_MOUNT_PATH && subPath === undefined,
-      ),
-    };
-    return this.#patch(host.name, 'ephemeralcontainers', {
-      spec: { ephemeralContainers: [trial] },
-    });
+    return this.#patchStatus(pod, { status: { conditions } });
   }
 
   async #list(
@@ -200,11 +161,11 @@ export class RolloutApi {
     return listSchema.parse(await this.#client.requestJson(call)).items.map(parseRolloutPod);
   }
 
-  async #patch(pod: string, subresource: string, value: object): Promise<void> {
+  async #patchStatus(pod: string, value: object): Promise<void> {
     await this.#client.requestJson({
       method: 'PATCH',
-      path: `${podsPath(this.#namespace)}/${encodeURIComponent(pod)}/${subresource}`,
-      permission: `patch pods/${subresource} in ${this.#namespace}`,
+      path: `${podsPath(this.#namespace)}/${encodeURIComponent(pod)}/status`,
+      permission: `patch pods/status in ${this.#namespace}`,
       body: { type: 'application/strategic-merge-patch+json', value },
       timeoutMs: TIMEOUT_MS,
     });

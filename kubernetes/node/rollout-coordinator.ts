@@ -7,15 +7,15 @@
  * exists, and preemption cannot help it. This module then chooses how to proceed:
  *
  *   room for both pods   lift the rule, so that the successor starts and takes over
- *   room for one pod     test the successor in an ephemeral container, then retire this pod
+ *   room for one pod     reserve this pod's room for the successor, and retire this pod
  *   no room even then    keep running, and warn
  */
 
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { createWarning } from '../../core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
-import { TRIAL_PASSED_EXIT_CODE } from '../options.js';
 import { POD_LABEL } from './cluster-api.js';
 import { findShortages } from './node-capacity.js';
 import {
@@ -26,11 +26,9 @@ import {
   UNSCHEDULED,
 } from './rollout-api.js';
 
-/**
- * Maximum number of preflight test runs for each replacement pod. The limit is low because each run
- * adds an ephemeral container to this pod, and such containers cannot be removed.
- */
-const MAX_TRIALS = 3;
+/** How long a terminating pod waits for the control plane to create its successor. */
+const SUCCESSOR_WAIT_MS = 2_000;
+const SUCCESSOR_POLL_MS = 200;
 /** How long to wait before checking again whether a blocked update can continue. */
 const BLOCKED_RETRY_MS = 5_000;
 const HEALTH_KEY = 'rolling update';
@@ -119,7 +117,14 @@ export class RolloutCoordinator {
    * must wait for this pod's resources.
    */
   async shutDown(): Promise<boolean> {
-    const successor = await this.#findSuccessor();
+    let successor = await this.#findSuccessor();
+    // If this pod was deleted by hand, its successor is only now being created. The scheduler's
+    // first attempt to place the successor would also clear an earlier reservation.
+    const deadlineMs = this.#env.clock.nowMs() + SUCCESSOR_WAIT_MS;
+    while (!successor?.isUnschedulable && this.#env.clock.nowMs() < deadlineMs) {
+      await sleep(SUCCESSOR_POLL_MS);
+      successor = await this.#findSuccessor();
+    }
     if (successor === undefined) return false;
     const { routers, shortages } = await this.#checkCapacity(successor);
     await this.#api.nominate(successor.name, this.#options.nodeName);
@@ -150,7 +155,17 @@ export class RolloutCoordinator {
     // never be scheduled.
     const [own, ...others] = routers;
     if (own?.name !== podName || others.length > 0 || !successor.isUnschedulable) return null;
-    return own.isTerminating ? null : await this.#replaceInPlace(own, successor, shortages);
+    if (own.isTerminating) return null;
+    const unavailable = await this.#findUnavailableNode(own);
+    if (unavailable !== null) {
+      return `the Weave Net pod on node ${unavailable} is not available yet; if this persists, check that pod, then correct the DaemonSet or roll it back`;
+    }
+    this.#env.log.info('no room for a second Weave Net pod; this pod will be replaced in place', {
+      insufficient: shortages.join(' '),
+    });
+    await this.#api.nominate(successor.name, nodeName);
+    await this.#api.retire(podName);
+    return null;
   }
 
   async #findSuccessor(): Promise<RolloutPod | undefined> {
@@ -213,61 +228,20 @@ export class RolloutCoordinator {
   }
 
   /**
-   * Performs the update on a node that has no room for two Weave Net pods. Tests the new version in
-   * an ephemeral container, and then marks this pod for replacement. Returns the reason if the
-   * update is blocked, or null otherwise.
-   */
-  async #replaceInPlace(
-    own: RolloutPod,
-    successor: RolloutPod,
-    shortages: readonly string[],
-  ): Promise<string | null> {
-    const { log } = this.#env;
-    const prefix = `trial-${successor.name.slice(-5)}-`;
-    const trials = own.ephemeralContainers.filter(({ name }) => name.startsWith(prefix));
-    const last = trials.at(-1);
-    if (last !== undefined && last.terminated === undefined) {
-      const reason = last.waiting?.reason ?? '';
-      return /Err|BackOff|Invalid/.test(reason)
-        ? `the trial run of the new pod ${successor.name} cannot start (${reason}); correct the DaemonSet or roll it back`
-        : null;
-    }
-    if (last?.terminated?.exitCode !== TRIAL_PASSED_EXIT_CODE) {
-      if (trials.length >= MAX_TRIALS) {
-        return `the trial run of the new pod ${successor.name} failed; see "kubectl -n ${own.namespace} logs ${own.name} -c ${last?.name}", then correct the DaemonSet or roll it back`;
-      }
-      const container = `${prefix}${trials.length + 1}`;
-      await this.#api.startTrialContainer(container, own, successor);
-      log.info('no room for a second Weave Net pod; testing the new version in this pod', {
-        insufficient: shortages.join(' '),
-        container,
-      });
-      return null;
-    }
-    const unfinished = await this.#findUnfinishedNode(successor);
-    if (unfinished !== null) {
-      return `the new Weave Net pod on node ${unfinished} is not ready yet; if this persists, check that pod's log`;
-    }
-    log.info('the new version passed its trial run; this pod will be replaced in place');
-    await this.#api.nominate(successor.name, this.#options.nodeName);
-    await this.#api.retire(own.name);
-    return null;
-  }
-
-  /**
-   * Finds another ready node whose update is incomplete: it has a pod of the new revision, but no
-   * ready Weave Net pod. Returns the node's name, or null if there is none.
+   * Finds another ready node on which no Weave Net pod has been ready for `minReadySeconds`.
+   * Returns the node's name, or null if there is none.
    *
-   * The DaemonSet controller does not count such a node against `maxSurge`. Without this check, a
-   * broken version that passes the preflight test would be rolled out to every node that lacks room
-   * for a second pod.
+   * The DaemonSet controller stops counting a node against `maxSurge` as soon as its old pod is
+   * deleted. Without this check, a broken version would be rolled out to every full node.
    */
-  async #findUnfinishedNode({ revision }: RolloutPod): Promise<string | null> {
-    const pods = (await this.#api.listRouterPods()).filter(({ isTerminating }) => !isTerminating);
-    const served = new Set(pods.filter(({ isReady }) => isReady).map(({ nodeName }) => nodeName));
-    served.add(this.#options.nodeName);
-    for (const { nodeName, revision: other } of pods) {
-      if (other !== revision || nodeName === undefined || served.has(nodeName)) continue;
+  async #findUnavailableNode(own: RolloutPod): Promise<string | null> {
+    const readyByMs = this.#env.clock.wallMs() - (await this.#api.minReadyMs(own));
+    const isAvailable = ({ isTerminating, readySinceMs }: RolloutPod): boolean =>
+      !isTerminating && readySinceMs !== null && readySinceMs <= readyByMs;
+    const pods = await this.#api.listRouterPods();
+    const served = new Set([own, ...pods.filter(isAvailable)].map(({ nodeName }) => nodeName));
+    for (const { nodeName } of pods) {
+      if (nodeName === undefined || served.has(nodeName)) continue;
       if ((await this.#api.node(nodeName)).isReady) return nodeName;
     }
     return null;

@@ -76,11 +76,6 @@ export interface RouterTakeOverDeps {
   readonly newPeers: () => readonly string[];
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
   readonly probePeer: (address: string) => Promise<HandshakeProbeResult>;
-  /**
-   * If set, this process only checks that it could take over. The function is called in place of
-   * the take-over, and exits the process.
-   */
-  readonly exitAfterCheck?: (hasPassed: boolean) => never;
 }
 
 interface Neighbour {
@@ -160,7 +155,7 @@ export class RouterTakeOver {
   async #replaceRunningRouter(linger: boolean): Promise<void> {
     const { log } = this.#deps.env;
     const running = this.#runningRouter;
-    if (this.#lock.tryAcquire() || running === null) return this.#deps.exitAfterCheck?.(false);
+    if (this.#lock.tryAcquire() || running === null) return;
     const fault = await this.#deps.dryRun();
     if (fault !== null) {
       throw new WeaveError(
@@ -169,7 +164,6 @@ export class RouterTakeOver {
       );
     }
     await this.#awaitAcceptance(running);
-    this.#deps.exitAfterCheck?.(this.isPending);
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
     if (!(await requestHandOver(running, linger)))

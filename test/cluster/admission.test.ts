@@ -17,7 +17,7 @@ import {
   buildPodNotConnectedCondition,
 } from '../../kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
-import { parseRolloutPod, podsPath, RolloutApi } from '../../kubernetes/node/rollout-api.js';
+import { podsPath, RolloutApi } from '../../kubernetes/node/rollout-api.js';
 import {
   buildEndpointSlices,
   type ServiceEndpointSlice,
@@ -154,11 +154,11 @@ async function check(
  */
 async function rolloutSteps(cluster: Cluster, { client }: Account) {
   const namespace = 'kube-system';
-  const pod = (name: string, spec: object, env: readonly object[] = []): object => ({
+  const pod = (name: string, spec: object): object => ({
     apiVersion: 'v1',
     kind: 'Pod',
     metadata: { name, namespace },
-    spec: { containers: [{ name: 'weave', image: 'none', env }], ...spec },
+    spec: { containers: [{ name: 'weave', image: 'none' }], ...spec },
   });
   const pendingOn = (node: string): object => {
     const matchFields = [{ key: 'metadata.name', operator: 'In', values: [node] }];
@@ -166,46 +166,58 @@ async function rolloutSteps(cluster: Cluster, { client }: Account) {
     const nodeAffinity = { requiredDuringSchedulingIgnoredDuringExecution: required };
     return { serviceAccountName: 'weave-net', affinity: { nodeAffinity } };
   };
-  const stolen = { name: 'KEY', valueFrom: { secretKeyRef: { name: 'other', key: 'key' } } };
   await cluster.apply([
     ...NODES.map((node) => pod(`next-${node}`, pendingOn(node))),
     { apiVersion: 'v1', kind: 'ServiceAccount', metadata: { name: 'other', namespace } },
-    pod('unrelated', { nodeName: 'node-1', serviceAccountName: 'other' }, [stolen]),
+    pod('unrelated', { nodeName: 'node-1', serviceAccountName: 'other' }),
   ]);
-  const read = async (name: string) =>
-    parseRolloutPod(
-      JSON.parse(await cluster.kubectlOk('get', 'pod', name, '-n', namespace, '-ojson')),
-    );
-  const own = await read('agent-node-1');
-  const next = await read('next-node-1');
-  const foreign = await read('agent-node-2');
-  const unrelated = await read('unrelated');
+  const own = 'agent-node-1';
+  const next = 'next-node-1';
+  const conditions = ['Ready', 'Initialized'].map((type) => ({ type, status: 'True' }));
+  const running = JSON.stringify({ status: { conditions, hostIP: '198.51.100.1' } });
+  await cluster.kubectlOk(
+    'patch',
+    'pod',
+    own,
+    '-n',
+    namespace,
+    '--subresource=status',
+    '-p',
+    running,
+  );
   const api = new RolloutApi(client, namespace);
-  const relabel = (): Promise<unknown> =>
+  const patch = (pod: string, value: object) => (): Promise<unknown> =>
     client.requestJson({
       method: 'PATCH',
-      path: `${podsPath(namespace)}/${own.name}/status`,
+      path: `${podsPath(namespace)}/${pod}/status`,
+      // A write that succeeded before the policy took effect would turn the retry into a no-op.
+      query: new URLSearchParams({ dryRun: 'All' }),
       permission: 'patch pods/status',
-      body: {
-        type: 'application/merge-patch+json',
-        value: { metadata: { labels: { app: 'dns' } } },
-      },
+      body: { type: 'application/strategic-merge-patch+json', value },
     });
-  let trials = 0;
-  const trial = (host: typeof own, source: typeof own) => () =>
-    api.startTrialContainer(`trial-${++trials}`, host, source);
   return {
     refused: [
-      () => api.retire(foreign.name),
+      () => api.retire('agent-node-2'),
       () => api.setAntiAffinityLabel('next-node-2', true),
-      ...[trial(foreign, next), trial(unrelated, next), trial(own, unrelated), relabel],
+      () => api.nominate(next, 'node-2'),
+      ...[
+        { metadata: { labels: { app: 'dns' } } },
+        { metadata: { annotations: { a: 'b' } } },
+        { metadata: { finalizers: ['example.com/keep'] } },
+        { status: { podIP: '10.32.0.9', podIPs: [{ ip: '10.32.0.9' }] } },
+        { status: { phase: 'Failed' } },
+        { status: { hostIP: null, hostIPs: null } },
+        { status: { conditions: [{ type: 'Initialized', status: 'False' }] } },
+        { status: { conditions: [{ type: 'Initialized', $patch: 'delete' }] } },
+      ].map((value) => patch(own, value)),
+      patch(next, { status: { conditions: [{ type: 'Ready', status: 'True' }] } }),
     ],
+    retireUnrelated: () => api.retire('unrelated'),
     writes: [
-      () => api.nominate(next.name, 'node-1'),
-      () => api.setAntiAffinityLabel(next.name, true),
-      () => api.setAntiAffinityLabel(next.name, false),
-      trial(own, next),
-      () => api.retire(own.name),
+      () => api.nominate(next, 'node-1'),
+      () => api.setAntiAffinityLabel(next, true),
+      () => api.setAntiAffinityLabel(next, false),
+      () => api.retire(own),
     ],
   };
 }
@@ -231,7 +243,11 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const api = new ClusterApi(own.client);
     const rollout = await rolloutSteps(cluster, own);
     await check('base/weave-net.yaml', own, {
-      refused: [() => api.markNetworkAvailable('node-2', BRIDGE), ...rollout.refused],
+      refused: [
+        () => api.markNetworkAvailable('node-2', BRIDGE),
+        ...rollout.refused,
+        rollout.retireUnrelated,
+      ],
       writes: [
         ...rollout.writes,
         () => api.markNetworkAvailable('node-1', BRIDGE),

@@ -132,7 +132,7 @@ class FullNode {
   }
 }
 
-test('updating Weave Net on a full node evicts no pod, and a bad update leaves the old router running', async (t) => {
+test('updating Weave Net on a full node evicts no pod, and a new pod that cannot fit leaves the old router running', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
   const lab = Lab.forTest(t);
@@ -161,18 +161,8 @@ test('updating Weave Net on a full node evicts no pod, and a bad update leaves t
       );
     }
 
-    const set = (what: string, value: string): string[] => ['set', what, ...DAEMON_SET, value];
-    for (const [name, warning, command] of [
-      [
-        'bad image',
-        /trial run of the new pod \S+ cannot start/,
-        set('image', 'weave=weave-net:absent'),
-      ],
-      ['bad setting', /trial run of the new pod \S+ failed/, set('env', 'WEAVE_MTU=9')],
-      ['excessive request', /would not fit/, set('resources', '--requests=cpu=1000')],
-    ] as const) {
-      await step(name, () => node.rejectRollout(warning, ...command));
-    }
+    const grow = ['set', 'resources', ...DAEMON_SET, '--requests=cpu=1000'];
+    await step('excessive request', () => node.rejectRollout(/would not fit/, ...grow));
 
     const deletion = ['delete', 'pods', '-n', 'kube-system', '-l', 'name=weave-net'];
     await step('the router is replaced when its pod is deleted', () =>

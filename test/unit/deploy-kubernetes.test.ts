@@ -141,7 +141,13 @@ test('the service account has only the RBAC permissions that the router uses', (
     { ...configmaps, resourceNames: ['weave-net'], verbs: ['get', 'update'] },
   ]);
   assert.deepEqual(rollout?.['rules'], [
-    { apiGroups: [''], resources: ['pods/status', 'pods/ephemeralcontainers'], verbs: ['patch'] },
+    { apiGroups: [''], resources: ['pods/status'], verbs: ['patch'] },
+    {
+      apiGroups: ['apps'],
+      resources: ['daemonsets'],
+      resourceNames: ['weave-net'],
+      verbs: ['get'],
+    },
   ]);
   assert.deepEqual(password?.['rules'], [
     // The create verb is omitted, because creating Secrets here would expose the token of any
@@ -290,8 +296,6 @@ chartTest(
       render({}, version).filter(({ kind }) => kind.startsWith('ValidatingAdmission')).length;
     assert.equal(policies('v1.29.3-gke.100'), 0);
     assert.equal(policies('v1.30.1+k3s1'), 4);
-    // Without the policies, this permission would give access to every pod in the namespace.
-    assert.doesNotMatch(JSON.stringify(render({}, 'v1.29.3')), /ephemeralcontainers/);
   },
 );
 

@@ -129,8 +129,12 @@ metadata:
   labels: { name: weave-net }
 rules:
   - apiGroups: [""]
-    resources: [pods/status, pods/ephemeralcontainers]
+    resources: [pods/status]
     verbs: [patch]
+  - apiGroups: [apps]
+    resources: [daemonsets]
+    resourceNames: [weave-net]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -301,8 +305,8 @@ spec:
   policyName: weave-net-own-node
   validationActions: [Deny]
 ---
-# Restricts the weave-rollout Role to the Weave Net pods of the router's own node. The router cannot
-# attract Service traffic by changing labels, or read other Secrets through an ephemeral container.
+# Restricts the weave-rollout Role to the Weave Net pods of the router's own node, and to the three
+# fields that an update needs.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -315,15 +319,13 @@ spec:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [UPDATE]
-        resources: [pods/status, pods/ephemeralcontainers]
+        resources: [pods/status]
   matchConditions:
     - name: token-of-weave-net
       expression: request.userInfo.username == 'system:serviceaccount:kube-system:weave-net'
     # The policy weave-net-own-node covers the status of other pods.
-    - name: not-status-of-other-pod
-      expression: >-
-        request.subResource != 'status' ||
-        object.spec.?serviceAccountName.orValue('') == 'weave-net'
+    - name: weave-net-pod
+      expression: object.spec.?serviceAccountName.orValue('') == 'weave-net'
   validations:
     # A pending DaemonSet pod names its node in its node affinity.
     - expression: >-
@@ -334,19 +336,24 @@ spec:
         .nodeSelectorTerms[0].matchFields[0].values[0])
       message: weave-net may change only the Weave Net pods of its own node
     - expression: >-
-        [object, oldObject].all(pod, pod.metadata.?labels.orValue({}).all(key,
-        key == 'weave-net/exclusive' ||
+        [object, oldObject].all(pod,
+        dyn(pod.metadata).all(key, key in ['labels', 'managedFields'] ||
+        dyn(object.metadata)[?key] == dyn(oldObject.metadata)[?key]) &&
+        pod.metadata.?labels.orValue({}).all(key, key == 'weave-net/exclusive' ||
         object.metadata.?labels[?key] == oldObject.metadata.?labels[?key]))
-      message: weave-net may change only the label weave-net/exclusive
+      message: weave-net may change no metadata of its pods except the label weave-net/exclusive
     - expression: >-
-        object.spec.?ephemeralContainers.orValue([]).all(added,
-        added in oldObject.spec.?ephemeralContainers.orValue([]) ||
-        added.?envFrom.orValue([]).all(source,
-        source in object.spec.containers[0].?envFrom.orValue([])) &&
-        added.?env.orValue([]).all(variable, !has(variable.valueFrom) ||
-        has(variable.valueFrom.fieldRef) || has(variable.valueFrom.resourceFieldRef) ||
-        variable in object.spec.containers[0].?env.orValue([])))
-      message: a trial may use only the Secrets and ConfigMaps that the running pod uses
+        [object, oldObject].all(pod,
+        dyn(pod.status).all(key, key in ['conditions', 'nominatedNodeName'] ||
+        dyn(object.status)[?key] == dyn(oldObject.status)[?key])) &&
+        (object.status.?nominatedNodeName == oldObject.status.?nominatedNodeName ||
+        object.status.?nominatedNodeName ==
+        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0]) &&
+        object.status.?conditions.orValue([]).all(c, c.type == 'Ready' && c.status == 'False' ||
+        c in oldObject.status.?conditions.orValue([])) &&
+        oldObject.status.?conditions.orValue([]).all(c, c.type == 'Ready' ||
+        c in object.status.?conditions.orValue([]))
+      message: weave-net may only nominate its pods for its own node, or mark them as not ready
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -4,39 +4,46 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setImmediate, setTimeout } from 'node:timers/promises';
 import { systemClock } from '../../../../core/clock.js';
 import type { KubernetesApiRequest } from '../../../../kubernetes/client/client.js';
 import { ANTI_AFFINITY_LABEL, RolloutApi } from '../../../../kubernetes/node/rollout-api.js';
 import { RolloutCoordinator } from '../../../../kubernetes/node/rollout-coordinator.js';
-import { TRIAL_PASSED_EXIT_CODE } from '../../../../kubernetes/options.js';
 import { testEnv } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
 
 const NAMESPACE = 'kube-system';
-const READY = [{ type: 'Ready', status: 'True' }];
+const MIN_READY_S = 30;
+const readyFor = (seconds: number) => [
+  {
+    type: 'Ready',
+    status: 'True',
+    lastTransitionTime: new Date(Date.now() - seconds * 1000).toISOString(),
+  },
+];
+const READY = readyFor(MIN_READY_S);
 const UNSCHEDULABLE = [{ type: 'PodScheduled', status: 'False', reason: 'Unschedulable' }];
 
 interface PodOptions {
-  readonly revision?: string;
   readonly node?: string;
   readonly isScheduled?: boolean;
   readonly isExclusive?: boolean;
   readonly cpu?: string;
   readonly conditions?: readonly object[];
-  /** The states of the ephemeral containers that test the pod `new`. */
-  readonly trials?: readonly object[];
+  readonly deletionTimestamp?: string;
 }
 
 function router(name: string, options: PodOptions = {}) {
-  const { revision = name, node = 'node-1', isScheduled = true, isExclusive = true } = options;
-  const { cpu = '50m', conditions = READY, trials = [] } = options;
+  const { node = 'node-1', isScheduled = true, isExclusive = true } = options;
+  const { cpu = '50m', conditions = READY, deletionTimestamp } = options;
   const nodeSelectorTerms = [{ matchFields: [{ values: [node] }] }];
-  const statuses = trials.map((state, index) => ({ name: `trial-new-${index + 1}`, state }));
-  const labels = { name: 'weave-net', 'controller-revision-hash': revision };
+  const labels = { name: 'weave-net' };
   return {
     metadata: {
       name,
       namespace: NAMESPACE,
+      deletionTimestamp,
+      ownerReferences: [{ kind: 'DaemonSet', name: 'weave-net' }],
       labels: isExclusive ? { ...labels, [ANTI_AFFINITY_LABEL]: 'true' } : labels,
     },
     spec: {
@@ -44,17 +51,14 @@ function router(name: string, options: PodOptions = {}) {
       affinity: {
         nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: { nodeSelectorTerms } },
       },
-      containers: [{ name: 'weave', image: revision, resources: { requests: { cpu } } }],
-      ephemeralContainers: statuses,
+      containers: [{ name: 'weave', resources: { requests: { cpu } } }],
     },
-    status: { conditions, ephemeralContainerStatuses: statuses },
+    status: { conditions },
   };
 }
 
 const successor = (options: PodOptions = {}) =>
   router('new', { isScheduled: false, conditions: UNSCHEDULABLE, ...options });
-const exited = (exitCode: number): object => ({ terminated: { exitCode } });
-const TESTED = router('old', { trials: [exited(TRIAL_PASSED_EXIT_CODE)] });
 
 /** Creates the coordinator of the pod `old`, on a node with one CPU and room for `maxPods` pods. */
 function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], deadNode = '') {
@@ -66,9 +70,10 @@ function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], dead
     body,
   }: KubernetesApiRequest): Promise<unknown> => {
     if (method === 'PATCH') {
-      const change = /nominated|exclusive":\W?\w+|"Ready"|trial-new-\d/.exec(JSON.stringify(body));
+      const change = /nominated|exclusive":\W?\w+|"Ready"/.exec(JSON.stringify(body));
       return writes.push(`${path.split('/').at(-2)} ${change?.[0].replaceAll('"', '')}`);
     }
+    if (path.endsWith('/daemonsets/weave-net')) return { spec: { minReadySeconds: MIN_READY_S } };
     if (path.includes('/nodes/')) {
       const conditions = path.endsWith(`/${deadNode}`) ? [] : READY;
       return { status: { allocatable: { pods: `${maxPods}`, cpu: '1' }, conditions } };
@@ -77,7 +82,7 @@ function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], dead
     return { items: pods.filter(({ spec }) => node === undefined || spec.nodeName === node) };
   };
   let nowMs = 0;
-  const env = testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 60_000) } });
+  const env = testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 500) } });
   const options = { nodeName: 'node-1', namespace: NAMESPACE, podName: 'old' };
   const rollout = new RolloutCoordinator(options, new RolloutApi({ requestJson }, NAMESPACE), env);
   rollout.watchedResource.sink.replaceAll(pods.filter(({ spec }) => spec.nodeName === ''));
@@ -106,36 +111,47 @@ test('a router restores the anti-affinity label on its scheduled replacement pod
   assert.deepEqual(writes, ['next exclusive:true']);
 });
 
-test('on a full node, the old router pod is replaced only after a trial run of the new version succeeds', async () => {
-  for (const [trials, writes, warning] of [
-    [[], ['old trial-new-1'], /^$/],
-    [[{ running: {} }], [], /^$/],
-    [[{ waiting: { reason: 'ImagePullBackOff' } }], [], /cannot start \(ImagePullBackOff\)/],
-    [[exited(0)], ['old trial-new-2'], /^$/],
-    [[exited(1), exited(1), exited(1)], [], /logs old -c trial-new-3/],
-    [[exited(1), exited(TRIAL_PASSED_EXIT_CODE)], RETIRED.writes, /^$/],
-  ] as const) {
-    const result = await pollOnce(1, [router('old', { trials }), successor()]);
-    assert.deepEqual(result.writes, writes, JSON.stringify(trials));
-    assert.match(result.warning, warning);
-  }
+test('on a full node, the old router reserves its room for the new pod and retires its own pod', async () => {
+  assert.deepEqual(await pollOnce(1, [router('old'), successor()]), RETIRED);
 });
 
 test('the old router pod keeps running if its replacement could not be scheduled on the node', async () => {
-  const { writes, warning } = await pollOnce(2, [TESTED, successor({ cpu: '2' })]);
+  const { writes, warning } = await pollOnce(2, [router('old'), successor({ cpu: '2' })]);
   assert.deepEqual(writes, []);
   assert.match(warning, /would not fit .*insufficient cpu/);
-  assert.deepEqual((await pollOnce(1, [TESTED, successor({ conditions: [] })])).writes, []);
+  assert.deepEqual((await pollOnce(1, [router('old'), successor({ conditions: [] })])).writes, []);
 });
 
-test('a rolling update does not stop the old router to free resources while another live node has no working router', async () => {
-  const broken = router('other', { revision: 'new', node: 'node-2', conditions: [] });
-  const pods = [TESTED, successor(), broken];
-  const { writes, warning } = await pollOnce(1, pods);
+test('a full node keeps its router while another live node has no available router', async () => {
+  for (const state of [
+    { conditions: [] },
+    { conditions: readyFor(MIN_READY_S / 2) },
+    { deletionTimestamp: '2026-01-01T00:00:00Z' },
+  ]) {
+    const pods = [router('old'), successor(), router('other', { node: 'node-2', ...state })];
+    const { writes, warning } = await pollOnce(1, pods);
+    assert.deepEqual(writes, [], JSON.stringify(state));
+    assert.match(warning, /node node-2 is not available/);
+    assert.deepEqual(await pollOnce(1, pods, 'node-2'), RETIRED);
+    assert.deepEqual(await pollOnce(1, [...pods, router('serving', { node: 'node-2' })]), RETIRED);
+  }
+});
+
+test('a deleted router pod reserves its room only after the scheduler has tried to place the new pod', async () => {
+  const pods = [router('old')];
+  const { rollout, writes } = setUp(1, pods);
+  const done = rollout.shutDown();
+  await setImmediate();
+  pods[1] = successor({ conditions: [] });
+  await setTimeout(300);
   assert.deepEqual(writes, []);
-  assert.match(warning, /node node-2 is not ready/);
-  assert.deepEqual(await pollOnce(1, pods, 'node-2'), RETIRED);
-  assert.deepEqual(await pollOnce(1, [...pods, router('serving', { node: 'node-2' })]), RETIRED);
+  pods[1] = successor();
+  await done;
+  assert.deepEqual(writes, ['new nominated']);
+});
+
+test('a terminating router pod does not wait indefinitely for a new pod', async () => {
+  assert.equal(await setUp(2, [router('old')]).rollout.shutDown(), false);
 });
 
 test('a terminating router pod waits for its replacement only if the node has room for both', async () => {

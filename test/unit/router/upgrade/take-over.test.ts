@@ -197,19 +197,3 @@ test('the error for a state directory that cannot be created includes its path',
   const next = new RouterTakeOver(options, deps);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
 });
-
-test('a trial ends after the checks without a take-over, and fails if no router is running', async (t) => {
-  const exitAfterCheck = (hasPassed: boolean): never => {
-    throw new Error(hasPassed ? 'passed' : 'failed');
-  };
-  const runTrial = async (where: RouterLocation): Promise<void> => {
-    const trial = new RouterTakeOver({ ...where, takeOver: true }, { ...deps, exitAfterCheck });
-    await trial.begin();
-    await trial.finish().finally(() => trial.releaseLock());
-  };
-  const where = tempLocation(t);
-  await assert.rejects(runTrial(where), { message: 'failed' });
-  const calls = await running(t, where, 202);
-  await assert.rejects(runTrial(where), { message: 'passed' });
-  assert.deepEqual(calls, []);
-});
