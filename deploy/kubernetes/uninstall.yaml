@@ -1,5 +1,5 @@
-# Removes Weave Net from every node. Apply it after deleting weave-net.yaml, wait until all of its
-# pods are ready, then delete it, too. Running pods lose their network.
+# Removes Weave Net from every node. uninstall.sh applies it, waits until all of its pods are ready,
+# and deletes it. Running pods lose their network.
 
 # The peer list that the nodes created. It is included here so that deleting this manifest removes
 # it.

@@ -14,8 +14,7 @@ import type { RotationNote, StoredPassword } from './load-or-generate-password.j
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';
 const CONFIG_MAP = 'weave-net';
-const CONFIG_MAPS_PATH = `/api/v1/namespaces/${NAMESPACE}/configmaps`;
-const CONFIG_MAP_PATH = `${CONFIG_MAPS_PATH}/${CONFIG_MAP}`;
+const CONFIG_MAP_PATH = `/api/v1/namespaces/${NAMESPACE}/configmaps/${CONFIG_MAP}`;
 const JSON_TYPE = 'application/json';
 /** The annotation of the password Secret that contains a `RotationNote` as JSON. */
 const ROTATION_ANNOTATION = 'weave-net/rotation';
@@ -179,15 +178,8 @@ export class ClusterApi {
   }
 
   async #write(annotations: Annotations): Promise<unknown | null> {
-    const old = this.#configMap;
-    if (old === null) {
-      const metadata = { name: CONFIG_MAP, namespace: NAMESPACE, annotations };
-      const value = { apiVersion: 'v1', kind: 'ConfigMap', metadata };
-      const permission = `create configmaps in ${NAMESPACE}`;
-      const body = { type: JSON_TYPE, value };
-      const call = { method: 'POST', path: CONFIG_MAPS_PATH, permission, body } as const;
-      return await orNull(409, () => this.#client.requestJson(call));
-    }
+    const old = this.#configMap ?? (await this.#createConfigMap());
+    if (old === null) return null;
     const value = { ...old, metadata: { ...old.metadata, annotations } };
     const permission = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const call = {
@@ -199,6 +191,26 @@ export class ClusterApi {
     // Treat a 404 as a write conflict too, because it means that the ConfigMap was deleted after it
     // was read.
     return await orNull(409, () => orNull(404, () => this.#client.requestJson(call)));
+  }
+
+  /**
+   * Creates the empty ConfigMap. Returns null if another node has already written to it. This uses
+   * server-side apply, because RBAC cannot restrict a POST request to one name.
+   */
+  async #createConfigMap(): Promise<ConfigMap | null> {
+    const metadata = { name: CONFIG_MAP, namespace: NAMESPACE };
+    const applied = await this.#client.requestJson({
+      method: 'PATCH',
+      path: CONFIG_MAP_PATH,
+      permission: `patch configmaps/${CONFIG_MAP} in ${NAMESPACE}`,
+      query: new URLSearchParams({ fieldManager: 'weave-net' }),
+      body: {
+        type: 'application/apply-patch+yaml',
+        value: { apiVersion: 'v1', kind: 'ConfigMap', metadata },
+      },
+    });
+    const configMap = configMapSchema.parse(applied);
+    return Object.keys(configMap.metadata.annotations ?? {}).length === 0 ? configMap : null;
   }
 
   /** Reads the network password from its Secret. Returns null if the Secret does not exist. */

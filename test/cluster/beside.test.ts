@@ -195,10 +195,7 @@ async function install(current: Fixture): Promise<number> {
 /** Uninstalls Weave Net by following the documented steps. */
 async function uninstall({ cluster }: Fixture): Promise<void> {
   await cluster.delete(MANIFEST);
-  const last = manifestText('uninstall.yaml');
-  await cluster.apply(last);
-  await cluster.waitRollout('weave-net-uninstall');
-  await cluster.delete(last);
+  await cluster.finishUninstall();
 }
 
 step(

@@ -361,10 +361,9 @@ step('uninstalling removes all state from the nodes, including hostPort rules', 
   assert.match(await snapshotNode(first), /CNI-HOSTPORT-DNAT .*18080/);
   // Follow the uninstall steps in docs/kubernetes.md.
   await uninstall(cluster);
-  const last = manifestText('uninstall.yaml');
-  await cluster.apply(last);
-  await cluster.waitRollout('weave-net-uninstall');
-  await cluster.delete(last);
+  await cluster.finishUninstall();
+  const nodes = await cluster.kubectlOk('get', 'nodes', '-o', 'yaml');
+  assert.doesNotMatch(nodes, /WeaveIsUp|weave-net\/bridge-address/);
   for (const node of cluster.nodes) {
     assert.equal(await snapshotNode(node), before.get(node.name), node.name);
     assert.deepEqual(readdirSync(node.path('/var/lib/weave')), []);

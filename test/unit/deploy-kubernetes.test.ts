@@ -137,8 +137,7 @@ test('the service account has only the RBAC permissions that the router uses', (
   const [record, password, rollout] = base.filter(({ kind }) => kind === 'Role');
   const configmaps = { apiGroups: [''], resources: ['configmaps'] };
   assert.deepEqual(record?.['rules'], [
-    { ...configmaps, verbs: ['create'] },
-    { ...configmaps, resourceNames: ['weave-net'], verbs: ['get', 'update'] },
+    { ...configmaps, resourceNames: ['weave-net'], verbs: ['get', 'create', 'patch', 'update'] },
   ]);
   assert.deepEqual(rollout?.['rules'], [
     { apiGroups: [''], resources: ['pods/status'], verbs: ['patch'] },

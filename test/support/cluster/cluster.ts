@@ -218,6 +218,25 @@ export class Cluster {
     if (code !== 0) throw new Error(`kubectl delete exited with ${code}: ${stderr}`);
   }
 
+  /** Runs `uninstall.sh`, and keeps its rollout from stalling in the way that `waitRollout` does. */
+  async runUninstallScript(): Promise<RunResult> {
+    const annotate = ['annotate', '-n', 'kube-system', 'ds/weave-net-uninstall', '--overwrite'];
+    const timer = setInterval(
+      () => void this.kubectl(...annotate, `waited=${Date.now()}`),
+      ROLLOUT_PAUSE_MS,
+    );
+    const script = join(projectRoot, 'deploy/kubernetes/uninstall.sh');
+    return await this.run([script], { timeoutMs: START_LIMIT_MS }).finally(() =>
+      clearInterval(timer),
+    );
+  }
+
+  /** Completes the documented removal, after the manifest or the Helm release has been deleted. */
+  async finishUninstall(): Promise<void> {
+    const { code, stderr } = await this.runUninstallScript();
+    if (code !== 0) throw new Error(`uninstall.sh exited with ${code}: ${stderr}`);
+  }
+
   async pods(namespace: string, selector: string): Promise<readonly PodView[]> {
     const text = await this.kubectlOk('get', 'pods', '-n', namespace, '-l', selector, '-o', 'json');
     return (JSON.parse(text) as { items: PodView[] }).items;

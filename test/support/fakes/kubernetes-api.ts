@@ -246,6 +246,11 @@ export class KubernetesApi {
     const [, , group, version, resource] = pathname.split('/');
     if (group === POLICY_GROUP && this.#answerPolicyGroup(version, resource, response)) return;
     const kind = group === POLICY_GROUP ? (resource as CustomKind) : PATHS.get(pathname);
+    if (request.method === 'PATCH' && pathname.includes('/configmaps/')) {
+      // The router uses server-side apply only to create the ConfigMap if it is missing.
+      reply(response, this.list('configmaps')[0] ?? this.put('configmaps', JSON.parse(body)));
+      return;
+    }
     if (request.method === 'PATCH') {
       this.#patch(request, body, response);
       return;
