@@ -35,6 +35,17 @@ const LIMIT_MS = 60_000;
 const NODES = ['node-1', 'node-2'] as const;
 const SECRET = { namespace: 'kube-system', name: 'weave-password', key: 'password' };
 const BRIDGE = '10.32.0.1';
+const SYSTEM = '/api/v1/namespaces/kube-system';
+const OWNER = { apiVersion: 'v1', kind: 'Node', name: 'missing', uid: 'u' };
+/** Metadata that no router writes. Each entry is tried on every object that a router can change. */
+const FOREIGN_METADATA = [
+  { labels: { 'node-restriction.kubernetes.io/trusted': 'true' } },
+  { annotations: { 'example.com/any': 'value' } },
+  { finalizers: ['example.com/forever'] },
+];
+
+/** A request that an admission policy must reject. */
+type Attack = () => Promise<unknown>;
 
 interface Rule {
   readonly resources: readonly string[];
@@ -62,56 +73,144 @@ class Account {
     const json = this.client.requestJson.bind(this.client);
     this.client.requestJson = async (call: KubernetesApiRequest): Promise<unknown> => {
       const value = await json(call);
-      const [verb = '', resource = ''] = call.permission.split(' ');
-      this.written.add(`${verb} ${resource.replace(/^(secrets|configmaps)\/.*/, '$1')}`);
+      const [verb = '', target = ''] = call.permission.split(' ');
+      const resource = target.replace(/^(secrets|configmaps)\/.*/, '$1');
+      this.written.add(`${verb} ${resource}`);
       // A server-side apply that creates an object needs the create permission as well as patch.
       if (call.body?.type.includes('apply-patch')) this.written.add(`create ${resource}`);
       return value;
     };
   }
+
+  /** Returns a request that is sent as a dry run, so that it has no effect if it is accepted. */
+  attempt(method: KubernetesApiRequest['method'], path: string, value: object): Attack {
+    const type = `application/${method === 'PATCH' ? 'strategic-merge-patch+' : ''}json`;
+    const query = new URLSearchParams({ dryRun: 'All' });
+    const permission = `${method} ${path} ${JSON.stringify(value)}`;
+    const call = { method, path, query, permission, body: { type, value } };
+    return async () => {
+      (await this.client.openStream(call)).resume();
+      return permission;
+    };
+  }
+
+  /** Returns an attempt for each of the patches, and for each entry of `FOREIGN_METADATA`. */
+  patches(path: string, ...values: readonly object[]): Attack[] {
+    const all = [...values, ...FOREIGN_METADATA.map((metadata) => ({ metadata }))];
+    return all.map((value) => this.attempt('PATCH', path, value));
+  }
 }
 
+/** Returns the attacks on the ConfigMap, the Secret and events, which both manifests must stop. */
+async function commonAttacks(own: Account, unbound: Account): Promise<Attack[]> {
+  const changes = [
+    ...[...FOREIGN_METADATA, { ownerReferences: [OWNER] }].map((metadata) => ({ metadata })),
+    ...[{ data: { other: 'eA==' } }, { immutable: true }],
+  ];
+  const path = `${SYSTEM}/secrets/${SECRET.name}`;
+  const secret = (await own.client.requestJson({ method: 'GET', path, permission: 'get' })) as {
+    readonly metadata: Readonly<Record<string, object>>;
+  };
+  const event = {
+    metadata: { name: 'forged' },
+    involvedObject: { kind: 'Pod', namespace: 'kube-system', name: 'a' },
+    source: { component: 'weave-net', host: 'node-1' },
+  };
+  return [
+    ...[...changes, { binaryData: { other: 'eA==' } }].map((change) =>
+      own.attempt('PATCH', `${SYSTEM}/configmaps/weave-net`, change),
+    ),
+    ...changes.map((change) => {
+      const metadata = { ...secret.metadata, ...('metadata' in change ? change.metadata : {}) };
+      return own.attempt('PUT', path, { ...secret, ...change, metadata });
+    }),
+    unbound.attempt('PUT', path, { ...secret, data: { password: 'eA==' } }),
+    ...[
+      { source: { component: 'kubelet', host: 'node-1' } },
+      { source: { component: 'weave-net', host: 'node-2' } },
+      { reportingComponent: 'kubelet' },
+      ...FOREIGN_METADATA.map((more) => ({ metadata: { ...event.metadata, ...more } })),
+    ].map((change) => own.attempt('POST', `${SYSTEM}/events`, { ...event, ...change })),
+  ];
+}
+
+/** Returns the attacks on the fields of the attacker's own Node. */
+function nodeAttacks(own: Account): Attack[] {
+  const statuses = [
+    { addresses: [{ type: 'InternalIP', address: '192.0.2.1' }] },
+    { capacity: { cpu: '1000' }, allocatable: { cpu: '1000' } },
+    { daemonEndpoints: { kubeletEndpoint: { Port: 22 } } },
+    { conditions: [{ type: 'Ready', status: 'True' }] },
+    { conditions: [{ type: 'NetworkUnavailable', status: 'True' }] },
+    { conditions: [{ type: 'KernelDeadlock', $patch: 'delete' }] },
+  ];
+  return own.patches(
+    '/api/v1/nodes/node-1/status',
+    ...statuses.map((status) => ({ status })),
+    { metadata: { labels: { pool: null } } },
+    { metadata: { ownerReferences: [OWNER] } },
+  );
+}
+
+/** Returns the attacks on the status of a pod on the attacker's own node. */
+const podAttacks = (own: Account, path: string): Attack[] =>
+  own.patches(
+    `${path}/status`,
+    { status: { podIP: '192.0.2.1', podIPs: [{ ip: '192.0.2.1' }] } },
+    { status: { phase: 'Failed' } },
+    { status: { conditions: [{ type: 'Ready', status: 'True' }] } },
+  );
+
 /**
- * Creates both nodes with a placeholder router pod on each, and returns an account for each pod. No
- * kubelet runs the pods.
+ * Creates both nodes with a placeholder router pod on each. No kubelet runs the pods. Returns
+ * accounts for node-1, for node-2, for an earlier Node named node-1, and for no node.
  */
-async function accounts(lab: Lab, cluster: Cluster): Promise<[Account, Account]> {
+async function accounts(lab: Lab, cluster: Cluster) {
   const ca = readFileSync(join(dirname(cluster.kubeconfig), 'ca.crt'), 'utf8');
-  const made: Account[] = [];
+  const account = async (name: string, pod?: string): Promise<Account> => {
+    const bound = pod ? ['--bound-object-kind=Pod', `--bound-object-name=${pod}`] : [];
+    const token = await cluster.kubectlOk(
+      'create',
+      'token',
+      'weave-net',
+      '-nkube-system',
+      ...bound,
+    );
+    return new Account(`https://${cluster.address}:6443`, join(lab.folder, name), token.trim(), ca);
+  };
+  const nodeObject = (name: string): object => ({
+    apiVersion: 'v1',
+    kind: 'Node',
+    metadata: { name, labels: { pool: 'web' } },
+    status: { conditions: [{ type: 'KernelDeadlock', status: 'True' }] },
+  });
   for (const node of NODES) {
     const pod = `agent-${node}`;
     const metadata = { name: pod, namespace: 'kube-system' };
     const containers = [{ name: 'weave', image: 'none' }];
     const spec = { nodeName: node, serviceAccountName: 'weave-net', containers };
-    await cluster.apply([
-      { apiVersion: 'v1', kind: 'Node', metadata: { name: node } },
-      { apiVersion: 'v1', kind: 'Pod', metadata, spec },
-    ]);
-    const inSystem = ['-n', 'kube-system'];
-    const uid = await cluster.kubectlOk(
-      ...['get', 'pod', pod, ...inSystem, '-o', 'jsonpath={.metadata.uid}'],
-    );
-    const token = await cluster.kubectlOk(
-      ...['create', 'token', 'weave-net', ...inSystem, '--bound-object-kind=Pod'],
-      ...[`--bound-object-name=${pod}`, `--bound-object-uid=${uid}`],
-    );
-    const folder = join(lab.folder, node);
-    made.push(new Account(`https://${cluster.address}:6443`, folder, token.trim(), ca));
+    await cluster.apply([nodeObject(node), { apiVersion: 'v1', kind: 'Pod', metadata, spec }]);
   }
-  return made as [Account, Account];
+  const earlier = await account('earlier', 'agent-node-1');
+  await cluster.kubectlOk('delete', 'node', 'node-1');
+  await cluster.apply([nodeObject('node-1')]);
+  const own = await account('own', 'agent-node-1');
+  const other = await account('other', 'agent-node-2');
+  return { own, other, earlier, unbound: await account('unbound') };
 }
 
 /**
  * Asserts that the manifest's roles allow exactly the writes that the router makes, and that each
- * admission policy rejects at least one request.
- * @param steps.refused Requests that must be rejected with the message of an admission policy.
+ * admission rule rejects at least one request.
+ * @param steps.refused Requests that must be rejected with the message of an admission rule. The
+ *   first is repeated until the policies have taken effect.
  */
 async function check(
   manifest: string,
   own: Account,
   steps: {
     readonly writes: readonly (() => Promise<unknown>)[];
-    readonly refused: readonly (() => Promise<unknown>)[];
+    readonly refused: readonly Attack[];
   },
 ): Promise<void> {
   const documents = parseAllDocuments(manifestText(manifest)).map(
@@ -121,19 +220,29 @@ async function check(
     ({ spec }) => spec?.validations?.map(({ message }) => message) ?? [],
   );
   const seenMessages = new Set<string>();
+  /** Returns null if a rule rejects the request, and otherwise describes what happened. */
+  const send = async (attempt: Attack): Promise<string | null> => {
+    const outcome = await attempt().then((value) => `accepted: ${value}`, String);
+    const message = messages.find((candidate) => outcome.includes(candidate));
+    if (message === undefined) return outcome;
+    seenMessages.add(message);
+    return null;
+  };
+  const [first = assert.fail()] = steps.refused;
+  await waitFor(`the policies of ${manifest}`, LIMIT_MS, async () => {
+    assert.equal(await send(first), null);
+    return true;
+  });
+  const unstopped: string[] = [];
   for (const [index, attempt] of steps.refused.entries()) {
-    // An admission policy takes a few seconds to take effect.
-    await waitFor(`refusal ${index} of ${manifest}`, LIMIT_MS, async () => {
-      const errorMessage = await attempt().then(() => '', String);
-      const message = messages.find((candidate) => errorMessage.includes(candidate));
-      if (message !== undefined) seenMessages.add(message);
-      return message !== undefined;
-    });
+    const outcome = await send(attempt);
+    if (outcome !== null) unstopped.push(`${manifest}, attack ${index}: ${outcome}`);
   }
+  assert.deepEqual(unstopped, []);
   assert.deepEqual(
     [...seenMessages].sort(),
     [...new Set(messages)].sort(),
-    'each policy has an attempt',
+    'each rule has an attempt',
   );
   own.written.clear();
   for (const write of steps.writes) await write();
@@ -234,17 +343,47 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     runSync(['ip', 'address', 'add', '198.51.100.99/24', 'dev', 'api']);
     runSync(['ip', 'link', 'set', 'api', 'up']);
     await cluster.apply(manifestText('base/weave-net.yaml'));
-    const [own, other] = await accounts(lab, cluster);
+    const { own, other, earlier, unbound } = await accounts(lab, cluster);
     t.after(() => {
-      own.client.close();
-      other.client.close();
+      for (const { client } of [own, other, earlier, unbound]) client.close();
     });
 
     const api = new ClusterApi(own.client);
     const rollout = await rolloutSteps(cluster, own);
+    const recordWrites = [
+      () => cluster.kubectlOk('delete', 'configmap', 'weave-net', '-n', 'kube-system'),
+      async () => assert.equal(await api.readRecord(), null),
+      async () => assert.ok(await api.writeRecord({ 'kube-peers.weave.works/peers': '{}' })),
+      // A node that has lost the race to create the ConfigMap must not overwrite it.
+      async () => assert.equal(await new ClusterApi(other.client).writeRecord({}), null),
+      () => api.readRecord(),
+      async () => assert.ok(await api.writeRecord({ 'weave-net/encrypted': 'true' })),
+      () => api.readPassword(SECRET),
+      () => api.writePassword(SECRET, 'first', { previousCaKey: null, removedPeers: [] }),
+      () => api.readPassword(SECRET),
+      () => api.writePassword(SECRET, 'second'),
+    ];
+    const assertNoOtherConfigMap = async (): Promise<void> => {
+      const value = { apiVersion: 'v1', kind: 'ConfigMap', metadata: { name: 'coredns' } };
+      await assert.rejects(own.attempt('POST', `${SYSTEM}/configmaps`, value), { status: 403 });
+      const applying = own.client.requestJson({
+        method: 'PATCH',
+        path: `${SYSTEM}/configmaps/coredns`,
+        permission: 'patch configmaps',
+        query: new URLSearchParams({ fieldManager: 'weave-net' }),
+        body: { type: 'application/apply-patch+yaml', value },
+      });
+      await assert.rejects(applying, { status: 403 });
+    };
+    await api.writeRecord({});
+    await assertNoOtherConfigMap();
     await check('base/weave-net.yaml', own, {
       refused: [
+        ...nodeAttacks(own),
         () => api.markNetworkAvailable('node-2', BRIDGE),
+        () => new ClusterApi(earlier.client).markNetworkAvailable('node-1', BRIDGE),
+        ...(await commonAttacks(own, unbound)),
+        ...podAttacks(own, `${SYSTEM}/pods/unrelated`),
         ...rollout.refused,
         rollout.retireUnrelated,
       ],
@@ -260,16 +399,10 @@ test('a router has only the Kubernetes API write permissions that it needs for i
             nodeName: 'node-1',
           }),
         () => api.markNetworkAvailable('node-1', '10.32.0.2'),
-        () => api.readRecord(),
-        () => api.writeRecord({ 'weave.works/test': 'created' }),
-        () => api.writeRecord({ 'weave.works/test': 'changed' }),
-        () => api.writeRecord({}),
-        () => api.readPassword(SECRET),
-        () => api.writePassword(SECRET, 'of this test'),
+        ...recordWrites,
       ],
     });
 
-    await cluster.kubectlOk('delete', 'configmap', 'weave-net', '-n', 'kube-system');
     await cluster.apply(manifestText('beside/weave-beside.yaml'));
     const annotations = { 'weave.works/network': 'true' };
     const metadata = (name: string) => ({ namespace: 'default', name, annotations });
@@ -281,6 +414,12 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     });
     await cluster.apply([
       { apiVersion: 'v1', kind: 'Service', metadata: metadata('db'), spec: { clusterIP: 'None' } },
+      {
+        apiVersion: 'v1',
+        kind: 'Service',
+        metadata: { name: 'etcd' },
+        spec: { clusterIP: 'None' },
+      },
       ...[pod('mine', 'node-1'), pod('second', 'node-1'), pod('foreign', 'node-2')],
     ]);
     const listed = JSON.parse(await cluster.kubectlOk('get', 'pods', '-o', 'json')) as {
@@ -313,7 +452,6 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       buildEndpointSlices(services, members, node);
     const [slice] = slices(connected('mine', '10.32.0.5')) as [ServiceEndpointSlice];
     const foreign = buildEndpointSlices(services, [connected('foreign', '10.32.0.9')], foreignNode);
-    await foreignWriter.write(foreign);
     /** Applies an EndpointSlice directly, bypassing the checks in EndpointSliceWriter. */
     const write = async (value: object, name = slice.metadata.name): Promise<unknown> => {
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
@@ -342,8 +480,28 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       await conditions.setCondition(find('mine'), buildPodConnectedCondition([]));
       return true;
     });
+    await foreignWriter.write(foreign);
+    const create = (by: Account, value: object): Attack =>
+      by.attempt('POST', '/apis/discovery.k8s.io/v1/namespaces/default/endpointslices', value);
+    const createWith = (more: object): Attack =>
+      create(own, { ...slice, metadata: { ...slice.metadata, ...more } });
+    const [hijacking = {}] = buildEndpointSlices(
+      services.map((annotated) => ({ ...annotated, name: 'etcd' })),
+      [connected('mine', '10.32.0.5')],
+      node,
+    );
+    await assertNoOtherConfigMap();
     await check('beside/weave-beside.yaml', own, {
       refused: [
+        create(own, hijacking),
+        create(earlier, slice),
+        create(own, { ...slice, addressType: 'FQDN', endpoints: [{ addresses: ['a.example'] }] }),
+        createWith({ name: 'any' }),
+        createWith({ finalizers: ['example.com/forever'] }),
+        createWith({ labels: { ...slice.metadata.labels, any: 'label' } }),
+        createWith({ ownerReferences: [...slice.metadata.ownerReferences, OWNER] }),
+        ...(await commonAttacks(own, unbound)),
+        ...podAttacks(own, '/api/v1/namespaces/default/pods/mine'),
         () => conditions.setCondition(find('foreign'), buildPodConnectedCondition([])),
         // A slice with ports would attract the service's traffic to the pod.
         () => write({ ...slice, ports: [{ port: 80, protocol: 'TCP' }] }),
@@ -369,11 +527,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
             slices(connected('second', '10.32.0.7')),
           ),
         () => writer.write(slices()),
-        () => api.readRecord(),
-        () => api.writeRecord({ 'weave.works/test': 'created' }),
-        () => api.writeRecord({ 'weave.works/test': 'changed' }),
-        () => api.readPassword(SECRET),
-        () => api.writePassword(SECRET, 'another'),
+        ...recordWrites,
       ],
     });
     const left = await cluster.kubectlOk('get', 'endpointslices', '-o', 'name');

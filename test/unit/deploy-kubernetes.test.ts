@@ -78,7 +78,6 @@ test('the manifests validate against the Kubernetes schemas', () => {
       ...['ServiceAccount', 'Secret', 'ClusterRole', 'ClusterRoleBinding'],
       ...['Role', 'RoleBinding', 'Role', 'RoleBinding', 'Role', 'RoleBinding'],
       ...['DaemonSet', 'ValidatingAdmissionPolicy', 'ValidatingAdmissionPolicyBinding'],
-      ...['ValidatingAdmissionPolicy', 'ValidatingAdmissionPolicyBinding'],
     ],
   );
   // Check that validation really detects an invalid manifest.
@@ -182,6 +181,25 @@ test("in secondary network mode, the Weave Net pod cannot modify nodes and mount
     places.filter((path) => path.startsWith('/host')),
     ['/host/etc/machine-id', '/host/proc'],
   );
+});
+
+test('the admission policy examines every write that a role allows', () => {
+  type Rule = Readonly<Record<'resources' | 'verbs' | 'operations', readonly string[]>>;
+  for (const manifests of [base, second]) {
+    const policy = manifests.find(({ kind }) => kind === 'ValidatingAdmissionPolicy');
+    const spec = policy?.['spec'] as { matchConstraints: { resourceRules: Rule[] } };
+    const examined = spec.matchConstraints.resourceRules.flatMap(({ operations, resources }) =>
+      operations.flatMap((operation) => resources.map((resource) => `${operation} ${resource}`)),
+    );
+    for (const { verbs, resources } of manifests.flatMap(({ rules }) => (rules ?? []) as Rule[])) {
+      for (const verb of verbs.filter((name) => !['get', 'list', 'watch'].includes(name))) {
+        const operation = verb.replace('patch', 'update').toUpperCase();
+        for (const resource of resources) {
+          assert.ok(examined.includes(`${operation} ${resource}`), `${verb} ${resource}`);
+        }
+      }
+    }
+  }
 });
 
 test('the image tag in every manifest matches the package version', () => {
@@ -294,7 +312,7 @@ chartTest(
     const policies = (version: string): number =>
       render({}, version).filter(({ kind }) => kind.startsWith('ValidatingAdmission')).length;
     assert.equal(policies('v1.29.3-gke.100'), 0);
-    assert.equal(policies('v1.30.1+k3s1'), 4);
+    assert.equal(policies('v1.30.1+k3s1'), 2);
   },
 );
 

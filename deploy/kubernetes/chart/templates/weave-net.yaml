@@ -338,11 +338,12 @@ spec:
         {{- end }}
 {{- if ge .Capabilities.KubeVersion.Minor "30" }}
 ---
-# All nodes share one service account, so this policy restricts each router to its own node.
+# RBAC cannot restrict fields, and all nodes share one service account. This policy restricts each
+# router to its own node, and to the fields that it writes.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ $name }}-own-node
+  name: {{ $name }}
   {{- $metadata }}
 spec:
   failurePolicy: Fail
@@ -350,127 +351,160 @@ spec:
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
-        operations: [UPDATE]
-        resources: [{{ if .Values.secondNetwork }}pods/status{{ else }}nodes/status{{ end }}]
-  matchConditions:
-    - name: token-of-weave-net
-      expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
-    {{- if .Values.secondNetwork }}
-    # The policy weave-net-own-pods covers the Weave Net pods.
-    - name: not-weave-net-pod
-      expression: object.spec.?serviceAccountName.orValue('') != '{{ $account }}'
-    {{- end }}
-  validations:
-    - expression: >-
-        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue('') ==
-        {{ if .Values.secondNetwork }}object.spec.nodeName{{ else }}object.metadata.name{{ end }}
-      message: weave-net may change the status of {{ if .Values.secondNetwork }}pods on its own node{{ else }}its own node{{ end }} only
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ $name }}-own-node
-  {{- $metadata }}
-spec:
-  policyName: {{ $name }}-own-node
-  validationActions: [Deny]
----
-# Restricts the weave-rollout Role to the Weave Net pods of the router's own node, and to the three
-# fields that an update needs.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ $name }}-own-pods
-  {{- $metadata }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
+        operations: [CREATE, UPDATE]
+        resources: [{{ if not .Values.secondNetwork }}nodes/status, {{ end }}pods/status, events]
       - apiGroups: [""]
         apiVersions: [v1]
-        operations: [UPDATE]
-        resources: [pods/status]
-  matchConditions:
-    - name: token-of-weave-net
-      expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
-    {{- if .Values.secondNetwork }}
-    # The policy weave-net-own-node covers the status of other pods.
-    - name: weave-net-pod
-      expression: object.spec.?serviceAccountName.orValue('') == '{{ $account }}'
-    {{- end }}
-  validations:
-    # A pending DaemonSet pod names its node in its node affinity.
-    - expression: >-
-        object.spec.?serviceAccountName.orValue('') == '{{ $account }}' &&
-        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue('') ==
-        (has(object.spec.nodeName) ? object.spec.nodeName :
-        object.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
-        .nodeSelectorTerms[0].matchFields[0].values[0])
-      message: weave-net may change only the Weave Net pods of its own node
-    - expression: >-
-        [object, oldObject].all(pod,
-        dyn(pod.metadata).all(key, key in ['labels', 'managedFields'] ||
-        dyn(object.metadata)[?key] == dyn(oldObject.metadata)[?key]) &&
-        pod.metadata.?labels.orValue({}).all(key, key == 'weave-net/exclusive' ||
-        object.metadata.?labels[?key] == oldObject.metadata.?labels[?key]))
-      message: weave-net may change no metadata of its pods except the label weave-net/exclusive
-    - expression: >-
-        [object, oldObject].all(pod,
-        dyn(pod.status).all(key, key in ['conditions', 'nominatedNodeName'] ||
-        dyn(object.status)[?key] == dyn(oldObject.status)[?key])) &&
-        (object.status.?nominatedNodeName == oldObject.status.?nominatedNodeName ||
-        object.status.?nominatedNodeName ==
-        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0]) &&
-        object.status.?conditions.orValue([]).all(c, c.type == 'Ready' && c.status == 'False' ||
-        c in oldObject.status.?conditions.orValue([])) &&
-        oldObject.status.?conditions.orValue([]).all(c, c.type == 'Ready' ||
-        c in object.status.?conditions.orValue([]))
-      message: weave-net may only nominate its pods for its own node, or mark them as not ready
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ $name }}-own-pods
-  {{- $metadata }}
-spec:
-  policyName: {{ $name }}-own-pods
-  validationActions: [Deny]
-{{- if .Values.secondNetwork }}
----
-# Restricts the EndpointSlices that publish DNS names for pods on this network. They must have no
-# ports, so that they cannot attract Service traffic.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ $name }}-own-slices
-  {{- $metadata }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
+        operations: [CREATE, UPDATE]
+        resources: [configmaps, secrets]
+        resourceNames: [weave-net, {{ printf "%q" .Values.passwordSecret.name }}]
+      {{- if .Values.secondNetwork }}
       - apiGroups: [discovery.k8s.io]
         apiVersions: [v1]
         operations: [CREATE, UPDATE, DELETE]
+        resources: [endpointslices]
+      {{- end }}
+  matchConditions:
+    - name: token-of-weave-net
+      expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
+  variables:
+    - name: node
+      expression: request.userInfo.?extra[?'authentication.kubernetes.io/node-name'][0].orValue('')
+    - name: nodeUid
+      expression: request.userInfo.?extra[?'authentication.kubernetes.io/node-uid'][0].orValue('')
+    - name: new
+      expression: "object == null ? dyn(oldObject) : dyn(object)"
+    - name: old
+      expression: "oldObject == null ? dyn({}) : dyn(oldObject)"
+    - name: kind
+      expression: >-
+        request.resource.resource == 'pods' && request.namespace == '{{ $namespace }}' &&
+        variables.new.spec.?serviceAccountName.orValue('') == '{{ $account }}' ?
+        'router pods' : request.resource.resource
+    # The fields that a router may change in each kind of object.
+    - name: writable
+      expression: >-
+        {
+          {{- if .Values.secondNetwork }}
+          'pods': ['condition weave.works/network=True', 'condition weave.works/network=False'],
+          'endpointslices': ['label kubernetes.io/service-name', 'label weave.works/network-node',
+            'label endpointslice.kubernetes.io/managed-by', 'field ownerReferences'],
+          {{- else }}
+          'nodes': ['annotation weave-net/bridge-address', 'condition NetworkUnavailable=False'],
+          {{- end }}
+          'router pods': ['label weave-net/exclusive', 'status nominatedNodeName',
+            'condition Ready=False'],
+          'configmaps': ['annotation kube-peers.weave.works/*', 'annotation weave-net/*'],
+          'secrets': ['data {{ .Values.passwordSecret.key }}', 'annotation weave-net/rotation']
+        }[?variables.kind].orValue([])
+    # The new and the old values of the fields, except for conditions.
+    - name: values
+      expression: >-
+        [variables.new, variables.old].map(o, {
+          'label': dyn(o.?metadata.?labels.orValue({})),
+          'annotation': dyn(o.?metadata.?annotations.orValue({})),
+          'data': dyn(o.?data.orValue({})),
+          'status': dyn(o.?status.orValue({})),
+          'field': dyn({?'ownerReferences': o.?metadata.?ownerReferences,
+            ?'finalizers': o.?metadata.?finalizers,
+            ?'binaryData': o.?binaryData, ?'immutable': o.?immutable})
+        })
+    - name: conditions
+      expression: "[variables.new, variables.old].map(o, o.?status.?conditions.orValue([]))"
+  validations:
+    - expression: variables.node != ''
+      message: weave-net needs a token that is bound to a node
+    {{- if not .Values.secondNetwork }}
+    - expression: variables.kind != 'nodes' || variables.new.metadata.uid == variables.nodeUid
+      message: weave-net may change only its own Node; if that was recreated, delete its Weave Net pod
+    {{- end }}
+    # A pending DaemonSet pod names its node in its node affinity.
+    - expression: >-
+        request.resource.resource != 'pods' ||
+        variables.node == variables.new.spec.?nodeName.or(variables.new.spec.?affinity.?nodeAffinity
+        .?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms[?0]
+        .?matchFields[?0].?values[?0]).orValue('') &&
+        variables.new.status.?nominatedNodeName.orValue('') in
+        [variables.node, string(variables.old.status.?nominatedNodeName.orValue('')), '']
+      message: weave-net may change only the pods of its own node
+    - expression: >-
+        variables.kind != 'events' || variables.new.?reportingComponent.orValue('') == '' &&
+        variables.new.source == {'component': 'weave-net', 'host': variables.node}
+      message: weave-net may report events only as its own node
+    {{- if .Values.secondNetwork }}
+    - expression: >-
+        variables.kind != 'endpointslices' || [variables.new, variables.old].all(slice,
+        size(slice) == 0 ||
+        slice.metadata.?labels[?'endpointslice.kubernetes.io/managed-by'].orValue('') == 'weave-net' &&
+        slice.metadata.?ownerReferences.orValue([]) ==
+        [{'apiVersion': 'v1', 'kind': 'Node', 'name': variables.node, 'uid': variables.nodeUid}])
+      message: weave-net may change only its own Node's EndpointSlices; if that was recreated, delete its Weave Net pod
+    # A slice without ports provides DNS names, but cannot attract Service traffic.
+    - expression: >-
+        variables.kind != 'endpointslices' || variables.new.addressType != 'FQDN' &&
+        (variables.new.?ports.orValue(null) == null || size(variables.new.ports) == 0) &&
+        variables.new.metadata.name.startsWith(
+        variables.new.metadata.labels['kubernetes.io/service-name'] + '-weave-')
+      message: weave-net may publish only IP addresses without ports, in slices named SERVICE-weave-*
+    {{- end }}
+    - expression: >-
+        variables.values.all(version, version.all(part, version[part].all(key,
+        variables.values[0][part][?key] == variables.values[1][part][?key] ||
+        part + ' ' + key in variables.writable ||
+        (part + ' ' + key).split('/')[0] + '/*' in variables.writable ||
+        part + ' ' + key == 'status conditions')))
+      message: weave-net may change only the fields that this policy lists as writable
+    - expression: >-
+        variables.conditions[0].all(c, c in variables.conditions[1] ||
+        'condition ' + c.type + '=' + c.status in variables.writable) &&
+        variables.conditions[1].all(c, variables.conditions[0].exists(kept, kept.type == c.type))
+      message: weave-net may set only the conditions that this policy lists as writable
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}
+  {{- $metadata }}
+spec:
+  policyName: {{ $name }}
+  validationActions: [Deny]
+{{- if .Values.secondNetwork }}
+---
+# Keeps a router from adding addresses to the DNS names of Services that have not asked for them.
+# The policy is evaluated once for each Service in the slice's namespace.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-services
+  {{- $metadata }}
+spec:
+  failurePolicy: Fail
+  paramKind: { apiVersion: v1, kind: Service }
+  matchConstraints:
+    objectSelector:
+      matchLabels: { endpointslice.kubernetes.io/managed-by: weave-net }
+    resourceRules:
+      - apiGroups: [discovery.k8s.io]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
         resources: [endpointslices]
   matchConditions:
     - name: token-of-weave-net
       expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
   validations:
     - expression: >-
-        [object, oldObject].all(slice, slice == null ||
-        slice.metadata.?labels['endpointslice.kubernetes.io/managed-by'].orValue('') == 'weave-net' &&
-        (slice.?ports.orValue(null) == null || size(slice.ports) == 0) &&
-        slice.metadata.?ownerReferences[0].name.orValue('') ==
-        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue(''))
-      message: weave-net may change names of pods on its own node only
+        params.metadata.name != object.metadata.labels['kubernetes.io/service-name'] ||
+        !params.metadata.?annotations[?'weave.works/network'].orValue('').matches('(?i)^(false|no|off)?$')
+      message: weave-net may publish addresses only for Services with the annotation weave.works/network
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: {{ $name }}-own-slices
+  name: {{ $name }}-services
   {{- $metadata }}
 spec:
-  policyName: {{ $name }}-own-slices
+  policyName: {{ $name }}-services
+  paramRef: { selector: {}, parameterNotFoundAction: Allow }
   validationActions: [Deny]
 {{- end }}
 {{- end }}
