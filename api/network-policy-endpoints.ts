@@ -15,7 +15,7 @@ export const PolicyEndpoints = {
   report: defineGetEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_DISABLED_MESSAGE }),
   /**
    * Explains whether the policies allow a connection. `from` and `to` are pods (`namespace/name`),
-   * other workloads or addresses. `port` has the form `80/tcp`, and may be empty.
+   * nodes, other workloads or addresses. `port` has the form `80/tcp`, and may be empty.
    */
   explain: defineGetEndpoint<PolicyExplanationReply, 'from' | 'to' | 'port'>('/npc/explain', {
     query: ['from', 'to', 'port'],
@@ -29,6 +29,21 @@ export interface PolicyExplanationReply {
   readonly allowed: boolean | null;
   /** Output lines that state the verdict and the policies that led to it. */
   readonly lines: readonly string[];
+  /** The node's name, if the source is a node or a host-network pod. */
+  readonly sourceNode?: string;
+  /** Present if the destination is a Service's address, a host port or a node's own address. */
+  readonly delivery?: Delivery;
+}
+
+/** How a connection travels if its destination is not an overlay address. */
+export interface Delivery {
+  /** The node that the source reaches outside the overlay, or null if there is no such step. */
+  readonly viaNode: string | null;
+  readonly backends: readonly {
+    /** The backend's `namespace/name`, or null if it is not on the pod network. */
+    readonly pod: string | null;
+    readonly allowed: boolean | null;
+  }[];
 }
 
 const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;

@@ -8,8 +8,11 @@ const explain = defineCommand({
   describe: 'explain whether network policies allow a connection',
   builder: (yargs) =>
     yargs
-      .positional('FROM', required('a pod (NAMESPACE/NAME), an address or another workload'))
-      .positional('TO', required('the destination, in the same forms'))
+      .positional(
+        'FROM',
+        required('a pod (NAMESPACE/NAME), a node, an address or another workload'),
+      )
+      .positional('TO', required("the destination, in the same forms, or a Service's address"))
       .positional('PORT', optional('PORT[/tcp|udp|sctp]')),
   async handler({ context, FROM: from, TO: to, PORT: port = '' }) {
     const reply = await context.router.call(PolicyEndpoints.explain, { from, to, port });

@@ -2,7 +2,13 @@
 
 import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/allow-and-route-endpoints.js';
 import { FirewallProbeEndpoints } from '../../api/firewall-probe-endpoints.js';
-import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/network-policy-endpoints.js';
+import {
+  type Delivery,
+  PolicyEndpoints,
+  type PolicyExplanationReply,
+  type PortSpec,
+  parsePort,
+} from '../../api/network-policy-endpoints.js';
 import { PING_ENDPOINT } from '../../api/ping-endpoint.js';
 import { isFeatureDisabledError } from '../../api/router-client.js';
 import type { RouterStatusReport } from '../../api/status-report.js';
@@ -48,90 +54,175 @@ export const trace = defineCommand({
       )
       .positional('DESTINATION', required('the destination, in the same forms'))
       .positional('PORT', optional(`PORT[/tcp|udp|sctp] (default: ${DEFAULT_PORT})`)),
-  async handler({ context, setExitCode, SOURCE: from, DESTINATION: to, PORT: port = '' }) {
-    const wanted = parsePort(port || `${DEFAULT_PORT}`);
+  async handler({ context, setExitCode, SOURCE: from, DESTINATION: to, PORT: given = '' }) {
+    const port = given || `${DEFAULT_PORT}`;
+    const wanted = parsePort(port);
     const { router } = context;
     await checkLiveness(context);
     const [report, { attachments }] = await Promise.all([
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
-    const first = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: from });
-    // A short name means what it would mean to the source.
-    const query = { name: to, ...(first.project && { project: first.project }) };
-    const second = await router.call(NAME_LOOKUP_API_ENDPOINT, query);
     const hasRoutes = report.WeaveNet?.LanRoutes !== undefined;
     const routes = hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [];
-    const isRouted = [first, second].some((end) => findRoutesTo(end, routes).length > 0);
-    const { mismatch, ...ends } = isRouted
-      ? { source: first, destination: second, mismatch: null }
-      : chooseSharedSubnet(first, second, report, attachments);
-    const source = await locate(ends.source, [], report, context);
-    const destination = await locate(ends.destination, routes, report, context);
-    const hops =
-      source.peer === null || destination.peer === null
-        ? null
-        : findMeshRoute(source.peer, destination.peer, report);
-    const legs = hops === null ? [] : buildPathHops(hops, report);
-    const relays = hops === null ? null : describeRelays(hops, report);
-    const absent = listAbsentHosts(report);
-    const lost = absent.find(({ peer }) => peer === source.peer || peer === destination.peer);
+    const network = { report, attachments, routes };
+    const inCluster = await explainInCluster({ from, to, port }, report, context);
+    // A node's address on the underlay cannot be probed, but its name identifies its router.
+    const start = inCluster?.sourceNode ?? from;
+    if (inCluster?.delivery !== undefined) {
+      const isOk = await traceDelivery(start, inCluster, inCluster.delivery, network, context);
+      setExitCode(isOk ? EXIT_CODES.ok : EXIT_CODES.failed);
+      return;
+    }
+    const { text, lost, path } = await tracePath(start, to, network, context);
+    const { source, destination } = path;
+    const hasHost = source.address === null || destination.address === null;
+    // Network policies never deny a connection between nodes, but access rules can.
+    const isUpToRules =
+      source.address === null && destination.address === null && inCluster?.allowed;
     // The names of an absent host no longer resolve, so no rule would seem to apply to them.
     const policies =
-      lost === undefined
-        ? await explainPolicies(source, destination, port, report, context)
-        : notChecked(describeAbsentHosts([lost]));
+      lost !== undefined
+        ? notChecked(describeAbsentHosts([lost]))
+        : inCluster !== null && hasHost && !isUpToRules
+          ? inCluster
+          : await explainPolicies(source, destination, port, report, context);
     const refusals = await probeFirewall(
       { source, destination, port: wanted, report, attachments },
       context,
     );
-    const name = (peer: string | null): string =>
-      peer === null ? 'an unknown host' : formatHostLabel(peer, report);
-    const unlocated = [source, destination].filter(({ peer }) => peer === null);
-    const missing = unlocated.filter(
-      ({ address }) => address === null || !isIpv6(parseIp(address)),
+    const firewall = refusals.map(({ subject, severity, message: sentence, fix }) =>
+      severity === 'unknown'
+        ? `${subject}: ${sentence}\n`
+        : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix.text}\n`}`,
     );
-    const isPathUnchecked = missing.length < unlocated.length;
-    const hint = absent.length === 0 ? '' : `; ${describeAbsentHosts(absent)}`;
-    const fault =
-      lost !== undefined
-        ? `no route to ${describeAbsentHost(lost)}; run 'weave doctor'`
-        : missing.length > 0
-          ? `no reply from ${missing.map(({ label }) => label).join(' and ')}${hint}`
-          : hops === null && !isPathUnchecked
-            ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
-            : mismatch && `${mismatch.message}\n  -> ${mismatch.fix}`;
-    const line = ({ label, address, peer }: ResolvedEndpoint): string =>
-      address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
-    const text = [
-      describeReplicas(source, report),
-      describeReplicas(destination, report),
-      line(source),
-      ...legs.map(({ to: next, details }) => {
-        const more = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
-        return `  -> ${name(next)}: ${describeLink(details)}${more}\n`;
-      }),
-      ...(relays === null ? [] : [`  ${relays}\n`]),
-      ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),
-      line(destination),
-      ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
-      ...(isPathUnchecked
-        ? ['Path: not checked, because the router probes only IPv4 addresses\n']
-        : []),
-      `Policies: ${policies.lines.join('\n  ')}\n`,
-      ...refusals.map(({ subject, severity, message: sentence, fix }) =>
-        severity === 'unknown'
-          ? `${subject}: ${sentence}\n`
-          : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix.text}\n`}`,
-      ),
-    ];
-    const result = { source, destination, hops, legs, relays, fault, policies, refusals };
-    printResult(context, text.join(''), result);
-    const isAllowed = fault === null && policies.allowed !== false;
+    const result = { ...path, policies, refusals };
+    printResult(context, [text, formatPolicies(policies), ...firewall].join(''), result);
+    const isAllowed = path.fault === null && policies.allowed !== false;
     const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
     setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
 });
+
+const formatPolicies = ({ lines }: PolicyVerdict): string => `Policies: ${lines.join('\n  ')}\n`;
+
+interface Network {
+  readonly report: RouterStatusReport;
+  readonly attachments: readonly WorkloadAttachmentInfo[];
+  readonly routes: readonly LanRoute[];
+}
+
+/**
+ * Asks a Kubernetes node's policy controller about a connection. Returns null on other hosts, if
+ * network policies are disabled, and if the controller does not know one of the ends.
+ */
+async function explainInCluster(
+  query: { readonly from: string; readonly to: string; readonly port: string },
+  report: RouterStatusReport,
+  { router }: CommandContext,
+): Promise<PolicyExplanationReply | null> {
+  if (report.WeaveNet?.PodNetwork == null) return null;
+  try {
+    return await router.call(PolicyEndpoints.explain, query);
+  } catch (error) {
+    if (error instanceof ApiResponseError) return null;
+    throw error;
+  }
+}
+
+/**
+ * Prints the trace to a Service or to a node's address, with the path to each backend pod. Returns
+ * false if the connection or any of the backends is denied or unreachable.
+ */
+async function traceDelivery(
+  from: string,
+  policies: PolicyExplanationReply,
+  { viaNode, backends }: Delivery,
+  network: Network,
+  context: CommandContext,
+): Promise<boolean> {
+  const traces = [];
+  for (const pod of new Set(backends.flatMap((backend) => backend.pod ?? []))) {
+    traces.push(await tracePath(viaNode ?? from, pod, network, context));
+  }
+  const paths = traces.map(({ path }) => path);
+  const text = [
+    viaNode === null
+      ? ''
+      : `Path: not checked from ${from} to ${viaNode}, because it is outside the overlay\n`,
+    ...traces.map((traced) => traced.text),
+    backends.some(({ pod }) => pod === null)
+      ? 'Path: not checked for backends outside the pod network\n'
+      : '',
+    formatPolicies(policies),
+    // The firewall probe imitates neither translated packets nor packets on the underlay.
+    "packet filter: not checked, including kube-proxy's rules\n",
+  ];
+  printResult(context, text.join(''), { paths, policies });
+  const isDenied = [policies, ...backends].some(({ allowed }) => allowed === false);
+  return !isDenied && paths.every(({ fault }) => fault === null);
+}
+
+/** Resolves and locates two ends, and describes the path between them through the mesh. */
+async function tracePath(
+  from: string,
+  to: string,
+  { report, attachments, routes }: Network,
+  context: CommandContext,
+) {
+  const { router } = context;
+  const first = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: from });
+  // A short name means what it would mean to the source.
+  const query = { name: to, ...(first.project && { project: first.project }) };
+  const second = await router.call(NAME_LOOKUP_API_ENDPOINT, query);
+  const isRouted = [first, second].some((end) => findRoutesTo(end, routes).length > 0);
+  const { mismatch, ...ends } = isRouted
+    ? { source: first, destination: second, mismatch: null }
+    : chooseSharedSubnet(first, second, report, attachments);
+  const source = await locate(ends.source, [], report, context);
+  const destination = await locate(ends.destination, routes, report, context);
+  const hops =
+    source.peer === null || destination.peer === null
+      ? null
+      : findMeshRoute(source.peer, destination.peer, report);
+  const legs = hops === null ? [] : buildPathHops(hops, report);
+  const relays = hops === null ? null : describeRelays(hops, report);
+  const absent = listAbsentHosts(report);
+  const lost = absent.find(({ peer }) => peer === source.peer || peer === destination.peer);
+  const name = (peer: string | null): string =>
+    peer === null ? 'an unknown host' : formatHostLabel(peer, report);
+  const unlocated = [source, destination].filter(({ peer }) => peer === null);
+  const missing = unlocated.filter(({ address }) => address === null || !isIpv6(parseIp(address)));
+  const isPathUnchecked = missing.length < unlocated.length;
+  const hint = absent.length === 0 ? '' : `; ${describeAbsentHosts(absent)}`;
+  const fault =
+    lost !== undefined
+      ? `no route to ${describeAbsentHost(lost)}; run 'weave doctor'`
+      : missing.length > 0
+        ? `no reply from ${missing.map(({ label }) => label).join(' and ')}${hint}`
+        : hops === null && !isPathUnchecked
+          ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
+          : mismatch && `${mismatch.message}\n  -> ${mismatch.fix}`;
+  const line = ({ label, address, peer }: ResolvedEndpoint): string =>
+    address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
+  const text = [
+    describeReplicas(source, report),
+    describeReplicas(destination, report),
+    line(source),
+    ...legs.map(({ to: next, details }) => {
+      const more = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
+      return `  -> ${name(next)}: ${describeLink(details)}${more}\n`;
+    }),
+    ...(relays === null ? [] : [`  ${relays}\n`]),
+    ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),
+    line(destination),
+    ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
+    ...(isPathUnchecked
+      ? ['Path: not checked, because the router probes only IPv4 addresses\n']
+      : []),
+  ];
+  return { text: text.join(''), lost, path: { source, destination, hops, legs, relays, fault } };
+}
 
 type LanRoute = { readonly network: string; readonly activeGateway: string | null };
 
@@ -232,7 +323,7 @@ async function explainPolicies(
       const byRules = await router.call(AllowRuleEndpoints.explain, {
         from,
         to,
-        port: port || `${DEFAULT_PORT}`,
+        port,
       });
       return byRules ?? notChecked('DNS is disabled on this host, and access rules need it');
     }

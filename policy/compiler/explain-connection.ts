@@ -2,7 +2,7 @@
  * Explains to a user why a connection is allowed or denied: which policies select each end, and
  * which rule, if any, decides.
  */
-import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import {
   isSubjectToPolicies,
   namespacedName,
@@ -18,12 +18,26 @@ import {
   type EvaluationStep,
   evaluateConnection,
 } from './evaluate-connection.js';
-import { type Direction, LINK_SCOPE_RANGES, type Rule } from './ruleset.js';
+import { type Direction, LINK_SCOPE_RANGES, type Rule, type Ruleset } from './ruleset.js';
 
 export interface PolicyExplanation {
   /** Whether the connection is allowed, or null if that cannot be determined. */
   readonly allowed: boolean | null;
   readonly lines: readonly string[];
+}
+
+/** Returns the ruleset of the named node. */
+export type RulesetSource = (node: string) => Ruleset;
+
+/** Compiles each node's ruleset at most once. Discard the result when the cluster changes. */
+export function cacheRulesets(cluster: ClusterState, podSubnet?: Cidr): RulesetSource {
+  const rulesets = new Map<string, Ruleset>();
+  return (node) => {
+    const ruleset =
+      rulesets.get(node) ?? compileNodeRuleset(cluster, node, { allowMulticast: true, podSubnet });
+    rulesets.set(node, ruleset);
+    return ruleset;
+  };
 }
 
 /**
@@ -33,6 +47,7 @@ export interface PolicyExplanation {
 export function explainConnection(
   cluster: ClusterState,
   attempt: ConnectionAttempt,
+  rulesets = cacheRulesets(cluster),
 ): PolicyExplanation {
   const { from, to, protocol, port } = attempt;
   const source = podAt(cluster, from);
@@ -47,32 +62,38 @@ export function explainConnection(
     lines.push('unknown: multicast, broadcast and link-local addresses are not evaluated');
     return { allowed: null, lines };
   }
-  const evaluate = (direction: Direction, pod: Pod | null): boolean => {
-    if (pod === null) {
-      lines.push(
-        `${direction}: not filtered, because the address is not a pod that is subject to network policies`,
-      );
-      return true;
-    }
-    const node = cluster.nodes.get(`/${pod.nodeName}`);
-    const isToNode =
-      direction === 'egress' &&
-      (node?.addresses.includes(to) || node?.bridgeAddresses.includes(to));
-    if (isToNode) {
-      lines.push("egress: NetworkPolicy does not restrict connections to the pod's own node");
-    }
-    const ruleset = compileNodeRuleset(cluster, pod.nodeName, { allowMulticast: true });
-    const evaluation = evaluateConnection(ruleset, isToNode ? 'toNode' : direction, attempt);
-    if (!isToNode || evaluation.steps.length > 0) {
-      lines.push(...describeEvaluation(direction, evaluation));
-    }
-    return evaluation.isAllowed;
-  };
-  const passesOut = evaluate('egress', source);
-  const passesIn = evaluate('ingress', target);
-  const allowed = passesOut && passesIn;
-  lines.push(allowed ? 'allowed' : 'denied');
+  const egress = explainDirection(cluster, 'egress', attempt, rulesets);
+  const ingress = explainDirection(cluster, 'ingress', attempt, rulesets);
+  const allowed = egress.isAllowed && ingress.isAllowed;
+  lines.push(...egress.lines, ...ingress.lines, allowed ? 'allowed' : 'denied');
   return { allowed, lines };
+}
+
+/** Explains the check on the source's node (egress) or on the destination's node (ingress). */
+export function explainDirection(
+  cluster: ClusterState,
+  direction: Direction,
+  attempt: ConnectionAttempt,
+  rulesets: RulesetSource,
+): { readonly isAllowed: boolean; readonly lines: readonly string[] } {
+  const { from, to } = attempt;
+  const pod = podAt(cluster, direction === 'egress' ? from : to);
+  if (pod === null) {
+    const line = `${direction}: not filtered, because the address is not a pod that is subject to network policies`;
+    return { isAllowed: true, lines: [line] };
+  }
+  const node = cluster.nodes.get(`/${pod.nodeName}`);
+  const isToNode =
+    direction === 'egress' && (node?.addresses.includes(to) || node?.bridgeAddresses.includes(to));
+  const lines = isToNode
+    ? ["egress: NetworkPolicy does not restrict connections to the pod's own node"]
+    : [];
+  const checkpoint = isToNode ? 'toNode' : direction;
+  const evaluation = evaluateConnection(rulesets(pod.nodeName), checkpoint, attempt);
+  if (!isToNode || evaluation.steps.length > 0) {
+    lines.push(...describeEvaluation(direction, evaluation));
+  }
+  return { isAllowed: evaluation.isAllowed, lines };
 }
 
 function describeEvaluation(direction: Direction, { isAllowed, steps }: Evaluation): string[] {
@@ -128,12 +149,13 @@ function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   return parts.join(', ');
 }
 
-function podAt(cluster: ClusterState, address: Ip): Pod | null {
+/** Returns the pod that has the address and is subject to policies, or null if there is none. */
+export function podAt(cluster: ClusterState, address: Ip): Pod | null {
   for (const pod of cluster.pods.values()) {
     if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
   }
   return null;
 }
 
-const describeEndpoint = (address: Ip, pod: Pod | null): string =>
+export const describeEndpoint = (address: Ip, pod: Pod | null): string =>
   pod === null ? address : `${namespacedName(pod)} (${address})`;

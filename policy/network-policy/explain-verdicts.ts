@@ -8,9 +8,9 @@ import {
   parsePort,
 } from '../../api/network-policy-endpoints.js';
 import { RequestError } from '../../core/errors.js';
-import { type Cidr, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
+import { type Cidr, cidrContains, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import {
-  isSubjectToPolicies,
   type Node,
   namespacedName,
   type Pod,
@@ -19,27 +19,43 @@ import {
 } from '../compiler/cluster-objects.js';
 import { buildBroadcastSet, clusterPolicyId } from '../compiler/cluster-policy-rules.js';
 import type { ClusterState } from '../compiler/cluster-state.js';
-import { explainConnection, type PolicyExplanation } from '../compiler/explain-connection.js';
+import {
+  cacheRulesets,
+  explainConnection,
+  type PolicyExplanation,
+  podAt,
+} from '../compiler/explain-connection.js';
 import type { PacketFlow } from '../parse-flow.js';
 import type { DroppedFlowDetails } from './drop-log.js';
 
 /** Maximum number of unevaluated policies that an explanation names. */
 const MAX_GAPS = 10;
+export const DEFAULT_PORT = '80';
+
+/** What an explanation depends on. All nodes are assumed to have this node's settings. */
+export interface ExplainContext {
+  readonly cluster: ClusterState;
+  /** The default IPAM subnet, or undefined if IPAM is disabled. */
+  readonly podSubnet?: Cidr | undefined;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  readonly isSecondNetwork: boolean;
+  /**
+   * Whether a pod that reaches another node's pod through a Service keeps its source address,
+   * whatever kube-proxy's `--cluster-cidr` is.
+   */
+  readonly keepsPodSources: boolean;
+}
+
+export const isInPodRange = ({ podSubnet, ipv6Mapping }: ExplainContext, address: Ip): boolean =>
+  podSubnet !== undefined &&
+  ipv6Mapping.withDerived([podSubnet]).some((range) => cidrContains(range, address));
 
 /**
- * Explains whether the policies allow a connection between two endpoints.
- * @param from The source, as `namespace/pod` or an IP address. `to` has the same form.
- * @param port A port such as `80` or `80/udp`, or a named port of the destination. Empty means
- *   80/tcp.
- * @throws {RequestError} If a pod is unknown or has no address, or if the port is invalid.
+ * Resolves the ends of a connection, and pairs their addresses by IP family.
+ * @param from The source, as `namespace/pod`, a node's name or an IP address, and likewise `to`.
+ * @throws {RequestError} If a pod is unknown or has no address, or if the families differ.
  */
-export function explainConnectionBetweenEndpoints(
-  cluster: ClusterState,
-  from: string,
-  to: string,
-  port: string,
-  podSubnet?: Cidr,
-): PolicyExplanation {
+export function resolveEndpoints(cluster: ClusterState, from: string, to: string) {
   const sources = endpoint(cluster, from);
   const targets = endpoint(cluster, to);
   const [pair, ...otherPairs] = sources.addresses.flatMap((source) =>
@@ -50,13 +66,33 @@ export function explainConnectionBetweenEndpoints(
   if (pair === undefined) {
     throw new RequestError('family-differs', `${from} and ${to} have no IP family in common`);
   }
+  return { sources, targets, pair, otherPairs };
+}
+
+/**
+ * Explains whether the policies allow a connection whose destination is not translated.
+ * @param port A port such as `80` or `80/udp`, or a named port of the destination. Empty means
+ *   80/tcp.
+ * @throws {RequestError} If `resolveEndpoints` does, or if the port is invalid.
+ */
+export function explainConnectionBetweenEndpoints(
+  cluster: ClusterState,
+  from: string,
+  to: string,
+  port: string,
+  podSubnet?: Cidr,
+): PolicyExplanation {
+  const { sources, targets, pair, otherPairs } = resolveEndpoints(cluster, from, to);
   if (buildBroadcastSet(podSubnet).elements.has(pair.target)) {
     return { allowed: null, lines: ['unknown: broadcast addresses are not evaluated'] };
   }
-  const explanation = explainAddressPair(cluster, sources, targets, pair, port);
+  if (pair.target.startsWith('127.') || pair.target === '::1') {
+    return { allowed: null, lines: ['unknown: loopback addresses are not evaluated'] };
+  }
+  const explanation = explainAddressPair(cluster, sources, targets, pair, port, podSubnet);
   // A CIDR matches only one IP family, so dual-stack pods can get a different verdict for each.
   const notes = otherPairs.flatMap((other) => {
-    const { allowed } = explainAddressPair(cluster, sources, targets, other, port);
+    const { allowed } = explainAddressPair(cluster, sources, targets, other, port, podSubnet);
     if (allowed === null || allowed === explanation.allowed) return [];
     const verdict = allowed ? 'allowed' : 'denied';
     return `warning: the connection from ${other.source} to ${other.target} is ${verdict}`;
@@ -70,6 +106,7 @@ function explainAddressPair(
   targets: Endpoint,
   pair: { readonly source: Ip; readonly target: Ip },
   port: string,
+  podSubnet: Cidr | undefined,
 ): PolicyExplanation {
   const notes = [sources, targets].flatMap(({ pod }) =>
     pod?.hostNetwork
@@ -88,16 +125,25 @@ function explainAddressPair(
   if (bridge !== undefined && target !== null) {
     notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
   }
-  if (target === null && sources.pod !== null && nodeAt(cluster, pair.target) === null) {
-    notes.push(
-      `this assumes that ${pair.target} is not a Service address; for a Service, name one of its pods instead`,
-    );
-  }
   const source = (target !== null && bridge) || pair.source;
   const attempt = { from: source, to: pair.target, ...resolvePort(port, targets.pod) };
-  const { allowed, lines } = explainConnection(cluster, attempt);
+  const { allowed, lines } = explainConnection(cluster, attempt, cacheRulesets(cluster, podSubnet));
   return { allowed, lines: [...lines, ...notes] };
 }
+
+/** Changes the verdict to "unknown", and keeps the lines that describe the evaluation. */
+export function withdrawVerdict(
+  { allowed, lines }: PolicyExplanation,
+  reason: string,
+): PolicyExplanation {
+  if (allowed === null) return { allowed, lines };
+  const steps = lines.filter((line) => line !== 'allowed' && line !== 'denied');
+  return { allowed: null, lines: [...steps, `unknown: ${reason}`] };
+}
+
+/** Changes the verdict "allowed" to "unknown". A denial stands. */
+export const doubtAllowed = (explanation: PolicyExplanation, reason: string): PolicyExplanation =>
+  explanation.allowed ? withdrawVerdict(explanation, reason) : explanation;
 
 /**
  * Adds warnings about policies that were not evaluated, and changes the verdict "allowed" to
@@ -105,18 +151,14 @@ function explainAddressPair(
  * @param gaps One sentence about each such policy.
  */
 export function qualifyVerdict(
-  { allowed, lines }: PolicyExplanation,
+  reply: PolicyExplanationReply,
   gaps: readonly string[],
 ): PolicyExplanationReply {
-  if (gaps.length === 0) return { allowed, lines };
+  if (gaps.length === 0) return reply;
   const warnings = gaps.slice(0, MAX_GAPS).map((gap) => `warning: ${gap}`);
-  if (!allowed) return { allowed, lines: [...lines, ...warnings] };
-  const verdict =
-    'unknown: the policies that were evaluated let this connection through, but others may deny it';
-  return {
-    allowed: null,
-    lines: [...lines.filter((line) => line !== 'allowed'), ...warnings, verdict],
-  };
+  const reason =
+    'the policies that were evaluated let this connection through, but others may deny it';
+  return { ...reply, ...doubtAllowed({ ...reply, lines: [...reply.lines, ...warnings] }, reason) };
 }
 
 interface Endpoint {
@@ -128,27 +170,31 @@ function endpoint(cluster: ClusterState, text: string): Endpoint {
   if (!text.includes('/')) {
     const ip = parseIpOrNull(text);
     if (ip !== null) return { pod: podAt(cluster, ip), addresses: [ip] };
-    const expected = 'expected NAMESPACE/POD or an address';
+    const node = cluster.nodes.get(`/${text}`);
+    if (node !== undefined) return { pod: null, addresses: node.addresses };
+    const expected = 'expected NAMESPACE/POD, a node or an address';
     throw new RequestError('endpoint-invalid', `${expected}, got "${text.slice(0, 100)}"`);
   }
   const pod = cluster.pods.get(text);
   if (pod === undefined) {
     throw new RequestError('pod-unknown', `there is no pod "${text.slice(0, 300)}" in the cluster`);
   }
-  if (pod.isFinished) {
-    throw new RequestError(
-      'pod-without-address',
-      `the pod ${text} has finished, so it has no address`,
-    );
-  }
+  assertNotFinished(pod);
   if (pod.addresses.length === 0) {
     throw new RequestError('pod-without-address', `the pod ${text} has no address yet`);
   }
   return { pod, addresses: pod.addresses };
 }
 
+/** Refuses a pod that has finished, because another pod may have its address by now. */
+export function assertNotFinished(pod: Pod): void {
+  if (!pod.isFinished) return;
+  const text = `the pod ${namespacedName(pod)} has finished, so it has no address`;
+  throw new RequestError('pod-without-address', text);
+}
+
 function resolvePort(text: string, target: Pod | null): { protocol: Protocol; port: number } {
-  const { number, name, protocol } = parsePort(text === '' ? '80' : text);
+  const { number, name, protocol } = parsePort(text || DEFAULT_PORT);
   const named = target?.ports.find((port) => port.name === name && port.protocol === protocol);
   const port = named?.number ?? number;
   if (port === null) throw invalidPortError(text);
@@ -190,16 +236,9 @@ export function explainDrop(
 }
 
 /** Returns the node that has the given node address or bridge address, or null if there is none. */
-function nodeAt(cluster: ClusterState, address: Ip): Node | null {
+export function nodeAt(cluster: ClusterState, address: Ip): Node | null {
   for (const node of cluster.nodes.values()) {
     if (node.bridgeAddresses.includes(address) || node.addresses.includes(address)) return node;
-  }
-  return null;
-}
-
-function podAt(cluster: ClusterState, address: Ip): Pod | null {
-  for (const pod of cluster.pods.values()) {
-    if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
   }
   return null;
 }

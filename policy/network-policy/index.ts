@@ -19,6 +19,7 @@ const FAMILY_NUMBERS = { inet: 1, bridge: 7 } as const;
 export interface NetworkPolicyFeatureConfig {
   readonly expectNpc: boolean;
   readonly allowMulticast: boolean;
+  readonly noMasqLocal: boolean;
   readonly bridge: string;
   readonly nickname: string;
   readonly ipam: { readonly defaultSubnet: Cidr } | null;
@@ -56,7 +57,15 @@ export interface NetworkPolicyFeature
  * null.
  */
 export async function createNetworkPolicyFeature(
-  { expectNpc, bridge, nickname, allowMulticast, ipam, kubernetes }: NetworkPolicyFeatureConfig,
+  {
+    expectNpc,
+    bridge,
+    nickname,
+    allowMulticast,
+    noMasqLocal,
+    ipam,
+    kubernetes,
+  }: NetworkPolicyFeatureConfig,
   { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPolicyFeatureDeps,
 ): Promise<NetworkPolicyFeature | null> {
   if (!expectNpc) {
@@ -69,7 +78,16 @@ export async function createNetworkPolicyFeature(
   const { ipv6Mapping } = hostDeps;
   const podSubnet = ipam?.defaultSubnet;
   const service = new PolicyService(
-    { version, nodeName, bridge, allowMulticast, isSecondNetwork, ipv6Mapping, podSubnet },
+    {
+      version,
+      nodeName,
+      bridge,
+      allowMulticast,
+      isSecondNetwork,
+      noMasqLocal,
+      ipv6Mapping,
+      podSubnet,
+    },
     { env },
   );
   return {

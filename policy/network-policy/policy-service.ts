@@ -50,11 +50,8 @@ import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { ClusterObjectLoader } from './cluster-object-loader.js';
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
-import {
-  explainConnectionBetweenEndpoints,
-  explainDrop,
-  qualifyVerdict,
-} from './explain-verdicts.js';
+import { explainRequest } from './explain-request.js';
+import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
 import { type PolicyWarning, PolicyWarningReporter } from './policy-warning-reporter.js';
 import {
@@ -85,6 +82,8 @@ export interface PolicyOptions {
    * objects instead of NetworkPolicy objects.
    */
   readonly isSecondNetwork: boolean;
+  /** The value of `--no-masq-local`. */
+  readonly noMasqLocal?: boolean;
 }
 
 /** The host services that are needed to enforce policies. */
@@ -290,26 +289,33 @@ export class PolicyService {
     return formatNetworkPolicyReport(this.report());
   }
 
-  podAddresses(pod: string): readonly Ip[] {
-    return this.#cluster.pods.get(pod)?.addresses ?? [];
+  /** @throws {RequestError} If the pod has finished. */
+  podAddresses(name: string): readonly Ip[] {
+    const pod = this.#cluster.pods.get(name);
+    if (pod !== undefined) assertNotFinished(pod);
+    return pod?.addresses ?? [];
   }
 
   /**
-   * Explains whether the policies allow a connection.
-   * @param from The source, as `namespace/pod` or an IP address. `to` has the same form.
-   * @param port The destination port, such as `80/tcp`. It may be empty.
+   * Explains whether the policies allow a connection. `ExplainRequest` describes the parameters.
    * @throws {RequestError} If a pod is unknown or the port is invalid.
    */
   async explain(from: string, to: string, port: string): Promise<PolicyExplanationReply> {
-    await this.scanUnenforcedPolicies();
+    // The host firewall cannot prevent the source NAT of packets that IPVS forwards.
+    const keepsPodSources = this.#options.noMasqLocal === true && this.#localTrafficMatch === null;
+    const context = { ...this.#options, cluster: this.#cluster, keepsPodSources };
+    const [reply] = await Promise.all([
+      explainRequest(context, this.#clusterWatch?.client, { from, to, port }),
+      this.scanUnenforcedPolicies(),
+    ]);
     const gaps = this.#policyWarnings().flatMap(({ isIgnored, message }) =>
       isIgnored ? message : [],
     );
     if (!this.#isSynced) gaps.unshift('this node has not read all policies from the API server');
-    return qualifyVerdict(
-      explainConnectionBetweenEndpoints(this.#cluster, from, to, port, this.#options.podSubnet),
-      gaps,
-    );
+    else if (this.#loader.watchFailures().length > 0)
+      gaps.unshift('this node cannot watch the API server, so its policies may be out of date');
+    if (this.#lastError !== null) gaps.unshift('this node failed to apply the current policies');
+    return qualifyVerdict(reply, gaps);
   }
 
   #policyWarnings(): PolicyWarning[] {

@@ -5,6 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import type { PolicyExplanationReply } from '../../../api/network-policy-endpoints.js';
 import type { PeerConnectionReport, RouterStatusReport } from '../../../api/status-report.js';
 import { assembleProblems } from '../../../health/problem-list.js';
 import { FakeNames } from '../../support/fakes/names.js';
@@ -318,6 +319,67 @@ test('weave trace explains the policies between IPv6-only pods, and reports no f
   const { code, stdout } = await weave(['trace', 'six/a', 'six/b']);
   assert.match(stdout, /^Path: not checked.*\nPolicies: allowed\n/m);
   assert.equal(code, 0);
+});
+
+/** Starts a Kubernetes node whose policy controller gives the reply in `state`. */
+async function clusterNode(t: Parameters<typeof fixture>[0]) {
+  const made = await mesh(t, false);
+  const report = meshReport();
+  const WeaveNet = { ...report.WeaveNet, PodNetwork: { Role: 'only' } };
+  made.control.reporter.base = { ...report, WeaveNet } as RouterStatusReport;
+  const reply: PolicyExplanationReply = { allowed: true, lines: ['allowed'] };
+  const state = { reply, ports: new Set<string>() };
+  const pods = new Map([
+    ['x/a', ['10.32.0.1']],
+    ['x/b', ['10.32.0.9']],
+  ]);
+  made.control.policies = {
+    statusText: () => '',
+    report: () => null,
+    metrics: async () => '',
+    podAddresses: (name) => pods.get(name) ?? [],
+    explain: async (_from, _to, port) => {
+      state.ports.add(port);
+      return state.reply;
+    },
+  };
+  made.control.peers.pings.set('10.32.0.9', answer(0.9, H3));
+  await made.startRouter();
+  return { ...made, state };
+}
+
+test('weave trace follows a Service to its backends, and fails if one is denied or silent', async (t) => {
+  const { control, weave, state } = await clusterNode(t);
+  const trace = (allowed: boolean, viaNode: string | null = null) => {
+    const backends = [
+      { pod: 'x/b', allowed: true },
+      { pod: null, allowed },
+    ];
+    state.reply = { allowed: allowed || null, lines: ['verdict'], delivery: { viaNode, backends } };
+    return weave(['trace', 'x/a', '10.96.0.7', '80']);
+  };
+  const direct = await trace(true);
+  assert.equal(direct.code, 0);
+  assert.match(direct.stdout, /^x\/a .* on host1\n.*\nx\/b .* on host3\n.*Policies: verdict/s);
+  assert.match(
+    (await trace(true, 'host2')).stdout,
+    /^Path: not checked from x\/a to host2.*\nhost2\n/,
+  );
+  assert.equal((await trace(false)).code, 1);
+  control.peers.pings.delete('10.32.0.9');
+  const silent = await trace(true);
+  assert.equal(silent.code, 1);
+  assert.match(silent.stdout, /FAULT: no reply from x\/b/);
+});
+
+test('weave trace checks the policies for a node, and for its default port', async (t) => {
+  const { weave, state } = await clusterNode(t);
+  await weave(['trace', 'x/a', 'x/b']);
+  assert.deepEqual([...state.ports], ['443']);
+  state.reply = { allowed: false, lines: ['denied'], sourceNode: 'host1' };
+  const { code, stdout } = await weave(['trace', '192.0.2.1', 'x/b']);
+  assert.match(stdout, /^host1\n.*Policies: denied/s);
+  assert.equal(code, 1);
 });
 
 /** Runs two projects. The service `app.shop` has an unhealthy replica on host1. */

@@ -165,6 +165,22 @@ test('a node warns if it lacks RBAC permission to check for unsupported policy k
   assert.equal((await node.explain()).allowed, null);
 });
 
+test("a finished pod's name does not resolve to its former address", async (t) => {
+  const api = startApi(t);
+  api.put('pods', { ...pod('job', ''), ...{ status: { phase: 'Succeeded', podIP: '10.32.0.2' } } });
+  const { service, ready } = await startNode(t, api);
+  await ready();
+  assert.throws(() => service.podAddresses('shop/job'), /has finished/);
+});
+
+test('weave npc explain does not say "allowed" while the policies may be out of date', async (t) => {
+  const api = startApi(t);
+  const node = await startNode(t, api);
+  await node.verdictBecomes(true);
+  api.down();
+  await node.verdictBecomes(null);
+});
+
 test('an unenforceable policy field produces one Kubernetes event, even if several nodes report it', async (t) => {
   const api = startApi(t);
   api.installCrd(CNP, 'v1beta1');
