@@ -324,7 +324,12 @@ export class RouterInstance {
 
     const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
       reporting.findEndpoint(name);
-    const policies = await createNetworkPolicyFeature(config, { ...shared, findEndpoint });
+    const policies = await createNetworkPolicyFeature(config, {
+      ...shared,
+      findEndpoint,
+      mesh: peers.connectionService.mesh,
+      ranges: ipam && { universe: ipam.universe, list: () => ipam.client.status().entries },
+    });
     const cluster = await watchCluster(policies?.watchedResources ?? [], { ...shared, kubernetes });
     this.#addFeature('cluster watch', cluster);
     if (cluster !== null) await this.#addFeature('network policies', policies)?.start(cluster);

@@ -64,10 +64,7 @@ export class ServiceDirectory {
   /** When the chosen table's publisher was found to be demoted, or null while it is an admin. */
   #demotedAtMs: number | null = null;
 
-  /**
-   * Subscribes to the Service records that cluster nodes publish. Construct this object before the
-   * mesh starts, so that no record is missed.
-   */
+  /** Subscribes to the Service records that cluster nodes publish. */
   constructor(deps: ServiceDirectoryDeps) {
     this.#deps = deps;
     deps.records.subscribe(HOST_RECORD_TYPE.services, {

@@ -35,7 +35,6 @@ export class RouteDirectory {
   readonly #records = new Map<PeerName, RouteRecord>();
   readonly #selector: GatewaySelector;
 
-  /** Construct this object before the mesh starts, so that no record is missed. */
   constructor(deps: RouteDirectoryDeps) {
     const { authority, mesh, store, env, hasLeft } = deps;
     this.#deps = deps;

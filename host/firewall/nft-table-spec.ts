@@ -154,6 +154,10 @@ function updateSet(path: string, before: NftSetSpec | undefined, after: NftSetSp
   const newElements = toSet(after.elements);
   const removed = [...oldElements].filter((element) => !newElements.has(element));
   const added = [...newElements].filter((element) => !oldElements.has(element));
+  // `nft` checks a new interval for overlap with those that the same transaction deletes.
+  if (removed.length > 0 && after.declaration.includes('interval')) {
+    return [`flush set ${path}`, ...updateSet(path, { declaration: after.declaration }, after)];
+  }
   if (removed.length > 0) commands.push(`delete element ${path} { ${removed.join(', ')} }`);
   if (added.length > 0) commands.push(`add element ${path} { ${added.join(', ')} }`);
   return commands;

@@ -226,6 +226,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   subscribe<T>(recordType: number, subscriber: RecordSubscriber<T>): void {
     this.#subscribers.set(recordType, subscriber as RecordSubscriber<unknown>);
+    for (const name of this.#origins.keys()) {
+      const slots = this.#slotsOf(name).filter(({ record }) => record.recordType === recordType);
+      for (const slot of slots) slot.decodedContent = this.#decode(slot.record);
+      if (slots.length > 0) this.#notifySubscriber(name, recordType);
+    }
   }
 
   publishesRecords(host: PeerName): boolean {

@@ -33,6 +33,7 @@ export const HOST_RECORD_TYPE = {
   routes: 18,
   services: 19,
   exitNode: 20,
+  podPorts: 21,
   ruleNames: 24,
   host: 128,
   absent: 129,
@@ -60,6 +61,7 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   routes: 'member',
   services: 'admin',
   exitNode: 'member',
+  podPorts: 'admin',
   ruleNames: 'member',
   host: 'member',
   absent: 'admin',
@@ -101,7 +103,7 @@ export interface RecordSubscriber<T> {
 
 /** The interface through which components publish and subscribe to records. */
 export interface RecordPubSub {
-  /** Registers the subscriber for a record type. Must be called before any records arrive. */
+  /** Registers the subscriber for a record type, and passes it the stored records. */
   subscribe<T>(recordType: number, reader: RecordSubscriber<T>): void;
   /** Replaces a local record and broadcasts it. Empty content withdraws the record. */
   publish(recordType: number, number: number, content: Uint8Array): void;

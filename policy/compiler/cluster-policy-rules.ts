@@ -2,7 +2,15 @@
  * Compiles ClusterNetworkPolicy objects into chains, and determines which of them apply to the
  * local pods of a namespace.
  */
-import { type Cidr, getCidrBounds, type Ip, ipFamily, ipFromBytes } from '../../core/ip.js';
+import {
+  type Cidr,
+  FAMILIES,
+  formatCidr,
+  getCidrBounds,
+  type Ip,
+  ipFamily,
+  ipFromBytes,
+} from '../../core/ip.js';
 import {
   type ClusterPolicy,
   type ClusterPolicyRule,
@@ -10,12 +18,15 @@ import {
   type Namespace,
   type Pod,
   selectorMatches,
+  type Tier,
 } from './cluster-objects.js';
 import {
   type CompiledPolicy,
   compilePolicyRule,
+  compileUnknownPodMatches,
   hashForNftName,
   type NftSetDefinition,
+  podRangeSetName,
 } from './compile-policy.js';
 import {
   type Chain,
@@ -78,7 +89,14 @@ function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): Comp
     const { action, label } = rule;
     const matches = compilePolicyRule('', rule, sources);
     if (rule === firstDeny) matches.push(...LINK_SCOPE_MATCHES);
-    return matches.map((match) => ({ ...match, action, label }));
+    const unknownPodMatches = deniesUnknownPods(rule, tier, direction)
+      ? compileUnknownPodMatches(rule, direction, sources)
+      : [];
+    const reason = `${label}, because the address belongs to no known pod`;
+    return [
+      ...matches.map((match) => ({ ...match, action, label })),
+      ...unknownPodMatches.map((match) => ({ ...match, action: 'Deny' as const, label: reason })),
+    ];
   });
   const id = clusterPolicyId(name);
   const chain: Chain = {
@@ -105,6 +123,26 @@ function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): Comp
 
 const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
   action === 'Deny' && peers?.some(({ kind }) => kind !== 'block') === true;
+
+/**
+ * Reports whether a rule must deny unknown pods, which its selector cannot match. Skipping a Pass
+ * rule is harmful only if a later Admin rule accepts `networks`, which ingress rules cannot do.
+ */
+function deniesUnknownPods(
+  { action, peers }: ClusterPolicyRule,
+  tier: Tier,
+  direction: Direction,
+): boolean {
+  if (peers?.some(({ kind }) => kind === 'pods') !== true) return false;
+  return action === 'Deny' || (action === 'Pass' && tier === 'Admin' && direction === 'egress');
+}
+
+/** Returns the sets that hold the pod ranges, with their names. */
+export const buildPodRangeSets = (ranges: readonly Cidr[]): [string, NamedSet][] =>
+  FAMILIES.map((family) => {
+    const elements = ranges.filter(({ address }) => ipFamily(address) === family).map(formatCidr);
+    return [podRangeSetName(family), { family, type: 'range', elements: new Set(elements) }];
+  });
 
 /** The name of the nftables set that holds the broadcast addresses of the pod subnet. */
 export const BROADCAST_SET = 'broadcast4';

@@ -13,7 +13,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
-import type { Ip } from '../../core/ip.js';
+import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import {
   type ClusterPolicy,
   type Namespace,
@@ -23,6 +23,7 @@ import {
   type PodPort,
   type Policy,
 } from './cluster-objects.js';
+import { type PortOwnership, RemotePodPorts } from './remote-pod-ports.js';
 
 export interface ClusterObjectTypes {
   readonly pods: Pod;
@@ -77,7 +78,7 @@ export class ClusterState {
   >();
   /**
    * The pods exactly as the API server reported them, without the addresses and interfaces that are
-   * added from this node's bridge ports.
+   * added from the nodes' bridge ports.
    */
   readonly #apiPods = new Map<string, Pod>();
   /**
@@ -89,6 +90,8 @@ export class ClusterState {
   /** Recently deleted network policies, each with the resource version of its deletion. */
   readonly #recentlyDeletedPolicies = new LRUCache<Policy, number>({ max: MAX_GONE_POLICIES });
   #ports: PortIndex | null = null;
+  readonly #remotePorts = new RemotePodPorts();
+  #podRanges: readonly Cidr[] = [];
   /** The names of the ports in `previouslyOpenPorts`. */
   #previouslyOpenPorts: Set<string> | null = null;
   #namespacesRevision = 0;
@@ -174,13 +177,39 @@ export class ClusterState {
       this.#previouslyOpenPorts = new Set(names.filter((name) => before?.has(name) !== false));
     }
     for (const pod of this.#apiPods.values()) {
-      if (this.#deletedPods.has(key(pod)) && !this.#hasPort(pod)) {
-        this.#remove('pods', pod);
-        continue;
-      }
-      const now = this.#withPorts(pod);
-      if (!isSamePod(now, this.#objects.pods.get(key(pod)))) this.#store('pods', now);
+      if (this.#deletedPods.has(key(pod)) && !this.#hasPort(pod)) this.#remove('pods', pod);
+      else this.#refreshPod(pod);
     }
+  }
+
+  /**
+   * Updates the bridge ports of another node's pods, whose addresses take precedence in the same way.
+   * @param ports All pod ports on that node, or null if they are unknown.
+   */
+  setRemotePorts(nodeName: string, ports: readonly PortOwnership[] | null): void {
+    const affected = this.#remotePorts.set(nodeName, ports);
+    const isAffected = (address: Ip): boolean => affected.has(address);
+    for (const pod of this.#apiPods.values()) {
+      if (pod.nodeName === nodeName || pod.addresses.some(isAffected)) this.#refreshPod(pod);
+    }
+  }
+
+  /** The address ranges from which the cluster's nodes allocate pod addresses. */
+  get podRanges(): readonly Cidr[] {
+    return this.#podRanges;
+  }
+
+  /** Replaces `podRanges`. Returns false if they are unchanged. */
+  setPodRanges(ranges: readonly Cidr[]): boolean {
+    if (isDeepStrictEqual(ranges, this.#podRanges)) return false;
+    this.#podRanges = ranges;
+    for (const pod of this.#apiPods.values()) this.#refreshPod(pod);
+    return true;
+  }
+
+  #refreshPod(apiPod: Pod): void {
+    const pod = this.#withPorts(apiPod);
+    if (!isSamePod(pod, this.#objects.pods.get(key(apiPod)))) this.#store('pods', pod);
   }
 
   /** Replaces all objects of one kind with the result of a list request to the API server. */
@@ -296,6 +325,12 @@ export class ClusterState {
   }
 
   #withPorts(apiPod: Pod): Pod {
+    const isInPodRange = (address: Ip): boolean =>
+      this.#podRanges.some((range) => cidrContains(range, address));
+    return this.#withLocalPorts(this.#remotePorts.correct(apiPod, isInPodRange));
+  }
+
+  #withLocalPorts(apiPod: Pod): Pod {
     if (this.#ports === null || apiPod.hostNetwork) return apiPod;
     const { byPod, byAddress } = this.#ports;
     const named = byPod.get(apiPod.runtimeUid) ?? byPod.get(namespacedName(apiPod));
@@ -406,6 +441,7 @@ function isSamePod(a: Pod, b: Pod | undefined): boolean {
   if (a === b) return true;
   if (b === undefined || a.addresses.join() !== b.addresses.join()) return false;
   return (
+    a.isFinished === b.isFinished &&
     a.interfaces.length === b.interfaces.length &&
     a.interfaces.every((port, at) => port === b.interfaces[at])
   );

@@ -115,6 +115,36 @@ export function compilePolicyRule(
   return from.flatMap((peer) => matches.flatMap((port) => combine(peer, port, sources)));
 }
 
+/** Returns the name of the set that holds `ClusterState.podRanges`. */
+export const podRangeSetName = (family: Family): string => `pod-ranges${family}`;
+
+const EVERYTHING: LabelSelector = { requirements: [], key: '' };
+
+/**
+ * Compiles the conditions under which a rule might match a peer that is an unknown pod. Such a peer
+ * has an address in the pod ranges that belongs to no node, and to no pod in a known namespace.
+ */
+export function compileUnknownPodMatches(
+  { ports }: PolicyRule,
+  direction: Direction,
+  sources: Map<string, NftSetDefinition>,
+): Rule[] {
+  const identified = [
+    selectedPods('', { kind: 'pods', namespaces: EVERYTHING, pods: EVERYTHING }),
+    selectedNodes(EVERYTHING),
+  ];
+  for (const source of identified) sources.set(source.hash, source);
+  // A named port of an unknown destination could have any number.
+  const matches = portMatches(ports).map((port) =>
+    direction === 'egress' ? { ...port, names: null } : port,
+  );
+  return FAMILIES.flatMap((family) => {
+    const known = identified.map((source) => source.nameOf(family));
+    const peer = { kind: 'unknown-pod', ranges: podRangeSetName(family), known } as const;
+    return matches.flatMap((port) => combine({ family, peer }, port, sources));
+  });
+}
+
 function combine(
   peer: PeerMatch,
   { names, protocol, ports }: PortMatch,

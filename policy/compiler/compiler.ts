@@ -2,7 +2,7 @@
  * Compiles the cluster state into the ruleset for one node. Pods appear only as set and map
  * elements, so the number of rules depends only on the policies. Identical peer selectors share one
  * set. Pod selectors match only the addresses of known pods. Any other address can be matched only
- * by a CIDR or a node selector.
+ * by a CIDR, by a node selector, or as an unknown pod by a cluster policy's Deny rule.
  *
  * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
  * keep their object identity, which lets render-ruleset.ts skip them.
@@ -23,6 +23,7 @@ import {
 import {
   BROADCAST_SET,
   buildBroadcastSet,
+  buildPodRangeSets,
   type PolicySelection,
   selectClusterPolicies,
 } from './cluster-policy-rules.js';
@@ -187,7 +188,10 @@ export class PolicyCompiler {
     this.#newGroups = new Map();
     const { allowMulticast } = this.#options;
     const sets = this.#fillSets(sources);
-    if (hasClusterPolicies) sets.set(BROADCAST_SET, this.#broadcastSet);
+    if (hasClusterPolicies) {
+      sets.set(BROADCAST_SET, this.#broadcastSet);
+      for (const [name, set] of buildPodRangeSets(this.#cluster.podRanges)) sets.set(name, set);
+    }
     const subjects = { ingress, egress, chains };
     const interfaces = this.#interfaces();
     const ports =

@@ -2,7 +2,7 @@
  * Evaluates a new connection against a ruleset in the same way as the kernel. It is used for tests
  * and explanations.
  */
-import { cidrContains, type Ip, ipFamily } from '../../core/ip.js';
+import { cidrContains, type Ip, ipFamily, parseCidr } from '../../core/ip.js';
 import type { Protocol, RuleAction } from './cluster-objects.js';
 import type { ClusterPolicyChain, Direction, OrderedRule, Rule, Ruleset } from './ruleset.js';
 
@@ -86,6 +86,11 @@ function ruleMatches(
   if (rule.family !== null && rule.family !== ipFamily(other)) return false;
   if (peer?.kind === 'set' && !ruleset.sets.get(peer.set)?.elements.has(other)) return false;
   if (peer?.kind === 'broadcast') return false;
+  if (peer?.kind === 'unknown-pod') {
+    const ranges = [...(ruleset.sets.get(peer.ranges)?.elements ?? [])];
+    if (!ranges.some((range) => cidrContains(parseCidr(range), other))) return false;
+    if (peer.known.some((set) => ruleset.sets.get(set)?.elements.has(other))) return false;
+  }
   if (peer?.kind === 'block') {
     if (!cidrContains(peer.cidr, other)) return false;
     if (peer.except.some((except) => cidrContains(except, other))) return false;

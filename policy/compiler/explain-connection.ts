@@ -130,6 +130,7 @@ function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   const parts: string[] = [];
   if (peer === null) parts.push('any peer');
   else if (peer.kind === 'broadcast') parts.push('broadcast');
+  else if (peer.kind === 'unknown-pod') parts.push('an unknown pod');
   else if (peer.kind === 'set')
     parts.push(
       peer.set.startsWith(NODE_SET_NAME_PREFIX)

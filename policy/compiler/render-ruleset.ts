@@ -67,7 +67,8 @@ function buildMainTable(ruleset: Ruleset): NftTableSpec {
   const sets: Record<string, NftSetSpec> = { ...verdictMaps(ruleset), ...hairpinSets(ruleset) };
   for (const [name, { family, type, elements }] of ruleset.sets) {
     const port = type === 'endpoint' ? ' . inet_service' : '';
-    sets[name] = { declaration: `type ipv${family}_addr${port};`, elements };
+    const flags = type === 'range' ? ' flags interval;' : '';
+    sets[name] = { declaration: `type ipv${family}_addr${port};${flags}`, elements };
   }
   const chains: Record<string, NftChainSpec> = {};
   for (const [name, rules] of Object.entries(buildStaticChains(ruleset))) {
@@ -273,6 +274,8 @@ function ruleBody(rule: Rule, direction: Direction, verdict: string): string {
   const parts: string[] = [];
   if (peer?.kind === 'set') parts.push(`${field} @${peer.set}`);
   if (peer?.kind === 'broadcast') parts.push('meta pkttype broadcast');
+  if (peer?.kind === 'unknown-pod')
+    parts.push(`${field} @${peer.ranges}`, ...peer.known.map((set) => `${field} != @${set}`));
   if (peer?.kind === 'block') {
     parts.push(
       // For a /0 prefix, match the IP family instead of the address. nft removes an address match

@@ -29,9 +29,10 @@ export interface NamedSet {
   readonly family: Family;
   /**
    * The type of the set's elements. An `address` set contains IP addresses. An `endpoint` set
-   * contains IP addresses with ports, in the nftables syntax `ADDRESS . PORT`.
+   * contains IP addresses with ports, in the nftables syntax `ADDRESS . PORT`. A `range` set contains
+   * disjoint CIDRs.
    */
-  readonly type: 'address' | 'endpoint';
+  readonly type: 'address' | 'endpoint' | 'range';
   readonly elements: ReadonlySet<string>;
 }
 
@@ -43,6 +44,8 @@ export interface Rule {
     | { readonly kind: 'set'; readonly set: string }
     // Matches frames for the broadcast MAC address, whatever their IP destination is.
     | { readonly kind: 'broadcast' }
+    // Matches an address that is in the set `ranges`, but in none of the `known` sets.
+    | { readonly kind: 'unknown-pod'; readonly ranges: string; readonly known: readonly string[] }
     | {
         readonly kind: 'block';
         readonly cidr: Cidr;

@@ -7,8 +7,10 @@ import type { Env } from '../../core/env.js';
 import type { Cidr } from '../../core/ip.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import { NETWORK_POLICY_TABLES } from '../compiler/render-ruleset.js';
 import { createPolicyRoutes, type EndpointResolver } from './http-routes.js';
+import type { AllocationRanges, PodAddressMesh } from './pod-address-exchange.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
 
 /** How often to look for policy kinds that Weave Net does not enforce. */
@@ -33,6 +35,9 @@ export interface NetworkPolicyFeatureDeps {
   readonly host: PolicyHostServices['network'];
   readonly hostDeps: HostDeps;
   readonly findEndpoint: EndpointResolver;
+  readonly mesh: Pick<Mesh, 'records' | 'topology'>;
+  /** Null if IPAM is disabled. */
+  readonly ranges: AllocationRanges | null;
 }
 
 /**
@@ -66,7 +71,16 @@ export async function createNetworkPolicyFeature(
     ipam,
     kubernetes,
   }: NetworkPolicyFeatureConfig,
-  { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPolicyFeatureDeps,
+  {
+    env,
+    version,
+    processEnv,
+    host,
+    hostDeps,
+    findEndpoint,
+    mesh,
+    ranges,
+  }: NetworkPolicyFeatureDeps,
 ): Promise<NetworkPolicyFeature | null> {
   if (!expectNpc) {
     await removeLeftoverRules(hostDeps);
@@ -77,6 +91,12 @@ export async function createNetworkPolicyFeature(
   const isSecondNetwork = kubernetes?.isSecondNetwork ?? false;
   const { ipv6Mapping } = hostDeps;
   const podSubnet = ipam?.defaultSubnet;
+  const podAddressMesh: PodAddressMesh = {
+    localPeer: mesh.topology.self.name,
+    records: mesh.records,
+    findPeer: (name) => mesh.topology.peers.get(name),
+    ranges,
+  };
   const service = new PolicyService(
     {
       version,
@@ -88,7 +108,7 @@ export async function createNetworkPolicyFeature(
       ipv6Mapping,
       podSubnet,
     },
-    { env },
+    { env, mesh: podAddressMesh },
   );
   return {
     routes: createPolicyRoutes(service, findEndpoint),

@@ -2,8 +2,8 @@
  * Enforces Kubernetes network policies for the pods on this node:
  *
  *   API server ─▶ validation ─▶ cluster state ─▶ compiler ─▶ nftables rules ─▶ kernel
- *                                    ▲                                           │
- *                            pod bridge ports ◀──── unblocked once rules apply ───┘
+ *                                 ▲      ▲                                       │
+ *             other nodes' pod ports    pod bridge ports ◀─ unblocked afterwards ─┘
  *
  * The rules are always compiled from the complete cluster state, so repeated, late or reordered
  * events are harmless. The rules stay in the kernel after the process exits. After a restart, they
@@ -53,6 +53,7 @@ import { DropLog } from './drop-log.js';
 import { explainRequest } from './explain-request.js';
 import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
+import { PodAddressExchange, type PodAddressMesh } from './pod-address-exchange.js';
 import { type PolicyWarning, PolicyWarningReporter } from './policy-warning-reporter.js';
 import {
   explainWhyNotEnforcing,
@@ -119,6 +120,7 @@ export class PolicyService {
   readonly #dropLog: DropLog;
   readonly #dropReader: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
+  readonly #podAddresses: PodAddressExchange;
   /** The host's networking services, or null until `start` is called. */
   #host: PolicyHostServices | null = null;
   #clusterWatch: PolicyClusterWatch | null = null;
@@ -133,9 +135,14 @@ export class PolicyService {
   #isEnforcing = false;
   /** Whether the watch was synced when the rules were last scheduled for compilation. */
   #wasSynced = false;
+  /** Whether a new pod's port is waiting only for the hold-down of a reused address to end. */
+  #hasHeldDownPorts = false;
   #lastError: string | null = null;
 
-  constructor(options: PolicyOptions, { env }: { readonly env: Env }) {
+  constructor(
+    options: PolicyOptions,
+    { env, mesh }: { readonly env: Env; readonly mesh: PodAddressMesh },
+  ) {
     const { log, clock } = env;
     this.#options = options;
     this.#env = env;
@@ -163,6 +170,14 @@ export class PolicyService {
       onLost: (what) => this.#counters.countLost(what),
     });
     this.#conntrackFlusher = new ConntrackFlusher(env);
+    this.#podAddresses = new PodAddressExchange({
+      ...options,
+      mesh,
+      cluster: this.#cluster,
+      env,
+      onChange: () => this.#managedTables?.handleChange(),
+      onRemoteReuse: (addresses) => this.#flushRemoteAddresses(addresses),
+    });
     const registry = new Registry();
     this.registerMetrics(registry);
     this.metrics = cacheResult(() => registry.metrics(), METRICS_CACHE_TTL_MS, clock);
@@ -184,6 +199,7 @@ export class PolicyService {
     this.#host = host;
     this.#clusterWatch = source;
     await this.#checkIpvs();
+    this.#podAddresses.start();
     this.#managedTables = host.network.nftTables.manage<Ruleset>({
       tables: NETWORK_POLICY_TABLES,
       rules: {
@@ -229,11 +245,13 @@ export class PolicyService {
   }
 
   /**
-   * Processes the packets that the kernel has logged as dropped. It also updates the rules if the
-   * watch has become synced, or if IPVS has been loaded or unloaded. Call this every second.
+   * Processes the packets that the kernel has logged as dropped. It also updates the rules after
+   * the changes that no event reports. Call this every second.
    */
   async check(): Promise<void> {
     this.#dropReader.poll();
+    this.#podAddresses.check();
+    if (this.#hasHeldDownPorts) this.#managedTables?.handleChange();
     // The watch is shared with other features. If one of their resource kinds is the last to be
     // listed, the watch becomes synced without a change to any policy object.
     if (this.#isSynced && !this.#wasSynced) this.#handleChange();
@@ -354,16 +372,26 @@ export class PolicyService {
     // Reuse the object for an unchanged port, so that the compiler can skip it.
     this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
     this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
+    this.#podAddresses.publish(ports);
     this.#managedTables?.handleChange();
   }
 
   #openPorts(known: readonly PolicyPort[]): void {
-    const ports = [...this.#ports].flatMap(([port, converted]) =>
+    const ready = [...this.#ports].flatMap(([port, converted]) =>
       known.includes(converted) ? [port] : [],
     );
+    const ports = ready.filter((port) => !this.#podAddresses.isHeldDown(port));
+    this.#hasHeldDownPorts = ports.length < ready.length;
     if (ports.length === 0) return;
     this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
     this.#host?.network.portSecurity.openPorts(ports);
+  }
+
+  /** Keeps a new pod on another node from inheriting connections to this node's pods. */
+  #flushRemoteAddresses(addresses: ReadonlySet<Ip>): void {
+    const { policies, clusterPolicies } = this.#cluster;
+    if (this.#isEnforcing && policies.size + clusterPolicies.size > 0)
+      this.#conntrackFlusher.flush(addresses);
   }
 
   /**

@@ -43,6 +43,7 @@ import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
 import { decodeRuleNameNotices } from '../../policy/allow/rule-name-notices.js';
+import { decodePodPortsRecord } from '../../policy/network-policy/pod-ports-record.js';
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
 import { decodeContainerSummaries } from '../../workloads/containers/container-summary.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
@@ -157,6 +158,13 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
         // The empty string stands for an empty list of addresses.
         afterHeader(37, [s('shop-db-1'), s('shop'), s('db'), ''].map(withLength).join('')),
       ),
+  ],
+  podPorts: [
+    'policy/network-policy/pod-ports-record.ts',
+    (s) => {
+      const names = [s('node-1'), s('shop/db')].map((name) => `\0${withLength(name)}`);
+      return decodePodPortsRecord(afterHeader(8, `${names.join('')}\0`));
+    },
   ],
   roundTrips: 'no strings',
   exitNode: 'no strings',

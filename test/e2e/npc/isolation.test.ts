@@ -250,11 +250,9 @@ e2e(
       { to: friend, isIsolated: false },
     ];
     assert.deepEqual(await tryBypasses(cluster, mallory, targets, carrier), []);
-    // The egress rule denies only the addresses of pods. A raw frame for any other unicast address
-    // is delivered, and the receiver's kernel then discards it.
     assert.deepEqual(
       await tryBypasses(cluster, silent, [{ to: friend, isIsolated: true }], carrier),
-      ['silent > friend, destination address of nobody: arrived'],
+      [],
     );
   },
 );

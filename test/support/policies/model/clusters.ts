@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import type { PeerName } from '../../../../core/peer-name.js';
 import type { Pod, Protocol } from '../../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
@@ -12,6 +13,7 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../../policy/compiler/parse-objects.js';
+import type { PodAddressMesh } from '../../../../policy/network-policy/pod-address-exchange.js';
 import { loadVectors } from '../../vectors.js';
 import {
   type ClusterModel,
@@ -308,6 +310,14 @@ export function arbitraryTieredClusterModel(
       nodes: [{ labels: nodeLabels, ips: [...nodeIps] }],
     }));
 }
+
+/** A mesh for a policy service that learns about pods only from the API server. */
+export const MESH_WITHOUT_PEERS: PodAddressMesh = {
+  localPeer: 1 as PeerName,
+  records: { subscribe: () => {}, publish: () => {} },
+  findPeer: () => undefined,
+  ranges: null,
+};
 
 /** Builds a `Cluster` from a generated model. `nodeOf` maps a pod's index to its node name. */
 export function clusterFor(world: ClusterModel, nodeOf: (index: number) => string): ClusterState {

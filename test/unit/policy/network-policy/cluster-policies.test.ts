@@ -16,6 +16,7 @@ import {
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
 import { type CustomKind, KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
+import { MESH_WITHOUT_PEERS } from '../../../support/policies/model/clusters.js';
 import { problemLines } from '../../../support/problems.js';
 import { waitFor } from '../../../support/wait.js';
 
@@ -53,7 +54,10 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = f
   const env = testEnv({ clock: { nowMs: () => time.ms, wallMs: () => time.ms } });
   const options = { version: '', nodeName: 'node', bridge: 'weave', allowMulticast: false };
   const ipv6Mapping = new Ipv4ToIpv6Mapping(null);
-  const service = new PolicyService({ ...options, isSecondNetwork, ipv6Mapping }, { env });
+  const service = new PolicyService(
+    { ...options, isSecondNetwork, ipv6Mapping },
+    { env, mesh: MESH_WITHOUT_PEERS },
+  );
   const client = new KubernetesClient({ KUBE_API: api.url });
   // Skip the watcher's delays, by advancing its clock whenever it is read.
   let watcherMs = 0;

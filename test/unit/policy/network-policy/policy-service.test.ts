@@ -16,6 +16,7 @@ import {
   PolicyService,
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
+import { MESH_WITHOUT_PEERS } from '../../../support/policies/model/clusters.js';
 
 function createService(): PolicyService {
   return new PolicyService(
@@ -27,7 +28,7 @@ function createService(): PolicyService {
       isSecondNetwork: false,
       ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     },
-    { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
+    { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }), mesh: MESH_WITHOUT_PEERS },
   );
 }
 
