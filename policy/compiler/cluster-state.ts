@@ -65,6 +65,7 @@ export interface NamespacePodsAndPolicies {
 }
 
 export class ClusterState {
+  readonly #localNode: string | null;
   readonly #objects: { readonly [K in ClusterObjectKind]: Map<string, ClusterObjectTypes[K]> } = {
     pods: new Map(),
     namespaces: new Map(),
@@ -98,6 +99,11 @@ export class ClusterState {
   #nodesRevision = 0;
   #clusterPoliciesRevision = 0;
   #lastRevision = 0;
+
+  /** @param localNode The node whose ports `setPorts` describes. */
+  constructor(localNode: string | null = null) {
+    this.#localNode = localNode;
+  }
 
   get pods(): ReadonlyMap<string, Pod> {
     return this.#objects.pods;
@@ -325,6 +331,8 @@ export class ClusterState {
   }
 
   #withPorts(apiPod: Pod): Pod {
+    // Taking a local pod's address away would end its isolation, so no other node may do that.
+    if (apiPod.nodeName === this.#localNode) return this.#withLocalPorts(apiPod);
     const isInPodRange = (address: Ip): boolean =>
       this.#podRanges.some((range) => cidrContains(range, address));
     return this.#withLocalPorts(this.#remotePorts.correct(apiPod, isInPodRange));

@@ -12,7 +12,8 @@ const HOLD_DOWN_MS = 5000;
 const MEMORY_MS = 600_000;
 const MAX_RELEASED_ADDRESSES = 16_384;
 
-const ownersOf = (ports: readonly PortOwnership[]): ReadonlyMap<Ip, string> =>
+/** Returns the pod that owns each address. */
+export const ownersOf = (ports: readonly PortOwnership[]): ReadonlyMap<Ip, string> =>
   new Map(ports.flatMap(({ pod, addresses }) => addresses.map((address) => [address, pod])));
 
 export class AddressReuseTracker {
@@ -29,13 +30,17 @@ export class AddressReuseTracker {
     const oldOwners = ownersOf(before);
     const newOwners = ownersOf(after);
     for (const [address, pod] of oldOwners) {
-      if (newOwners.get(address) !== pod) this.#released.set(address, { pod, atMs: nowMs });
+      if (newOwners.get(address) !== pod) this.release(address, pod, nowMs);
     }
     const reused = [...newOwners].filter(
       ([address, pod]) =>
         oldOwners.get(address) !== pod && this.#msSinceOtherOwner(address, pod, nowMs) < MEMORY_MS,
     );
     return new Set(reused.map(([address]) => address));
+  }
+
+  release(address: Ip, pod: string, nowMs: number): void {
+    this.#released.set(address, { pod, atMs: nowMs });
   }
 
   /** Reports whether other nodes may still take one of the port's addresses for another pod's. */

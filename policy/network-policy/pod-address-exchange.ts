@@ -14,9 +14,10 @@ import {
   MAX_RECORD_CONTENT_BYTES,
   type RecordPubSub,
 } from '../../mesh/records/signed-record.js';
+import { isSubjectToPolicies, namespacedName } from '../compiler/cluster-objects.js';
 import type { ClusterState } from '../compiler/cluster-state.js';
 import type { PortOwnership } from '../compiler/remote-pod-ports.js';
-import { AddressReuseTracker } from './address-reuse-tracker.js';
+import { AddressReuseTracker, ownersOf } from './address-reuse-tracker.js';
 import {
   decodePodPortsRecord,
   encodePodPortsRecord,
@@ -62,6 +63,8 @@ export class PodAddressExchange {
   readonly #applied = new Map<PeerName, PodPortsRecord>();
   #localPorts: readonly PortOwnership[] = [];
   #published: Uint8Array = WITHDRAWN;
+  /** The cluster state's revisions at the last call of `handleClusterChange`. */
+  #revisions = '';
 
   constructor(deps: PodAddressExchangeDeps) {
     this.#deps = deps;
@@ -85,10 +88,19 @@ export class PodAddressExchange {
     this.#updatePodRanges();
   }
 
+  /** Updates the pod ranges if the nodes or the cluster policies have changed. */
+  handleClusterChange(): void {
+    const { nodesRevision, clusterPoliciesRevision } = this.#deps.cluster;
+    const revisions = `${nodesRevision} ${clusterPoliciesRevision}`;
+    if (revisions !== this.#revisions) this.#updatePodRanges();
+    this.#revisions = revisions;
+  }
+
   /** Publishes this node's pod ports. `ports` is null if the router does not track them. */
   publish(ports: readonly PortOwnership[] | null): void {
     const { nodeName, mesh, env } = this.#deps;
     this.#reuse.update(this.#localPorts, ports ?? [], env.clock.nowMs());
+    this.#releaseFromFormerPods(ports ?? []);
     this.#localPorts = ports ?? [];
     const uid = mesh.findPeer(mesh.localPeer)?.uid ?? 0n;
     const encoded = ports === null ? WITHDRAWN : encodePodPortsRecord({ uid, nodeName, ports });
@@ -107,6 +119,24 @@ export class PodAddressExchange {
   /** Reports whether a local port must stay blocked, because another pod just had its address. */
   isHeldDown(port: PortOwnership): boolean {
     return this.#reuse.isHeldDown(port, this.#deps.env.clock.nowMs());
+  }
+
+  /**
+   * Starts the hold-down for each new address that the cluster state still shows with another pod.
+   * This covers the releases that this process did not see, such as those before a reboot.
+   */
+  #releaseFromFormerPods(ports: readonly PortOwnership[]): void {
+    const { cluster, env } = this.#deps;
+    const before = ownersOf(this.#localPorts);
+    const added = new Map([...ownersOf(ports)].filter(([address]) => !before.has(address)));
+    if (added.size === 0) return;
+    for (const pod of cluster.pods.values()) {
+      for (const address of isSubjectToPolicies(pod) ? pod.addresses : []) {
+        const owner = added.get(address) ?? '';
+        if (owner === '' || owner === pod.runtimeUid || owner === namespacedName(pod)) continue;
+        this.#reuse.release(address, pod.runtimeUid, env.clock.nowMs());
+      }
+    }
   }
 
   #apply(peer: PeerName): void {

@@ -18,8 +18,8 @@ export interface PodPortsRecord {
   readonly ports: readonly PortOwnership[];
 }
 
-/** Matches every valid node name, pod UID and `NAMESPACE/NAME`. */
-const NAME = /^[\w./-]{0,320}$/;
+/** Matches every valid node name, `NAMESPACE/NAME`, and result of `formatPodId`. */
+const NAME = /^[\w.:/-]{0,400}$/;
 
 /** Encodes a record. A name that no Kubernetes object can have is replaced by an empty string. */
 export function encodePodPortsRecord({ uid, nodeName, ports }: PodPortsRecord): Uint8Array {

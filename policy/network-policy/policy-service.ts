@@ -110,7 +110,7 @@ export class PolicyService {
   readonly metrics: () => Promise<string>;
   readonly #options: PolicyOptions;
   readonly #env: Env;
-  readonly #cluster = new ClusterState();
+  readonly #cluster: ClusterState;
   readonly #counters = new NetworkPolicyCounters();
   readonly #enforcementDelays = createEnforcementDelayHistogram();
   readonly #loader: ClusterObjectLoader;
@@ -146,6 +146,7 @@ export class PolicyService {
     const { log, clock } = env;
     this.#options = options;
     this.#env = env;
+    this.#cluster = new ClusterState(options.nodeName);
     const sources = options.isSecondNetwork
       ? SECONDARY_NETWORK_RESOURCES
       : PRIMARY_NETWORK_RESOURCES;
@@ -351,6 +352,7 @@ export class PolicyService {
   /** Schedules a recompilation of the rules after the cluster state has changed. */
   #handleChange(): void {
     this.#wasSynced = this.#isSynced;
+    this.#podAddresses.handleClusterChange();
     if (this.#wasSynced) this.#managedTables?.handleSynced();
     this.#managedTables?.handleChange();
   }
@@ -371,8 +373,9 @@ export class PolicyService {
     const ports = this.#host?.network.portSecurity.ports() ?? null;
     // Reuse the object for an unchanged port, so that the compiler can skip it.
     this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
-    this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
+    // Publish first, while the cluster state still shows each address with its former pod.
     this.#podAddresses.publish(ports);
+    this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
     this.#managedTables?.handleChange();
   }
 

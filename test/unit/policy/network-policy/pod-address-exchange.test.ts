@@ -1,6 +1,7 @@
 /** Tests how the nodes' own lists of pod addresses override the API server's. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { formatPodId } from '../../../../api/cni-endpoint.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { formatCidr, type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
@@ -28,7 +29,7 @@ const port = (pod: string, ...addresses: Ip[]) => ({ pod, addresses });
 function startNode() {
   const time = { ms: 0 };
   const env = testEnv({ clock: { nowMs: () => time.ms, wallMs: () => time.ms } });
-  const cluster = new ClusterState();
+  const cluster = new ClusterState('n1');
   const peers = new Map([1, 2, 3].map((n) => [n, { uid: BigInt(n), nickname: `n${n}` }]));
   const ranges: { token: number; size: number; peer: PeerName }[] = [];
   const published: Uint8Array[] = [];
@@ -124,11 +125,11 @@ test('a finished pod keeps its identity exactly as long as its port', () => {
   assert.deepEqual(addressesOf('job'), []);
 });
 
-test("a record cannot give an address to another node's pod, or describe this node", () => {
+test("a record cannot give an address to another node's pod, or change a local pod", () => {
   const { addPod, receive, addressesOf } = startNode();
   addPod('remote', 3);
   addPod('local', 1, [SERVER]);
-  receive(2, [port('remote', X)]);
+  receive(2, [port('remote', X, SERVER)]);
   receive(3, [port('local', Y)], 'n1');
   assert.deepEqual([addressesOf('remote'), addressesOf('local')], [[], [SERVER]]);
 });
@@ -161,9 +162,22 @@ test('a reused address is held down locally, and flushed from conntrack remotely
   assert.deepEqual(reused, [Y]);
 });
 
+test('an address is held down if the API server still shows it with another pod', () => {
+  const { exchange, addPod } = startNode();
+  addPod('before-reboot', 1, [X]);
+  addPod('unchanged', 1, [Y]);
+  const ports = [port('new', X), port('unchanged', Y)];
+  exchange.publish(ports);
+  assert.deepEqual(
+    ports.map((candidate) => exchange.isHeldDown(candidate)),
+    [true, false],
+  );
+});
+
 test('a node publishes only changes, and withdraws a list that is too long for a record', () => {
   const { exchange, published, env } = startNode();
-  const ports = [port('web', X, parseIp('fd00::a20:1'))];
+  const staticPod = formatPodId({ uid: 'a'.repeat(32), namespace: 'a', name: 'b'.repeat(253) });
+  const ports = [port('web', X, parseIp('fd00::a20:1')), port(staticPod, Y)];
   exchange.publish(ports);
   exchange.publish([...ports]);
   assert.deepEqual(published.map(decodePodPortsRecord), [{ uid: 1n, nodeName: 'n1', ports }]);
@@ -225,14 +239,13 @@ test('the ranges of a host outside the cluster hold no pods', () => {
     const peer = (index + 1) as PeerName;
     ranges.push({ token: parseIpv4('10.32.0.0') + start, size: end - start, peer });
   }
-  const podRanges = (): string[] => {
-    exchange.check();
-    return cluster.podRanges.map(formatCidr);
-  };
+  const podRanges = (): string[] => cluster.podRanges.map(formatCidr);
+  exchange.handleClusterChange();
   assert.deepEqual(
     podRanges().flatMap((range) => range.split('10.32.0.').slice(1)),
     ['0/26', '64/27', '130/31', '132/30', '136/29', '144/28', '160/27', '192/26'],
   );
   receive(3, []);
+  exchange.check();
   assert.deepEqual(podRanges(), ['10.32.0.0/24', 'fd00::a20:0/120']);
 });
