@@ -1,6 +1,7 @@
 /** Tests how the nodes' own lists of pod addresses override the API server's. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import fc from 'fast-check';
 import { formatPodId } from '../../../../api/cni-endpoint.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { formatCidr, type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
@@ -248,4 +249,43 @@ test('the ranges of a host outside the cluster hold no pods', () => {
   receive(3, []);
   exchange.check();
   assert.deepEqual(podRanges(), ['10.32.0.0/24', 'fd00::a20:0/120']);
+});
+
+test('a denied pod never passes, however late the API server and its own record are', () => {
+  const step = fc.record({
+    address: fc.constantFrom(X, Y),
+    isIntruder: fc.boolean(),
+    // How much of the pod's life this node hears about, and in time.
+    api: fc.constantFrom('nothing', 'pending', 'running'),
+    isRecordLate: fc.boolean(),
+  });
+  fc.assert(
+    fc.property(fc.array(step, { maxLength: 8 }), (steps) => {
+      const { addPod, addPolicy, isAllowed, receive } = startNode();
+      addPod('server', 1, [SERVER]);
+      const matchExpressions = [
+        { key: 'name', operator: 'NotIn', values: steps.map((_, at) => `friend${at}`).concat('x') },
+      ];
+      addPolicy({
+        ingress: [{ action: 'Deny', from: [{ pods: { podSelector: { matchExpressions } } }] }],
+      });
+      const owners = new Map<Ip, string>();
+      const deliver = () =>
+        receive(
+          2,
+          [...owners].map(([address, pod]) => port(pod, address)),
+        );
+      for (const [at, { address, isIntruder, api, isRecordLate }] of steps.entries()) {
+        // The hold-down lets the release arrive. The API server never reports the deletion.
+        owners.delete(address);
+        deliver();
+        const name = `${isIntruder ? 'intruder' : 'friend'}${at}`;
+        owners.set(address, name);
+        if (api !== 'nothing') addPod(name, 2, api === 'running' ? [address] : []);
+        if (!isRecordLate) deliver();
+        const isKnown = api !== 'nothing' && !isRecordLate;
+        assert.equal(isAllowed(address, SERVER), isKnown && !isIntruder);
+      }
+    }),
+  );
 });
