@@ -9,9 +9,12 @@
  *                                               ──▶ reserve its ranges ──▶ router reclaims them
  *                                               ──▶ remove the entry ──▶ read again
  *
+ * A router registers when it starts, and again when its Node is recreated. It does not take its
+ * node back from a peer that has registered after it, because that peer is a new machine.
+ *
  * A node reserves the ranges by adding an annotation to the ConfigMap. Writes are conditional on
  * the ConfigMap's resource version, so only one node can succeed. Other nodes respect the
- * reservation as long as the node that made it is listed in the ConfigMap.
+ * reservation as long as the node that made it is listed in the ConfigMap and still exists.
  *
  * The router refuses to reclaim the ranges of a peer that is still in the mesh, and the request is
  * retried later. An unreachable node keeps its ranges as long as its Node object exists. A deleted
@@ -30,7 +33,10 @@ import {
   cancelAddressRangeTakeover,
   decodeClusterRecord,
   encodeClusterRecord,
+  hasNodeObject,
+  listCurrentPeers,
   listReclaimablePeers,
+  type NodeUids,
   removeFormerPeerFromClusterRecord,
   removePeerFromClusterRecord,
   reserveAddressRangeTakeover,
@@ -63,8 +69,7 @@ export type AddressReclaimAction =
       readonly resourceVersion: string | null;
     }
   /**
-   * The caller must ask the API server whether the node exists, and pass the result to
-   * `handleNodeLookup`.
+   * The caller must ask the API server for the node's UID, and pass it to `handleNodeLookup`.
    */
   | { readonly kind: 'look-up'; readonly node: string }
   /** The caller must take over the peer's IP address ranges, and then call `handleRemoved`. */
@@ -125,8 +130,10 @@ export class AddressRangeReclaimer {
   readonly #isEncrypted: boolean;
   readonly #isMember: (peer: string) => boolean;
   #state: ReclaimerState;
-  /** The names of the cluster's nodes, or null until they have been listed. */
-  #nodes: ReadonlySet<string> | null = null;
+  /** The cluster's nodes, or null until they have been listed. */
+  #nodes: NodeUids | null = null;
+  /** Whether the nodes have changed in a way that matters since the record was last read. */
+  #hasNodeChanges = false;
   #storedRecord: StoredClusterRecord | null = null;
   #record: ClusterRecord = {
     peers: [],
@@ -135,10 +142,10 @@ export class AddressRangeReclaimer {
     isEncrypted: false,
   };
   /**
-   * The name of a node whose deletion the API server has just confirmed. It is reset to null
+   * The name of a node whose deletion or UID the API server has just confirmed. It is reset to null
    * whenever the ConfigMap is read or written.
    */
-  #confirmedDeletedNode: string | null = null;
+  #confirmedNode: string | null = null;
   /**
    * The name of the peer whose IP address ranges the local router has just taken over, or null. The
    * `weave-net` ConfigMap may not reflect the takeover yet.
@@ -158,6 +165,7 @@ export class AddressRangeReclaimer {
   #listedInClusterUid: string | null = null;
   #problem: string | null = null;
   #nameConflict: string | null = null;
+  #successor: string | null = null;
 
   constructor(self: ClusterPeer, deps: AddressRangeReclaimerDeps, nowMs: number) {
     this.self = self;
@@ -192,20 +200,28 @@ export class AddressRangeReclaimer {
     return this.#nameConflict;
   }
 
+  /** Whether another peer has taken this router's node over. */
+  get isReplaced(): boolean {
+    return this.#successor !== null;
+  }
+
   /** The contents of the `weave-net` ConfigMap, as this node last read or wrote them. */
   get record(): ClusterRecord {
     return this.#record;
   }
 
   /**
-   * Updates the set of node names in the cluster. If a node has been deleted, this schedules a read
-   * of the `weave-net` ConfigMap so that the node's addresses can be reclaimed.
+   * Updates the cluster's nodes. If a node has been deleted or recreated, or this node has
+   * appeared, this schedules a read of the `weave-net` ConfigMap.
    */
-  handleNodes(nodes: ReadonlySet<string>, nowMs: number): void {
+  handleNodes(nodes: NodeUids, nowMs: number): void {
     const before = this.#nodes;
     this.#nodes = nodes;
-    const hasLeft = before === null || [...before].some((node) => !nodes.has(node));
-    if (!hasLeft || this.#state.kind !== 'resting') return;
+    this.#hasNodeChanges ||=
+      before === null ||
+      before.has(this.self.node) !== nodes.has(this.self.node) ||
+      [...before].some(([node, uid]) => !nodes.has(node) || nodes.get(node) !== uid);
+    if (!this.#hasNodeChanges || this.#state.kind !== 'resting') return;
     const atMs = nowMs + this.#random() * READ_JITTER_MS;
     this.#state = { kind: 'resting', atMs: Math.min(atMs, this.#state.atMs) };
   }
@@ -238,7 +254,8 @@ export class AddressRangeReclaimer {
    */
   handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
     this.#storedRecord = stored;
-    this.#confirmedDeletedNode = null;
+    this.#confirmedNode = null;
+    this.#hasNodeChanges = false;
     try {
       this.#record = decodeClusterRecord(stored?.annotations ?? {});
     } catch {
@@ -260,18 +277,19 @@ export class AddressRangeReclaimer {
     this.#state = { kind: 'resting', atMs: nowMs + waitMs };
   }
 
-  handleNodeLookup(exists: boolean, nowMs: number): void {
+  /** @param uid The Node's UID according to the API server, or null if there is no such Node. */
+  handleNodeLookup(uid: string | null, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'look-up') return;
-    // If the node still exists, the cached node list is stale. Try again later.
-    if (exists)
+    // If the cached node list is stale, try again later.
+    if (uid !== (this.#nodes?.get(action.node) ?? null))
       this.#idle(
         null,
         nowMs,
         this.#hasReservedTakeover(action.node) ? RETRY_BACKOFF.maxMs : RESYNC_MS,
       );
     else {
-      this.#confirmedDeletedNode = action.node;
+      this.#confirmedNode = action.node;
       this.#decide(nowMs);
     }
   }
@@ -324,8 +342,13 @@ export class AddressRangeReclaimer {
     const nodes = this.#nodes;
     const self = this.self;
     this.#nameConflict = null;
+    if (this.#record.reclaimers.get(this.#removedPeer ?? '') !== self.peer)
+      this.#removedPeer = null;
     const localEntry = this.#record.peers.find(({ peer }) => peer === self.peer);
-    if (localEntry?.node === self.node) this.#listedInClusterUid = this.#storedRecord?.uid ?? null;
+    const current = listCurrentPeers(this.#record, nodes ?? new Map());
+    const onOwnNode = current.get(self.node);
+    if (nodes?.has(self.node)) this.#successor = this.#findSuccessor(onOwnNode?.peer ?? null);
+    if (onOwnNode?.peer === self.peer) this.#listedInClusterUid = this.#storedRecord?.uid ?? null;
     if (nodes === null) {
       this.#idle("the cluster's nodes have not been listed yet", nowMs);
     } else if (!nodes.has(self.node)) {
@@ -335,10 +358,12 @@ export class AddressRangeReclaimer {
         `the cluster has no node "${self.node}"; set HOSTNAME to this node's Kubernetes name`,
         nowMs,
       );
+    } else if (this.#successor !== null) {
+      this.#idle(`node "${self.node}" now runs the peer ${this.#successor}`, nowMs);
     } else if (
       localEntry !== undefined &&
       localEntry.node !== self.node &&
-      nodes.has(localEntry.node)
+      current.get(localEntry.node) === localEntry
     ) {
       if (this.#isReady(localEntry.node)) {
         this.#nameConflict = `node "${localEntry.node}" has the same peer name ${self.peer}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
@@ -348,25 +373,45 @@ export class AddressRangeReclaimer {
       // because a node that has shut down continues to be reported as Ready for a while.
       const pauseMs = this.#nameConflict === null ? RESYNC_MS : RETRY_BACKOFF.maxMs;
       this.#idle(this.#nameConflict ?? renamed, nowMs, pauseMs);
-    } else if (localEntry?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
+    } else if (
+      onOwnNode?.peer !== self.peer ||
+      onOwnNode.nodeUid !== nodes.get(self.node) ||
+      (this.#isEncrypted && !this.#record.isEncrypted)
+    ) {
       const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
-      this.#write({ ...addPeerToClusterRecord(this.#record, self), isEncrypted });
+      const entry = { ...self, nodeUid: nodes.get(self.node) };
+      this.#write({ ...addPeerToClusterRecord(this.#record, entry), isEncrypted });
+    } else if (this.#removedPeer !== null) {
+      // The ranges have been taken over, so finish the removal even if the node has returned.
+      this.#write(removePeerFromClusterRecord(this.#record, this.#removedPeer));
     } else {
       const returned = this.#findReappearedPeer(nodes);
-      // This node had started to remove the peer `returned`, but the peer's Kubernetes node has
-      // since been recreated. If the peer's address ranges have already been taken over, finish the
-      // removal. Otherwise, cancel it.
-      const without =
-        returned?.peer === this.#removedPeer
-          ? removePeerFromClusterRecord
-          : cancelAddressRangeTakeover;
-      if (returned !== undefined) this.#write(without(this.#record, returned.peer));
-      else this.#removeNext(listReclaimablePeers(this.#record, self, nodes), nowMs);
+      if (returned === undefined) this.#removeNext(nodes, nowMs);
+      else this.#write(cancelAddressRangeTakeover(this.#record, returned.peer));
     }
   }
 
-  #removeNext(gone: readonly ClusterPeer[], nowMs: number): void {
+  /**
+   * Returns the peer that has replaced this router on its node, or null if there is none.
+   * @param onOwnNode The peer that the record lists for this node.
+   */
+  #findSuccessor(onOwnNode: string | null): string | null {
+    const { peer, node } = this.self;
+    if (onOwnNode === peer || this.#listedInClusterUid === null) return null;
+    // A record that does not mention this router was restored from a backup, and so it names a
+    // predecessor.
+    const { peers, removedPeers } = this.#record;
+    const isMentioned =
+      removedPeers.has(peer) || peers.some((entry) => entry.peer === peer && entry.node === node);
+    return isMentioned || onOwnNode === this.#successor ? onOwnNode : null;
+  }
+
+  #removeNext(nodes: NodeUids, nowMs: number): void {
+    const gone = listReclaimablePeers(this.#record, this.self, nodes);
     const listedPeers = new Set(this.#record.peers.map(({ peer }) => peer));
+    // A deleted peer's reservation does not count, because two such peers can reserve each other.
+    const livePeers = new Set(listedPeers);
+    for (const { peer } of gone) livePeers.delete(peer);
     /**
      * Whether this node has changed its peer name, and another node is still reclaiming the address
      * ranges of the old name. If so, the ConfigMap is polled more often.
@@ -375,30 +420,23 @@ export class AddressRangeReclaimer {
     for (const peer of this.#refusedAtMs.keys())
       if (!listedPeers.has(peer)) this.#refusedAtMs.delete(peer);
     const refusedMs = ({ peer }: ClusterPeer): number => this.#refusedAtMs.get(peer) ?? 0;
-    for (const { peer, node } of [...gone].sort((a, b) => refusedMs(a) - refusedMs(b))) {
+    for (const entry of [...gone].sort((a, b) => refusedMs(a) - refusedMs(b))) {
+      const { peer, node } = entry;
       const reclaimer = this.#record.reclaimers.get(peer);
       const isReservedLocally = reclaimer === this.self.peer;
-      if (
-        !isReservedLocally &&
-        reclaimer !== undefined &&
-        listedPeers.has(reclaimer) &&
-        reclaimer !== peer
-      ) {
+      if (!isReservedLocally && reclaimer !== undefined && livePeers.has(reclaimer)) {
         isAwaited ||= node === this.self.node;
         continue;
       }
       const action: AddressReclaimAction =
-        isReservedLocally && this.#removedPeer === peer
-          ? this.#writeAction(removePeerFromClusterRecord(this.#record, peer))
-          : node !== this.self.node && this.#confirmedDeletedNode !== node
-            ? { kind: 'look-up', node }
-            : isReservedLocally
-              ? { kind: 'remove', peer, node }
-              : this.#writeAction(reserveAddressRangeTakeover(this.#record, peer, this.self.peer));
+        !hasNodeObject(entry, nodes) && this.#confirmedNode !== node
+          ? { kind: 'look-up', node }
+          : isReservedLocally
+            ? { kind: 'remove', peer, node }
+            : this.#writeAction(reserveAddressRangeTakeover(this.#record, peer, this.self.peer));
       this.#state = { kind: 'ready', action };
       return;
     }
-    this.#removedPeer = null;
     const former = this.#nextFormerPeer(nowMs);
     if (former !== null) this.#state = { kind: 'ready', action: { kind: 'clear', peer: former } };
     else this.#idle(null, nowMs, isAwaited ? RETRY_BACKOFF.maxMs : RESYNC_MS);
@@ -445,7 +483,7 @@ export class AddressRangeReclaimer {
    * The recreated node may be the original machine, or a new machine with the same name. The local
    * node cannot tell which is the case, so it must cancel the takeover.
    */
-  #findReappearedPeer(nodes: ReadonlySet<string>): ClusterPeer | undefined {
+  #findReappearedPeer(nodes: NodeUids): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {
       const isReservedLocally = this.#record.reclaimers.get(peer) === this.self.peer;
       return isReservedLocally && node !== this.self.node && nodes.has(node);
@@ -457,6 +495,7 @@ export class AddressRangeReclaimer {
     this.#backoffMs = 0;
     // Schedule the next read of the ConfigMap. If the node list has not been received yet,
     // `handleNodes` brings the read forward when the list arrives.
-    this.#state = { kind: 'resting', atMs: nowMs + pauseMs * (0.5 + this.#random() / 2) };
+    const waitMs = this.#hasNodeChanges ? READ_JITTER_MS : pauseMs;
+    this.#state = { kind: 'resting', atMs: nowMs + waitMs * (0.5 + this.#random() / 2) };
   }
 }

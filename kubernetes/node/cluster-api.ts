@@ -42,7 +42,7 @@ const configMapSchema = z.looseObject({
 const serviceRangesSchema = z.object({
   items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
 });
-const namespaceSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
+const uidSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
 const secretSchema = z.looseObject({
   metadata: z.looseObject({ annotations: z.record(z.string(), z.string()).nullish() }),
   data: z.record(z.string(), z.string()).nullish(),
@@ -97,15 +97,15 @@ export class ClusterApi {
   }
 
   /**
-   * Checks directly with the API server whether a node exists, because the cached node list may be
-   * stale.
+   * Asks the API server for a Node's UID, because the cached node list may be stale. Returns null
+   * if there is no such Node.
    */
-  async nodeExists(name: string): Promise<boolean> {
+  async nodeUid(name: string): Promise<string | null> {
     const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
     const found = await orNull(404, () =>
       this.#client.requestJson({ method: 'GET', path, permission: 'get nodes' }),
     );
-    return found !== null;
+    return found === null ? null : uidSchema.parse(found).metadata.uid;
   }
 
   /**
@@ -118,7 +118,7 @@ export class ClusterApi {
     const found = await orNull(404, () =>
       this.#client.requestJson({ method: 'GET', path, permission }),
     );
-    return found === null ? null : namespaceSchema.parse(found).metadata.uid;
+    return found === null ? null : uidSchema.parse(found).metadata.uid;
   }
 
   /**
@@ -159,13 +159,21 @@ export class ClusterApi {
    * ConfigMap does not exist.
    */
   async readRecord(): Promise<StoredClusterRecord | null> {
-    const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
-    const path = CONFIG_MAP_PATH;
-    const value = await orNull(404, () =>
-      this.#client.requestJson({ method: 'GET', path, permission }),
-    );
+    const value = await this.#getConfigMap();
     this.#configMap = null;
     return value === null ? null : this.#cacheConfigMap(value);
+  }
+
+  /** Reads the ConfigMap's annotations without changing which version `writeRecord` replaces. */
+  async peekRecord(): Promise<Annotations> {
+    const value = await this.#getConfigMap();
+    return (value === null ? null : configMapSchema.parse(value).metadata.annotations) ?? {};
+  }
+
+  #getConfigMap(): Promise<unknown | null> {
+    const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const path = CONFIG_MAP_PATH;
+    return orNull(404, () => this.#client.requestJson({ method: 'GET', path, permission }));
   }
 
   /**

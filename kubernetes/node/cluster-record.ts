@@ -2,7 +2,7 @@
  * Encodes and decodes the cluster record, which is the state that all nodes share in the
  * annotations of the `weave-net` ConfigMap. The record lists which peer runs on which node. For
  * each deleted node, it also names the peer that is reclaiming that node's address ranges. The
- * format is the same as in Weave Net 2, so nodes of both versions can share the ConfigMap.
+ * format extends that of Weave Net 2, so nodes of both versions can share the ConfigMap.
  * Source: docs/reference/kubernetes.md 7.
  */
 import * as z from 'zod';
@@ -22,9 +22,18 @@ export interface ClusterPeer {
   /** The peer name, formatted as a MAC address. */
   readonly peer: string;
   readonly node: string;
+  /**
+   * The UID of the Node object. It is missing after Weave Net 2 has rewritten the peer list, and
+   * the entry then matches any Node of that name.
+   */
+  readonly nodeUid?: string | undefined;
 }
 
+/** The UIDs of the cluster's Node objects, keyed by node name. */
+export type NodeUids = ReadonlyMap<string, string | undefined>;
+
 export interface ClusterRecord {
+  /** The peers in the order in which they registered. */
   readonly peers: readonly ClusterPeer[];
   /** Maps each deleted peer to the peer that is reclaiming its address ranges. */
   readonly reclaimers: ReadonlyMap<string, string>;
@@ -46,7 +55,11 @@ export type Annotations = Readonly<Record<string, string>>;
  */
 export const peerNameSchema = z.string().regex(/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i);
 const peersSchema = z.object({
-  Peers: z.array(z.object({ PeerName: peerNameSchema, NodeName: z.string() })).nullish(),
+  Peers: z
+    .array(
+      z.object({ PeerName: peerNameSchema, NodeName: z.string(), NodeUID: z.string().optional() }),
+    )
+    .nullish(),
 });
 
 const removedPeersSchema = z.record(peerNameSchema, z.string());
@@ -64,7 +77,11 @@ const markerKey = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-
 export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
   const text = annotations[PEERS] ?? '{"Peers":[]}';
   const { Peers } = peersSchema.parse(JSON.parse(text));
-  const peers = (Peers ?? []).map(({ PeerName, NodeName }) => ({ peer: PeerName, node: NodeName }));
+  const peers = (Peers ?? []).map(({ PeerName, NodeName, NodeUID }) => ({
+    peer: PeerName,
+    node: NodeName,
+    ...(NodeUID !== undefined && { nodeUid: NodeUID }),
+  }));
   const activeReclaimers = new Map<string, string>();
   for (const { peer } of peers) {
     const reclaimer = annotations[markerKey(peer)];
@@ -93,7 +110,11 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
   const kept = Object.entries(annotations).filter(
     ([key]) => !key.startsWith(PREFIX) && key !== REMOVED_PEERS,
   );
-  const list = record.peers.map(({ peer, node }) => ({ PeerName: peer, NodeName: node }));
+  const list = record.peers.map(({ peer, node, nodeUid }) => ({
+    PeerName: peer,
+    NodeName: node,
+    NodeUID: nodeUid,
+  }));
   const markers = [...record.reclaimers].map(([peer, reclaimer]): [string, string] => [
     markerKey(peer),
     reclaimer,
@@ -106,13 +127,30 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
   return Object.fromEntries([...kept, peers, ...markers, ...removedPeers, ...encrypted]);
 }
 
+/** Returns whether the Node object under which a peer registered still exists. */
+export const hasNodeObject = ({ node, nodeUid }: ClusterPeer, nodes: NodeUids): boolean =>
+  nodes.has(node) && (nodeUid === undefined || nodeUid === nodes.get(node));
+
+/**
+ * Returns the peer that runs on each existing node, keyed by node name. That is the last peer to
+ * register under that Node object.
+ */
+export function listCurrentPeers(
+  { peers }: ClusterRecord,
+  nodes: NodeUids,
+): ReadonlyMap<string, ClusterPeer> {
+  return new Map(
+    peers.filter((entry) => hasNodeObject(entry, nodes)).map((entry) => [entry.node, entry]),
+  );
+}
+
 export const addPeerToClusterRecord = (
   record: ClusterRecord,
-  { peer, node }: ClusterPeer,
+  added: ClusterPeer,
 ): ClusterRecord => ({
   ...record,
-  peers: [...record.peers.filter((entry) => entry.peer !== peer), { peer, node }],
-  removedPeers: new Map([...record.removedPeers].filter(([removed]) => removed !== peer)),
+  peers: [...record.peers.filter(({ peer }) => peer !== added.peer), added],
+  removedPeers: new Map([...record.removedPeers].filter(([removed]) => removed !== added.peer)),
 });
 
 export const reserveAddressRangeTakeover = (
@@ -178,12 +216,13 @@ export function cancelAddressRangeTakeover(
 
 /**
  * Returns the peers whose IP address ranges this node may reclaim. These are the peers on deleted
- * nodes, and any peer that previously ran on this node under a different peer name.
+ * nodes, and any peer that previously ran on this node under a different peer name. A new
+ * Node UID is not enough, because the same machine may have registered again and kept its pods.
  */
 export function listReclaimablePeers(
   record: ClusterRecord,
   self: ClusterPeer,
-  nodes: ReadonlySet<string>,
+  nodes: NodeUids,
 ): readonly ClusterPeer[] {
   return record.peers.filter(
     ({ peer, node }) => peer !== self.peer && (node === self.node || !nodes.has(node)),

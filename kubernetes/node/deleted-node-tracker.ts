@@ -2,7 +2,13 @@
  * Decides when to remove the peers of deleted nodes from the mesh. Each removal rotates the
  * password for all hosts, so a single node performs removals, in infrequent batches.
  */
-import type { ClusterRecord } from './cluster-record.js';
+import {
+  type ClusterPeer,
+  type ClusterRecord,
+  hasNodeObject,
+  listCurrentPeers,
+  type NodeUids,
+} from './cluster-record.js';
 
 /**
  * Grace period before a deleted node is removed, in case it was deleted by mistake and is
@@ -13,8 +19,7 @@ const MIN_REMOVAL_INTERVAL_MS = 10 * 60_000;
 
 export interface ClusterMembershipSnapshot {
   readonly record: ClusterRecord;
-  /** The names of all nodes in the cluster. */
-  readonly nodes: ReadonlySet<string>;
+  readonly nodes: NodeUids;
   /**
    * Reports whether a node's Ready condition is true. Only a Ready node is chosen to remove deleted
    * nodes from the mesh, because it can probably reach the API server.
@@ -22,12 +27,6 @@ export interface ClusterMembershipSnapshot {
   readonly isReady: (node: string) => boolean;
   /** Reports whether a peer is a member of the mesh. */
   readonly isMember: (peer: string) => boolean;
-}
-
-export interface PeerOfDeletedNode {
-  /** The peer name, formatted as a MAC address. */
-  readonly peer: string;
-  readonly node: string;
 }
 
 /**
@@ -39,22 +38,21 @@ export function listUncertifiedNodes({
   nodes,
   isMember,
 }: ClusterMembershipSnapshot): readonly string[] {
-  const certified = new Set(record.peers.flatMap(({ peer, node }) => (isMember(peer) ? node : [])));
-  const listed = new Set(record.peers.map(({ node }) => node));
-  return [...listed].filter((node) => nodes.has(node) && !certified.has(node));
+  const current = [...listCurrentPeers(record, nodes).values()];
+  return current.filter(({ peer }) => !isMember(peer)).map(({ node }) => node);
 }
 
 export class DeletedNodeTracker {
   /** The local peer name. */
   readonly #self: string;
   /**
-   * The node of each mesh member, keyed by peer name. Members are tracked here because the
-   * `weave-net` ConfigMap lists only a limited number of deleted nodes. `sinceMs` is the time since
-   * which the peer's machine has been gone, or null while it may still be in the cluster.
+   * The last known entry of each mesh member, keyed by peer name. Members are tracked here because
+   * the `weave-net` ConfigMap lists only a limited number of deleted nodes. `sinceMs` is the time
+   * since which the peer's machine has been gone, or null while it may still be in the cluster.
    */
-  readonly #nodesByPeer = new Map<
+  readonly #members = new Map<
     string,
-    { readonly node: string; readonly sinceMs: number | null }
+    { readonly entry: ClusterPeer; readonly sinceMs: number | null }
   >();
   #lastRemovalAtMs = Number.NEGATIVE_INFINITY;
 
@@ -64,44 +62,37 @@ export class DeletedNodeTracker {
 
   /**
    * Returns the peers that should now be removed from the mesh because their Kubernetes nodes were
-   * deleted. Only one node in the cluster performs removals: the Ready member with the lowest peer
-   * name. On all other nodes, the result is empty.
+   * deleted or now run another peer. Only one node in the cluster performs removals: the Ready
+   * member with the lowest peer name. On all other nodes, the result is empty.
    */
   peersToRemove(
     { record, nodes, isReady, isMember }: ClusterMembershipSnapshot,
     nowMs: number,
-  ): readonly PeerOfDeletedNode[] {
-    const known = [
-      ...record.peers.map(({ peer, node }) => [peer, node] as const),
-      ...record.removedPeers,
-    ];
-    for (const [peer, node] of known) {
-      const before = this.#nodesByPeer.get(peer);
-      this.#nodesByPeer.set(peer, { node, sinceMs: before?.sinceMs ?? null });
+  ): readonly ClusterPeer[] {
+    const removed = [...record.removedPeers].map(([peer, node]) => ({ peer, node }));
+    for (const entry of [...record.peers, ...removed]) {
+      const sinceMs = this.#members.get(entry.peer)?.sinceMs ?? null;
+      this.#members.set(entry.peer, { entry, sinceMs });
     }
-    // A machine keeps its peer name when it registers under a new node name.
-    const present = new Set(
-      record.peers.flatMap(({ peer, node }) => (nodes.has(node) ? peer : [])),
-    );
-    // A node name that has passed to another peer does not bring the deleted machine back.
-    const registered = new Set(record.peers.map(({ node }) => node));
-    for (const [peer, { node, sinceMs }] of this.#nodesByPeer) {
-      const mayBeBack = present.has(peer) || (nodes.has(node) && !registered.has(node));
-      if (isMember(peer))
-        this.#nodesByPeer.set(peer, {
-          node,
-          sinceMs: mayBeBack ? null : (sinceMs ?? nowMs),
-        });
-      else this.#nodesByPeer.delete(peer);
+    const current = listCurrentPeers(record, nodes);
+    for (const [peer, { entry, sinceMs }] of this.#members) {
+      const onNode = current.get(entry.node);
+      // A node may have no peer in the record because the ConfigMap was deleted or restored.
+      const isInCluster =
+        onNode === undefined
+          ? hasNodeObject(entry, nodes) && !record.removedPeers.has(peer)
+          : onNode.peer === peer;
+      if (!isMember(peer)) this.#members.delete(peer);
+      else this.#members.set(peer, { entry, sinceMs: isInCluster ? null : (sinceMs ?? nowMs) });
     }
-    const readyPeers = record.peers.filter(
-      ({ peer, node }) => nodes.has(node) && isReady(node) && isMember(peer),
+    const readyPeers = [...current.values()].filter(
+      ({ peer, node }) => isReady(node) && isMember(peer),
     );
     const [first] = readyPeers.map(({ peer }) => peer).sort();
     if (first !== this.#self || nowMs - this.#lastRemovalAtMs < MIN_REMOVAL_INTERVAL_MS) return [];
-    return [...this.#nodesByPeer]
-      .filter(([, { sinceMs }]) => sinceMs !== null && nowMs - sinceMs >= GRACE_PERIOD_MS)
-      .map(([peer, { node }]) => ({ peer, node }));
+    return [...this.#members.values()]
+      .filter(({ sinceMs }) => sinceMs !== null && nowMs - sinceMs >= GRACE_PERIOD_MS)
+      .map(({ entry }) => entry);
   }
 
   handleRemoved(nowMs: number): void {

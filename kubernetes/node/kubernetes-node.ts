@@ -69,7 +69,7 @@ export class KubernetesNode {
   get podFamilies(): readonly Family[] {
     const { membership: member, processEnv, secondNetwork } = this.#components;
     if (secondNetwork !== null) return FAMILIES;
-    const nodeFamilies = member.ownNode()?.families ?? [];
+    const nodeFamilies = member.nodeWithOwnName()?.families ?? [];
     const service = parseIpOrNull(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
     return FAMILIES.filter(
       (family) =>
@@ -102,7 +102,12 @@ export class KubernetesNode {
    * may be called before `start`.
    */
   podNetwork(pods: PodCniOperations): RouterFeature {
-    return { report: () => ({ extendedFields: { PodNetwork: this.#reportPods(pods) } }) };
+    return {
+      report: async () => {
+        await this.#runningFeatures?.membership.refreshProblems();
+        return { extendedFields: { PodNetwork: this.#reportPods(pods) } };
+      },
+    };
   }
 
   #reportPods(pods: PodCniOperations): PodNetworkReport {

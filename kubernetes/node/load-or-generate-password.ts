@@ -15,6 +15,14 @@
  *   node to restore the Secret.
  */
 import { WeaveError } from '../../core/errors.js';
+import type { PasswordSecret } from '../options.js';
+
+/** Returns the advice for a deleted Secret. It works with every installation method. */
+export const adviseRecreatingSecret = ({
+  namespace,
+  name,
+}: Pick<PasswordSecret, 'namespace' | 'name'>): string =>
+  `run 'kubectl -n ${namespace} create secret generic ${name}', and a node will store the password in it`;
 
 /**
  * Metadata about a password rotation. It is written to the Kubernetes Secret in the same update as
@@ -38,6 +46,9 @@ export interface StoredPassword {
 }
 
 export interface PasswordDeps {
+  readonly secret: Pick<PasswordSecret, 'namespace' | 'name'>;
+  /** Whether this node's router has run before, without a password. */
+  readonly hasRunUnencrypted: boolean;
   /** Reads the Secret. Returns null if it does not exist. */
   readonly read: () => Promise<Pick<StoredPassword, 'password'> | null>;
   /**
@@ -49,8 +60,8 @@ export interface PasswordDeps {
    * `weave-net` ConfigMap lists nodes but is not marked as encrypted.
    */
   readonly isClusterUnencrypted: () => Promise<boolean>;
-  /** Reports whether any of the cluster's routers is currently running with a password. */
-  readonly isEncryptedRouterRunning: () => Promise<boolean>;
+  /** Reports whether any of the cluster's routers is currently running. */
+  readonly isRouterRunning: () => Promise<boolean>;
   /** Generates a random network password. */
   readonly generate: () => string;
 }
@@ -69,9 +80,11 @@ export async function loadOrGeneratePassword(
   for (;;) {
     const stored = await deps.read();
     if (stored === null) {
+      if (deps.hasRunUnencrypted && (await deps.isClusterUnencrypted()))
+        return { password: '', source: 'none' };
       throw new WeaveError(
         'password-secret-missing',
-        'the network password Secret does not exist; apply the manifest again, or create the Secret',
+        `the network password Secret does not exist; ${adviseRecreatingSecret(deps.secret)}`,
       );
     }
     if (stored.password !== null && stored.password !== '') {
@@ -79,10 +92,10 @@ export async function loadOrGeneratePassword(
       return { password: stored.password, source: 'stored' };
     }
     if (await deps.isClusterUnencrypted()) return { password: '', source: 'none' };
-    if (await deps.isEncryptedRouterRunning()) {
+    if (await deps.isRouterRunning()) {
       throw new WeaveError(
         'password-secret-emptied',
-        'the network password Secret was emptied while other routers are using a password; waiting for one of them to restore it',
+        "the network password Secret is empty while other routers are running; waiting for one of them to restore it. If none does, run 'weave doctor' on another node",
       );
     }
     const password = deps.generate();

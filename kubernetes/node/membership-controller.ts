@@ -15,11 +15,17 @@
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { waitAtMost } from '../../core/io/wait-at-most.js';
-import { createWarning } from '../../core/problem.js';
+import type { Ip } from '../../core/ip.js';
+import { createFault, createWarning } from '../../core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
-import { DeletedNodeTracker, listUncertifiedNodes } from './deleted-node-tracker.js';
+import { type ClusterRecord, decodeClusterRecord, type NodeUids } from './cluster-record.js';
+import {
+  type ClusterMembershipSnapshot,
+  DeletedNodeTracker,
+  listUncertifiedNodes,
+} from './deleted-node-tracker.js';
 import { NodeList, type NodeState } from './node-list.js';
 import type { RouterMembershipOperations, RouterPeerOperations } from './router-services.js';
 
@@ -41,6 +47,8 @@ export interface ClusterMembershipOptions {
 
 export interface ClusterMembershipDeps {
   readonly api: ClusterApi;
+  /** Returns the IP addresses of this host. */
+  readonly localAddresses: () => readonly Ip[];
   /**
    * Called once this node has been added to the peer list in the `weave-net` ConfigMap. `peer` is
    * this node's peer name, and `configMapUid` is the ConfigMap's UID.
@@ -78,6 +86,10 @@ export class ClusterMembershipController {
   #onNodeListComplete: (() => void)[] = [];
   #lastProblem: string | null = null;
   #listedInClusterUid: string | null = null;
+  /** The UID of the last Node that described this machine. */
+  #ownNodeUid: string | undefined;
+  /** Whether the Node with this node's name exists and describes this machine. */
+  #isNodeLocal = false;
 
   constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
     this.#options = options;
@@ -112,14 +124,49 @@ export class ClusterMembershipController {
     return this.#reclaimer?.nameConflict ?? null;
   }
 
-  /** Returns the state of this node's Node object, or undefined if there is none. */
-  ownNode(): NodeState | undefined {
+  /** Returns the Node that has this node's name, even if it belongs to another machine. */
+  nodeWithOwnName(): NodeState | undefined {
     return this.#nodes.stateOf(this.#options.nodeName);
   }
 
-  /** Returns whether the cluster's nodes have been listed, and this node is not among them. */
-  isDeleted(): boolean {
-    return this.#nodes.isComplete && this.ownNode() === undefined;
+  /**
+   * Returns this machine's Node. Returns undefined if it has been deleted, if another machine has
+   * taken over its name, or if the nodes have not been listed yet.
+   */
+  ownNode(): NodeState | undefined {
+    return this.#isNodeLocal && !this.#reclaimer?.isReplaced ? this.nodeWithOwnName() : undefined;
+  }
+
+  /** Checks whether this machine still has its Node. Call this regularly, as addresses change. */
+  checkOwnNode(): void {
+    if (!this.#nodes.isComplete) return;
+    const { nodeName } = this.#options;
+    const { clock, health } = this.#deps.env;
+    const node = this.nodeWithOwnName();
+    this.#isNodeLocal = node !== undefined && this.#describesThisMachine(node);
+    if (this.#isNodeLocal) this.#ownNodeUid = node?.uid;
+    if (this.#reclaimer === null) return;
+    // Hide another machine's Node, so that this router does not register under it.
+    const nodes = new Map(this.#nodes.uids);
+    if (!this.#isNodeLocal) nodes.delete(nodeName);
+    this.#reclaimer.handleNodes(nodes, clock.nowMs());
+    this.#armTimer();
+    const hasAddresses = node !== undefined && node.families.length > 0;
+    const problem = createFault(
+      'node-replaced',
+      'membership',
+      `the Node "${nodeName}" belongs to another machine, so this one no longer counts as part of the cluster`,
+      "shut this machine down; if it is the right one, shut the other one down, and then delete this node's Weave Net pod",
+    );
+    health.set('own Node', hasAddresses && this.ownNode() === undefined ? problem : null);
+  }
+
+  #describesThisMachine({ uid, internalIps, families }: NodeState): boolean {
+    // A recreated Node has no addresses until the cloud controller sets them, and may turn out to
+    // be another machine's.
+    if (internalIps.length === 0) return families.length > 0 || uid === (this.#ownNodeUid ?? uid);
+    const local = this.#deps.localAddresses();
+    return internalIps.some((address) => local.includes(address));
   }
 
   /**
@@ -152,7 +199,7 @@ export class ClusterMembershipController {
   }
 
   nodeCount(): number {
-    return this.#nodes.names.size;
+    return this.#nodes.uids.size;
   }
 
   /**
@@ -206,8 +253,11 @@ export class ClusterMembershipController {
    * node.
    */
   nodeOf(peer: string): string | null {
-    const found = this.#reclaimer?.record.peers.find((entry) => entry.peer === peer);
-    return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
+    // Ignore the UID, because the cached record may predate the machine's new registration.
+    const peers = this.#reclaimer?.record.peers ?? [];
+    const node = peers.find((entry) => entry.peer === peer)?.node;
+    if (node === undefined || this.#nodes.stateOf(node) === undefined) return null;
+    return peers.findLast((entry) => entry.node === node)?.peer === peer ? node : null;
   }
 
   /**
@@ -223,14 +273,20 @@ export class ClusterMembershipController {
     const { clock, log, health } = this.#deps.env;
     const deletedNodes = this.#deletedNodeTracker;
     const reclaim = this.#reclaimer;
-    if (deletedNodes === null || reclaim === null || !this.#nodes.isComplete) return;
-    const view = {
-      record: reclaim.record,
-      nodes: this.#nodes.names,
-      isReady: (node: string) => this.#nodes.stateOf(node)?.isReady ?? false,
-      isMember: (peer: string) => members.isMember(peer),
-    };
-    const due = deletedNodes.peersToRemove(view, clock.nowMs());
+    if (deletedNodes === null || reclaim === null || this.ownNode() === undefined) return;
+    const snapshotOf = (record: ClusterRecord, nodes: NodeUids): ClusterMembershipSnapshot => ({
+      record,
+      nodes,
+      isReady: (node) => this.#nodes.stateOf(node)?.isReady ?? false,
+      isMember: (peer) => members.isMember(peer),
+    });
+    let view = snapshotOf(reclaim.record, this.#nodes.uids);
+    let due = deletedNodes.peersToRemove(view, clock.nowMs());
+    if (due.length > 0) {
+      // The cached record may be minutes old, and a machine may have registered again since then.
+      view = snapshotOf(decodeClusterRecord(await api.peekRecord()), this.#nodes.uids);
+      due = deletedNodes.peersToRemove(view, clock.nowMs());
+    }
     const warn = (reason: string | null): void => {
       const nodes = formatNodeNames(due.map(({ node }) => node));
       const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
@@ -246,12 +302,9 @@ export class ClusterMembershipController {
         `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)}); upgrade, repair or delete those nodes`,
       );
     }
-    // Confirm each deletion with the API server, because the node list may be stale. A name that
-    // is still listed belongs to a different machine by now.
-    const exist = await Promise.all(
-      due.map(async ({ node }) => !view.nodes.has(node) && (await api.nodeExists(node))),
-    );
-    const removed = due.filter((_, index) => exist[index] === false);
+    // Confirm each deletion with the API server, because the node list may be stale.
+    const uids = await Promise.all(due.map(({ node }) => api.nodeUid(node)));
+    const removed = due.filter(({ node }, index) => uids[index] === (view.nodes.get(node) ?? null));
     if (removed.length === 0) return warn(null);
     try {
       await rotate(removed.map(({ peer }) => peer));
@@ -267,9 +320,8 @@ export class ClusterMembershipController {
   #nodesChanged(): void {
     if (!this.#nodes.isComplete) return;
     for (const resolve of this.#onNodeListComplete.splice(0)) resolve();
+    this.checkOwnNode();
     if (this.#reclaimer === null) return;
-    this.#reclaimer.handleNodes(this.#nodes.names, this.#deps.env.clock.nowMs());
-    this.#armTimer();
     this.#scheduleTargetUpdate(
       TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_JITTER_MS,
     );
@@ -348,7 +400,7 @@ export class ClusterMembershipController {
         return;
       }
       case 'look-up':
-        reclaim.handleNodeLookup(await api.nodeExists(action.node), clock.nowMs());
+        reclaim.handleNodeLookup(await api.nodeUid(action.node), clock.nowMs());
         return;
       case 'remove': {
         const { peer, node } = action;

@@ -4,16 +4,22 @@
  */
 
 import type { Scheduler } from '../../core/io/scheduler.js';
+import { waitAtMost } from '../../core/io/wait-at-most.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { NodeComponents } from './node-components.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import type { NodeRouterServices } from './router-services.js';
-import { cachePassword } from './wait-for-password.js';
+import { cachePassword, hasCachedPassword } from './wait-for-password.js';
 
 const MEMBERS_INTERVAL_MS = 10_000;
 const PASSWORD_INTERVAL_MS = 1_000;
+/** How long a status report waits for the Secret to be read. */
+const REPORT_WAIT_MS = 500;
 
-type MembershipComponents = Pick<NodeComponents, 'api' | 'kubernetes' | 'membership' | 'env'>;
+type MembershipComponents = Pick<
+  NodeComponents,
+  'api' | 'kubernetes' | 'membership' | 'processEnv' | 'env'
+>;
 
 export class MembershipFeature {
   readonly #components: MembershipComponents;
@@ -24,7 +30,7 @@ export class MembershipFeature {
   constructor(components: MembershipComponents, router: NodeRouterServices) {
     this.#components = components;
     this.#router = router;
-    const { api, kubernetes, membership, env } = components;
+    const { api, kubernetes, membership, processEnv, env } = components;
     const { members } = router;
     const secret = kubernetes.passwordSecret;
     this.#passwordSync =
@@ -32,7 +38,8 @@ export class MembershipFeature {
       secret &&
       new PasswordSecretSync({
         members,
-        secretName: `${secret.namespace}/${secret.name}`,
+        secret,
+        reliesOnSecret: !processEnv['WEAVE_PASSWORD'] || hasCachedPassword(),
         readSecret: () => api.readPassword(secret),
         writeSecret: (password, rotation) => api.writePassword(secret, password, rotation),
         cachePassword,
@@ -45,18 +52,30 @@ export class MembershipFeature {
     const { membership } = this.#components;
     const { peers, members } = this.#router;
     membership.join(formatPeerName(name), peers, members);
+    scheduler.every(MEMBERS_INTERVAL_MS, 'check own Node', () => membership.checkOwnNode());
     if (members === null) return;
     scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', () =>
       membership.removeDeletedNodes(members, (deleted) =>
         this.#requirePasswordSync().rotate(deleted),
       ),
     );
-    const sync = this.#passwordSync;
-    if (sync === null) return;
     scheduler.every(PASSWORD_INTERVAL_MS, 'password Secret sync', async () => {
-      // A deleted node may still be able to read the Secret, and would rejoin after its removal.
-      if (!membership.isDeleted()) await sync.poll();
+      await this.#permittedPasswordSync?.poll();
     });
+  }
+
+  /** Brings the problems with the Secret up to date for a status report. */
+  async refreshProblems(): Promise<void> {
+    const sync = this.#permittedPasswordSync;
+    if (sync !== null) await waitAtMost(sync.refresh(), REPORT_WAIT_MS);
+  }
+
+  /**
+   * The link to the Secret, or null while this machine has no Node. A deleted or replaced machine
+   * may still be able to read the Secret, and would then rejoin after its removal.
+   */
+  get #permittedPasswordSync(): PasswordSecretSync | null {
+    return this.#components.membership.ownNode() === undefined ? null : this.#passwordSync;
   }
 
   stop(): void {
@@ -76,9 +95,12 @@ export class MembershipFeature {
   }
 
   #requirePasswordSync(): PasswordSecretSync {
-    if (this.#passwordSync !== null) return this.#passwordSync;
+    const sync = this.#permittedPasswordSync;
+    if (sync !== null) return sync;
     throw rotationError(
-      'the other nodes could not learn it; set PASSWORD_SECRET to the Secret that holds it',
+      this.#passwordSync !== null
+        ? 'this machine has no Node in the cluster'
+        : 'the other nodes could not learn it; set PASSWORD_SECRET to the Secret that holds it',
     );
   }
 }

@@ -8,6 +8,7 @@ import { FAMILIES, type Family, type Ip, ipFamily, isIpv6, parseIpOrNull } from 
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import { conditionsSchema } from '../client/object-fields.js';
 import type { ReflectorSink } from '../client/reflector.js';
+import type { NodeUids } from './cluster-record.js';
 
 const nodeSchema = z.object({
   metadata: z.object({
@@ -56,7 +57,7 @@ interface KnownNode {
  */
 export interface NodeState {
   /** The object's UID, which changes if the node is deleted and registers again. */
-  readonly uid: string | null;
+  readonly uid: string | undefined;
   /** The IP families of the node's addresses, which its pods also use. Empty if unknown. */
   readonly families: readonly Family[];
   /** The node's InternalIP addresses. Empty if unknown. */
@@ -80,7 +81,7 @@ export interface NodeState {
 }
 
 export interface NodeListEvents {
-  /** Called when a node is added or removed, or its addresses change. */
+  /** Called when a node is added, removed or recreated, or its addresses change. */
   onChange(): void;
   /**
    * Called with an error message when watching the nodes fails, so the list may be out of date.
@@ -108,8 +109,8 @@ export class NodeList implements ReflectorSink {
     return this.#isComplete;
   }
 
-  get names(): ReadonlySet<string> {
-    return new Set(this.#nodes.keys());
+  get uids(): NodeUids {
+    return new Map([...this.#nodes].map(([name, { state }]) => [name, state.uid]));
   }
 
   /** Returns a node's state, or undefined if there is no such node. */
@@ -191,8 +192,8 @@ export class NodeList implements ReflectorSink {
   }
 
   /**
-   * Stores a node. Returns true if the node is new, if its addresses have changed, or if it has
-   * become able or unable to run a router.
+   * Stores a node. Returns true if the node is new, if its UID or addresses have changed, or if it
+   * has become able or unable to run a router.
    */
   #upsert(object: unknown): boolean {
     const parsed = nodeSchema.safeParse(object);
@@ -211,7 +212,11 @@ export class NodeList implements ReflectorSink {
     const families = (internalIps.length === 0 ? external : internalIps).map(ipFamily);
     const state = { ...parseNodeState(parsed.data), families, internalIps };
     this.#nodes.set(metadata.name, { addresses, hasRouter, state });
-    return known?.addresses.join() !== addresses.join() || known.hasRouter !== hasRouter;
+    return (
+      known?.addresses.join() !== addresses.join() ||
+      known.hasRouter !== hasRouter ||
+      known.state.uid !== state.uid
+    );
   }
 }
 
@@ -236,7 +241,7 @@ function parseNodeState({
   const networkUnavailable = findTrueCondition('NetworkUnavailable');
   const kubelet = conditions.find(({ type }) => type === 'Ready')?.message ?? '';
   return {
-    uid: metadata.uid ?? null,
+    uid: metadata.uid ?? undefined,
     isReady: findTrueCondition('Ready') !== undefined,
     networkUnavailableReason: networkUnavailable
       ? [networkUnavailable.reason, networkUnavailable.message].filter(Boolean).join(': ')

@@ -12,15 +12,21 @@
  *   The Secret contains    What this node does
  *   the current password   It becomes an admin.
  *   a retired password     It writes the current password to the Secret, if it is an admin.
- *   no password            As above, but only if the Secret has held the password before.
+ *   no password            As above, unless the node's password is configured elsewhere.
+ *   (it does not exist)    It reports a fault, because nodes may not create Secrets.
  *   an unknown password    It waits for the snapshot. See `#handleUnknownPassword`.
  *   another network's      It warns, because the pre-shared key cannot change without a restart.
  */
 
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { createWarning, formatProblem, type Problem } from '../../core/problem.js';
-import type { RotationNote, StoredPassword } from './load-or-generate-password.js';
+import { createFault, createWarning, formatProblem, type Problem } from '../../core/problem.js';
+import type { PasswordSecret } from '../options.js';
+import {
+  adviseRecreatingSecret,
+  type RotationNote,
+  type StoredPassword,
+} from './load-or-generate-password.js';
 import type { RouterMembershipOperations } from './router-services.js';
 
 /**
@@ -61,12 +67,25 @@ const SNAPSHOT_TIMEOUT_MS = 30_000;
  */
 const REPAIR_TIMEOUT_MS = 60_000;
 
+/**
+ * The minimum interval between reads for status reports, which metrics scrapes also request. It
+ * limits a large cluster to 10 reads per second.
+ */
+const REFRESH_INTERVAL = { perNodeMs: 100, minMs: 1_000 } as const;
+
 const HEALTH_KEY = 'password Secret';
 
 /**
  * The result of comparing the password in the Secret with the one that this node's network uses.
  */
-type SecretState = 'current' | 'retired' | 'empty' | 'unknown' | 'other-network' | 'unused';
+type SecretState =
+  | 'current'
+  | 'retired'
+  | 'empty'
+  | 'missing'
+  | 'unknown'
+  | 'other-network'
+  | 'unused';
 
 interface SecretReading {
   readonly state: SecretState;
@@ -77,8 +96,12 @@ interface SecretReading {
 
 export interface PasswordSyncDeps {
   readonly members: RouterMembershipOperations;
-  /** The Secret's `namespace/name`, for messages. */
-  readonly secretName: string;
+  readonly secret: Pick<PasswordSecret, 'namespace' | 'name'>;
+  /**
+   * Whether the Secret is known to be this node's source of the password. If not, the node leaves
+   * an empty or missing Secret alone until it has found its password there.
+   */
+  readonly reliesOnSecret: boolean;
   /** Reads the Secret. Returns null if it does not exist. */
   readonly readSecret: () => Promise<StoredPassword | null>;
   /**
@@ -104,6 +127,9 @@ export class PasswordSecretSync {
   #caKey: string;
   #nextReadMs: number;
   #nextConnectionCheckMs = 0;
+  /** When the next status report may cause a read. It is Infinity during such a read. */
+  #nextRefreshMs = 0;
+  #isSecretMissing = false;
   #isRefusedByPeers = false;
   /** The number of consecutive urgent reads of the Secret. It determines the backoff delay. */
   #urgentReadCount = 0;
@@ -132,7 +158,8 @@ export class PasswordSecretSync {
   }
 
   get secretName(): string {
-    return this.#deps.secretName;
+    const { namespace, name } = this.#deps.secret;
+    return `${namespace}/${name}`;
   }
 
   /**
@@ -140,9 +167,23 @@ export class PasswordSecretSync {
    * second.
    */
   async poll(): Promise<void> {
-    const { clock, log } = this.#deps.env;
+    const { clock } = this.#deps.env;
     this.#scheduleUrgentRead(clock.nowMs());
-    if (clock.nowMs() < this.#nextReadMs) return;
+    if (clock.nowMs() >= this.#nextReadMs) await this.#sync();
+  }
+
+  /** Syncs immediately, so that a status report is up to date. Frequent calls are ignored. */
+  async refresh(): Promise<void> {
+    const { nodeCount, env } = this.#deps;
+    if (env.clock.nowMs() < this.#nextRefreshMs) return;
+    this.#nextRefreshMs = Infinity;
+    await this.#sync();
+    const { perNodeMs, minMs } = REFRESH_INTERVAL;
+    this.#nextRefreshMs = env.clock.nowMs() + Math.max(minMs, perNodeMs * nodeCount());
+  }
+
+  async #sync(): Promise<void> {
+    const { log } = this.#deps.env;
     await this.#runExclusively(async () => {
       try {
         await this.#reconcile(await this.#read());
@@ -178,10 +219,10 @@ export class PasswordSecretSync {
     removedPeers: readonly string[],
     isForced: boolean,
   ): Promise<void> {
-    const { members, secretName, env } = this.#deps;
+    const { members, env } = this.#deps;
     return this.#runExclusively(async () => {
       const reading = await this.#read().catch((error: unknown) => {
-        throw rotationError(`the Secret ${secretName} cannot be read: ${errorText(error)}`);
+        throw rotationError(`the Secret ${this.secretName} cannot be read: ${errorText(error)}`);
       });
       if (reading.state === 'current') await this.#usePassword(reading.password);
       const obstacle = this.#findRotationObstacle(reading.state, isForced);
@@ -195,19 +236,20 @@ export class PasswordSecretSync {
 
   /** Returns the reason why this node must not rotate the password now, or null if it may. */
   #findRotationObstacle(state: SecretState, isForced: boolean): string | null {
-    const { members, secretName, env } = this.#deps;
+    const { members, env } = this.#deps;
     if (state === 'unknown') return 'another rotation is in progress; try again in a minute';
     if (state === 'other-network') return formatProblem(this.#otherNetworkWarning);
+    if (state === 'missing') return formatProblem(this.#missingSecretFault);
     if (state === 'unused') {
-      return `the Secret ${secretName} is missing or does not supply this node's password; store the password in it`;
+      return `the Secret ${this.secretName} is missing or does not supply this node's password; store the password in it`;
     }
     const lostForMs = env.clock.nowMs() - (this.#passwordLostSinceMs ?? Infinity);
     if (members.isAdmin || isForced || lostForMs >= REPAIR_TIMEOUT_MS) return null;
-    return `this node is waiting for another node to store the current password in the Secret ${secretName}`;
+    return `this node is waiting for another node to store the current password in the Secret ${this.secretName}`;
   }
 
   async #writeOrThrow(password: string, rotation: RotationNote): Promise<void> {
-    const { readSecret, writeSecret, secretName } = this.#deps;
+    const { readSecret, writeSecret } = this.#deps;
     let problem = 'another node updated the Secret at the same time; try again in a minute';
     try {
       if (await writeSecret(password, rotation)) return;
@@ -216,17 +258,18 @@ export class PasswordSecretSync {
     }
     // Read the Secret back, because the write may have succeeded even if its response was lost.
     const stored = await readSecret().catch(() => {
-      const text = `the update of the Secret ${secretName} was not confirmed (${problem}); if it was applied, the nodes will complete the rotation automatically, so check 'weave status members' in a minute`;
+      const text = `the update of the Secret ${this.secretName} was not confirmed (${problem}); if it was applied, the nodes will complete the rotation automatically, so check 'weave status members' in a minute`;
       throw new RequestError('password-secret', text, 503);
     });
     if (stored?.password === password) return;
-    throw rotationError(`the Secret ${secretName} could not be updated: ${problem}`);
+    throw rotationError(`the Secret ${this.secretName} could not be updated: ${problem}`);
   }
 
   async #read(): Promise<SecretReading> {
     const { members, readSecret, env } = this.#deps;
     const stored = await readSecret();
     const state = this.#classify(stored);
+    this.#isSecretMissing = state === 'missing';
     const isLost = !members.isAdmin && (state === 'retired' || state === 'empty');
     this.#passwordLostSinceMs = isLost ? (this.#passwordLostSinceMs ?? env.clock.nowMs()) : null;
     if (state !== 'unknown') this.#awaitedPassword = null;
@@ -234,18 +277,19 @@ export class PasswordSecretSync {
   }
 
   #classify(stored: StoredPassword | null): SecretState {
-    const { members } = this.#deps;
-    // Administrators store an empty string to disable encryption, so it must not be overwritten.
-    if (stored === null || stored.password === '') return 'unused';
-    const { password } = stored;
-    if (password === null) return this.#confirmedPassword === null ? 'unused' : 'empty';
+    const { members, reliesOnSecret } = this.#deps;
+    const password = stored?.password;
+    if (!password) {
+      if (!reliesOnSecret && this.#confirmedPassword === null) return 'unused';
+      return stored === null ? 'missing' : 'empty';
+    }
     // Compare the strings first, to avoid an expensive password hash on every read.
     if (password === members.password()) return 'current';
     return members.hasSamePsk(password) ? members.classifyPassword(password) : 'other-network';
   }
 
   async #reconcile(reading: SecretReading): Promise<void> {
-    const { members, writeSecret, secretName, env } = this.#deps;
+    const { members, writeSecret, env } = this.#deps;
     const { state, password, rotation } = reading;
     env.health.set(HEALTH_KEY, this.#warningFor(state));
     const current = members.password();
@@ -257,7 +301,7 @@ export class PasswordSecretSync {
       if (rotation?.previousCaKey != null && members.hasSnapshot) await writeSecret(password, null);
     } else if ((state === 'retired' || state === 'empty') && current !== null) {
       const isStored = await writeSecret(current, null).catch((error: unknown) => {
-        const text = `the Secret ${secretName} lacks the current network password, so new nodes cannot join, and updating it failed: ${errorText(error)}`;
+        const text = `the Secret ${this.secretName} lacks the current network password, so new nodes cannot join, and updating it failed: ${errorText(error)}`;
         env.health.set(HEALTH_KEY, createWarning('secret-update-failed', 'membership', text));
         return false;
       });
@@ -309,14 +353,24 @@ export class PasswordSecretSync {
   }
 
   #warningFor(state: SecretState): Problem | null {
-    const { members, secretName } = this.#deps;
+    const { members } = this.#deps;
     if (state === 'other-network') return this.#otherNetworkWarning;
+    if (state === 'missing') return this.#missingSecretFault;
     if (members.isAdmin || state === 'current' || state === 'unknown') return null;
     return createWarning(
       'secret-outdated',
       'membership',
-      `neither this node nor the Secret ${secretName} has the current network password, so new nodes cannot join`,
+      `neither this node nor the Secret ${this.secretName} has the current network password, so new nodes cannot join`,
       "copy it into the Secret from the host that changed it, or run 'weave password rotate --force' on one node",
+    );
+  }
+
+  get #missingSecretFault(): Problem {
+    return createFault(
+      'secret-missing',
+      'membership',
+      `the Secret ${this.secretName} does not exist, so new nodes cannot join and deleted nodes keep their access`,
+      adviseRecreatingSecret(this.#deps.secret),
     );
   }
 
@@ -324,15 +378,16 @@ export class PasswordSecretSync {
     return createWarning(
       'secret-other-network',
       'membership',
-      `the Secret ${this.#deps.secretName} contains the password of another network`,
+      `the Secret ${this.secretName} contains the password of another network`,
       'restore the previous password, or restart all Weave Net pods at the same time to use the new one',
     );
   }
 
   /**
-   * Schedules an early read of the Secret if this node lacks the password, or if a peer appears to
-   * use a different CA key. A removed host could trigger these reads on purpose. They therefore
-   * back off exponentially, and the node trusts only the Secret's contents, never the peer's claim.
+   * Schedules an early read of the Secret if it is missing, if this node lacks the password, or if
+   * a peer appears to use a different CA key. A removed host could trigger these reads on purpose.
+   * They therefore back off exponentially, and the node trusts only the Secret's contents, never
+   * the peer's claim.
    */
   #scheduleUrgentRead(nowMs: number): void {
     const { members } = this.#deps;
@@ -347,7 +402,7 @@ export class PasswordSecretSync {
     }
     const isInSync = members.isAdmin && members.password() === this.#confirmedPassword;
     const hasNewPassword = !isInSync && this.#urgentReadCount === 0;
-    if (members.isAdmin && !this.#isRefusedByPeers && !hasNewPassword) {
+    if (members.isAdmin && !this.#isRefusedByPeers && !hasNewPassword && !this.#isSecretMissing) {
       if (isInSync) this.#urgentReadCount = 0;
     } else if (!this.#isUrgentReadScheduled) {
       this.#isUrgentReadScheduled = true;

@@ -1,7 +1,7 @@
 /**
  * Runs the steps that precede the router's start on a Kubernetes node:
  *
- *   wait if on standby ─▶ get the password ─▶ validate the saved state ─▶ find peers
+ *   wait if on standby ─▶ validate the saved state ─▶ get the password ─▶ find peers
  */
 
 import { readlinkSync } from 'node:fs';
@@ -80,6 +80,7 @@ export async function prepareNode(
     {
       api,
       env,
+      localAddresses: listLocalAddresses,
       onListed: (peer, configMapUid) => {
         staleStateCheck.saveRegistration(peer, configMapUid).catch((error: unknown) => {
           log.warn("failed to store this node's peer name", { error: errorText(error) });
@@ -92,9 +93,19 @@ export async function prepareNode(
   const nodeWatcher = new ResourceWatcher(client, membership.watchedResources, env);
   nodeWatcher.start();
   const nodes = () => membership.peers(PEERS_TIMEOUT_MS);
-  const passwords = { secret: passwordSecret, api, nodes, runningRouter, log };
-  const password = await waitForNetworkPassword(passwords, processEnv['WEAVE_PASSWORD'], wasReady);
+  // Check the saved state first, because the node may have to start with the password in it.
   if (!isRestart && !(await isServed())) await staleStateCheck.check();
+  const { dbPrefix } = config;
+  const passwords = {
+    secret: passwordSecret,
+    api,
+    nodes,
+    runningRouter,
+    dbPrefix,
+    readinessFile,
+    log,
+  };
+  const password = await waitForNetworkPassword(passwords, processEnv['WEAVE_PASSWORD'], wasReady);
   if (!isRestart) {
     const hasOtherRouter = await isServed();
     await waitForCondition('this node can run a router', { log, sleep }, async () => {
@@ -130,7 +141,7 @@ export async function prepareNode(
       )
     : null;
   secondNetwork?.listen();
-  const environmentVariables: Record<string, string> = { WEAVE_PASSWORD: password };
+  const environmentVariables: Record<string, string | undefined> = { WEAVE_PASSWORD: password };
   if (peers !== null) {
     environmentVariables['KUBE_PEERS'] = peers.join(' ');
     environmentVariables['IPALLOC_INIT'] =
@@ -184,7 +195,7 @@ function findStartupProblem({
   // If the node list is unavailable, the API server is probably down. Don't replace a running
   // router during such an outage. If no router is running, start this one from its saved state.
   if (!hasNodeList) return hasOtherRouter ? 'the API server is not responding' : null;
-  const node = membership.ownNode();
+  const node = membership.nodeWithOwnName();
   // Refuse to start without a Node object. Other nodes would treat this node as deleted and reclaim
   // its addresses.
   if (node === undefined) return `the cluster has no node "${nodeName}"`;

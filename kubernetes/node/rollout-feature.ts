@@ -16,7 +16,7 @@ export const REPLACEMENT_POD_WAIT_MS = 20_000;
 
 type RolloutComponents = Pick<
   NodeComponents,
-  'client' | 'api' | 'kubernetes' | 'processEnv' | 'env'
+  'client' | 'api' | 'kubernetes' | 'membership' | 'processEnv' | 'env'
 >;
 
 /** One instance lasts for the whole process, and is started again whenever the router restarts. */
@@ -48,10 +48,13 @@ export class RolloutFeature {
   start(scheduler: Scheduler): void {
     const rollout = this.#coordinator;
     if (rollout === null) return;
-    const { client, env } = this.#components;
+    const { client, membership, env } = this.#components;
     this.#watcher = new ResourceWatcher(client, [rollout.watchedResource], env);
     this.#watcher.start();
-    scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', () => rollout.poll());
+    scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', async () => {
+      // A machine that has been replaced must leave the pods of its successor alone.
+      if (membership.ownNode() !== undefined) await rollout.poll();
+    });
   }
 
   stop(): void {

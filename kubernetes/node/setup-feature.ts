@@ -104,7 +104,14 @@ export class SetupFeature {
     const { log } = env;
     const { nodeName } = kubernetes;
     const host = await this.#components.nodeFiles;
-    const networkAvailable = (address: string) => api.markNetworkAvailable(nodeName, address);
+    const networkAvailable = async (address: string): Promise<void> => {
+      if (membership.ownNode() === undefined)
+        throw new WeaveError(
+          'no-own-node',
+          `the cluster has no Node "${nodeName}" for this machine`,
+        );
+      await api.markNetworkAvailable(nodeName, address);
+    };
     const exposedCidrs = await setUpNode(kubernetes, {
       router: {
         notReadyReason,

@@ -3,6 +3,8 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { StateFileName } from '../../api/host-resource-names.js';
+import { hasStoredMembership } from '../../api/join/io/pending-join.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { generateNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -14,6 +16,7 @@ import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
 import { loadOrGeneratePassword } from './load-or-generate-password.js';
+import type { ReadinessFile } from './readiness-file.js';
 
 /**
  * The path at which the network password is cached, in the pod's memory-backed volume. The cache
@@ -22,29 +25,29 @@ import { loadOrGeneratePassword } from './load-or-generate-password.js';
  */
 const CACHE_PATH = '/run/ready/password';
 const RETRY_MS = 2_000;
-/** How long to wait for another node to restore the password Secret. */
-const RESTORE_TIMEOUT_MS = 300_000;
 const CONNECT_TIMEOUT_MS = 1_000;
 /** Maximum number of nodes to probe when checking whether any router is running. */
 const MAX_PROBED_NODES = 20;
 
 export interface PasswordSecretContext {
   readonly secret: PasswordSecret | null;
-  readonly api: ClusterApi;
+  readonly api: Pick<ClusterApi, 'peekRecord' | 'readPassword' | 'writePassword'>;
   /** Returns the addresses of the other nodes, or null if they are unknown. */
   readonly nodes: () => Promise<readonly string[] | null>;
   /**
    * A client for the router in the previous Weave Net pod, which may still be running on this node
    * during a rolling update.
    */
-  readonly runningRouter: RouterClient;
+  readonly runningRouter: Pick<RouterClient, 'isRunning'>;
+  readonly dbPrefix: string;
+  readonly readinessFile: Pick<ReadinessFile, 'write'>;
   readonly log: Logger;
 }
 
 /**
  * Returns the network password from the cache, the environment or the Kubernetes Secret, in that
  * order. Reading the Secret is retried until it succeeds. Returns an empty string if the network is
- * unencrypted.
+ * unencrypted, and undefined if the router is to use the credentials in its saved state.
  * @param configured The value of WEAVE_PASSWORD, if that variable is set.
  * @param wasReady Whether this pod was ready before its router restarted. If not, the cached
  *   password may be the cause, and is ignored.
@@ -53,32 +56,39 @@ export async function waitForNetworkPassword(
   context: PasswordSecretContext,
   configured: string | undefined,
   wasReady: boolean,
-): Promise<string> {
+): Promise<string | undefined> {
   const cached = wasReady && existsSync(CACHE_PATH) ? readFileSync(CACHE_PATH, 'utf8') : null;
-  if (configured !== undefined) return cached || configured;
-  const { secret, api, log } = context;
+  const { secret, api, dbPrefix, readinessFile, log } = context;
+  if (cached || configured) return cached || configured;
   if (secret === null) {
-    log.warn(
-      'this node has no password; its traffic is unencrypted and any host can join the network',
-    );
+    if (configured === undefined) {
+      log.warn(
+        'this node has no password; its traffic is unencrypted and any host can join the network',
+      );
+    }
     return '';
   }
-  if (cached !== null) return cached;
-  const record = async () => decodeClusterRecord((await api.readRecord())?.annotations ?? {});
-  const startedMs = performance.now();
+  if (hasStoredMembership(dbPrefix)) {
+    log.info("the Secret supplied no password; using this node's saved credentials");
+    return undefined;
+  }
+  const hasRunUnencrypted = existsSync(dbPrefix + StateFileName.router);
+  if (cached === '' || (configured === '' && hasRunUnencrypted)) return '';
+  const record = async () => decodeClusterRecord(await api.peekRecord());
   for (let last = ''; ; await sleep(RETRY_MS)) {
     try {
+      // In an encrypted cluster, an empty password means that the Secret has been emptied.
+      if (configured === '' && !(await record()).isEncrypted) return '';
       const { password, source } = await loadOrGeneratePassword({
+        secret,
+        hasRunUnencrypted,
         read: () => api.readPassword(secret),
         write: (text) => api.writePassword(secret, text),
         isClusterUnencrypted: async () => {
           const { peers, isEncrypted } = await record();
           return peers.length > 0 && !isEncrypted;
         },
-        isEncryptedRouterRunning: async () =>
-          performance.now() - startedMs < RESTORE_TIMEOUT_MS &&
-          (await record()).isEncrypted &&
-          (await anyRouterRuns(context)),
+        isRouterRunning: () => anyRouterRuns(context),
         generate: () => generateNetworkPassword(systemRandom),
       });
       if (source === 'none') {
@@ -90,9 +100,13 @@ export async function waitForNetworkPassword(
       const fields = { code: errorCode(error), error: errorText(error) };
       if (fields.error !== last) log.warn('waiting for the network password', fields);
       last = fields.error;
+      readinessFile.write(fields.error);
     }
   }
 }
+
+/** Returns whether an earlier router in this pod has found its password in the Secret. */
+export const hasCachedPassword = (): boolean => existsSync(CACHE_PATH);
 
 /** Saves the password for the next start. Errors are ignored, because the cache is optional. */
 export async function cachePassword(password: string): Promise<void> {

@@ -307,15 +307,15 @@ function loadConfig(
       errors.push(peerError(peer, errorText(error), argv, file));
     }
   }
-  // On Kubernetes, the cluster's settings decide whether the network is encrypted.
-  const isMember =
-    values?.kubernetes === false && input.hasMembership?.(values['db-prefix']) === true;
+  let isMember = values !== null && input.hasMembership?.(values['db-prefix']) === true;
   let password: Uint8Array | null = null;
   let passwordFile: string | null = null;
   let isPasswordUnset = false;
   try {
     const source = passwordSource(file.settings, env, argv.settings, input);
     isPasswordUnset = source === null;
+    // On Kubernetes, a password from the cluster, even an empty one, decides about encryption.
+    if (values?.kubernetes === true && source !== null) isMember = false;
     const found = readPassword(source, input.readFile, isMember);
     password = found.password;
     passwordFile = found.file;

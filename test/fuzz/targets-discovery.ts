@@ -55,7 +55,7 @@ const record = encodeClusterRecord(
 function fuzzPeerList(input: Uint8Array): void {
   const annotations = { ...record, [PEERS]: Buffer.from(input).toString('utf8'), other: 'kept' };
   const membership = new AddressRangeReclaimer(self, { random: () => 0.5 }, 0);
-  membership.handleNodes(new Set(['node-a']), 0);
+  membership.handleNodes(new Map([['node-a', 'uid-a']]), 0);
   let stored: Readonly<Record<string, string>> = annotations;
   membership.handleTimeout(60_000);
   for (let version = 1; version < 10_000; version++) {
@@ -66,7 +66,8 @@ function fuzzPeerList(input: Uint8Array): void {
         throw new Error('an unrelated annotation was removed');
       stored = action.annotations;
     }
-    if (action.kind === 'look-up') membership.handleNodeLookup(false, 60_000);
+    if (action.kind === 'look-up')
+      membership.handleNodeLookup(action.node === self.node ? 'uid-a' : null, 60_000);
     else if (action.kind === 'remove') membership.handleRemoved();
     else if (action.kind === 'clear') membership.handleCleared();
     else {

@@ -1,6 +1,7 @@
 /**
  * Simulates Kubernetes nodes joining and leaving in random order. Another node must reclaim each
- * departed node's addresses, and the ring must stay consistent throughout.
+ * departed node's addresses, and the ring must stay consistent throughout. A machine that is
+ * replaced under the same name must be removed from the mesh, even if it keeps running.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -30,6 +31,8 @@ class ClusterScenario {
   readonly random: SeededRandom;
   readonly members: Member[] = [];
   readonly gone: PeerName[] = [];
+  /** Machines that have kept running after another machine took their node name. */
+  readonly replaced: IpamHost[] = [];
   #joined = FIRST;
 
   constructor(random: SeededRandom) {
@@ -60,13 +63,25 @@ class ClusterScenario {
     if (this.members.length >= MAX_CONCURRENT_NODES || this.isComplete) return;
     this.#joined += 1;
     const name = this.#joined as PeerName;
-    // A reinstalled machine keeps its node name but gets a new peer name.
-    const reused = this.random.chance(0.15) ? this.random.pick(this.members) : null;
-    if (reused !== null) {
-      this.#drop(reused);
-      this.world.kill(reused.host);
+    const reused = this.random.chance(0.3) ? this.random.pick(this.members) : null;
+    if (reused === null) {
+      this.#enter(`node-${name}`, this.world.join(name));
+      return;
     }
-    this.#enter(reused?.node ?? `node-${name}`, this.world.join(name));
+    // A reinstalled or new machine takes over a node name, with or without a new Node object.
+    this.#drop(reused);
+    if (this.random.chance(0.7)) this.cluster.createNode(reused.node);
+    if (reused.host.isUp && this.cluster.isListed(reused.host) && this.random.chance(0.6)) {
+      this.replaced.push(reused.host);
+      this.cluster.markReplaced(reused.host);
+      this.#killOnceEvicted(reused.host);
+    } else this.world.kill(reused.host);
+    this.#enter(reused.node, this.world.join(name));
+  }
+
+  /** Recreates the Node object of a running machine, as a restart of its kubelet would. */
+  registerAgain(): void {
+    this.cluster.createNode(this.random.pick(this.members).node);
   }
 
   leave(): void {
@@ -108,9 +123,16 @@ class ClusterScenario {
     else host.release(this.random.pick(workloads));
   }
 
+  /** Disconnects a host when it is removed from the mesh, which the allocators cannot do here. */
+  #killOnceEvicted(host: IpamHost): void {
+    if (this.cluster.evicted.has(formatPeerName(host.name))) this.world.kill(host);
+    else this.world.after(1_000, () => this.#killOnceEvicted(host));
+  }
+
   #enter(node: string, host: IpamHost): void {
     this.members.push({ node, host });
-    this.cluster.addNode(node, host);
+    if (!this.cluster.nodes.has(node)) this.cluster.createNode(node);
+    this.cluster.startAgent(node, host);
   }
 
   #drop(member: Member): void {
@@ -126,6 +148,7 @@ function runScenario(random: SeededRandom): ClusterScenario {
     if (roll < 0.35) scenario.join();
     else if (roll < 0.6) scenario.leave();
     else if (roll < 0.65) scenario.restart();
+    else if (roll < 0.7) scenario.registerAgain();
     for (let i = 0; i < 3; i++) scenario.work();
     scenario.world.run(random.pick([200, 2_000, 20_000]));
   }
@@ -147,6 +170,13 @@ test(`addresses of departed nodes are reclaimed exactly once as ${NODES} nodes j
     if (process.env['SIM_TRACE'] !== undefined) console.log(cluster.describe());
     const living = scenario.members.map(({ host }) => formatPeerName(host.name)).sort();
     assert.deepEqual([...cluster.peers].sort(), living, 'the peer list matches the live nodes');
+    assert.ok(scenario.replaced.length > 0);
+    for (const { name, dead } of scenario.replaced) assert.ok(dead, `host${name} was not removed`);
+    assert.deepEqual(
+      living.filter((peer) => cluster.evicted.has(peer)),
+      [],
+      'live nodes are kept',
+    );
     for (const peer of scenario.gone) {
       const takers = cluster.removals.get(formatPeerName(peer)) ?? [];
       const many = `${formatPeerName(peer)} was taken over by ${takers.join()}`;

@@ -154,6 +154,8 @@ const REMEDIES: Remedies = {
   'names-silent': 'the suggested commands are only diagnostic',
   'path-mtu': 'it needs a reboot; boot/reboot runs this fix',
   'pod-path-mtu': 'it needs a Kubernetes cluster',
+  'secret-missing': 'it needs a Kubernetes cluster; cluster/members runs this fix',
+  'node-replaced': 'the fix requires an operator who knows which machine is the right one',
   'vm-port-down': 'e2e/machines/protection runs this fix',
   'vm-port-isolated': 'e2e/machines/protection runs this fix',
   'vm-port-mtu': 'e2e/machines/protection runs this fix',

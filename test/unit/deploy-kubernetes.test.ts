@@ -251,6 +251,7 @@ test('kustomize builds the example from the Kubernetes guide', (t) => {
 });
 
 const labels = { name: 'weave-net' };
+const KEPT_BY_HELM = { 'helm.sh/resource-policy': 'keep' };
 
 const chart = (path: string): string => readFileSync(join(folder, 'chart', path), 'utf8');
 
@@ -277,8 +278,15 @@ const sorted = (manifests: readonly Manifest[]): Manifest[] =>
   manifests.toSorted((a, b) => (JSON.stringify(a) < JSON.stringify(b) ? -1 : 1));
 
 chartTest('the Helm chart with default values renders the base manifests', (render) => {
-  assert.deepEqual(sorted(render({})), sorted(base));
-  assert.deepEqual(sorted(render({ secondNetwork: true })), sorted(second));
+  const keepSecret = (manifest: Manifest): Manifest =>
+    manifest.kind === 'Secret'
+      ? {
+          ...manifest,
+          metadata: { ...(manifest['metadata'] as object), annotations: KEPT_BY_HELM },
+        }
+      : manifest;
+  assert.deepEqual(sorted(render({})), sorted(base.map(keepSecret)));
+  assert.deepEqual(sorted(render({ secondNetwork: true })), sorted(second.map(keepSecret)));
   const { version } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8'));
   const { version: chartVersion, appVersion } = parseYaml(chart('Chart.yaml'));
   assert.deepEqual([chartVersion, appVersion], [version, version]);
@@ -294,8 +302,8 @@ chartTest(
       )?.['metadata'];
     const secret = placeOf('Secret', 'weave-password');
     const role = placeOf('Role', 'weave-password');
-    assert.deepEqual(secret, { name: 'weave-password', namespace: 'network', labels });
-    assert.deepEqual(role, secret);
+    assert.deepEqual(role, { name: 'weave-password', namespace: 'network', labels });
+    assert.deepEqual(secret, { ...role, annotations: KEPT_BY_HELM });
     // The peer list ConfigMap stays in kube-system, where every version looks for it.
     assert.deepEqual(placeOf('Role', 'weave-net'), {
       name: 'weave-net',
@@ -337,7 +345,8 @@ chartTest(
     );
     const [other] = daemonSetSpec(own).template.spec?.containers ?? [];
     const password = other?.env?.find(({ name }) => name === 'WEAVE_PASSWORD');
-    const reference = { name: 'of-this-cluster', key: 'p', optional: false };
+    // A router must be able to restart after the Secret has been deleted.
+    const reference = { name: 'of-this-cluster', key: 'p', optional: true };
     assert.deepEqual(password?.valueFrom?.secretKeyRef, reference);
     const without = daemonSetSpec(render({ policies: false })).template.spec;
     const expected = without?.containers[0]?.env?.find(({ name }) => name === 'EXPECT_NPC');

@@ -24,11 +24,13 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 90_000;
+const PASSWORD_SECRET = 'kube-system/weave-password/password';
 const PEERS_ANNOTATION = 'kube-peers.weave.works/peers';
 
 interface Fixture {
   readonly api: KubernetesApi;
   readonly hosts: readonly [Host, Host, Host];
+  readonly nodes: readonly [KubeNode, KubeNode];
   readonly pods: readonly [BackgroundProcess, BackgroundProcess];
   /** Returns the password in the Secret. */
   readonly stored: () => string;
@@ -58,15 +60,14 @@ async function startCluster(lab: Lab, t: TestContext, env = {}): Promise<Fixture
   const url = api.url.replace('127.0.0.1', h1.address);
   const nodes = [new KubeNode(h1, 'node-a', url), new KubeNode(h2, 'node-b', url)] as const;
   for (const { name, host } of nodes) putNode(api, name, host.address);
-  const start = (node: KubeNode): BackgroundProcess =>
-    node.start({ PASSWORD_SECRET: 'kube-system/weave-password/password', ...env });
+  const start = (node: KubeNode): BackgroundProcess => node.start({ PASSWORD_SECRET, ...env });
   const pods = [start(nodes[0]), start(nodes[1])] as const;
   await waitFor('readiness', LIMIT_MS, () => nodes.every((node) => node.readiness('pod') === 'ok'));
   const stored = (): string => {
     const [secret] = api.list('secrets') as unknown as { data: { password?: string } }[];
     return atob(secret?.data.password ?? '');
   };
-  return { api, hosts, pods, stored };
+  return { api, hosts, nodes, pods, stored };
 }
 
 const countInLog = (pod: BackgroundProcess, text: string): number =>
@@ -170,5 +171,47 @@ e2e(
     await waitFor('the peer to reconnect', LIMIT_MS, async () =>
       (await h1.weaveOk('status', 'connections')).includes('established'),
     );
+  },
+);
+
+e2e(
+  'without a password in the Secret, a node restarts from its saved state and a new node waits',
+  [],
+  async (lab, t) => {
+    const { api, hosts, nodes, pods, stored } = await startCluster(lab, t);
+    const [h1, h2, h3] = hosts;
+    const password = stored();
+    const findProblems = async (host: Host): Promise<string> => (await host.weave('status')).stdout;
+    api.remove('secrets', { metadata: { name: 'weave-password' } });
+    await waitFor('the fault', LIMIT_MS, async () =>
+      /weave-password does not exist/.test(await findProblems(h1)),
+    );
+
+    // Restart both routers, so that neither has ever seen the password in the Secret. The kubelet
+    // omits the variable if the Secret is missing, and passes an empty value on.
+    for (const pod of pods) pod.kill('SIGTERM');
+    await Promise.all(pods.map(({ ended }) => ended));
+    const env = { PASSWORD_SECRET, LABEL: 'restarted' };
+    nodes[0].start(env);
+    nodes[1].start({ ...env, WEAVE_PASSWORD: '' });
+    await waitFor('readiness', LIMIT_MS, () =>
+      nodes.every((node) => node.readiness('restarted') === 'ok'),
+    );
+    await h1.waitEstablished(h2);
+    for (const host of [h1, h2]) {
+      assert.equal((await host.report()).Router.Encryption, true);
+      assert.match(await findProblems(host), /weave-password does not exist/);
+    }
+
+    putNode(api, 'node-c', h3.address);
+    const added = new KubeNode(h3, 'node-c', api.url.replace('127.0.0.1', h1.address));
+    added.start({ PASSWORD_SECRET, WEAVE_PASSWORD: '' });
+    await waitFor('the advice', LIMIT_MS, () =>
+      /create secret generic/.test(added.readiness('pod')),
+    );
+    putSecret(api, '');
+    await waitFor('the new node', LIMIT_MS, () => added.readiness('pod') === 'ok');
+    await h3.waitEstablished(h1);
+    assert.equal(stored(), password);
   },
 );

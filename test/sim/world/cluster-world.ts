@@ -2,7 +2,7 @@
  * Simulates a Kubernetes cluster around a network of allocators. The API server stores the nodes
  * and the peer list. It responds late, drops requests, and sometimes loses the response to a
  * successful write. Each host runs the address reclaim state machine and sees the node list with
- * its own delay.
+ * its own delay. Each host also decides which peers to remove from the mesh.
  */
 import assert from 'node:assert/strict';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
@@ -11,13 +11,19 @@ import {
   type AddressReclaimAction,
   type StoredClusterRecord,
 } from '../../../kubernetes/node/address-range-reclaimer.js';
-import { decodeClusterRecord } from '../../../kubernetes/node/cluster-record.js';
+import {
+  type ClusterRecord,
+  decodeClusterRecord,
+  type NodeUids,
+} from '../../../kubernetes/node/cluster-record.js';
+import { DeletedNodeTracker } from '../../../kubernetes/node/deleted-node-tracker.js';
 import type { IpamHost } from './ipam-host.js';
 import type { IpamWorld } from './ipam-world.js';
 import type { SeededRandom } from './seeded-random.js';
 
 const MAX_LATENCY_MS = 500;
 const MAX_LAG_MS = 3_000;
+const EVICTION_INTERVAL_MS = 10_000;
 
 interface Agent {
   readonly node: string;
@@ -25,13 +31,16 @@ interface Agent {
   readonly membership: AddressRangeReclaimer;
   /** Version of the latest node list that this agent has seen. */
   version: number;
+  nodes: NodeUids;
+  /** On a replaced machine, the UID of the last Node that it mistakes for its own. */
+  lastOwnUid?: string | undefined;
 }
 
 export class ClusterWorld {
   readonly world: IpamWorld;
   readonly #random: SeededRandom;
   readonly #agents = new Map<IpamHost, Agent>();
-  readonly nodes = new Set<string>();
+  readonly nodes = new Map<string, string>();
   #nodesVersion = 0;
   #record: StoredClusterRecord | null = null;
   #recordVersion = 0;
@@ -40,6 +49,8 @@ export class ClusterWorld {
   requests = 0;
   /** The hosts that took over each peer's ranges, in order. */
   readonly removals = new Map<string, string[]>();
+  /** The peers that have been removed from the mesh because they lost their node. */
+  readonly evicted = new Set<string>();
 
   constructor(world: IpamWorld, random: SeededRandom) {
     this.world = world;
@@ -55,7 +66,7 @@ export class ClusterWorld {
     const problems = [...this.#agents.values()].map(
       ({ node, host, membership }) => `${node} ${host.name.toString(16)} ${membership.problem}`,
     );
-    return [JSON.stringify(this.#record), [...this.nodes].join(), ...problems].join('\n');
+    return [JSON.stringify(this.#record), [...this.nodes].join(' '), ...problems].join('\n');
   }
 
   /**
@@ -65,10 +76,10 @@ export class ClusterWorld {
     return (this.#agents.get(host)?.membership.listedInClusterUid ?? null) !== null;
   }
 
-  addNode(node: string, host: IpamHost): void {
-    this.nodes.add(node);
+  /** Creates the Node object, or replaces it with one that has a new UID. */
+  createNode(node: string): void {
+    this.nodes.set(node, `uid-${this.#nodesVersion}`);
     this.#publishNodes();
-    this.startAgent(node, host);
   }
 
   removeNode(node: string): void {
@@ -81,14 +92,41 @@ export class ClusterWorld {
     const self = { peer: formatPeerName(host.name), node };
     const random = (): number => this.#random.float();
     const membership = new AddressRangeReclaimer(self, { random }, this.world.nowMs);
-    const agent: Agent = { node, host, membership, version: -1 };
+    const agent: Agent = { node, host, membership, version: -1, nodes: new Map() };
     this.#agents.set(host, agent);
     this.#listLater(agent);
     this.#run(agent);
+    this.#evictLater(agent, new DeletedNodeTracker(self.peer));
+  }
+
+  /**
+   * Marks a running machine as replaced. As if its kubelet were still running, it takes the current
+   * Node for its own. It recognises any later Node as another machine's.
+   */
+  markReplaced(host: IpamHost): void {
+    const agent = this.#agents.get(host);
+    if (agent !== undefined) agent.lastOwnUid = this.nodes.get(agent.node);
   }
 
   stopAgent(host: IpamHost): void {
     this.#agents.delete(host);
+  }
+
+  #evictLater(agent: Agent, tracker: DeletedNodeTracker): void {
+    this.world.after(EVICTION_INTERVAL_MS, () => {
+      if (!this.#isRunning(agent)) return;
+      const isMember = (peer: string): boolean => !this.evicted.has(peer);
+      const listDue = (record: ClusterRecord) =>
+        tracker.peersToRemove(
+          { record, nodes: agent.nodes, isReady: () => true, isMember },
+          this.world.nowMs,
+        );
+      if (listDue(agent.membership.record).length > 0) {
+        for (const { peer } of listDue(decodeClusterRecord(this.#record?.annotations ?? {})))
+          this.evicted.add(peer);
+      }
+      this.#evictLater(agent, tracker);
+    });
   }
 
   #publishNodes(): void {
@@ -98,10 +136,13 @@ export class ClusterWorld {
 
   #listLater(agent: Agent): void {
     const version = this.#nodesVersion;
-    const nodes = new Set(this.nodes);
+    const nodes = new Map(this.nodes);
+    if (agent.lastOwnUid !== undefined && agent.lastOwnUid !== nodes.get(agent.node))
+      nodes.delete(agent.node);
     this.world.after(this.#random.float() * MAX_LAG_MS, () => {
       if (!this.#isRunning(agent) || version < agent.version) return;
       agent.version = version;
+      agent.nodes = nodes;
       agent.membership.handleNodes(nodes, this.world.nowMs);
     });
   }
@@ -167,8 +208,8 @@ export class ClusterWorld {
   #serve(action: AddressReclaimAction): (membership: AddressRangeReclaimer) => void {
     const now = (): number => this.world.nowMs;
     if (action.kind === 'look-up') {
-      const exists = this.nodes.has(action.node);
-      return (membership) => membership.handleNodeLookup(exists, now());
+      const uid = this.nodes.get(action.node) ?? null;
+      return (membership) => membership.handleNodeLookup(uid, now());
     }
     if (action.kind === 'write') {
       if ((this.#record?.resourceVersion ?? null) !== action.resourceVersion) {

@@ -26,6 +26,8 @@ const START_LIMIT_MS = 120_000;
 export interface ClusterOptions {
   /** Number of nodes. With 0, only the control plane runs, which starts within seconds. */
   readonly nodes: number;
+  /** Number of additional machines, which are not booted. */
+  readonly spares?: number;
   /** IP families of hosts, pods and Services, primary family first. Defaults to IPv4. */
   readonly families?: readonly Family[];
   /** Names of nodes that run kube-proxy in nftables mode. The rest use iptables mode. */
@@ -78,6 +80,7 @@ const ROLLOUT_PAUSE_MS = 30_000;
 
 export class Cluster {
   readonly nodes: readonly ClusterNode[];
+  readonly spares: readonly ClusterNode[];
   readonly networks: readonly ClusterNetwork[];
   /** Addresses of the control plane host, one per IP family. That host is not a cluster node. */
   readonly addresses: readonly Ip[];
@@ -107,7 +110,7 @@ export class Cluster {
       options.nodes === 0
         ? []
         : [...buildImages(imageFolder, programs), ...(options.images?.(imageFolder) ?? [])];
-    const places = Array.from({ length: options.nodes }, (_, index) => ({
+    const places = Array.from({ length: options.nodes + (options.spares ?? 0) }, (_, index) => ({
       name: `node-${index + 1}`,
       addresses: this.networks.map((network) => network.host(index + 1)),
     }));
@@ -117,7 +120,7 @@ export class Cluster {
       service: this.networks.map(({ apiService }) => apiService),
       nodes: places,
     });
-    this.nodes = places.map(
+    const machines = places.map(
       ({ name }, index) =>
         new ClusterNode(lab, programs, {
           name,
@@ -133,6 +136,8 @@ export class Cluster {
           isSilent: options.silent?.includes(name) ?? false,
         }),
     );
+    this.nodes = machines.slice(0, options.nodes);
+    this.spares = machines.slice(options.nodes);
   }
 
   /** The control plane's address in the cluster's primary IP family. */

@@ -72,12 +72,15 @@ export class ClusterNode {
   readonly #cgroups: string[] = [];
   #netns = '';
   #pid = 0;
+  /** The name under which the kubelet registers. */
+  #nodeName: string;
 
   constructor(lab: Lab, programs: Programs, options: NodeOptions) {
     this.#lab = lab;
     this.#programs = programs;
     this.#options = options;
     this.name = options.name;
+    this.#nodeName = options.name;
     this.addresses = options.networks.map((network) => network.host(options.number));
     this.#folder = join(lab.folder, options.name);
     this.#fillDisk();
@@ -113,6 +116,11 @@ export class ClusterNode {
 
   /** Boots the node and starts containerd, kube-proxy and the kubelet. */
   async boot(): Promise<void> {
+    await this.#bootWithoutKubelet();
+    this.startPart('kubelet');
+  }
+
+  async #bootWithoutKubelet(): Promise<void> {
     this.#connect();
     const ready = join(this.#folder, 'ready');
     writeFileSync(ready, '');
@@ -130,7 +138,12 @@ export class ClusterNode {
     if (this.#pid < 0) throw new Error(`${this.name} did not start: ${readFileSync(host.logPath)}`);
     await this.#startRuntime();
     this.startPart('kube-proxy');
-    this.startPart('kubelet');
+  }
+
+  /** Boots this machine with another node's name and credentials, but does not start the kubelet. */
+  async bootAs({ name }: ClusterNode): Promise<void> {
+    this.#nodeName = name;
+    await this.#bootWithoutKubelet();
   }
 
   /** Simulates a power failure. */
@@ -164,8 +177,8 @@ export class ClusterNode {
 
   startPart(name: 'kubelet' | 'kube-proxy'): void {
     const config = `--config=${join(this.#folder, `${name}.json`)}`;
-    const named = [config, `--hostname-override=${this.name}`, '--v=1'];
-    const keys = join(this.#options.keys, `${this.name}.conf`);
+    const named = [config, `--hostname-override=${this.#nodeName}`, '--v=1'];
+    const keys = join(this.#options.keys, `${this.#nodeName}.conf`);
     const more = name === 'kubelet' ? [`--kubeconfig=${keys}`, `--node-ip=${this.addresses}`] : [];
     this.#parts.set(name, this.start([this.#programs[name], ...named, ...more], name));
   }

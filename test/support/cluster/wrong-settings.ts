@@ -82,8 +82,9 @@ const untested = (reason: string, names: readonly string[]) =>
 
 export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   // The remaining chart values correspond to the fields of the same name below.
-  ...chartValues({ 'passwordSecret.name': 'other', 'passwordSecret.key': 'other' }),
-  ...chartValues({ 'passwordSecret.create': 'false', secondNetwork: 'true' }),
+  ...chartValues({ 'passwordSecret.name': 'other', 'passwordSecret.key': 'other' }, true),
+  ...chartValues({ 'passwordSecret.create': 'false' }, true),
+  ...chartValues({ secondNetwork: 'true' }),
   ...chartValues({ 'cni.binDir': '/opt/cni/other', 'cni.confDir': '/etc/cni/other' }, true),
   ...chartValues({ policies: 'false' }, true),
   podAnnotations: { values: ['podAnnotations.scrape=perhaps'], rolls: true },
@@ -122,7 +123,7 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   ...variables({ SECOND_NETWORK: '1' }),
   POD_NAME: 'a wrong value only stalls the next update, before any pod is replaced',
   POD_NAMESPACE: 'a wrong value only stalls the next update, before any pod is replaced',
-  'no password': variable('WEAVE_PASSWORD', ''),
+  'no password': variable('WEAVE_PASSWORD', '', true),
   // The test cluster does not accept this cipher.
   cipher: variable('EXTRA_ARGS', '--cipher=nacl'),
   // These settings are only read when the cluster first starts.

@@ -16,13 +16,14 @@ metadata:
 {{- end }}
 {{- if .Values.passwordSecret.create }}
 # The network password. The first node generates it, and reapplying this manifest does not change
-# it.
+# it. It survives `helm uninstall`, so that a later installation continues the same network.
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ printf "%q" .Values.passwordSecret.name }}
   namespace: {{ $namespace }}
-  {{- $metadata }}
+  {{- $keep := dict "annotations" (dict "helm.sh/resource-policy" "keep") }}
+  {{- include "weave-net.metadata" (list .Values $keep) | nindent 2 }}
 type: Opaque
 ---
 {{- end }}
@@ -273,7 +274,7 @@ spec:
                 secretKeyRef:
                   name: {{ printf "%q" .Values.passwordSecret.name }}
                   key: {{ printf "%q" .Values.passwordSecret.key }}
-                  optional: {{ .Values.passwordSecret.create }}
+                  optional: true
           # There is deliberately no livenessProbe, because restarting a slow router would not help;
           # /livez is available if you want one. The probes are specific to this pod, because two
           # pods share the host's addresses during an update. The startup probe runs often, since a

@@ -13,6 +13,7 @@ import {
   decodeClusterRecord,
   encodeClusterRecord,
   listReclaimablePeers,
+  type NodeUids,
   removePeerFromClusterRecord,
   reserveAddressRangeTakeover,
 } from '../../../../kubernetes/node/cluster-record.js';
@@ -48,6 +49,10 @@ function annotations(
   };
 }
 
+/** Returns nodes without UIDs, for which the peer list has exactly the format of Weave Net 2. */
+const byName = (names: readonly string[]): NodeUids =>
+  new Map(names.map((name) => [name, undefined]));
+
 /** UID of the ConfigMap. */
 const UID = 'uid-1';
 
@@ -61,7 +66,7 @@ class Rig {
     const isMember = (peer: string): boolean => this.members.has(peer);
     const deps = { random: () => 0.5, isEncrypted, isMember };
     this.membership = new AddressRangeReclaimer(self, deps, 0);
-    if (nodes !== null) this.membership.handleNodes(new Set(nodes), 0);
+    if (nodes !== null) this.membership.handleNodes(byName(nodes), 0);
   }
 
   /** Advances the clock to the next timeout and returns the resulting action. */
@@ -134,11 +139,7 @@ describe('the peer list in the ConfigMap', () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }),
     );
-    const gone = listReclaimablePeers(
-      record,
-      { peer: A, node: 'node-a' },
-      new Set(['node-a', 'd']),
-    );
+    const gone = listReclaimablePeers(record, { peer: A, node: 'node-a' }, byName(['node-a', 'd']));
     assert.deepEqual(
       gone.map(({ peer }) => peer),
       [B, C],
@@ -165,13 +166,13 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const before = annotations({ [A]: 'node-a', [B]: 'node-b' });
     assert.deepEqual(rig.read(before), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNodeLookup(false, rig.nowMs);
+    rig.membership.handleNodeLookup(null, rig.nowMs);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.next(), { kind: 'write', annotations: marked, resourceVersion: '1' });
     rig.membership.handleRecord({ annotations: marked, resourceVersion: '2', uid: UID }, rig.nowMs);
     // Check again, because the node may have returned since the first lookup.
     assert.deepEqual(rig.next(), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNodeLookup(false, rig.nowMs);
+    rig.membership.handleNodeLookup(null, rig.nowMs);
     assert.deepEqual(rig.next(), { kind: 'remove', peer: B, node: 'node-b' });
     rig.membership.handleRemoved();
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
@@ -190,11 +191,16 @@ describe('address reclamation', () => {
     assert.deepEqual(later.read(without), { kind: 'look-up', node: 'node-b' });
   });
 
+  it("two deleted nodes that have reserved each other's addresses do not block their removal", () => {
+    const stored = annotations({ [A]: 'node-a', [B]: 'node-b', [C]: 'node-c' }, { [B]: C, [C]: B });
+    assert.deepEqual(new Rig(['node-a']).read(stored), { kind: 'look-up', node: 'node-b' });
+  });
+
   it("reclaiming a peer's addresses resumes after a ConfigMap write conflict and is not done twice", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNodeLookup(false, rig.nowMs);
+    rig.membership.handleNodeLookup(null, rig.nowMs);
     assert.equal(rig.next()?.kind, 'remove');
     rig.membership.handleRemoved();
     assert.equal(rig.next()?.kind, 'write');
@@ -255,8 +261,8 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
-    rig.membership.handleNodeLookup(true, rig.nowMs);
-    rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
+    rig.membership.handleNodeLookup('uid', rig.nowMs);
+    rig.membership.handleNodes(byName(['node-a', 'node-b']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 60_000);
     const replaced = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-b' };
     const withdrawn = annotations(replaced);
@@ -267,7 +273,7 @@ describe('address reclamation', () => {
     });
     // Only the replacement host knows that its peer name differs from the old one.
     const other = new AddressRangeReclaimer({ peer: C, node: 'node-b' }, { random: () => 0.5 }, 0);
-    other.handleNodes(new Set(['node-a', 'node-b']), 0);
+    other.handleNodes(byName(['node-a', 'node-b']), 0);
     other.handleTimeout(10_000);
     assert.equal(other.pollAction()?.kind, 'read');
     const marks = annotations(replaced, { [B]: A });
@@ -291,11 +297,11 @@ describe('address reclamation', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     rig.read(marked);
-    rig.membership.handleNodeLookup(false, rig.nowMs);
+    rig.membership.handleNodeLookup(null, rig.nowMs);
     assert.equal(rig.next()?.kind, 'remove');
     rig.membership.handleRemoved();
     assert.equal(rig.next()?.kind, 'write');
-    rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
+    rig.membership.handleNodes(byName(['node-a', 'node-b']), rig.nowMs);
     rig.membership.handleConflict(rig.nowMs);
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     assert.deepEqual(rig.read(marked), {
@@ -308,7 +314,7 @@ describe('address reclamation', () => {
   it("a node's addresses are not reclaimed if a direct API lookup shows that the node still exists", () => {
     const rig = new Rig(['node-a']);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
-    rig.membership.handleNodeLookup(true, rig.nowMs);
+    rig.membership.handleNodeLookup('uid', rig.nowMs);
     assert.ok(rig.isIdle);
   });
 
@@ -317,12 +323,12 @@ describe('address reclamation', () => {
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
     assert.match(rig.membership.problem ?? '', /not been listed yet/);
     assert.ok(rig.isIdle);
-    rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
+    rig.membership.handleNodes(byName(['node-a', 'node-b']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
     assert.equal(rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' })), null);
-    rig.membership.handleNodes(new Set(['node-a', 'node-b', 'node-c']), rig.nowMs);
+    rig.membership.handleNodes(byName(['node-a', 'node-b', 'node-c']), rig.nowMs);
     assert.ok(rig.isIdle, 'a new node does not trigger a check');
-    rig.membership.handleNodes(new Set(['node-a', 'node-c']), rig.nowMs);
+    rig.membership.handleNodes(byName(['node-a', 'node-c']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
   });
 
@@ -332,7 +338,7 @@ describe('address reclamation', () => {
     const waits: number[] = [];
     for (let round = 0; round < 10; round++) {
       assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
-      rig.membership.handleNodeLookup(false, rig.nowMs);
+      rig.membership.handleNodeLookup(null, rig.nowMs);
       assert.equal(rig.next()?.kind, 'remove');
       rig.membership.handleFailure('the peer is alive', rig.nowMs);
       waits.push((rig.membership.nextTimeout()?.atMs ?? 0) - rig.nowMs);
@@ -349,7 +355,7 @@ describe('address reclamation', () => {
     const tried: string[] = [];
     for (let round = 0; round < 6; round++) {
       assert.equal(rig.read(marked)?.kind, 'look-up');
-      rig.membership.handleNodeLookup(false, rig.nowMs);
+      rig.membership.handleNodeLookup(null, rig.nowMs);
       const action = rig.next();
       tried.push(action?.kind === 'remove' ? action.peer : '');
       rig.membership.handleFailure('the peer is alive', rig.nowMs);
@@ -372,7 +378,7 @@ describe('address reclamation', () => {
       { random: () => 0.5, isReady: (node) => node !== 'node-b' },
       0,
     );
-    renamed.handleNodes(new Set(['node-a', 'node-b']), 0);
+    renamed.handleNodes(byName(['node-a', 'node-b']), 0);
     const stored = { annotations: annotations({ [A]: 'node-b' }), resourceVersion: '1', uid: UID };
     renamed.handleRecord(stored, 0);
     assert.match(renamed.problem ?? '', /this node's former name, delete the node "node-b"/);
@@ -391,5 +397,104 @@ describe('address reclamation', () => {
       assert.equal(rig.read({ [`${KEY}peers`]: text }), null, text);
       assert.match(rig.membership.problem ?? '', /corrupt/);
     }
+  });
+});
+
+describe('a Node that is recreated under the same name', () => {
+  type Entry = readonly [peer: string, nodeUid?: string];
+  /** Builds a peer list whose entries all name node-a. */
+  const listOf = (...entries: readonly Entry[]): Annotations => ({
+    [`${KEY}peers`]: JSON.stringify({
+      Peers: entries.map(([PeerName, NodeUID]) => ({ PeerName, NodeName: 'node-a', NodeUID })),
+    }),
+  });
+  const writeOf = (annotations: Annotations) => ({
+    kind: 'write',
+    annotations,
+    resourceVersion: '1',
+  });
+  const setUid = (rig: Rig, uid: string): void =>
+    rig.membership.handleNodes(new Map([['node-a', uid]]), rig.nowMs);
+  /** Returns a router that is registered under the Node with the UID `first`. */
+  function registered(): Rig {
+    const rig = new Rig(null);
+    setUid(rig, 'first');
+    assert.equal(rig.read(listOf([A, 'first'])), null);
+    return rig;
+  }
+
+  it('the same machine records the new UID within seconds', () => {
+    const rig = registered();
+    setUid(rig, 'second');
+    assert.ok(!rig.isIdle);
+    assert.deepEqual(rig.read(listOf([A, 'first'])), writeOf(listOf([A, 'second'])));
+  });
+
+  it('a change that arrives during a request is not forgotten', () => {
+    const rig = registered();
+    const other = { peer: B, node: 'node-b' };
+    const record = addPeerToClusterRecord(decodeClusterRecord(listOf([A, 'first'])), other);
+    assert.equal(rig.read(encodeClusterRecord({}, record))?.kind, 'look-up');
+    setUid(rig, 'second');
+    rig.membership.handleNodeLookup('uid', rig.nowMs);
+    assert.ok(!rig.isIdle);
+  });
+
+  it('a router records the UID again after Weave Net 2 has dropped it', () => {
+    assert.deepEqual(registered().read(listOf([A])), writeOf(listOf([A, 'first'])));
+  });
+
+  for (const uid of ['first', 'second']) {
+    it(`the old machine never takes the node back from a peer under the ${uid} Node`, () => {
+      const rig = registered();
+      setUid(rig, uid);
+      const removed = { 'weave-net/removed-peers': JSON.stringify({ [A]: 'node-a' }) };
+      const successor = listOf([B, uid]);
+      for (const stored of [
+        listOf([A, 'first'], [B, uid]),
+        { ...successor, ...removed },
+        successor,
+      ]) {
+        assert.equal(rig.read(stored), null);
+        assert.ok(rig.membership.isReplaced);
+      }
+      setUid(rig, 'third');
+      assert.deepEqual(rig.read(successor), writeOf(listOf([B, uid], [A, 'third'])));
+      assert.ok(!rig.membership.isReplaced);
+    });
+  }
+
+  it("an old machine with a stale node list leaves its successor's addresses alone", () => {
+    const rig = registered();
+    const stored = listOf([A, 'first'], [B, 'second']);
+    assert.deepEqual(rig.read(stored), { kind: 'look-up', node: 'node-a' });
+    rig.membership.handleNodeLookup('second', rig.nowMs);
+    assert.ok(rig.isIdle);
+  });
+
+  it('a router that starts on the node takes it over', () => {
+    const rig = new Rig(null);
+    setUid(rig, 'first');
+    const action = rig.read(listOf([A, 'first'], [B, 'first']));
+    assert.deepEqual(action, writeOf(listOf([B, 'first'], [A, 'first'])));
+  });
+
+  it('a router registers again if a restored backup names its predecessor', () => {
+    const action = registered().read(listOf([B, 'first']));
+    assert.deepEqual(action, writeOf(listOf([B, 'first'], [A, 'first'])));
+  });
+
+  it('a renamed machine is not mistaken for a clone of the machine that has its former name', () => {
+    const rig = new Rig(null);
+    rig.membership.handleNodes(
+      new Map([
+        ['node-a', 'first'],
+        ['node-b', 'reused'],
+      ]),
+      0,
+    );
+    const former = { peer: A, node: 'node-b', nodeUid: 'deleted' };
+    const stored = encodeClusterRecord({}, addPeerToClusterRecord(decodeClusterRecord({}), former));
+    assert.deepEqual(rig.read(stored), writeOf(listOf([A, 'first'])));
   });
 });

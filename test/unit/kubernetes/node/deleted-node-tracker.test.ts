@@ -1,6 +1,7 @@
 /** Tests that one of the remaining nodes removes a deleted node from the network. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { addPeerToClusterRecord } from '../../../../kubernetes/node/cluster-record.js';
 import {
   type ClusterMembershipSnapshot,
   DeletedNodeTracker,
@@ -20,12 +21,12 @@ const view = (
   record: {
     peers: ['a', 'b', 'c', 'd']
       .filter((peer) => !removedPeers.includes(peer))
-      .map((peer) => ({ peer, node: `node-${peer}` })),
+      .map((peer) => ({ peer, node: `node-${peer}`, nodeUid: 'first' })),
     removedPeers: new Map(removedPeers.map((peer) => [peer, `node-${peer}`])),
     reclaimers: new Map(),
     isEncrypted: true,
   },
-  nodes: new Set(nodes.map((peer) => `node-${peer}`)),
+  nodes: new Map(nodes.map((peer) => [`node-${peer}`, 'first'])),
   isReady: (node) => ready.some((peer) => node === `node-${peer}`),
   isMember: (peer) => members.includes(peer),
 });
@@ -61,7 +62,7 @@ test('rotates the password at most once every ten minutes when nodes are deleted
 test('cleanup of deleted nodes does not remove a re-registered node or a host outside the cluster', () => {
   const tracker = new DeletedNodeTracker('a');
   tracker.peersToRemove(view(['a', 'b', 'd'], { removedPeers: ['c'] }), 0);
-  tracker.peersToRemove(view(['a', 'b', 'c', 'd'], { removedPeers: ['c'] }), MINUTE / 2);
+  tracker.peersToRemove(view(['a', 'b', 'c', 'd'], {}), MINUTE / 2);
   assert.equal(
     peersOf(tracker.peersToRemove(view(['a', 'b', 'd'], { removedPeers: ['c'] }), MINUTE)),
     '',
@@ -110,4 +111,53 @@ test('a router that starts after a node name was reused removes the previous mac
   const replaced = { ...now, record: { ...now.record, peers } };
   assert.equal(peersOf(tracker.peersToRemove(replaced, 0)), '');
   assert.equal(peersOf(tracker.peersToRemove(replaced, MINUTE)), 'c');
+});
+
+/** Returns a cluster in which node-c has this UID, and these peers have registered under it. */
+function withNodeC(
+  nodeUid: string,
+  added: readonly string[],
+  members = ['a', 'b', 'c', 'd', ...added],
+): ClusterMembershipSnapshot {
+  const before = view(['a', 'b', 'c', 'd'], { members });
+  const record = added.reduce(
+    (record, peer) => addPeerToClusterRecord(record, { peer, node: 'node-c', nodeUid }),
+    before.record,
+  );
+  return { ...before, record, nodes: new Map([...before.nodes, ['node-c', nodeUid]]) };
+}
+
+for (const [situation, now, expected] of [
+  ['a new machine has registered under a recreated Node', withNodeC('second', ['new']), 'c'],
+  ['its Node was recreated for a machine without a router', withNodeC('second', []), 'c'],
+  ['a new machine has taken over its Node', withNodeC('first', ['new']), 'c'],
+  ['it has registered under its recreated Node', withNodeC('second', ['c']), ''],
+] as const) {
+  test(`a machine is ${expected === '' ? 'kept' : 'removed'} if ${situation}`, () => {
+    const tracker = new DeletedNodeTracker('a');
+    tracker.peersToRemove(now, 0);
+    assert.equal(peersOf(tracker.peersToRemove(now, MINUTE)), expected);
+  });
+}
+
+test('a replaced machine is not chosen to remove deleted nodes', () => {
+  const now = { ...withNodeC('second', ['new']), isReady: (node: string) => node > 'node-b' };
+  const tracker = new DeletedNodeTracker('d');
+  tracker.peersToRemove(now, 0);
+  assert.equal(peersOf(tracker.peersToRemove(now, MINUTE)), 'c');
+});
+
+test('a Weave Net 2 machine is uncertified although the machine that it replaced is a member', () => {
+  assert.deepEqual(listUncertifiedNodes(withNodeC('second', ['new'], ['a', 'b', 'c', 'd'])), [
+    'node-c',
+  ]);
+});
+
+test('machines are kept while the ConfigMap is being rebuilt, unless their Node is recreated', () => {
+  const tracker = new DeletedNodeTracker('a');
+  tracker.peersToRemove(withNodeC('first', []), 0);
+  const now = withNodeC('second', []);
+  const rebuilt = { ...now, record: { ...now.record, peers: now.record.peers.slice(0, 1) } };
+  tracker.peersToRemove(rebuilt, 0);
+  assert.equal(peersOf(tracker.peersToRemove(rebuilt, MINUTE)), 'c');
 });

@@ -19,6 +19,8 @@ class FakeSecret {
   deps(isClusterUnencrypted = false): PasswordDeps {
     let readVersion = -1;
     return {
+      secret: { namespace: 'kube-system', name: 'weave-password' },
+      hasRunUnencrypted: false,
       read: async () => {
         readVersion = this.version;
         return { password: this.password };
@@ -31,7 +33,7 @@ class FakeSecret {
         return true;
       },
       isClusterUnencrypted: async () => isClusterUnencrypted,
-      isEncryptedRouterRunning: async () => false,
+      isRouterRunning: async () => false,
       generate: () => 'generated',
     };
   }
@@ -88,7 +90,19 @@ test('a node rejects a password Secret that contains NUL bytes or invalid UTF-8'
 
 test('a node does not generate a new password if the Secret is emptied while encrypted routers are running', async () => {
   const secret = new FakeSecret();
-  const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
+  const deps = { ...secret.deps(), isRouterRunning: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new password would isolate this node');
+});
+
+test('only a node of an unencrypted cluster restarts unencrypted without the Secret', async () => {
+  const load = (isClusterUnencrypted: boolean, hasRunUnencrypted: boolean) =>
+    loadOrGeneratePassword({
+      ...new FakeSecret().deps(isClusterUnencrypted),
+      read: async () => null,
+      hasRunUnencrypted,
+    });
+  assert.deepEqual(await load(true, true), { password: '', source: 'none' });
+  await assert.rejects(load(true, false), { code: 'password-secret-missing' });
+  await assert.rejects(load(false, true), { code: 'password-secret-missing' });
 });

@@ -32,7 +32,7 @@ test('other nodes are dialled at their internal address if they have one, prefer
   assert.deepEqual(list.peers('a'), ['198.51.100.12', '203.0.113.6', '[fd00::1234]']);
   assert.deepEqual(list.peers('b'), ['198.51.100.11', '203.0.113.6', '203.0.113.7']);
   assert.deepEqual(list.unreachableNodes('a'), ['e']);
-  assert.deepEqual([...list.names], ['a', 'b', 'c', 'd', 'e']);
+  assert.deepEqual([...list.uids.keys()], ['a', 'b', 'c', 'd', 'e']);
   const families = [...'abcde'].map((name) => list.stateOf(name)?.families.join());
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
 });
@@ -74,7 +74,7 @@ test('Windows, virtual-kubelet and Fargate nodes are not dialled and do not coun
   assert.deepEqual(list.peers('a'), []);
   assert.equal(list.routerCount('a'), 1);
   // These nodes are still listed, so they are not mistaken for deleted nodes.
-  assert.equal(list.names.size, 4);
+  assert.equal(list.uids.size, 4);
 });
 
 test('a node with the same address as the local node counts towards the cluster size but is not dialled', () => {
@@ -107,7 +107,7 @@ test('does not report a non-Linux node as a peer or as unreachable', () => {
   assert.deepEqual(list.peers('a'), []);
   assert.deepEqual(list.unreachableNodes('a'), []);
   // The node is still listed, so it is not mistaken for a deleted node.
-  assert.ok(list.names.has('w'));
+  assert.ok(list.uids.has('w'));
 });
 
 test('the node list reports a change only when node names or addresses change', () => {
@@ -132,7 +132,7 @@ test('the node list never throws on arbitrary JSON from the API server', () => {
       list.replaceAll(values);
       for (const value of values) list.set(value);
       for (const value of values) list.remove(value);
-      assert.equal(list.names.size, 0);
+      assert.equal(list.uids.size, 0);
       assert.ok(list.skippedNodeCount <= values.length * 3);
     }),
   );

@@ -62,7 +62,7 @@ class TestCluster {
     return cluster as never;
   }
 
-  addNode(password: string): TestNode {
+  addNode(password: string, reliesOnSecret = false): TestNode {
     const name = (this.nodes.length + 1) as PeerName;
     const members = membersOf(name, encodeUtf8(password)) as NetworkMembership;
     const clock = { nowMs: () => this.#nowMs, wallMs: () => this.#nowMs };
@@ -81,7 +81,8 @@ class TestCluster {
           members.prepareRotation({ password: next, keepsMember }).apply();
         },
       }),
-      secretName: 'kube-system/weave-password',
+      secret: { namespace: 'kube-system', name: 'weave-password' },
+      reliesOnSecret,
       ...this.#createSecretClient(),
       cachePassword: async (text) => {
         node.cached = text;
@@ -262,6 +263,7 @@ test('a password rotation interrupted by an API server outage completes after th
 
 for (const [content, password] of [
   ['emptied', null],
+  ['set to an empty string', ''],
   ['restored from a backup', FIRST_PASSWORD],
 ] as const) {
   test(`the current password is stored again after the Secret is ${content}`, async () => {
@@ -273,6 +275,38 @@ for (const [content, password] of [
     cluster.assertRemovedWithoutPause();
   });
 }
+
+test('a status report shows a deleted Secret immediately, and a recreated Secret is filled', async () => {
+  const cluster = await TestCluster.start();
+  const [{ sync, health }] = cluster.nodes;
+  cluster.secret = null;
+  const reads = cluster.reads;
+  await Promise.all([sync.refresh(), sync.refresh()]);
+  await sync.refresh();
+  assert.equal(cluster.reads, reads + 1);
+  const [problem = ''] = problemLines(health);
+  assert.match(
+    problem,
+    /does not exist.*'kubectl -n kube-system create secret generic weave-password'/,
+  );
+  await assert.rejects(sync.rotate([DELETED]), /create secret generic/);
+  await cluster.run(300);
+  cluster.secret = { password: null, rotation: null };
+  await cluster.run(35);
+  assert.equal(cluster.secret.password, FIRST_PASSWORD);
+  cluster.assertInSync();
+});
+
+test('a node that has restarted without the Secret reports it, and fills it once it exists', async () => {
+  const cluster = new TestCluster();
+  cluster.secret = null;
+  const { health } = cluster.addNode(FIRST_PASSWORD, true);
+  await cluster.run(2);
+  assert.match(problemLines(health).join(), /does not exist/);
+  cluster.secret = { password: null, rotation: null };
+  await cluster.run(20);
+  cluster.assertInSync();
+});
 
 test('a node whose password did not come from the Secret leaves the Secret empty and refuses to rotate the password', async () => {
   for (const password of [null, '']) {
@@ -359,7 +393,8 @@ test('a 1,000-node cluster polls the password Secret infrequently, but restores 
   const health = new HealthTracker({ clock, log: silentLogger });
   const deps: PasswordSyncDeps = {
     members: { ...members, adminCount: () => count },
-    secretName: 'kube-system/weave-password',
+    secret: { namespace: 'kube-system', name: 'weave-password' },
+    reliesOnSecret: true,
     readSecret: async () => {
       reads++;
       return { password, rotation: null };
@@ -378,7 +413,6 @@ test('a 1,000-node cluster polls the password Secret infrequently, but restores 
   };
   await runUntil(60_000);
   [password, reads] = [null, 0];
-  // After five minutes, a new node would generate a different password.
   await runUntil(360_000);
   assert.equal(password, FIRST_PASSWORD);
   assert.ok(reads < 60, `${reads} reads`);

@@ -23,7 +23,7 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
       ? { begin: () => started.push('attach pods'), end: () => {} }
       : null,
     kubernetes: { nodeName: 'node1', exposeCidr: null },
-    membership: { notListedReason: () => null, nameConflict: () => null },
+    membership: { notListedReason: () => null, nameConflict: () => null, ownNode: () => ({}) },
     api: { markNetworkAvailable: succeed },
     readinessFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
     env: testEnv(),

@@ -180,9 +180,11 @@ test('rejects two listeners on the same port or socket, and several proxy addres
   assert.match(refused(['-H=/a.sock', '-H=/b.sock']), /^-H: give only one address/);
 });
 
-test('a Kubernetes node does not infer encryption from its stored membership', () => {
-  const given = { isMember: true, env: { HOSTNAME: 'node1' } };
-  assert.equal(loaded(['--kubernetes'], given).isMember, false);
+test('a Kubernetes node uses its stored membership only if the cluster supplies no password', () => {
+  const isMember = (env: Record<string, string>): boolean =>
+    loaded(['--kubernetes'], { isMember: true, env: { HOSTNAME: 'node1', ...env } }).isMember;
+  assert.equal(isMember({ WEAVE_PASSWORD: '' }), false);
+  assert.equal(isMember({}), true);
 });
 
 test('an option that selects an action accepts every spelling of true and false', () => {
