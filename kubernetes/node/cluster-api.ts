@@ -235,6 +235,7 @@ export class ClusterApi {
     return {
       password: encoded === undefined ? null : fromBase64(encoded),
       rotation: parseRotationNote(metadata.annotations?.[ROTATION_ANNOTATION]),
+      keys: Object.keys(data ?? {}),
     };
   }
 

@@ -25,6 +25,11 @@ export interface ClusterMembershipSnapshot {
    * nodes from the mesh, because it can probably reach the API server.
    */
   readonly isReady: (node: string) => boolean;
+  /**
+   * Reports whether a Node exists but has no addresses yet. Until its cloud controller sets them,
+   * no router can tell that the Node is its own.
+   */
+  readonly isInitializing: (node: string) => boolean;
   /** Reports whether a peer is a member of the mesh. */
   readonly isMember: (peer: string) => boolean;
 }
@@ -66,7 +71,7 @@ export class DeletedNodeTracker {
    * member with the lowest peer name. On all other nodes, the result is empty.
    */
   peersToRemove(
-    { record, nodes, isReady, isMember }: ClusterMembershipSnapshot,
+    { record, nodes, isReady, isInitializing, isMember }: ClusterMembershipSnapshot,
     nowMs: number,
   ): readonly ClusterPeer[] {
     const removed = [...record.removedPeers].map(([peer, node]) => ({ peer, node }));
@@ -80,7 +85,8 @@ export class DeletedNodeTracker {
       // A node may have no peer in the record because the ConfigMap was deleted or restored.
       const isInCluster =
         onNode === undefined
-          ? hasNodeObject(entry, nodes) && !record.removedPeers.has(peer)
+          ? (hasNodeObject(entry, nodes) || isInitializing(entry.node)) &&
+            !record.removedPeers.has(peer)
           : onNode.peer === peer;
       if (!isMember(peer)) this.#members.delete(peer);
       else this.#members.set(peer, { entry, sinceMs: isInCluster ? null : (sinceMs ?? nowMs) });

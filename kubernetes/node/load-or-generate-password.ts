@@ -4,15 +4,16 @@
  * not have to choose a password. Nodes also don't need permission to create Secrets, a permission
  * that would let them impersonate any service account.
  *
- * An empty Secret is not filled in two cases:
+ * An empty Secret is not filled in these cases:
  *
+ * - The Secret has other keys, so the name of the password's key is probably wrong.
  * - The `weave-net` ConfigMap lists nodes and is not marked as encrypted. This means that the
  *   cluster has been running without a password, which Weave Net 2 allowed. Enabling encryption on
  *   one node at a time would partition the mesh, so the router only logs a warning.
- * - Routers are already running with a password. This means that the Secret has been reset to the
- *   empty one in the manifest, for example by `kubectl replace`, `helm upgrade --force` or Argo
- *   CD's `Replace=true`. A new password would cut this node off, so the node waits for a running
- *   node to restore the Secret.
+ * - The cluster already has a password. This means that the Secret has been reset to the empty one
+ *   in the manifest, for example by `kubectl replace`, `helm upgrade --force` or Argo CD's
+ *   `Replace=true`. A new password would cut this node off, so the node waits for another node to
+ *   restore the Secret.
  */
 import { WeaveError } from '../../core/errors.js';
 import type { PasswordSecret } from '../options.js';
@@ -43,14 +44,16 @@ export interface StoredPassword {
   /** The password, or null if the Secret has no entry for it. */
   readonly password: string | null;
   readonly rotation: RotationNote | null;
+  /** The names of all entries in the Secret. */
+  readonly keys?: readonly string[];
 }
 
 export interface PasswordDeps {
-  readonly secret: Pick<PasswordSecret, 'namespace' | 'name'>;
+  readonly secret: PasswordSecret;
   /** Whether this node's router has run before, without a password. */
   readonly hasRunUnencrypted: boolean;
   /** Reads the Secret. Returns null if it does not exist. */
-  readonly read: () => Promise<Pick<StoredPassword, 'password'> | null>;
+  readonly read: () => Promise<Omit<StoredPassword, 'rotation'> | null>;
   /**
    * Writes the password to the Secret. Returns false if the Secret has changed since it was read.
    */
@@ -60,8 +63,8 @@ export interface PasswordDeps {
    * `weave-net` ConfigMap lists nodes but is not marked as encrypted.
    */
   readonly isClusterUnencrypted: () => Promise<boolean>;
-  /** Reports whether any of the cluster's routers is currently running. */
-  readonly isRouterRunning: () => Promise<boolean>;
+  /** Reports whether the ConfigMap is marked as encrypted, or any router is running. */
+  readonly isPasswordInUse: () => Promise<boolean>;
   /** Generates a random network password. */
   readonly generate: () => string;
 }
@@ -91,11 +94,17 @@ export async function loadOrGeneratePassword(
       checkText(stored.password);
       return { password: stored.password, source: 'stored' };
     }
+    if (stored.password === null && stored.keys?.length) {
+      throw new WeaveError(
+        'password-secret-invalid',
+        `the network password Secret has no key "${deps.secret.key}", only ${stored.keys.join(', ')}; correct the key in Helm's passwordSecret.key, or in PASSWORD_SECRET and WEAVE_PASSWORD`,
+      );
+    }
     if (await deps.isClusterUnencrypted()) return { password: '', source: 'none' };
-    if (await deps.isRouterRunning()) {
+    if (await deps.isPasswordInUse()) {
       throw new WeaveError(
         'password-secret-emptied',
-        "the network password Secret is empty while other routers are running; waiting for one of them to restore it. If none does, run 'weave doctor' on another node",
+        "the network password Secret is empty, but the cluster has a password; waiting for another node to restore it. If none does, run 'weave doctor' on another node. If no other node is left, run 'kubectl -n kube-system delete configmap weave-net' to start a new network",
       );
     }
     const password = deps.generate();

@@ -278,6 +278,7 @@ export class ClusterMembershipController {
       record,
       nodes,
       isReady: (node) => this.#nodes.stateOf(node)?.isReady ?? false,
+      isInitializing: (node) => this.#nodes.stateOf(node)?.families.length === 0,
       isMember: (peer) => members.isMember(peer),
     });
     let view = snapshotOf(reclaim.record, this.#nodes.uids);

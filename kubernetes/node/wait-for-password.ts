@@ -88,7 +88,7 @@ export async function waitForNetworkPassword(
           const { peers, isEncrypted } = await record();
           return peers.length > 0 && !isEncrypted;
         },
-        isRouterRunning: () => anyRouterRuns(context),
+        isPasswordInUse: async () => (await record()).isEncrypted || (await anyRouterRuns(context)),
         generate: () => generateNetworkPassword(systemRandom),
       });
       if (source === 'none') {

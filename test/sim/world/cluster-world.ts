@@ -118,7 +118,13 @@ export class ClusterWorld {
       const isMember = (peer: string): boolean => !this.evicted.has(peer);
       const listDue = (record: ClusterRecord) =>
         tracker.peersToRemove(
-          { record, nodes: agent.nodes, isReady: () => true, isMember },
+          {
+            record,
+            nodes: agent.nodes,
+            isReady: () => true,
+            isInitializing: () => false,
+            isMember,
+          },
           this.world.nowMs,
         );
       if (listDue(agent.membership.record).length > 0) {

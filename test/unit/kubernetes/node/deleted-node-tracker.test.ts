@@ -28,6 +28,7 @@ const view = (
   },
   nodes: new Map(nodes.map((peer) => [`node-${peer}`, 'first'])),
   isReady: (node) => ready.some((peer) => node === `node-${peer}`),
+  isInitializing: () => false,
   isMember: (peer) => members.includes(peer),
 });
 
@@ -160,4 +161,14 @@ test('machines are kept while the ConfigMap is being rebuilt, unless their Node 
   const rebuilt = { ...now, record: { ...now.record, peers: now.record.peers.slice(0, 1) } };
   tracker.peersToRemove(rebuilt, 0);
   assert.equal(peersOf(tracker.peersToRemove(rebuilt, MINUTE)), 'c');
+});
+
+test('a machine is not removed while its recreated Node waits for addresses', () => {
+  const tracker = new DeletedNodeTracker('a');
+  const before = view(['a', 'b', 'c', 'd'], {});
+  const recreated = { ...before, nodes: new Map([...before.nodes, ['node-c', 'second']]) };
+  const waiting = { ...recreated, isInitializing: (node: string) => node === 'node-c' };
+  for (const nowMs of [0, MINUTE]) assert.equal(peersOf(tracker.peersToRemove(waiting, nowMs)), '');
+  tracker.peersToRemove(recreated, MINUTE);
+  assert.equal(peersOf(tracker.peersToRemove(recreated, 2 * MINUTE)), 'c');
 });

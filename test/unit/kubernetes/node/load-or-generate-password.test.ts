@@ -19,7 +19,7 @@ class FakeSecret {
   deps(isClusterUnencrypted = false): PasswordDeps {
     let readVersion = -1;
     return {
-      secret: { namespace: 'kube-system', name: 'weave-password' },
+      secret: { namespace: 'kube-system', name: 'weave-password', key: 'password' },
       hasRunUnencrypted: false,
       read: async () => {
         readVersion = this.version;
@@ -33,7 +33,7 @@ class FakeSecret {
         return true;
       },
       isClusterUnencrypted: async () => isClusterUnencrypted,
-      isRouterRunning: async () => false,
+      isPasswordInUse: async () => false,
       generate: () => 'generated',
     };
   }
@@ -90,7 +90,7 @@ test('a node rejects a password Secret that contains NUL bytes or invalid UTF-8'
 
 test('a node does not generate a new password if the Secret is emptied while encrypted routers are running', async () => {
   const secret = new FakeSecret();
-  const deps = { ...secret.deps(), isRouterRunning: async () => true };
+  const deps = { ...secret.deps(), isPasswordInUse: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new password would isolate this node');
 });
@@ -105,4 +105,12 @@ test('only a node of an unencrypted cluster restarts unencrypted without the Sec
   assert.deepEqual(await load(true, true), { password: '', source: 'none' });
   await assert.rejects(load(true, false), { code: 'password-secret-missing' });
   await assert.rejects(load(false, true), { code: 'password-secret-missing' });
+});
+
+test('a node that looks under the wrong key neither starts unencrypted nor generates a password', async () => {
+  for (const isClusterUnencrypted of [true, false]) {
+    const read = async () => ({ password: null, keys: ['weave-passwd'] });
+    const deps = { ...new FakeSecret().deps(isClusterUnencrypted), read };
+    await assert.rejects(loadOrGeneratePassword(deps), /no key "password", only weave-passwd/);
+  }
 });
