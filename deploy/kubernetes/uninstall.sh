@@ -41,5 +41,5 @@ kubectl delete endpointslices --all-namespaces --selector endpointslice.kubernet
 printf '%s\n' "$manifest" | kubectl apply --filename -
 kubectl rollout status --namespace kube-system daemonset/weave-net-uninstall
 printf '%s\n' "$manifest" | kubectl delete --filename -
-# `helm uninstall` keeps the password Secret.
-kubectl delete secrets --all-namespaces --selector name=weave-net,app.kubernetes.io/managed-by=Helm
+# `helm uninstall` keeps the password Secret. A Secret that you supplied has no such label.
+kubectl delete secrets --all-namespaces --selector name=weave-net

@@ -18,12 +18,12 @@
 import { WeaveError } from '../../core/errors.js';
 import type { PasswordSecret } from '../options.js';
 
-/** Returns the advice for a deleted Secret. It works with every installation method. */
+/** Returns the advice for a deleted Secret. `uninstall.sh` finds the Secret by its label. */
 export const adviseRecreatingSecret = ({
   namespace,
   name,
 }: Pick<PasswordSecret, 'namespace' | 'name'>): string =>
-  `run 'kubectl -n ${namespace} create secret generic ${name}', and a node will store the password in it`;
+  `run 'kubectl -n ${namespace} create secret generic ${name} && kubectl -n ${namespace} label secret ${name} name=weave-net', and a node will store the password in it`;
 
 /**
  * Metadata about a password rotation. It is written to the Kubernetes Secret in the same update as

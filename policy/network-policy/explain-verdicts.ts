@@ -177,7 +177,10 @@ function endpoint(cluster: ClusterState, text: string): Endpoint {
   }
   const pod = cluster.pods.get(text);
   if (pod === undefined) {
-    throw new RequestError('pod-unknown', `there is no pod "${text.slice(0, 300)}" in the cluster`);
+    throw new RequestError(
+      'pod-unknown',
+      `there is no pod "${text.slice(0, 300)}" in the cluster; for a Service, give its cluster IP`,
+    );
   }
   assertNotFinished(pod);
   if (pod.addresses.length === 0) {

@@ -74,6 +74,9 @@ async function deleteSecret(cluster: Cluster): Promise<void> {
   assert.equal((await cluster.run(['sh', '-c', command])).code, 0);
   await until('the password', async () => (await passwordOf(cluster)) === password);
   for (const node of cluster.nodes) assert.equal(await findFault(node), undefined);
+  // uninstall.sh selects the Secret by this label, and a new Helm release can take it over.
+  assert.match(await system(cluster, 'get', 'secrets', '-l', 'name=weave-net'), /weave-password/);
+  await reinstall(cluster, '--take-ownership');
 }
 
 async function emptySecret(cluster: Cluster): Promise<void> {
@@ -91,7 +94,7 @@ async function emptySecret(cluster: Cluster): Promise<void> {
   await until('the password in the emptied Secret', isRestored);
 }
 
-async function reinstall(cluster: Cluster): Promise<void> {
+async function reinstall(cluster: Cluster, ...options: string[]): Promise<void> {
   const describe = () =>
     system(cluster, 'get', ...SECRET, '-o', 'jsonpath={.metadata.uid} {.data.password}');
   const before = await describe();
@@ -101,7 +104,7 @@ async function reinstall(cluster: Cluster): Promise<void> {
     'the pods to end',
     async () => (await cluster.pods('kube-system', 'name=weave-net')).length === 0,
   );
-  await cluster.helmOk('install', CHART);
+  await cluster.helmOk('install', CHART, ...options);
   assert.equal(await describe(), before);
   await cluster.waitRollout();
 }

@@ -287,7 +287,7 @@ test('a status report shows a deleted Secret immediately, and a recreated Secret
   const [problem = ''] = problemLines(health);
   assert.match(
     problem,
-    /does not exist.*'kubectl -n kube-system create secret generic weave-password'/,
+    /does not exist.*'kubectl -n kube-system create secret generic weave-password && .* name=weave-net'/,
   );
   await assert.rejects(sync.rotate([DELETED]), /create secret generic/);
   await cluster.run(300);
