@@ -1,11 +1,16 @@
 /** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
 import { DecodeError } from '../../core/errors.js';
+import { parseIp } from '../../core/ip.js';
 import { ClusterState } from '../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
 import { parseClusterPolicy } from '../../policy/compiler/parse-cluster-policy.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse-objects.js';
 import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render-ruleset.js';
 import { buildStartupRuleset } from '../../policy/compiler/ruleset.js';
+import {
+  decodePodPortsRecord,
+  encodePodPortsRecord,
+} from '../../policy/network-policy/pod-ports-record.js';
 import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/nflog-reader.js';
@@ -113,6 +118,24 @@ export const targets: readonly FuzzTarget[] = [
         return;
       }
       runObjects(raw);
+    },
+  },
+  {
+    name: 'npc-pod-ports',
+    seeds: [
+      encodePodPortsRecord({
+        uid: 1n,
+        nodeName: 'n2',
+        ports: [{ pod: 'shop/web', addresses: ['10.32.0.1', 'fd00::1'].map(parseIp) }],
+      }),
+    ],
+    run(input) {
+      try {
+        const { nodeName, ports } = decodePodPortsRecord(input);
+        new ClusterState().setRemotePorts(nodeName, ports);
+      } catch (error) {
+        if (!(error instanceof DecodeError)) throw error;
+      }
     },
   },
   {

@@ -85,7 +85,7 @@ test('each record type takes effect only with the required role, and ends with a
   world.run(5_000);
   assert.deepEqual(listIgnored(), []);
   rotate();
-  assert.deepEqual(listIgnored(), ['services', 'absent']);
+  assert.deepEqual(listIgnored(), ['services', 'podPorts', 'absent']);
   rotate(publisher.name);
   assert.deepEqual([...inEffect], []);
 });
