@@ -323,6 +323,8 @@ class ConnectionAssessor {
       // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is
       // expected as long as an admin relays the traffic.
       if (name === null && ErrorCode === 'legacy-needs-admin' && this.#reachesLegacyPeer) return [];
+      // A configured peer is still dialled after `weave reset`, but is no longer part of the network.
+      if (ErrorCode === 'peer-left') return [];
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
       const nickname = NickName || Address;
       return [

@@ -273,7 +273,7 @@ export class NeighbourManager {
   #targetsFingerprint(): string {
     const neighbours = this.dialer
       .knownPeers()
-      .map(({ name, address }) => `${name} ${address} ${this.isForgotten(name)}`);
+      .map(({ name, address, hasLeft }) => [name, address, hasLeft, this.isForgotten(name)].join());
     return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
   }
 

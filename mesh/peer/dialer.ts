@@ -319,10 +319,16 @@ export class Dialer {
 
   /**
    * Returns the current and former neighbours, so that they can be saved and redialled after a
-   * restart.
+   * restart, and the configured peers that have left the network.
    */
   knownPeers(): KnownPeer[] {
-    return this.#knownNeighbours.list();
+    const { peerState } = this.#meshState();
+    const departed = [...this.#configuredPeers.targets().keys()].flatMap((address) => {
+      const name = this.#peerAt(address);
+      const hasLeft = name !== null && !this.isKnownNeighbour(name) && peerState(name) === 'left';
+      return hasLeft ? { name, address, hasLeft } : [];
+    });
+    return [...departed, ...this.#knownNeighbours.list()];
   }
 
   /**
@@ -561,13 +567,16 @@ export class Dialer {
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, alternativeAddressesOf }: DialerMeshState,
+    { peers, alternativeAddressesOf, peerState }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
       const [address] = listDiallableAddresses(link, this.#options.ownPort);
       if (address === undefined) continue;
       present.add(remotePeer);
+      // A new host has taken over the address of a configured peer that left.
+      const target = this.#targets.get(this.#configuredPeers.targetOf(address));
+      if (target?.peer != null && peerState(target.peer) === 'left') target.peer = remotePeer;
       const others = alternativeAddressesOf?.(remotePeer) ?? [];
       this.#knownNeighbours.recordConnected(
         remotePeer,

@@ -23,6 +23,11 @@ export interface KnownPeer {
    * rules must cover such a neighbour, but it must not be saved.
    */
   readonly isForgotten?: boolean;
+  /**
+   * Whether this is a configured peer that has left the network. It must be saved, so that the
+   * router still knows after a restart why nothing answers there. The firewall must not cover it.
+   */
+  readonly hasLeft?: boolean;
 }
 
 interface KnownNeighbour {

@@ -393,6 +393,7 @@ export class PeerConnectionService {
       onKeyRevoked: () => onIdentityChange({ type: 'key-revoked' }),
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours
+          .filter(({ hasLeft }) => !hasLeft)
           .map(({ address }) => parseEndpointIp(address))
           .filter((ip) => ip !== null);
         host.setNeighbours(ips);

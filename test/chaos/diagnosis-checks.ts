@@ -83,6 +83,14 @@ function judge(
   ].filter((violation) => violation !== false);
 }
 
+/** Checks that `weave status` lists only members, once all of them are connected. */
+function checkHostList(model: Model, host: Host, status: string): Violation[] {
+  const rows = status.split('\n\n')[1]?.split('\n').slice(1) ?? [];
+  return isMember(host) && isWhole(model) && rows.length > members(model).length
+    ? [violation('status-lists-former-host', host.id, status)]
+    : [];
+}
+
 /**
  * Opens a closed firewall as its operator would, by pasting the fixes that `weave doctor` prints.
  * Each fix must remove the fault that it was printed for. A host that has dialled the others works
@@ -213,9 +221,13 @@ export function listDiagnosisChecks(
   );
   const sample = random.pick(changed.length > 0 && random.chance(0.7) ? changed : hosts);
   return [
-    ...hosts.map(
-      (host) => async () => judge('status', model, host, await runStatus(sandbox, host)),
-    ),
+    ...hosts.map((host) => async () => {
+      const status = await runStatus(sandbox, host);
+      return [
+        ...judge('status', model, host, status),
+        ...checkHostList(model, host, status.output),
+      ];
+    }),
     async () => judge('doctor', model, sample, await runDoctor(sandbox, sample)),
     ...(isMember(sample) ? [checkWorkloadList(sandbox, model, sample, seen)] : []),
     ...checkTrace(sandbox, model, seen, random),

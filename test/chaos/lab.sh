@@ -62,6 +62,8 @@ create_lab() {
     --addn-hosts="$LAB/names" --local=/#/ --listen-address=198.51.100.53 --bind-interfaces \
     --pid-file="$LAB/dns.pid"
   add_machine outsider underlay 192.0.2.200/24
+  # A host without a router redirects the outsider to the Internet, which would last five minutes.
+  ip netns exec outsider sysctl -qw net.ipv4.conf.{all,eth0}.accept_redirects=0
   for n in 1 2; do add_machine printer$n lan$n 192.168.$n.9/24; done
 }
 

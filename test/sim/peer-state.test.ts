@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
+import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData } from '../../mesh/gossip-channel.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
@@ -118,6 +119,31 @@ test('a peer that left the network is redialled only if it was configured explic
     network.run(30 * SECOND);
     assert.deepEqual(statesOf(seenOf(first, rest)), ['peer-left']);
     assert.ok(rest.every(({ mesh }) => mesh.hasLeftPermanently(first.name)));
+  });
+});
+
+test('a configured peer that left is no fault after a restart, but the next host at its address can be', () => {
+  forSeeds(925, 4, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, second, third] = nodes as [SimNode, SimNode, SimNode];
+    stop(first, true);
+    network.run(MINUTE);
+    let node = third;
+    for (let restarts = 0; restarts < 2; restarts++) {
+      const { savedNeighbours } = node;
+      node = network.restart(node);
+      node.mesh.rememberNeighbours(savedNeighbours);
+      node.connect([first]);
+      network.run(2 * MINUTE);
+      assert.deepEqual(statesOf(seenOf(first, [node])), ['peer-left']);
+    }
+    const successor = network.restart(first, { name: 9 as PeerName });
+    successor.connect([second, node]);
+    network.runUntil(() => isFullMesh([successor, second, node]), MINUTE, 'the successor joins');
+    network.run(MINUTE);
+    successor.kill();
+    network.run(2 * MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, [second, node])), ['fault']);
   });
 });
 

@@ -14,6 +14,7 @@ import type { MeshAction } from '../../../mesh/mesh-types.js';
 import type { OverlayTransport } from '../../../mesh/overlay-transport.js';
 import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.js';
 import type { LocalIdentityProvenance } from '../../../mesh/peer/decide-identity-reset.js';
+import type { KnownPeer } from '../../../mesh/peer/known-neighbours.js';
 import type { PeerNameOwner } from '../../../mesh/peer/peer-name-conflict-resolver.js';
 import { showBytes, showValue } from '../../support/golden.js';
 import { membersOf } from '../../support/members.js';
@@ -67,6 +68,7 @@ export class SimNode implements SimHost {
   readonly sockets = new Map<number, SimWire>();
   readonly gone: PeerName[] = [];
   targets: readonly string[] = [];
+  savedNeighbours: readonly KnownPeer[] = [];
   /** The host that won this host's peer name in a collision, or null if the name was not lost. */
   lostTo: PeerNameOwner | null = null;
   /** Whether the router has stopped because it must replace its host key. */
@@ -208,6 +210,7 @@ export class SimNode implements SimHost {
         break;
       case 'targets-changed':
         this.targets = action.texts;
+        this.savedNeighbours = action.neighbours;
     }
   }
 }

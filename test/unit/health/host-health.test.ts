@@ -172,6 +172,11 @@ test('does not list a removed host that keeps trying to connect', () => {
   }
 });
 
+test('does not list a configured peer that has left the network', () => {
+  const left = { nickname: '', state: 'stopped', code: 'peer-left', isUnknown: true };
+  assert.equal(assessHostHealth(reportOf([left])).length, 1);
+});
+
 test('the host health report omits a non-member whose inbound connection was rejected', () => {
   const calls = { nickname: '', state: 'failed', outbound: false, isUnknown: true };
   for (const code of ['wrong-password', 'new-password', 'version-mismatch']) {
