@@ -184,7 +184,8 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
  * Matches the error codes with which a remote router refuses a connection. A refusal proves that
  * the router is running, even if its last announcement said that it had stopped.
  */
-const REFUSAL_CODES = /^(password-only-|wrong-password$|version-mismatch$)/;
+const REFUSAL_CODES =
+  /^password-only-|^(wrong|new|missed)-password$|^(version-mismatch|other-ca|no-common-cipher)$/;
 
 /** Error codes that mean this host has no address or route in the target's address family. */
 const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport|eaddrnotavail)$/;
@@ -206,7 +207,9 @@ function targetStatus(
   const isDialling = state === 'attempting' || state === 'waiting';
   const mayBeStopped = isDialling && !REFUSAL_CODES.test(lastError?.code ?? '');
   const absenceReason =
-    peer === null || !mayBeStopped ? null : expectedAbsenceReason(peer.name, source.peerStates);
+    peer === null || !mayBeStopped
+      ? null
+      : expectedAbsenceReason(peer.name, target, source.peerStates);
   if (absenceReason !== null)
     return { ...common, state: 'stopped', lastError: absenceReason, retryAt: null };
   switch (state) {
@@ -229,9 +232,10 @@ function targetStatus(
  */
 function expectedAbsenceReason(
   peer: PeerName,
+  { hasLeft }: DialTargetStatus,
   peerStates: PeerPresenceTracker,
 ): ConnectionStatus['lastError'] {
-  const state = peerStates.presenceOf(peer);
+  const state = hasLeft ? 'left' : peerStates.presenceOf(peer);
   if (state === 'here' || state === 'missing') return null;
   const text =
     state === 'stopped'

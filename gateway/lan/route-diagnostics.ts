@@ -82,7 +82,10 @@ export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean)
       `${gateway} also offers ${network}, but is not used because it may lead to a different LAN`,
     ),
   );
-  if (kind === 'blocked') return [createFault('route-blocked', subject, text), ...problems];
+  if (kind === 'blocked') {
+    const fix = "start one of the gateways that 'weave route' lists, or revoke their approvals";
+    return [createFault('route-blocked', subject, text, fix), ...problems];
+  }
   if (status.kind === 'routed' && status.isSilent) {
     const fix = `check the cable, switch port and VLAN of ${status.gateway}`;
     const message = `${text}, but no machine in that network answers the gateway`;

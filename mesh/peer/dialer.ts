@@ -162,6 +162,8 @@ export interface DialTargetStatus {
   readonly direct: boolean;
   /** Whether other peers report links to this address in the topology. */
   readonly isInMesh: boolean;
+  /** Whether this is a configured peer that has left the network. */
+  readonly hasLeft: boolean;
   /**
    * The time at which the next attempt is due, or null unless the target is waiting or suspended.
    */
@@ -179,6 +181,11 @@ export class Dialer {
   readonly #meshState: () => DialerMeshState;
   readonly #configuredPeers: ConfiguredPeers;
   readonly #knownNeighbours = new KnownNeighbours();
+  /**
+   * The configured peers that have left the network, by target key. They are still dialled, because
+   * a new router may start there, but their silence is no fault.
+   */
+  readonly #departedPeers = new Map<string, PeerName>();
   /**
    * Dial targets, keyed by address. The map holds the configured peers, at most
    * MAX_DISCOVERED_TARGETS discovered addresses, and any former targets that are still connected.
@@ -236,6 +243,7 @@ export class Dialer {
     if (replace) {
       this.#configuredPeers.clear();
       this.#knownNeighbours.clear();
+      this.#departedPeers.clear();
     }
     for (const item of items) this.#configuredPeers.set(item);
     const { connections, connectedPeers, peerState } = this.#meshState();
@@ -267,7 +275,7 @@ export class Dialer {
       // The end of a neighbour's LAN announcements does not mean that it has left the network.
       if (!text.startsWith(LAN_TARGET_PREFIX))
         absent.push(...this.#knownNeighbours.forgetByAddress(this.matchTarget(text).matches));
-      for (const peer of this.#configuredPeers.find(text)) this.#configuredPeers.delete(peer.text);
+      for (const peer of this.#configuredPeers.find(text)) this.#deleteConfiguredPeer(peer.text);
     }
     this.#scanTopology(nowMs);
     return absent;
@@ -306,7 +314,10 @@ export class Dialer {
 
   /** Restores the list of neighbours that was saved before the router restarted. */
   restoreNeighbours(peers: readonly KnownPeer[]): void {
-    this.#knownNeighbours.restore(peers);
+    this.#knownNeighbours.restore(peers.filter(({ hasLeft }) => !hasLeft));
+    for (const { name, address, hasLeft } of peers) {
+      if (hasLeft) this.#departedPeers.set(address, name);
+    }
   }
 
   /**
@@ -322,12 +333,11 @@ export class Dialer {
    * restart, and the configured peers that have left the network.
    */
   knownPeers(): KnownPeer[] {
-    const { peerState } = this.#meshState();
-    const departed = [...this.#configuredPeers.targets().keys()].flatMap((address) => {
-      const name = this.#peerAt(address);
-      const hasLeft = name !== null && !this.isKnownNeighbour(name) && peerState(name) === 'left';
-      return hasLeft ? { name, address, hasLeft } : [];
-    });
+    const departed = [...this.#departedPeers].map(([address, name]) => ({
+      name,
+      address,
+      hasLeft: true,
+    }));
     return [...departed, ...this.#knownNeighbours.list()];
   }
 
@@ -464,11 +474,12 @@ export class Dialer {
     const statuses = [...this.#targets].map(([key, target]): DialTargetStatus => {
       const { state, lastError, lastAddress: address } = target;
       const tryAtMs = target.isBusy ? null : target.nextAttemptAtMs;
-      const peer = target.peer ?? known.get(key) ?? this.#discoveredPeerByAddress.get(key) ?? null;
+      const peer =
+        this.#peerAt(key) ?? known.get(key) ?? this.#discoveredPeerByAddress.get(key) ?? null;
       const nickname = peer === null ? '' : this.#knownNeighbours.nicknameOf(peer);
       const isInMesh = this.#discoveredPeerByAddress.has(key);
       const shown = { address, peer, nickname, state, direct: isDirect.has(key) };
-      return { ...shown, isInMesh, tryAtMs, lastError };
+      return { ...shown, isInMesh, hasLeft: this.#departedPeers.has(key), tryAtMs, lastError };
     });
     return statuses.sort((a, b) => (a.address < b.address ? -1 : 1));
   }
@@ -498,6 +509,7 @@ export class Dialer {
     }
     this.#forgetDepartedPeers(present, view, nowMs);
     this.#dropRemoved(present, view);
+    this.#noteDepartures(view);
     this.#earliestScanMs = nowMs + Math.floor(links / LINKS_PER_PAUSE_MS);
     this.#scanAtMs = Number.POSITIVE_INFINITY;
     this.#dialDelayMsByAddress = this.#wantedAddresses(view, present);
@@ -567,7 +579,7 @@ export class Dialer {
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, alternativeAddressesOf, peerState }: DialerMeshState,
+    { peers, alternativeAddressesOf }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
@@ -575,8 +587,9 @@ export class Dialer {
       if (address === undefined) continue;
       present.add(remotePeer);
       // A new host has taken over the address of a configured peer that left.
-      const target = this.#targets.get(this.#configuredPeers.targetOf(address));
-      if (target?.peer != null && peerState(target.peer) === 'left') target.peer = remotePeer;
+      const key = this.#configuredPeers.targetOf(address);
+      const target = this.#departedPeers.delete(key) ? this.#targets.get(key) : undefined;
+      if (target !== undefined) target.peer = remotePeer;
       const others = alternativeAddressesOf?.(remotePeer) ?? [];
       this.#knownNeighbours.recordConnected(
         remotePeer,
@@ -596,7 +609,8 @@ export class Dialer {
       nowMs,
     )) {
       const target = this.#targets.get(this.#configuredPeers.targetOf(address));
-      if (target !== undefined) target.peer = name;
+      // Hosts behind one NAT share an address, and the others must still be missed.
+      if (target !== undefined) target.peer = this.#knownNeighbours.nameAt(address) ?? name;
     }
   }
 
@@ -605,7 +619,29 @@ export class Dialer {
     for (const { text, target } of this.#configuredPeers.all()) {
       const peer = this.#peerAt(target);
       if (peer === null || present.has(peer) || peerState(peer) !== 'removed') continue;
-      this.#configuredPeers.delete(text);
+      this.#deleteConfiguredPeer(text);
+    }
+  }
+
+  #deleteConfiguredPeer(text: string): void {
+    const before = this.#configuredPeers.targets();
+    this.#configuredPeers.delete(text);
+    for (const key of this.#departedPeers.keys()) {
+      if (before.has(key) && !this.#configuredPeers.targets().has(key))
+        this.#departedPeers.delete(key);
+    }
+  }
+
+  /** Updates which configured peers have left the network. */
+  #noteDepartures({ peerState }: DialerMeshState): void {
+    for (const key of this.#configuredPeers.targets().keys()) {
+      const peer = this.#peerAt(key);
+      if (peer === null) continue;
+      const state = peerState(peer);
+      // No router may remember the peer's announcement any more, so `missing` changes nothing.
+      if (state === 'left') this.#departedPeers.set(key, peer);
+      else if (state !== 'missing' || this.#departedPeers.get(key) !== peer)
+        this.#departedPeers.delete(key);
     }
   }
 
@@ -703,7 +739,7 @@ export class Dialer {
 
   /** Returns the peer believed to be at this address, or null if unknown. */
   #peerAt(address: string): PeerName | null {
-    return this.#targets.get(address)?.peer ?? null;
+    return this.#targets.get(address)?.peer ?? this.#departedPeers.get(address) ?? null;
   }
 }
 

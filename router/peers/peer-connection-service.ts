@@ -311,7 +311,11 @@ export class PeerConnectionService {
     return {
       targets: chooseInitialPeers(input),
       neighbours: shouldReuseStoredPeers(input)
-        ? neighbours.map(({ name, address }) => ({ name: parsePeerName(name), address }))
+        ? neighbours.map(({ name, address, hasLeft = false }) => ({
+            name: parsePeerName(name),
+            address,
+            hasLeft,
+          }))
         : [],
     };
   }
@@ -405,9 +409,10 @@ export class PeerConnectionService {
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours
             .filter(({ isForgotten }) => !isForgotten)
-            .map(({ name, address }) => ({
+            .map(({ name, address, hasLeft }) => ({
               name: formatPeerName(name),
               address,
+              ...(hasLeft && { hasLeft }),
             })),
         });
       },

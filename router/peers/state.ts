@@ -16,8 +16,10 @@ export const peersStateSchema = z.object({
   targets: z.array(z.string()).default([]),
   /** The peers from the command line or the configuration file at the last start. */
   configuredTargets: z.array(z.string()).default([]),
-  /** Previously connected peers, with the addresses at which they can be dialled. */
-  neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
+  /** Previously connected peers and their addresses (see `KnownPeer`). */
+  neighbours: z
+    .array(z.object({ name: z.string(), address: z.string(), hasLeft: z.literal(true).optional() }))
+    .default([]),
   /** The machine on which the host key was last used (see host-key-machine-binding.ts). */
   machineBinding: z
     .object({

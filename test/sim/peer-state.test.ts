@@ -147,6 +147,28 @@ test('a configured peer that left is no fault after a restart, but the next host
   });
 });
 
+test('a host that restarts alone remembers that its configured peer left, even if it resolves late', () => {
+  forSeeds(927, 2, (random) => {
+    const { network, nodes } = mesh(random, 2);
+    const [first, second] = nodes as [SimNode, SimNode];
+    stop(first, true);
+    network.run(MINUTE);
+    const again = network.restart(second);
+    again.mesh.rememberNeighbours(second.savedNeighbours);
+    network.run(MINUTE);
+    again.connect([first]);
+    network.run(MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, [again])), ['peer-left']);
+    // The host returns, and its next crash is a fault.
+    const returned = network.restart(first);
+    network.runUntil(() => isFullMesh([returned, again]), MINUTE, 'reconnection');
+    returned.kill();
+    network.run(2 * MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, [again])), ['fault']);
+    assert.ok(again.savedNeighbours.every(({ hasLeft }) => !hasLeft));
+  });
+});
+
 test('removing or forgetting a dead peer on one host stops all hosts from dialling it', () => {
   forSeeds(930, 4, (random) => {
     const { network, nodes } = mesh(random, 6);
