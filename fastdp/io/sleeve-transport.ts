@@ -366,6 +366,8 @@ export class SleeveTransport implements OverlayTransport {
 
   #closeThread(): void {
     this.#state = 'closing';
+    // A thread that is still loading may be terminated before it can report the cancellation.
+    this.#settleStart?.reject(new WeaveError('start-cancelled', 'the data plane was closed'));
     const thread = this.#thread;
     thread.startBarrier.cancel();
     thread.send({ type: 'close' });
