@@ -257,6 +257,7 @@ export function expectTraffic(
     const asHost: OverlayEndpoint = { ...from, kind: 'host', names: [from.host.name] };
     return all(
       forwarders.has(from.host.id) ? OPEN : broken(`${from.host.id} does not forward`),
+      from.host.exit === null ? OPEN : unspecified('publicOutsiderBehindExit'),
       expectLink(model, from.host, to.host),
       expectRules(model, to.host, asHost, to, protocol),
     );

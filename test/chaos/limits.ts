@@ -23,6 +23,10 @@ export const LIMITS = {
     'docs/concepts/security.md',
     'traffic is unprotected until the router has started',
   ],
+  publicOutsiderBehindExit: [
+    'docs/guides/routes.md',
+    'After `weave expose`, machines with public addresses get no',
+  ],
   flushedFirewall: ['docs/concepts/security.md', 'While nftables is flushed'],
   operatorFirewall: ['docs/guides/hosts.md', 'that block particular addresses or ports'],
   udpBlocked: ['docs/guides/difficult-networks.md', '`weave doctor` names the port to open'],
