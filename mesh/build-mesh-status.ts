@@ -184,8 +184,14 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
  * Matches the error codes with which a remote router refuses a connection. A refusal proves that
  * the router is running, even if its last announcement said that it had stopped.
  */
-const REFUSAL_CODES =
-  /^password-only-|^(wrong|new|missed)-password$|^(version-mismatch|other-ca|no-common-cipher)$/;
+const REFUSAL_CODES = new RegExp(
+  [
+    '^password-only-',
+    '^(wrong|new|missed)-password$',
+    '^(version-mismatch|no-common-cipher|other-ca|removed)$',
+    '^(no-certificate|peer-uncertified|name-held|peer-name-held)$',
+  ].join('|'),
+);
 
 /** Error codes that mean this host has no address or route in the target's address family. */
 const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport|eaddrnotavail)$/;

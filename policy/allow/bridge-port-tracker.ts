@@ -48,8 +48,6 @@ export class BridgePortTracker {
    * to -Infinity, which unblocks the port.
    */
   #firstSeenAtMs: Map<number, number>;
-  /** The ifindex that each interface name had when it was last seen on the bridge. */
-  #indexByName: Map<string, number>;
   /**
    * Maps the MAC address of each VM to the ifindex of its bridge port. The mapping does not change
    * if the address later appears on another port, because a different VM could be spoofing it.
@@ -62,7 +60,6 @@ export class BridgePortTracker {
    */
   constructor(present: readonly LinkState[]) {
     this.#firstSeenAtMs = new Map(present.map(({ index }) => [index, -Infinity]));
-    this.#indexByName = new Map(present.map(({ name, index }) => [name, index]));
   }
 
   /**
@@ -83,15 +80,8 @@ export class BridgePortTracker {
     nowMs: number,
   ): Pick<AllowRuleCompilerInput, 'ports' | 'vms'> {
     const { links, workloadIds: idsByPort, addressesOf } = sources;
-    // Remember a registered workload's port while another program has taken it off the bridge, or
-    // has deleted the bridge. Otherwise, the port would be blocked as new when it is reattached.
-    this.#indexByName = new Map([
-      ...[...this.#indexByName].filter(([name]) => idsByPort.has(name)),
-      ...links.map(({ name, index }) => [name, index] as const),
-    ]);
-    const indexes = [...this.#indexByName.values()];
     this.#firstSeenAtMs = new Map(
-      indexes.map((index) => [index, this.#firstSeenAtMs.get(index) ?? nowMs]),
+      links.map(({ index }) => [index, this.#firstSeenAtMs.get(index) ?? nowMs]),
     );
     const workloads = links
       .filter(({ name }) => isWorkloadBridgePort(name))

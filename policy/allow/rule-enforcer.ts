@@ -13,6 +13,7 @@ import { parseMac } from '../../core/mac.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
+import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -284,9 +285,15 @@ export class AllowRuleEnforcer {
     });
   }
 
+  /**
+   * Returns the bridge's ports, and those that the router is about to reattach. If these were left
+   * out, they would lose their former names, and be blocked as new when they return.
+   */
   #links(): LinkState[] {
     const { ip, netns } = this.#deps.hostDeps;
-    return ip.links(netns.host).filter(({ master }) => master === this.#options.bridge);
+    return ip
+      .links(netns.host)
+      .filter((link) => link.master === this.#options.bridge || isDetachedWorkloadPort(link));
   }
 
   #compile(): readonly NftTableSpec[] {

@@ -20,6 +20,7 @@ import {
 } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
+import { runSync } from '../../support/shell.js';
 import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
@@ -196,6 +197,12 @@ e2e(
       'the router restarts with another hostname and DNS domain, and then with the former domain':
         async () => {
           await restartH2('storage', '--dns-domain', 'other.local.');
+          await waitForOutput(h2, 'allow', /still protected under its former name db/);
+          // Deleting the bridge must not make the router forget the former name.
+          lab.ip(h2.netns, ['link del weave']);
+          await waitFor('the ports to be reattached', 30_000, () =>
+            runSync(['ip', '-n', h2.netns, 'link', 'show', 'master', 'weave']).includes('vethwepl'),
+          );
           await waitForOutput(h2, 'allow', /still protected under its former name db/);
           await restartH2('storage');
         },
