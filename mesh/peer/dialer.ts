@@ -237,7 +237,8 @@ export class Dialer {
 
   /**
    * Adds configured peers, or replaces the whole list. Any of the given peers that are waiting for
-   * a retry are dialled immediately.
+   * a retry are dialled immediately. Adding a peer again after it has left means that a router is
+   * expected at its address, so its silence becomes a fault.
    */
   connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     if (replace) {
@@ -245,15 +246,19 @@ export class Dialer {
       this.#knownNeighbours.clear();
       this.#departedPeers.clear();
     }
+    const given = new Set(items.map(({ text }) => text));
+    const before = this.#configuredPeers.targets();
     for (const item of items) this.#configuredPeers.set(item);
+    this.#pruneDepartedPeers(before);
     const { connections, connectedPeers, peerState } = this.#meshState();
     const connectedIps = new Set(
       [...connections].map(({ remoteAddr }) => parseEndpointIp(remoteAddr)),
     );
-    const given = new Set(items.map(({ text }) => text));
     for (const { text, ips, target: key } of this.#configuredPeers.all()) {
       const target = given.has(text) ? this.#targets.get(key) : undefined;
-      if (target === undefined || target.isBusy) continue;
+      if (target === undefined) continue;
+      if (before.has(key) && this.#departedPeers.delete(key)) target.peer = null;
+      if (target.isBusy) continue;
       target.tryNow(nowMs);
       target.unusableAddresses.clear();
       const isElsewhere = target.peer !== null && connectedPeers.has(target.peer);
@@ -626,6 +631,11 @@ export class Dialer {
   #deleteConfiguredPeer(text: string): void {
     const before = this.#configuredPeers.targets();
     this.#configuredPeers.delete(text);
+    this.#pruneDepartedPeers(before);
+  }
+
+  /** Forgets the departed peers whose targets were configured `before`, but are no longer. */
+  #pruneDepartedPeers(before: ReadonlyMap<string, unknown>): void {
     for (const key of this.#departedPeers.keys()) {
       if (before.has(key) && !this.#configuredPeers.targets().has(key))
         this.#departedPeers.delete(key);

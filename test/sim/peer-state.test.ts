@@ -169,6 +169,20 @@ test('a host that restarts alone remembers that its configured peer left, even i
   });
 });
 
+test('connecting again to the address of a peer that left is a fault while nothing answers', () => {
+  forSeeds(928, 2, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, second, third] = nodes as [SimNode, SimNode, SimNode];
+    stop(first, true);
+    network.run(MINUTE);
+    second.connect([first]);
+    network.run(MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, [second])), ['fault']);
+    assert.ok(second.savedNeighbours.every(({ hasLeft }) => !hasLeft));
+    assert.deepEqual(statesOf(seenOf(first, [third])), ['peer-left']);
+  });
+});
+
 test('removing or forgetting a dead peer on one host stops all hosts from dialling it', () => {
   forSeeds(930, 4, (random) => {
     const { network, nodes } = mesh(random, 6);
