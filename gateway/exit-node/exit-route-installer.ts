@@ -26,7 +26,7 @@ export interface ExitNodeRouteInstallerConfig {
 export interface ExitHost {
   readonly nftTables: NftTableManager;
   readonly routes: HostRouteManager;
-  exposures(): readonly { readonly cidr: string }[];
+  exposures(): readonly { readonly cidr: string; readonly open: boolean }[];
 }
 
 export class ExitNodeRouteInstaller {

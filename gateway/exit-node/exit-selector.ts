@@ -14,6 +14,8 @@ export interface ExitNodeObservation {
    * when the user selected it.
    */
   readonly isSameHost: boolean;
+  /** Whether the exit node has left the network, for example with `weave reset`. */
+  readonly hasLeft: boolean;
   /**
    * The addresses that the exit node advertises, or null if it is unreachable or no advertisement
    * has been received.
@@ -36,6 +38,7 @@ export type ExitDecision = { readonly via: Ip } | ExitBlockedDecision;
 
 const BLOCKS = {
   replaced: { via: null, reason: 'it was removed from the network, or has a new host key' },
+  left: { via: null, reason: 'it has left the network' },
   unreachable: {
     via: null,
     reason: 'it is unreachable, or no longer an exit node',
@@ -68,10 +71,11 @@ export class ExitSelector {
   }
 
   decide(
-    { isSameHost, offeredAddresses, overlayCidrs }: ExitNodeObservation,
+    { isSameHost, hasLeft, offeredAddresses, overlayCidrs }: ExitNodeObservation,
     nowMs: number,
   ): ExitDecision {
     if (!isSameHost) return this.#block(BLOCKS.replaced);
+    if (hasLeft) return this.#block(BLOCKS.left);
     if (offeredAddresses === null) {
       const via = nowMs - this.#lastSeenAtMs < EXIT_GRACE_MS ? this.#via : null;
       return via === null ? this.#block(BLOCKS.unreachable) : { via };

@@ -147,7 +147,8 @@ export class ExitNodeService {
       const [failure] = await Promise.all([this.#apply(), store.flush()]);
       await this.#updateMarker(exitNode !== null);
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
-      const summary = this.#summarise() ?? "Internet traffic uses this host's own connection";
+      const summary =
+        this.#summariseWithLimits() ?? "Internet traffic uses this host's own connection";
       return { changed, summary };
     });
   }
@@ -171,7 +172,7 @@ export class ExitNodeService {
     const offers = [...this.#offers.keys()]
       .filter((peer) => this.#offerOf(peer)?.length)
       .map((peer) => ({ Name: formatPeerName(peer), NickName: this.#nicknameOf(peer) ?? '' }));
-    const summary = this.#summarise();
+    const summary = this.#summariseWithLimits();
     return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
   }
 
@@ -182,6 +183,14 @@ export class ExitNodeService {
     const summary = this.#summarise();
     if (via === null || summary === null) return [];
     return [await diagnoseExitNode({ via, summary, bridge: this.#config.bridge }, hostDeps)];
+  }
+
+  /** Returns the summary, with a caveat if other machines may route into the overlay here. */
+  #summariseWithLimits(): string | null {
+    const summary = this.#summarise();
+    return summary !== null && this.#deps.host.exposures().some(({ open }) => open)
+      ? `${summary}; despite 'weave expose', machines with public addresses cannot reach the overlay through this host`
+      : summary;
   }
 
   #summarise(): string | null {
@@ -266,6 +275,7 @@ export class ExitNodeService {
     const peer = parsePeerName(choice.peer);
     const observation = {
       isSameHost: this.#keyIdOf(peer) === choice.keyId,
+      hasLeft: this.#deps.mesh.hasLeftPermanently(peer),
       offeredAddresses: this.#offerOf(peer),
       overlayCidrs: this.#overlayCidrs(),
     };

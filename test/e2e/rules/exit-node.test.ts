@@ -222,6 +222,13 @@ e2e(
       assert.match((await h3.weave('route', 'use', 'host2')).stderr, /is an exit node itself/);
     });
 
+    await scenario('the status says how an exit node limits "weave expose"', async () => {
+      await h1.weaveOk('expose');
+      await shows('status', /despite 'weave expose'/);
+      await h1.weaveOk('expose', '--closed');
+      assert.doesNotMatch((await h1.weave('status')).stdout, /despite 'weave expose'/);
+    });
+
     await scenario(
       "clients cannot reach the exit node's LAN or cloud metadata service",
       async () => {
@@ -407,6 +414,8 @@ e2e(
         assert.equal(await resolve(client, STUB), HOME_ANSWER);
         await leavesThrough(h1);
         await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', h3.name));
+        await h3.weaveOk('reset', '--force');
+        await shows('status', /blocked.*it has left the network/);
         await h1.weaveOk('reset', '--force');
         assert.equal(await readKernel(), pristine);
       },

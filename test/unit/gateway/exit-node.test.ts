@@ -10,6 +10,7 @@ import { askInTurn } from '../../../gateway/exit-node/uplink-dns-lookup.js';
 const VIA = parseIp('10.32.0.2');
 const PRESENT = {
   isSameHost: true,
+  hasLeft: false,
   offeredAddresses: [VIA],
   overlayCidrs: [parseCidr('10.32.0.1/12')],
 };
@@ -23,10 +24,11 @@ test('the route through an unreachable exit node is kept only until the grace pe
   assert.equal(selector.decide(ABSENT, 1000 + EXIT_GRACE_MS).via, null);
 });
 
-test('traffic is blocked immediately if the exit node changes its key, is withdrawn or has no usable address', () => {
+test('traffic is blocked immediately if the exit node changes its key, leaves, is withdrawn or has no usable address', () => {
   const unusable = ['192.168.1.1', '10.32.0.1'].map(parseIp);
   for (const change of [
     { isSameHost: false },
+    { hasLeft: true, offeredAddresses: null },
     { offeredAddresses: [] },
     { offeredAddresses: unusable },
   ]) {
