@@ -16,6 +16,8 @@ const POLL_MS = 50;
  * The delay gives the router time to announce the transfer before its connections close.
  */
 const LEAVE_DELAY_MS = 500;
+const LEFT_SILENTLY =
+  "Note: no router was running to announce that this host has left. If its network has other hosts, free its addresses by running 'weave rmpeer HOST' on an admin, five minutes after this host was last seen.";
 
 export const stop = defineChangeCommand({
   command: 'stop',
@@ -105,7 +107,8 @@ export const reset = defineChangeCommand({
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
       throw new CliCommandError(EXIT_CODES.failed, text);
     }
-    return { changed, text: '', fields: {} };
+    const notes = router === null && changed && !context.isJsonOutput ? [LEFT_SILENTLY] : [];
+    return { changed, text: '', fields: {}, notes };
   },
 });
 

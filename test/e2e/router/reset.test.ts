@@ -45,7 +45,8 @@ e2e(
     const argv = ['unshare', '-m', 'sh', '-c', RESET, process.execPath, WEAVE];
     const env = { WEAVE_SOCKET: host.socketPath };
     const result = await lab.exec(host.netns, argv, { env });
-    assert.deepEqual([result.code, result.stdout, result.stderr], [0, 'other.txt\n', '']);
+    assert.deepEqual([result.code, result.stdout], [0, 'other.txt\n']);
+    assert.match(result.stderr, /^Note: no router was running .*'weave rmpeer HOST'.*\n$/);
     assert.equal(await ruleset(), before);
     assert.doesNotMatch(await ip('rule'), /22350/);
     assert.match(await ip('rule'), /from 10\.1\.0\.1 to 10\.2/);
