@@ -17,6 +17,7 @@ import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
 import { inviteNextHost, PUBLIC_ADDRESS_HINT } from '../cli/request-join-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
+import { formatProblem } from '../core/problem.js';
 import { parseCommandLineSettings } from '../router/options/option-sources.js';
 import { readLocalFile } from '../router/options/read-local-file.js';
 import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
@@ -82,6 +83,15 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
   return `http://${host.includes(':') ? `[${host}]` : host}:${address.port}`;
 }
 
+/** Returns the dashboard URL, or the reason why there is no dashboard. */
+async function describeDashboard(routerArgs: readonly string[]): Promise<string> {
+  const failure = (await context.router.report()).WeaveNet?.Problems.find(
+    ({ code, subject }) => code === 'listener-failed' && subject === 'router/status-addr',
+  );
+  if (failure !== undefined) return formatProblem(failure);
+  return dashboardUrl(routerArgs) ?? 'disabled by --status-addr';
+}
+
 async function joinInstructions(): Promise<string> {
   const members = (await context.router.report()).WeaveNet?.Members;
   if (members?.Role === 'worker') {
@@ -110,7 +120,7 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
   const lines = [
     `\n${headline} ${address}\n`,
     `${await joinInstructions()}\n`,
-    `Dashboard:  ${dashboardUrl(routerArgs) ?? 'disabled by --status-addr'}`,
+    `Dashboard:  ${await describeDashboard(routerArgs)}`,
     'Status:     ./weave status',
     'Stop:       npm stop    (npm stop -- --purge also removes the bridge, state and password)',
   ];

@@ -124,6 +124,11 @@ e2e('a clone on the PATH is not mistaken for an installed package', ['unshare'],
   assert.equal(traces, '');
 });
 
+e2e('npm start does not advertise a dashboard that failed to start', ['unshare'], async () => {
+  const [output] = await onNewHost('npm start --status-addr=192.0.2.99:6782');
+  assert.match(`${output}`, /^Dashboard: +failed to start .* change --status-addr$/m);
+});
+
 e2e('npm stop --purge keeps the password that a systemd unit needs', ['unshare'], async () => {
   const [, output] = await onNewHost(`npm start; echo ==
     mkdir -p /run/systemd/system /etc/systemd/system; cp deploy/weave.service /etc/systemd/system
@@ -155,13 +160,14 @@ e2e('npm start uses the password-file from weave.yaml', ['unshare'], async () =>
 });
 
 e2e('weave doctor and weave reset use the db-prefix from weave.yaml', ['unshare'], async () => {
-  const [doctor, refused, traces] = await onNewHost(`mkdir /etc/weave /var/lib/other
+  const [doctor, refused, , traces] = await onNewHost(`mkdir /etc/weave /var/lib/other
     echo 'db-prefix: /var/lib/other/ # set by weave launch' > /etc/weave/weave.yaml
     echo '{"reason":"the disk is full"}' > /var/lib/other/${StateFileName.exitReason}
     weave() { "$NODE" dist/cli/weave.js "$@"; }
     weave doctor; echo ==
     weave reset; echo ==
-    weave reset --force; rmdir /etc/weave /var/lib/other; traces`);
+    weave reset --force; echo ==
+    rmdir /etc/weave /var/lib/other; traces`);
   assert.match(`${doctor}`, /the disk is full/);
   assert.match(`${refused}`, /Use 'weave reset --force'/);
   assert.equal(traces, '');
