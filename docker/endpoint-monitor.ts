@@ -25,6 +25,8 @@ export class EndpointMonitor {
   readonly #carrierChangesAtRestore = new Map<string, number | null>();
   /** The containers that had no lease at startup, and have kept their interface since. */
   #containersWithoutLease: readonly AttachedWorkload[] = [];
+  /** A cache of the bridge ports that have a lease. It is rebuilt on every miss. */
+  #leasedPorts = new Set<string>();
 
   constructor(deps: EndpointMonitorDeps) {
     this.#deps = deps;
@@ -33,12 +35,9 @@ export class EndpointMonitor {
   /** Finds the containers without a lease. Call this before the plugin serves requests. */
   async start(): Promise<void> {
     const { host } = this.#deps;
-    const leased = new Set(this.#endpoints().map(({ id }) => getEndpointHostVethName(id)));
-    const isLost = (port: string): boolean => isEndpointPort(port) && !leased.has(port);
-    if (![...(await host.interfaceNames())].some(isLost)) return;
-    // The alias of a port is its container's ID only if the port once had a lease.
-    this.#containersWithoutLease = (await host.attachments()).filter(
-      ({ portName, target }) => isLost(portName) && isContainerId(target),
+    if (![...(await host.interfaceNames())].some((port) => this.#lacksLease(port))) return;
+    this.#containersWithoutLease = (await host.attachments()).filter(({ portName, target }) =>
+      this.hasLostLease(portName, target),
     );
     await this.#reportContainersWithoutLease();
   }
@@ -47,6 +46,18 @@ export class EndpointMonitor {
   async check(): Promise<void> {
     await this.#reportContainersWithoutLease();
     await this.#restoreMulticastRoutes();
+  }
+
+  /** Returns whether a bridge port belongs to a container whose lease is missing. */
+  hasLostLease(port: string, workloadId: string): boolean {
+    // A port is attributed to its container only after it has had a lease.
+    return isContainerId(workloadId) && this.#lacksLease(port);
+  }
+
+  #lacksLease(port: string): boolean {
+    if (!isEndpointPort(port) || this.#leasedPorts.has(port)) return false;
+    this.#leasedPorts = new Set(this.#endpoints().map(({ id }) => getEndpointHostVethName(id)));
+    return !this.#leasedPorts.has(port);
   }
 
   #endpoints(): DockerEndpoint[] {
@@ -69,7 +80,7 @@ export class EndpointMonitor {
         createWarning(
           'workload-settings-lost',
           `docker/${id}`,
-          `the DNS names of container ${id} are missing from the router's saved state`,
+          `the DNS names of container ${id} are missing from the router's saved state, so access rules may block it`,
           `to register them again, run 'docker restart ${id}'`,
         ),
       ),

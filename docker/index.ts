@@ -30,7 +30,10 @@ export interface DockerFeatureConfig {
  */
 export interface DockerFeature
   extends RouterFeature,
-    Pick<DockerService, 'startResolvers' | 'start' | 'prepareHandOver' | 'discard' | 'renumber'> {}
+    Pick<
+      DockerService,
+      'startResolvers' | 'start' | 'prepareHandOver' | 'discard' | 'renumber' | 'hasLostLease'
+    > {}
 
 export interface ManagedPluginSocket extends RouterFeature {
   readonly socket: PluginSocket;
@@ -78,6 +81,7 @@ export async function createDockerFeature(
     prepareHandOver: () => service.prepareHandOver(),
     discard: () => service.discard(),
     renumber: (address) => service.renumber(address),
+    hasLostLease: (port, workloadId) => service.hasLostLease(port, workloadId),
     stop: () => service.stop(),
   };
 }

@@ -251,6 +251,14 @@ export class RouterInstance {
     const { ipam, names, vms } = workloads;
     if (peers.hostNaming !== null) peers.hostNaming.dns = names;
 
+    const docker = await createDockerFeature(config, {
+      ...shared,
+      ...workloads,
+      openedPluginSocket: pluginSocket?.socket ?? null,
+      hasRemoteNames: isSynced,
+      linger: this.context.linger,
+    });
+
     const kubernetesNodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
     const membership = startMembership(this.context, peers, {
       ipam,
@@ -267,6 +275,8 @@ export class RouterInstance {
       containerEvents: workloads.workloads,
       vms,
       nickname,
+      hasLostNames: (id: string, port: string) =>
+        workloads.hasLostSettings(id) || (docker?.hasLostLease(port, id) ?? false),
     };
     const { isGatewayFor, listOffers, listRoutedNetworks } = lanGateway;
     const networks = {
@@ -287,13 +297,6 @@ export class RouterInstance {
     blocksPing = allow.blocksPing;
     this.#addFeature('allow rules', allow);
 
-    const docker = await createDockerFeature(config, {
-      ...shared,
-      ...workloads,
-      openedPluginSocket: pluginSocket?.socket ?? null,
-      hasRemoteNames: isSynced,
-      linger: this.context.linger,
-    });
     this.#addFeature('Docker', docker)?.startResolvers();
     const features = { multicast, lanGateway, exitNode, workloads, membership, docker };
     return { ...parts, ...features, peers, rttExchange };

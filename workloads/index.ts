@@ -51,7 +51,7 @@ import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
 import { inspectContainer } from './registry/container-inspector.js';
-import { trackLostSettings } from './registry/lost-settings-warning.js';
+import { describeLostSettings, trackLostSettings } from './registry/lost-settings.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { WorkloadConnector } from './registry/workload-connector.js';
 import { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
@@ -134,6 +134,8 @@ interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
 }
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
+  /** Returns whether a workload is attached, but missing from the saved state. */
+  hasLostSettings(id: string): boolean;
   /**
    * Starts the periodic tasks: checking the workloads' gateways, detecting bridge loops, answering
    * oversized packets from VMs, and updating the IPAM and DNS warnings.
@@ -203,11 +205,12 @@ export async function startWorkloads(
     const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
     if (status.dns !== null) updateDnsWarnings(env.health, status.dns);
     if (status.ipam !== null) updateIpamWarnings(env.health, status.ipam);
-    env.health.set('workload settings', listLostSettings());
+    env.health.set('workload settings', listLostSettings().map(describeLostSettings));
     return status;
   };
   return {
     ...parts,
+    hasLostSettings: (id) => listLostSettings().includes(id),
     routes: [
       ...createWorkloadApiRoutes(parts),
       createVmCheckRoute(async () =>

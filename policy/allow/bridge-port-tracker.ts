@@ -26,6 +26,7 @@ export interface BridgePortIdentitySources {
    */
   readonly workloadIds: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
+  readonly hasLostNames: (id: string, port: string) => boolean;
   readonly vms: readonly WorkloadAttachmentInfo[];
   readonly portOf: (mac: string) => number | null;
   readonly isLocal: (origin: number) => boolean;
@@ -100,6 +101,7 @@ export class BridgePortTracker {
           kind: isNamed ? 'workload' : 'new',
           addresses: addressesOf(id, name),
           labels,
+          hasLostNames: sources.hasLostNames(id, name),
         };
       });
     const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));

@@ -55,6 +55,8 @@ export interface BridgePort extends AllowRuleIdentity {
   readonly kind: 'workload' | 'new' | 'foreign';
   /** Whether several VM NICs are behind the port. */
   readonly isShared?: boolean;
+  /** Whether the workload's saved names were lost, so that it may be the target of any rule. */
+  readonly hasLostNames?: boolean;
 }
 
 export interface AllowRuleCompilerInput {
@@ -453,6 +455,7 @@ function portTable(
   const verdictOf = (port: BridgePort): string => {
     const targets = evaluator.targetsOf(port);
     if (hostIdentity === null) return 'goto closed';
+    if (targets.length === 0 && port.hasLostNames) return 'goto closed';
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
     // The rules of one NIC must not open the address of another NIC on the same port.
     const byAddress = port.isShared ? ['jump by-address'] : [];

@@ -77,6 +77,8 @@ export interface LocalIdentitySources {
   readonly containerEvents: Pick<WorkloadRegistryRunner, 'subscribe'>;
   readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
+  /** Returns whether the saved names of the workload on a bridge port were lost. */
+  readonly hasLostNames: (id: string, port: string) => boolean;
 }
 
 export class AllowRuleEnforcer {
@@ -322,6 +324,7 @@ export class AllowRuleEnforcer {
             ...(pods.get(port) ?? []),
           ]),
         ],
+        hasLostNames: identities?.hasLostNames ?? (() => false),
         vms: identities?.vms?.list() ?? [],
         portOf: (mac) => identities?.vms?.portOf(parseMac(mac)) ?? null,
         workloadLabelsOf: (port) => localNames.formerNamesOf(port),

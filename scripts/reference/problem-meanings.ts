@@ -195,7 +195,7 @@ export const PROBLEM_MEANINGS: Readonly<Record<string, Readonly<Record<string, s
     'workload-port-down': "A workload's bridge port is down, so the workload is cut off.",
     'workload-setup-failed': "A workload's gateway and DNS server could not be set.",
     'workload-settings-lost':
-      "A workload's names or options are missing from the saved state. Attach it again, or restart it.",
+      "A workload's names or options are missing from the saved state, so access rules may block it. Attach it again, or restart it.",
     'no-gateway':
       'A workload has no default route or DNS server, because this host has no address in its subnet.',
     'reattach-failed': 'A restarted container could not be reattached. The router retries.',

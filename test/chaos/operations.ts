@@ -993,12 +993,17 @@ function listRestorableFiles(model: Model, host: Host): [string, string[]][] {
     ...(host.offersExit ? ['weave route add default'] : []),
     ...(exit === null ? [] : [`weave route use ${exit.name}`]),
   ];
-  return [
+  const attachments = workloads.filter(({ kind }) => kind === 'namespace').map(attachCommand);
+  const cases: [string, string[]][] = [
     ['ipam.json', []],
     ['ipam.journal', []],
-    ['workloads.json', workloads.filter(({ kind }) => kind === 'namespace').map(attachCommand)],
+    ['workloads.json', attachments],
     ['state.json', settings],
   ];
+  // Without both files, a VM is nameless until it renews its lease.
+  if (attachments.length === workloads.length)
+    cases.push(['{workloads,state}.json', [...settings, ...attachments]]);
+  return cases;
 }
 
 const BLOCK_INTERNET = 'FORWARD -i weave -d 198.51.100.80 -j DROP';

@@ -10,7 +10,7 @@ import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { e2e } from '../../support/e2e.js';
+import { e2e, PASSWORD } from '../../support/e2e.js';
 import { DockerHost, type DockerOptions, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
 import { getAddressOwners } from '../../support/lab/ipam.js';
@@ -329,6 +329,32 @@ pluginTest(
     await waitForName(host, 'shop', attached);
     await waitForWarnings(0);
     assert.equal((await getAddressOwners(host)).size, 2, 'an address has leaked');
+  },
+);
+
+e2e(
+  'on a host with rules, a container whose names are lost is closed until it restarts',
+  ['nsenter', 'tar', 'unshare'],
+  async (lab, t) => {
+    const [host] = switchedHosts(lab, 1).hosts as [Host];
+    await DockerHost.with(t, host, async (docker) => {
+      const options = { args: [...RANGE, ...docker.routerArgs], password: PASSWORD };
+      await host.startRouter(options);
+      await waitForNetwork(docker);
+      await docker.run('c1', '--net=weave');
+      await host.weaveOk('allow', 'web', 'db');
+      const client = await Workload.join(host, 'client');
+      const answers = async (): Promise<boolean> =>
+        (await client.exec(['ping', '-c2', '-W2', await docker.addressOf('c1')])).code === 0;
+      await waitFor('a reply', SOON_MS, answers);
+      await host.stopRouter();
+      rmSync(join(host.folder, 'dbworkloads.json'));
+      await host.startRouter(options);
+      await host.weaveOk('attach', client.netns);
+      await waitFor('the port to close', SOON_MS, async () => !(await answers()));
+      await docker.ok('restart', '-t', '0', 'c1');
+      await waitFor('a reply after the restart', SOON_MS, answers);
+    });
   },
 );
 

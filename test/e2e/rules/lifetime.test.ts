@@ -175,6 +175,33 @@ e2e(
   },
 );
 
+e2e('a target stays closed if its host loses every record of its name', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
+  const [h1, h2] = hosts as [Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  const web = await Member.attach(h1, ['web']);
+  const attacker = await Member.attach(h1, ['evil']);
+  const db = await Member.attach(h2, ['db'], [PORT]);
+  const unnamed = await Member.attach(h2, [], [PORT]);
+  await changeRule(h2, 'web db');
+  await waitForDelivery(web, db, db.ipv4, 'before');
+  const stopFlood = startFlood([attacker], [db.ipv4]);
+  // The second start finds intact files, from which the names are still missing.
+  for (const lostFiles of [['dbstate.json', 'dbworkloads.json'], []]) {
+    await h2.stopRouter();
+    for (const name of lostFiles) writeFileSync(join(h2.folder, name), '');
+    await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
+    await h2.weaveOk('attach', unnamed.netns);
+    await waitFor('the reattached workload', 10_000, () => attacker.reaches(unnamed.ipv4, PORT));
+    await waitFor('the port to close', 10_000, async () => !(await web.reaches(db.ipv4, PORT)));
+    assert.match((await h2.weave('status')).stdout, /access rules may block it/);
+  }
+  await h2.weaveOk('attach', '--name', 'db', db.netns);
+  await waitForDelivery(web, db, db.ipv4, 'after');
+  stopFlood();
+  assert.equal(db.heard.has('fire'), false);
+});
+
 e2e('allow rules apply to a VM that starts while the router is down', [], async (lab) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await startNamed([host], { password: PASSWORD });

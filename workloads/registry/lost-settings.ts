@@ -1,4 +1,4 @@
-/** Reports the namespaces and containers that are attached, but missing from `workloads.json`. */
+/** Finds the namespaces and containers that are attached, but missing from `workloads.json`. */
 import { readFileSync } from 'node:fs';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../core/container-types.js';
@@ -7,27 +7,28 @@ import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
 
 /**
- * Finds the workloads whose settings are lost, and returns a function that lists a warning for each
- * one that has not been attached again. Call this at startup, when no attach is in progress.
+ * Finds the workloads whose settings are lost, and returns a function that lists the IDs of those
+ * that have not been attached again. Call this at startup, when no attach is in progress.
  */
 export function trackLostSettings(
   registry: Pick<WorkloadRegistry, 'attachedWorkloads' | 'isAttached' | 'getSpec'>,
-): () => Problem[] {
+): () => readonly string[] {
   let ids = registry
     .attachedWorkloads()
     .flatMap((workload) => (hasLostSettings(workload) ? workload.id : []));
   return () => {
     ids = ids.filter((id) => registry.isAttached(id) && registry.getSpec(id) === null);
-    return ids.map((id) =>
-      createWarning(
-        'workload-settings-lost',
-        `workloads/${id}`,
-        `the names and options of ${isContainerId(id) ? `container ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}` : id} are missing from the router's saved state`,
-        "repeat its 'weave attach' command, including any addresses and --name options",
-      ),
-    );
+    return ids;
   };
 }
+
+export const describeLostSettings = (id: string): Problem =>
+  createWarning(
+    'workload-settings-lost',
+    `workloads/${id}`,
+    `the names and options of ${isContainerId(id) ? `container ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}` : id} are missing from the router's saved state, so access rules may block it`,
+    "repeat its 'weave attach' command, including any addresses and --name options",
+  );
 
 /**
  * Skips pods, which have no names, and ports without an alias, which Weave Net 2 attached. The
