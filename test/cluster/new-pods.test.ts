@@ -153,11 +153,14 @@ test("policies apply to a new pod on another node from the pod's first packet", 
     const witness = await startServer(cluster, 'witness');
     const db = await startServer(cluster, 'db');
 
-    /** Returns the number of IPv4 packets that have reached the target. */
+    /**
+     * Returns the number of ICMP packets that have reached the target. The IPv4 counter would
+     * include the IGMP reports that its own node sends after five minutes.
+     */
     const countPackets = async (): Promise<number> => {
       const exec = ['exec', '-n', 'protected', 'target', '--'];
       const snmp = await cluster.kubectlOk(...exec, 'cat', '/proc/net/snmp');
-      return Number(/^Ip: \d+ \d+ (\d+)/m.exec(snmp)?.[1]);
+      return Number(/^Icmp: (\d+)/m.exec(snmp)?.[1]);
     };
     /** Pings the target continuously, until the witness confirms that the pod's network works. */
     const attacker = (name: string, index: number, after = ':'): object => {
