@@ -163,13 +163,26 @@ export function foundNetwork(model: Model): Step {
   };
 }
 
+/** A permanent host stays a member after `weave reset`, so its routes stay approved. */
+function revokeApprovals(model: Model, host: Host): string[] {
+  const admin = members(model).find((other) => other !== host && isAdmin(other));
+  if (admin === undefined || host.kind !== 'permanent') return [];
+  return model.routes
+    .filter(({ gateway, isApproved }) => gateway === host.id && isApproved)
+    .map(({ lan }) => on(admin, `weave route revoke ${subnetOf(lan)} ${host.name}`));
+}
+
 const listResets: Operation = (model) =>
   [
     ...hostsIfHealthy(model).filter((host) => isDispensable(model, host)),
     ...model.hosts.filter((host) => host.role === 'removed' && isRunning(host)),
   ].map((host) => ({
     title: host.id,
-    commands: [on(host, 'weave reset'), ...deleteWorkloads(model, host)],
+    commands: [
+      on(host, 'weave reset'),
+      ...revokeApprovals(model, host),
+      ...deleteWorkloads(model, host),
+    ],
     apply() {
       const heirs = members(model).filter(({ kind }) => kind === 'permanent');
       for (const heir of heirs) heir.mayOwnLargeRange ||= isMember(host) && host.mayOwnLargeRange;
