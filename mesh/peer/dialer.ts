@@ -613,9 +613,14 @@ export class Dialer {
       view.peerState,
       nowMs,
     )) {
-      const target = this.#targets.get(this.#configuredPeers.targetOf(address));
+      const key = this.#configuredPeers.targetOf(address);
+      const target = this.#targets.get(key);
       // Hosts behind one NAT share an address, and the others must still be missed.
-      if (target !== undefined) target.peer = this.#knownNeighbours.nameAt(address) ?? name;
+      const peer = this.#knownNeighbours.nameAt(address) ?? name;
+      if (target !== undefined) target.peer = peer;
+      // At startup, there is no target yet that could tell `#dropRemoved` whose address this is.
+      else if (view.peerState(peer) === 'removed' && this.#configuredPeers.targets().has(key))
+        this.#departedPeers.set(key, peer);
     }
   }
 

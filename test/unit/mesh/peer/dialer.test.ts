@@ -609,3 +609,13 @@ test('a former neighbour is not given up when its LAN announcements stop', () =>
   assert.deepEqual(dialer.configuredTargets(), []);
   assert.ok(dialer.isKnownNeighbour(OTHER));
 });
+
+test('a configured peer is dropped at startup if a crash kept its removal from being applied', () => {
+  const { world, dialer } = setup();
+  world.standings.set(OTHER, 'removed');
+  dialer.restoreNeighbours([{ name: OTHER, address: '10.0.0.2:6783' }]);
+  dialer.connect([item('b', '10.0.0.2')], false, 0);
+  assert.deepEqual([dialer.configuredTargets(), dialer.knownPeers()], [[], []]);
+  dialer.connect([item('b', '10.0.0.2')], false, 1);
+  assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
+});
