@@ -580,7 +580,7 @@ export class Mesh {
   handleTimeout(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleTimeout(nowMs);
-    this.#neighbours.dialer.handleTimeout(nowMs);
+    this.#neighbours.handleTimeout(nowMs);
     this.#topology.handleTimeout(nowMs);
     this.#linkAvoidance.handleTimeout(nowMs);
     this.#gossip.handleTimeout(nowMs);

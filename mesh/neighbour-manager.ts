@@ -27,6 +27,9 @@ const UNUSED = createLocalCloseReason(
 const REMEMBER = 0;
 const FORGET = 1;
 
+/** Delay before a new neighbour is saved, so that a burst of connections causes one disk write. */
+const SAVE_DELAY_MS = 1_000;
+
 export interface NeighbourManagerDeps {
   readonly random: Random;
   readonly linkSelector: LinkSelector;
@@ -49,6 +52,7 @@ export class NeighbourManager {
    * `#targetsFingerprint`).
    */
   #savedTargetsFingerprint = '';
+  #saveTimeout: TimerDeadline | null = null;
   /** The connected neighbours for which the local user has run `weave forget`. */
   readonly #forgottenPeers = new Set<PeerName>();
   /** The connected neighbours whose users have run `weave forget` for this host. */
@@ -194,6 +198,8 @@ export class NeighbourManager {
     this.#deps.linkSelector.noteLinkAdded(this.#deps.topology.peers, nowMs);
     if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
     else this.dialer.refreshTargets(nowMs);
+    // After a crash, only the saved list tells which peer was at which address.
+    this.#saveTimeout ??= { atMs: nowMs + SAVE_DELAY_MS, reason: 'save new neighbours' };
   }
 
   handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
@@ -227,7 +233,15 @@ export class NeighbourManager {
   }
 
   nextTimeout(): TimerDeadline | null {
-    return earliestTimeout(this.dialer.nextTimeout(), this.#deps.linkSelector.nextTimeout());
+    const next = earliestTimeout(this.dialer.nextTimeout(), this.#deps.linkSelector.nextTimeout());
+    return earliestTimeout(next, this.#saveTimeout);
+  }
+
+  handleTimeout(nowMs: number): void {
+    this.dialer.handleTimeout(nowMs);
+    if (this.#saveTimeout === null || nowMs < this.#saveTimeout.atMs) return;
+    this.#saveTimeout = null;
+    this.saveNeighbours();
   }
 
   /**
@@ -262,8 +276,8 @@ export class NeighbourManager {
   }
 
   /**
-   * Saves the known neighbours if they have changed. It is called periodically rather than on every
-   * change, to reduce disk writes.
+   * Saves the known neighbours if they have changed. To reduce disk writes, it is called
+   * periodically and after new connections rather than on every change.
    */
   saveNeighbours(): void {
     if (this.#targetsFingerprint() !== this.#savedTargetsFingerprint) this.saveTargets();

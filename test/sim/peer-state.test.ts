@@ -261,3 +261,24 @@ test('an attacker cannot forge a record that marks another host as having left t
     }
   });
 });
+
+test('a host that crashes soon after it connects still drops a peer that is removed meanwhile', () => {
+  forSeeds(929, 4, (random) => {
+    const network = new SimNetwork(random);
+    const nodes = network.addNodes(3);
+    const [admin, crashing, dead] = nodes as [SimNode, SimNode, SimNode];
+    crashing.connect([admin, dead]);
+    network.runUntil(() => isFullMesh(nodes), 10 * SECOND, 'full mesh');
+    network.run(2 * SECOND);
+    const { savedNeighbours } = crashing;
+    for (const node of [crashing, dead]) node.kill();
+    network.run(2 * MINUTE);
+    admin.input((nowMs) => admin.mesh.removePeer(dead.name, nowMs));
+    const again = network.restart(crashing);
+    again.mesh.rememberNeighbours(savedNeighbours);
+    again.connect([admin, dead]);
+    network.run(MINUTE);
+    assert.deepEqual(seenOf(dead, [again]), []);
+    assert.equal(again.targets.length, 1);
+  });
+});

@@ -64,7 +64,6 @@ e2e(
     const ended = new RegExp(`connection ended .* code=(${code}|socket-unacknowledged)`, 'g');
     assert.equal(log.match(ended)?.length, 2, log);
 
-    // Neighbours are saved within 30 s, and when the router stops.
     await h1.stopRouter();
     renumber(h1, 13);
     await h1.startRouter({ password: PASSWORD });
