@@ -191,14 +191,15 @@ export class PeerConnectionService {
     store.update({
       peerName: formatPeerName(this.#deps.localPeer),
       configuredTargets: [...config.peers],
-      targets: [...this.initialTargets],
+      // Once the mesh has the targets, it saves them itself, and may already have dropped some.
+      ...(!this.#isConnecting && { targets: [...this.initialTargets] }),
     });
   }
 
   async #dialInitialTargets(): Promise<void> {
     const resolved = await this.hostnameResolver.add(this.initialTargets);
-    this.runner.connect(resolved, false);
     this.#isConnecting = true;
+    this.runner.connect(resolved, false);
   }
 
   /**
@@ -404,7 +405,8 @@ export class PeerConnectionService {
         const dialled = [...texts, ...neighbours.map(({ address }) => address)];
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
         // The mesh does not know the peers whose hostnames have not been resolved yet.
-        const targets = new Set([...texts, ...this.hostnameResolver.texts]);
+        const pending = this.#isConnecting ? [] : this.initialTargets;
+        const targets = new Set([...texts, ...pending, ...this.hostnameResolver.texts]);
         store.update({
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours

@@ -1,6 +1,6 @@
 /** Tests which connection targets the router saves for its next start. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { ShutdownCoordinator } from '../../../../core/shutdown-coordinator.js';
 import { PeerCommands, type PeerCommandsDeps } from '../../../../router/peers/peer-commands.js';
@@ -13,7 +13,8 @@ import { peersStateSchema } from '../../../../router/peers/state.js';
 import { testEnv } from '../../../support/env.js';
 import { loadRouterConfig } from '../../../support/load-router-config.js';
 
-test('a peer whose hostname does not resolve stays saved until it is forgotten', async (t) => {
+/** Creates a service whose configured peers, host2 and host3, never resolve. */
+function setup(t: TestContext) {
   const env = testEnv();
   const state = peersStateSchema.parse({});
   const store = { state, update: (change: object) => Object.assign(state, change), flush() {} };
@@ -34,16 +35,37 @@ test('a peer whose hostname does not resolve stays saved until it is forgotten',
   );
   const { runner: mesh, hostnameResolver } = service;
   t.mock.method(hostnameResolver, 'resolve', () => Promise.reject(new Error('no such host')));
-  await service.connect();
-  await service.initialDialsStarted;
-  assert.deepEqual(state.targets, ['host2', 'host3']);
   const commands = new PeerCommands(6783, {
     mesh,
     hostnameResolver,
     store,
   } as unknown as PeerCommandsDeps);
+  return { service, state, commands, mesh };
+}
+
+test('a peer whose hostname does not resolve stays saved until it is forgotten', async (t) => {
+  const { service, state, commands, mesh } = setup(t);
+  await service.connect();
+  await service.initialDialsStarted;
+  assert.deepEqual(state.targets, ['host2', 'host3']);
   await commands.forget(['host2']);
   assert.deepEqual(state.targets, ['host3']);
   await mesh.stop();
   assert.deepEqual(state.targets, ['host3']);
+});
+
+test('the end of startup does not restore a target that was dropped during startup', async (t) => {
+  const { service, state, commands, mesh } = setup(t);
+  t.after(() => mesh.stop());
+  await service.connect();
+  await service.initialDialsStarted;
+  await commands.forget(['host2']);
+  service.saveNameAndTargets();
+  assert.deepEqual(state.targets, ['host3']);
+});
+
+test('a router that stops before it dials keeps its targets', async (t) => {
+  const { state, mesh } = setup(t);
+  await mesh.stop();
+  assert.deepEqual(state.targets, ['host2', 'host3']);
 });
