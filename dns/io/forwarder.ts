@@ -59,11 +59,13 @@ export class DnsForwarder {
    * map holds at most MAX_PENDING entries.
    */
   readonly #clientByPendingQuery = new Map<AbortController, string>();
-  #isClosed = false;
+  readonly #closing = new AbortController();
 
   constructor(options: DnsForwarderOptions, deps: DnsForwarderDeps) {
     this.#options = options;
     this.#deps = deps;
+    // Every pending loop probe adds a listener.
+    setMaxListeners(0, this.#closing.signal);
   }
 
   /**
@@ -78,7 +80,7 @@ export class DnsForwarder {
     const isFull =
       this.#clientByPendingQuery.size >= MAX_PENDING ||
       clientQueries.length >= MAX_PENDING_PER_CLIENT;
-    if (isFull || this.#isClosed) {
+    if (isFull || this.#closing.signal.aborted) {
       counters.countUpstreamFailure('overload');
       return 'REFUSED';
     }
@@ -99,7 +101,7 @@ export class DnsForwarder {
    */
   async sendLoopProbe(address: string, query: Buffer): Promise<boolean> {
     try {
-      const { signal } = new AbortController();
+      const { signal } = this.#closing;
       const rcode = rcodeOf(await this.#sendUpstreamQuery(query, address, 'udp', signal));
       return rcode === RCODES.NOERROR || rcode === RCODES.NXDOMAIN;
     } catch {
@@ -107,9 +109,9 @@ export class DnsForwarder {
     }
   }
 
-  /** Aborts all pending queries. */
+  /** Aborts all pending queries and loop probes. */
   close(): void {
-    this.#isClosed = true;
+    this.#closing.abort();
     for (const abort of this.#clientByPendingQuery.keys()) abort.abort();
   }
 

@@ -7,7 +7,7 @@ import { createSocket } from 'node:dgram';
 import { syncBuiltinESMExports } from 'node:module';
 import { connect } from 'node:net';
 import os from 'node:os';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { encode } from 'dns-packet';
 import { fromHex } from '../../../../core/bytes.js';
@@ -32,7 +32,7 @@ const query = (name: string, id = 7): Buffer =>
  * Starts a DNS server with a scripted upstream resolver. The default timeout is generous because a
  * loaded host can stall this process for over a second.
  */
-async function withUpstream(t: Parameters<typeof DnsServerFixture.start>[0], timeoutMs = 5000) {
+async function withUpstream(t: TestContext, timeoutMs = 5000) {
   const upstream = await ScriptedUpstream.start();
   t.after(() => upstream.close());
   const rig = await DnsServerFixture.start(t, {
@@ -141,24 +141,34 @@ test('concurrent identical DNS queries each get their own response', async (t) =
   assert.deepEqual([forwarded, upstreamFailures.timeout], [50, 0]);
 });
 
-test('one client cannot use up all slots for forwarded DNS queries', async (t) => {
-  // Use a long timeout so that all queries arrive before the first one times out.
-  const { rig } = await withUpstream(t, 4000);
+/** Sends queries that the upstream resolver ignores. Returns a live list of the response codes. */
+function sendSilentQueries(t: TestContext, port: number, count: number): readonly string[] {
   const client = createSocket('udp4');
   t.after(() => client.close());
   const rcodes: string[] = [];
   client.on('message', (answer) => rcodes.push(decodeAnswer(answer).rcode));
-  for (let i = 0; i < 300; i++) {
-    client.send(query(`silent.n${i}.example`, i), rig.server.port, '127.0.0.1');
-  }
+  for (let i = 0; i < count; i++) client.send(query(`silent.n${i}.example`, i), port, '127.0.0.1');
+  return rcodes;
+}
+
+test('one client cannot use up all slots for forwarded DNS queries', async (t) => {
+  // No query may time out and free its slot, however slow the machine is.
+  const { rig } = await withUpstream(t, 600_000);
+  const rcodes = sendSilentQueries(t, rig.server.port, 300);
   await waitFor('refusals', 3000, () => rig.server.status().counts.upstreamFailures.overload >= 44);
+  await waitFor('a response', 3000, () => rcodes.length > 0);
   assert.ok(rcodes.every((rcode) => rcode === 'REFUSED'));
-  // The remaining queries time out with SERVFAIL, which frees their slots.
-  await waitFor('failures', 20_000, () => {
-    const { queries } = rig.server.status().counts;
-    return queries.some(({ rcode, count }) => rcode === 'SERVFAIL' && count === 256);
-  });
-  assert.equal((await rig.ask('www.example')).rcode, 'NOERROR');
+});
+
+test('a forwarded DNS query that times out frees its slot', async (t) => {
+  const { rig } = await withUpstream(t, 50);
+  for (const total of [256, 512]) {
+    sendSilentQueries(t, rig.server.port, 256);
+    await waitFor('failures', 20_000, () => {
+      const { queries } = rig.server.status().counts;
+      return queries.some(({ rcode, count }) => rcode === 'SERVFAIL' && count === total);
+    });
+  }
 });
 
 test('DNS forwarding falls back to the second resolver if the first is slow or refuses the query', async (t) => {
