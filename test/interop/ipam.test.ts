@@ -203,10 +203,12 @@ interop(
     for (const host of [survivor, dead])
       await host.startRouter({ password: PASSWORD, args, peers });
     await waitFullMesh(hosts);
-    const first = [await allocate(admin, 'first'), await allocate(survivor, 'first')];
-    await assertShares(admin, hosts);
+    const first = [await allocate(admin, 'first')];
     const block = (await getRangeShares(admin)).find(({ peer }) => peer === admin.name);
     assert.equal(block?.addresses, 16);
+    // A legacy peer chooses its donor at random, so this may split the admin's block.
+    first.push(await allocate(survivor, 'first'));
+    await assertShares(admin, hosts);
 
     await dead.stopRouter('SIGKILL');
     await admin.weaveOk('remove', '--yes', dead.name);
