@@ -587,7 +587,7 @@ export class DataPlane {
   status(nowMs: number): DataPlaneStatus {
     const { framesCaptured, framesInjected, datagramsSealed, datagramsOpened } = this.#counters;
     return {
-      macs: this.#macs.status(nowMs),
+      macs: this.#macs.status(nowMs).concat(this.#bpfMacMirror?.listKernelOnlyMacs(nowMs) ?? []),
       traffic: this.#counters.trafficStatus(),
       links: this.#links.status(),
       drops: this.#counters.dropStatus(),

@@ -8,13 +8,17 @@
  * both cases, the address expires after ten minutes without traffic.
  */
 import type { TimerDeadline } from '../../core/clock.js';
+import type { Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
+import type { MacTableEntryStatus } from '../status.js';
 
 /** The kernel's MAC address map, implemented in io/bpf-mac-address-map.ts. */
 export interface BpfMacMapOperations {
   /** Maps a MAC address to a peer's short ID. Returns false if the map is full. */
   setAddress(mac: number, shortId: number): boolean;
   deleteAddress(mac: number): void;
+  /** Returns the short ID that an address maps to, or null if the address is not in the map. */
+  shortIdOf(mac: number): number | null;
   /** Returns true if the kernel has received frames from the address since the last call. */
   takeSeenFlag(mac: number): boolean;
   addresses(): number[];
@@ -29,17 +33,14 @@ export class BpfMacTableMirror {
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /** The remote MAC addresses in the data plane's MAC table, each with the peer that hosts it. */
   readonly #peerByMac = new Map<number, PeerName>();
-  /**
-   * MAC addresses that are still in the eBPF map but no longer in the data plane's MAC table. The
-   * value is the time at which traffic from the address was last seen.
-   */
-  readonly #orphanedMacs = new Map<number, number>();
+  /** MAC addresses that are still in the eBPF map but no longer in the data plane's MAC table. */
+  readonly #orphanedMacs = new Map<number, { readonly shortId: number; seenMs: number }>();
   #scanAtMs: number | null = null;
 
   constructor(localPeer: PeerName, table: BpfMacMapOperations, nowMs: number) {
     this.#localPeer = localPeer;
     this.#bpfMap = table;
-    for (const mac of table.addresses()) this.#orphanedMacs.set(mac, nowMs);
+    for (const mac of table.addresses()) this.#addOrphan(mac, nowMs);
     if (this.#orphanedMacs.size > 0) this.#scanAtMs = nowMs + SCAN_MS;
   }
 
@@ -77,7 +78,7 @@ export class BpfMacTableMirror {
     for (const [mac, owner] of this.#peerByMac) {
       if (owner !== peer) continue;
       this.#peerByMac.delete(mac);
-      this.#orphanedMacs.set(mac, nowMs);
+      this.#addOrphan(mac, nowMs);
     }
     if (this.#orphanedMacs.size > 0) this.#scanAtMs ??= nowMs + SCAN_MS;
   }
@@ -87,20 +88,39 @@ export class BpfMacTableMirror {
     return this.#peerByMac.has(mac) && this.#bpfMap.takeSeenFlag(mac);
   }
 
+  /**
+   * Lists the addresses of current peers that only the kernel knows. The data plane does not learn
+   * them again when their peer returns, because their unicast frames bypass it.
+   */
+  listKernelOnlyMacs(nowMs: number): MacTableEntryStatus[] {
+    if (this.#orphanedMacs.size === 0) return [];
+    const peerByShortId = new Map([...this.#shortIds].map(([peer, shortId]) => [shortId, peer]));
+    return [...this.#orphanedMacs].flatMap(([mac, { shortId, seenMs }]) => {
+      const peer = peerByShortId.get(shortId);
+      if (peer === undefined || peer === this.#localPeer) return [];
+      return { mac: mac as Mac, peer, ageMs: Math.max(0, nowMs - seenMs) };
+    });
+  }
+
   nextTimeout(): TimerDeadline | null {
     return this.#scanAtMs === null ? null : { atMs: this.#scanAtMs, reason: 'kernel-addresses' };
   }
 
   handleTimeout(nowMs: number): void {
     if (this.#scanAtMs === null || nowMs < this.#scanAtMs) return;
-    for (const [mac, silentSinceMs] of this.#orphanedMacs) {
-      if (this.#bpfMap.takeSeenFlag(mac)) this.#orphanedMacs.set(mac, nowMs);
-      else if (nowMs - silentSinceMs >= MAX_SILENCE_MS) {
+    for (const [mac, orphan] of this.#orphanedMacs) {
+      if (this.#bpfMap.takeSeenFlag(mac)) orphan.seenMs = nowMs;
+      else if (nowMs - orphan.seenMs >= MAX_SILENCE_MS) {
         this.#orphanedMacs.delete(mac);
         this.#bpfMap.deleteAddress(mac);
       }
     }
     this.#scanAtMs = this.#orphanedMacs.size > 0 ? nowMs + SCAN_MS : null;
+  }
+
+  #addOrphan(mac: number, seenMs: number): void {
+    const shortId = this.#bpfMap.shortIdOf(mac);
+    if (shortId !== null) this.#orphanedMacs.set(mac, { shortId, seenMs });
   }
 
   #writeEntry(mac: number, peer: PeerName): void {

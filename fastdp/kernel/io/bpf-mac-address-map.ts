@@ -45,6 +45,11 @@ export class BpfMacAddressMap implements BpfMacMapOperations {
     this.#map.delete(keyOf(mac));
   }
 
+  shortIdOf(mac: number): number | null {
+    const value = this.#map.get(keyOf(mac));
+    return value && new DataView(value.buffer, value.byteOffset).getUint32(0, true);
+  }
+
   takeSeenFlag(mac: number): boolean {
     const key = keyOf(mac);
     const value = this.#map.get(key);

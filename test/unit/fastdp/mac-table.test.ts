@@ -189,16 +189,20 @@ test('addresses that stopped flapping long ago do not hide a new duplicate', () 
   assert.deepEqual(table.flappingMacs(3_600_000), [{ mac: MAC_A, peers: [P, Q] }]);
 });
 
-test('the kernel stops using the old host of an address that moved to a peer without a short ID', () => {
-  const entries = new Map<number, number>();
-  const map: BpfMacMapOperations = {
+function fakeBpfMap(entries: Map<number, number>): BpfMacMapOperations {
+  return {
     setAddress: (mac, shortId) => entries.set(mac, shortId).has(mac),
     deleteAddress: (mac) => void entries.delete(mac),
+    shortIdOf: (mac) => entries.get(mac) ?? null,
     takeSeenFlag: () => false,
     addresses: () => [...entries.keys()],
   };
+}
+
+test('the kernel stops using the old host of an address that moved to a peer without a short ID', () => {
+  const entries = new Map<number, number>();
   entries.set(MAC_B, 7);
-  const mirror = new BpfMacTableMirror(LOCAL, map, 0);
+  const mirror = new BpfMacTableMirror(LOCAL, fakeBpfMap(entries), 0);
   mirror.setShortIds(new Map([[P, 5]]));
   const table = new MacTable({ localPeer: LOCAL });
   table.addObserver(mirror);
@@ -208,4 +212,18 @@ test('the kernel stops using the old host of an address that moved to a peer wit
   assert.equal(entries.get(MAC_A), undefined);
   table.learnRemote(MAC_B, Q, 1);
   assert.equal(entries.get(MAC_B), 7, 'an inherited entry is kept until the short ID is known');
+});
+
+test('addresses that only the kernel kept are listed once their peer is back', () => {
+  const mirror = new BpfMacTableMirror(LOCAL, fakeBpfMap(new Map([[MAC_B, 5]])), 0);
+  mirror.setShortIds(new Map([[P, 5]]));
+  mirror.onMacLearnt(MAC_A, P);
+  mirror.setShortIds(new Map());
+  mirror.onPeerForgotten(P, 10);
+  assert.deepEqual(mirror.listKernelOnlyMacs(20), []);
+  mirror.setShortIds(new Map([[P, 5]]));
+  const inherited = { mac: MAC_B, peer: P, ageMs: 30 };
+  assert.deepEqual(mirror.listKernelOnlyMacs(30), [inherited, { mac: MAC_A, peer: P, ageMs: 20 }]);
+  mirror.onMacLearnt(MAC_A, Q);
+  assert.deepEqual(mirror.listKernelOnlyMacs(30), [inherited]);
 });
