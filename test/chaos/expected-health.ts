@@ -32,6 +32,11 @@ export function targetExists(model: Model, { to }: Rule): boolean {
   );
 }
 
+function reachesAllMembers(model: Model, host: Host): boolean {
+  const reachable = reachableFrom(model, host, true);
+  return members(model).every((member) => reachable.includes(member));
+}
+
 function listProblems(model: Model, host: Host): string[] {
   if (host.role === 'removed') return ['this host was removed'];
   const reachable = reachableFrom(model, host, true);
@@ -48,7 +53,7 @@ function listProblems(model: Model, host: Host): string[] {
       .filter(({ kind }) => kind === 'permanent')
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
       .map(({ id }) => `${id} is unreachable`),
-    ...host.ruleSet.rules
+    ...(reachesAllMembers(model, host) ? host.ruleSet.rules : [])
       .filter((rule) => !targetExists(model, rule) && !rule.to.includes('/'))
       .map(({ to }) => `the rule target ${to} does not exist`),
     ...LANS.filter((lan) => {
@@ -87,6 +92,7 @@ export function expectHealth(model: Model, host: Host): ExpectedHealth {
       others.some((other) => other.kind !== 'permanent' && !reachable.includes(other)),
       /absent/,
     ],
+    ['targetUnchecked', !reachesAllMembers(model, host), /the rule .* could not be checked/],
     ['renumbered', host.hasRejoined, /renumbered/],
     ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), /former name|renamed/],
     ['leaseReserved', model.workloads.some(({ isRunning }) => !isRunning), /rule/],
