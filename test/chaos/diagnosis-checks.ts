@@ -60,7 +60,7 @@ function judge(
   host: Host,
   { output, reports }: { output: string; reports: readonly Report[] },
 ): Violation[] {
-  const { problems, tolerated } = expectHealth(model, host);
+  const { problems, tolerated } = expectHealth(model, host, command);
   const found = (kind: string, detail: string): Violation =>
     violation(`${command}-${kind}`, host.id, `${detail}\n${output}`);
   const isTolerated = ({ text }: Report): boolean =>

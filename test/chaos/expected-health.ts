@@ -37,7 +37,7 @@ function reachesAllMembers(model: Model, host: Host): boolean {
   return members(model).every((member) => reachable.includes(member));
 }
 
-function listProblems(model: Model, host: Host): string[] {
+function listProblems(model: Model, host: Host, command: string): string[] {
   if (host.role === 'removed') return ['this host was removed'];
   const reachable = reachableFrom(model, host, true);
   const isUsable = (gateway: Host, lan: (typeof LANS)[number]): boolean =>
@@ -53,7 +53,8 @@ function listProblems(model: Model, host: Host): string[] {
       .filter(({ kind }) => kind === 'permanent')
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
       .map(({ id }) => `${id} is unreachable`),
-    ...(reachesAllMembers(model, host) ? host.ruleSet.rules : [])
+    // While a host is absent, only doctor must mention a target that it cannot find.
+    ...(command === 'doctor' || reachesAllMembers(model, host) ? host.ruleSet.rules : [])
       .filter((rule) => !targetExists(model, rule) && !rule.to.includes('/'))
       .map(({ to }) => `the rule target ${to} does not exist`),
     ...LANS.filter((lan) => {
@@ -68,7 +69,7 @@ function listProblems(model: Model, host: Host): string[] {
   ];
 }
 
-export function expectHealth(model: Model, host: Host): ExpectedHealth {
+export function expectHealth(model: Model, host: Host, command = 'doctor'): ExpectedHealth {
   const all = members(model);
   const others = all.filter((other) => other !== host);
   const reachable = reachableFrom(model, host);
@@ -102,7 +103,7 @@ export function expectHealth(model: Model, host: Host): ExpectedHealth {
     ['ownRouteWins', all.some(({ brokenLans }) => brokenLans.length > 0), /192\.168\./],
   ];
   return {
-    problems: listProblems(model, host),
+    problems: listProblems(model, host, command),
     tolerated: conditions.flatMap(([limit, isPresent, pattern]) =>
       isPresent ? [{ limit, pattern }] : [],
     ),
