@@ -169,6 +169,7 @@ test('a forwarded DNS query that times out frees its slot', async (t) => {
       return queries.some(({ rcode, count }) => rcode === 'SERVFAIL' && count === total);
     });
   }
+  await waitFor('recovery', 3000, async () => (await rig.ask('www.example')).rcode === 'NOERROR');
 });
 
 test('DNS forwarding falls back to the second resolver if the first is slow or refuses the query', async (t) => {
