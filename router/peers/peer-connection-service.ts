@@ -404,7 +404,7 @@ export class PeerConnectionService {
         host.setNeighbours(ips);
         const dialled = [...texts, ...neighbours.map(({ address }) => address)];
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
-        // The mesh does not know the peers whose hostnames have not been resolved yet.
+        // The mesh learns a target only once dialling has started and its hostname has resolved.
         const pending = this.#isConnecting ? [] : this.initialTargets;
         const targets = new Set([...texts, ...pending, ...this.hostnameResolver.texts]);
         store.update({
