@@ -44,7 +44,7 @@ export const LINK_DOWN_REPORT_DELAY_MS = 10_000;
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
 /**
  * Number of MTU probes from one peer that this host acknowledges in a burst. The limit allows for
- * several batches of probes: Weave Net 3 sends up to 24 at a time, and Weave Net 2 sends 8.
+ * several batches of probes: Weave Net 3 sends up to 35 at a time, and Weave Net 2 sends 8.
  */
 const PROBE_ACK_BURST = 64;
 const PROBE_ACK_REFILL_MS = 10;

@@ -15,8 +15,8 @@
  * - verify: probes the current MTU while large datagrams are flowing. This detects an MTU black
  *   hole, where the network drops large datagrams without sending an ICMP error.
  * - sweep: probes many sizes at a time. The largest acknowledged size is adopted once it is clear
- *   that the larger probes were not lost by chance. Further sweeps then search between that size
- *   and the next larger one.
+ *   that the larger probes were not lost by chance or to congestion. Further sweeps then search
+ *   between that size and the next larger one.
  *
  * If no probe is acknowledged, the MTU is left unchanged, because the path is down or slow.
  * Timeouts scale with the measured acknowledgement delay.
@@ -227,9 +227,9 @@ export class PathMtuDiscovery {
         else this.#beginSearch(this.#probeAttempts, nowMs);
         return;
       case 'sweep': {
-        const { largestAckedMtu, isCertain } = this.#search;
+        const { largestAckedMtu, isCertain, confirmationRounds } = this.#search;
         const limit = largestAckedMtu === 0 ? MTU_SEARCH_TIMEOUTS_MS.length : MAX_MTU_SEARCH_ROUNDS;
-        if (isCertain || this.#probeAttempts >= limit) this.#endSearch(nowMs);
+        if (isCertain || confirmationRounds >= limit) this.#endSearch(nowMs);
         else this.#sendRound(nowMs);
       }
     }
@@ -286,7 +286,7 @@ export class PathMtuDiscovery {
     const top = Math.min(this.#mtu, OVERSIZED_PROBE_MTU);
     const smaller = listCommonMtusBetween(this.#minMtu, top, this.#overheadBytes);
     const sizes = top === this.#minMtu ? [top] : [top, ...smaller, this.#minMtu];
-    this.#search.begin(sizes, top + 1, lost);
+    this.#search.beginDownward(sizes, lost);
     this.#enterState('sweep', nowMs);
     this.#sendRound(nowMs);
   }
@@ -296,7 +296,7 @@ export class PathMtuDiscovery {
    */
   #beginRaise(mtu: number, nowMs: number): void {
     const between = listCommonMtusBetween(this.#mtu, mtu, this.#overheadBytes);
-    this.#search.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
+    this.#search.beginUpward([mtu, ...between, this.#mtu], mtu + 1);
     this.#enterState('sweep', nowMs);
     this.#sendRound(nowMs);
   }
@@ -315,14 +315,16 @@ export class PathMtuDiscovery {
       this.#beginVerify(nowMs);
       return;
     }
-    if (largestAckedMtu === 0) {
-      // Even the smallest probe was lost, so the MTU is not the problem. The heartbeat timeout will
-      // detect a dead link.
+    if (largestAckedMtu === 0 || this.#search.mayBeCongested) {
+      // Small probes were lost too, so the losses say nothing about the MTU. The heartbeat timeout
+      // will detect a dead link.
       this.#state = 'verified';
       this.#hasLargeTraffic = true;
       this.#deadlineMs = nowMs + MTU_SEARCH_RETRY_DELAY_MS;
       return;
     }
+    if (this.#isMtuKnown && largestAckedMtu < this.#mtu)
+      this.#raiseAtMs = nowMs + FIRST_MTU_INCREASE_PROBE_DELAY_MS;
     const between = listProbeSizesBetween(largestAckedMtu, smallestTooBigMtu);
     if (between.length === 0) {
       this.#settle(largestAckedMtu === OVERSIZED_PROBE_MTU ? UNKNOWN_MTU : largestAckedMtu, nowMs);
@@ -330,13 +332,13 @@ export class PathMtuDiscovery {
     }
     this.#setMtu(largestAckedMtu);
     this.#isMtuKnown = true;
-    this.#search.begin([...between, largestAckedMtu], smallestTooBigMtu, 0);
+    this.#search.beginUpward([...between, largestAckedMtu], smallestTooBigMtu);
     this.#enterState('sweep', nowMs);
     this.#sendRound(nowMs);
   }
 
   #settle(mtu: number, nowMs: number): void {
-    const keepRaise = this.#isMtuKnown && this.#state === 'verify';
+    const keepRaise = this.#isMtuKnown && (this.#state === 'verify' || nowMs < this.#raiseAtMs);
     this.#state = 'verified';
     this.#setMtu(mtu);
     this.#isMtuKnown = true;

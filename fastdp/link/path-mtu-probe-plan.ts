@@ -42,10 +42,7 @@ export const MTU_VERIFY_INTERVAL_MS = 1_000;
 export const MTU_INCREASE_PROBE_INTERVAL_MS = 5 * 60_000;
 /** Delay between an MTU decrease and the first attempt to raise the MTU again. */
 export const FIRST_MTU_INCREASE_PROBE_DELAY_MS = 10_000;
-/**
- * Delay before retrying an MTU search in which no probe was acknowledged. The path is then either
- * down or slow.
- */
+/** Delay before retrying an MTU search that failed because the path is down, slow or congested. */
 export const MTU_SEARCH_RETRY_DELAY_MS = 5_000;
 /** How long after an MTU search a late acknowledgement can still raise the MTU. */
 export const LATE_MTU_PROBE_ACK_WINDOW_MS = 10_000;

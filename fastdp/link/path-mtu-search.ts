@@ -1,10 +1,16 @@
 /**
  * Tracks one MTU search (a sweep). The search sends probes in rounds, and each round contains
- * several sizes, largest first. Acknowledgements arrive in order, so an acknowledgement for one
- * size means that the larger probes in that round were lost. Further rounds show whether those
+ * several sizes. If only the smaller sizes are acknowledged, further rounds show whether the other
  * probes were too large or were lost by chance.
+ *
+ * A full queue or a policer also drops large probes and admits small ones, but it limits their
+ * total size. A search that would lower the MTU therefore follows the smallest lost probe with
+ * several "filler" probes. If those deliver as many bytes, there was room for the lost probe.
  */
 import { LOST_PROBE_THRESHOLD } from './path-mtu-probe-plan.js';
+
+/** Upper limit for the fillers that must arrive per round, which bounds the size of a round. */
+const MAX_REQUIRED_FILLERS = 5;
 
 export class PathMtuSearch {
   /** The overlay MTUs being probed, in descending order. */
@@ -14,12 +20,20 @@ export class PathMtuSearch {
   #knownTooBigMtu = 0;
   #largestAckedMtu = 0;
   #probesLostBefore = 0;
-  /** Number of acknowledgements received for each probe size. */
-  readonly #ackCountBySize = new Map<number, number>();
+  #mayLowerMtu = false;
+  #confirmationRounds = 0;
+  #fillerAckCount = 0;
+  /** Number of acknowledgements received for the largest acknowledged size. */
+  #ackCount = 0;
 
   /** The largest acknowledged size, or 0 if there is none. */
   get largestAckedMtu(): number {
     return this.#largestAckedMtu;
+  }
+
+  /** Number of rounds sent since `largestAckedMtu` last changed. */
+  get confirmationRounds(): number {
+    return this.#confirmationRounds;
   }
 
   /** Whether the largest probe size in this MTU search has been acknowledged. */
@@ -29,12 +43,29 @@ export class PathMtuSearch {
 
   /**
    * Whether the search has a reliable result. The result is reliable once enough probes larger
-   * than `largestAckedMtu` have been lost to make random packet loss an unlikely cause.
+   * than `largestAckedMtu` have been lost to make random packet loss an unlikely cause, and
+   * congestion has been ruled out.
    */
   get isCertain(): boolean {
-    const rounds = this.#ackCountBySize.get(this.#largestAckedMtu) ?? 0;
+    const rounds = this.#ackCount;
     const lost = this.#probesLostBefore + rounds * this.#probeSizes.indexOf(this.#largestAckedMtu);
-    return rounds >= 2 && lost >= LOST_PROBE_THRESHOLD;
+    return rounds >= 2 && lost >= LOST_PROBE_THRESHOLD && !this.mayBeCongested;
+  }
+
+  /** Whether the result would lower the MTU although a full queue could explain the lost probes. */
+  get mayBeCongested(): boolean {
+    return this.#fillerAckCount < Math.max(1, this.#confirmationRounds) * this.#requiredFillers;
+  }
+
+  /** The average number of fillers that must arrive per round, or 0 if none are needed. */
+  get #requiredFillers(): number {
+    if (!this.#mayLowerMtu || this.#largestAckedMtu === 0 || this.isComplete) return 0;
+    return Math.min(this.smallestTooBigMtu / this.#fillerSize, MAX_REQUIRED_FILLERS);
+  }
+
+  /** Fillers need a size of their own, because an acknowledgement contains only the size. */
+  get #fillerSize(): number {
+    return this.#largestAckedMtu - 1;
   }
 
   /** The smallest probe size that is assumed to exceed the path MTU. */
@@ -45,25 +76,51 @@ export class PathMtuSearch {
   }
 
   /**
-   * Starts a sweep of `sizes`, which must be in descending order.
-   * @param limit A size that is known not to fit, larger than all of `sizes`.
+   * Starts a sweep of `sizes`, which descend from the current MTU.
    * @param lostBefore Number of probes of the first size that have already been lost.
    */
-  begin(sizes: readonly number[], limit: number, lostBefore: number): void {
-    this.#previousProbeSizes = this.#probeSizes;
-    this.#probeSizes = sizes;
-    this.#knownTooBigMtu = limit;
-    this.#largestAckedMtu = 0;
-    this.#probesLostBefore = lostBefore;
-    this.#ackCountBySize.clear();
+  beginDownward(sizes: readonly number[], lostBefore: number): void {
+    this.#reset(sizes, (sizes[0] as number) + 1, lostBefore);
+    this.#mayLowerMtu = true;
   }
 
   /**
-   * Returns the sizes of the next batch of MTU probes, in descending order. The batch includes the
-   * largest size acknowledged so far, to confirm that the path is still up, but no smaller sizes.
+   * Starts a sweep of `sizes`, which descend to the current MTU.
+   * @param limit A size that is known not to fit, larger than all of `sizes`.
+   */
+  beginUpward(sizes: readonly number[], limit: number): void {
+    this.#reset(sizes, limit, 0);
+    this.#mayLowerMtu = false;
+  }
+
+  #reset(sizes: readonly number[], limit: number, lostBefore: number): void {
+    this.#previousProbeSizes = this.#probeSizes;
+    this.#probeSizes = sizes;
+    this.#knownTooBigMtu = limit;
+    this.#probesLostBefore = lostBefore;
+    this.#setLargestAckedMtu(0);
+  }
+
+  #setLargestAckedMtu(mtu: number): void {
+    this.#largestAckedMtu = mtu;
+    this.#ackCount = 0;
+    this.#confirmationRounds = 0;
+    this.#fillerAckCount = 0;
+  }
+
+  /**
+   * Returns the sizes of the next batch of MTU probes. The batch includes the largest size
+   * acknowledged so far, to confirm that the path is still up.
    */
   beginRound(): readonly number[] {
-    return this.#probeSizes.filter((mtu) => mtu >= this.#largestAckedMtu);
+    this.#confirmationRounds += 1;
+    if (this.#requiredFillers === 0)
+      return this.#probeSizes.filter((mtu) => mtu >= this.#largestAckedMtu);
+    // Send twice the required number of fillers, to allow for random loss. Send the largest probes
+    // last, so that they cannot fill a short queue ahead of the fillers.
+    const fillers = Array<number>(Math.ceil(2 * this.#requiredFillers)).fill(this.#fillerSize);
+    const larger = this.#probeSizes.filter((mtu) => mtu > this.smallestTooBigMtu).reverse();
+    return [this.smallestTooBigMtu, this.#largestAckedMtu, ...fillers, ...larger];
   }
 
   isProbingSize(mtu: number): boolean {
@@ -83,9 +140,10 @@ export class PathMtuSearch {
    * far. Sizes that were not probed are ignored.
    */
   recordAck(mtu: number): boolean {
+    if (mtu === this.#fillerSize) this.#fillerAckCount += 1;
     if (mtu < this.#largestAckedMtu || !this.isProbingSize(mtu)) return false;
-    this.#largestAckedMtu = mtu;
-    this.#ackCountBySize.set(mtu, (this.#ackCountBySize.get(mtu) ?? 0) + 1);
+    if (mtu > this.#largestAckedMtu) this.#setLargestAckedMtu(mtu);
+    this.#ackCount += 1;
     return true;
   }
 }

@@ -95,7 +95,9 @@ e2eOnBothPaths(
       return (await lab.exec(w2.netns, ['ss', '-Hltn'])).stdout.includes(':5201');
     });
     const flood = `iperf3 -c ${w2.address} -u -b 20M -l 1200 -t 12`;
-    const { stdout } = await lab.exec(w1.netns, flood.split(' '));
+    const { stdout, stderr } = await lab.exec(w1.netns, flood.split(' '));
+    // iperf3 fails with "Message too long" if the router mistakes the full queue for a smaller MTU.
+    assert.equal(stderr, '');
     assert.match(stdout, /\([2-9]\d%\) +receiver/, 'the flood did not saturate the link');
     t.diagnostic(`${listGaps(stream.answered()).length} runs of lost pings`);
     for (const host of [h1, h2]) assert.deepEqual((await host.report()).WeaveNet?.AvoidedLinks, []);

@@ -15,6 +15,9 @@ class Path {
   passes: number;
   systemMtu: number;
   sentProbes: number[] = [];
+  /** Returns the free space, in bytes, that the next batch of probes finds in the path's queue. */
+  freeQueueBytes = () => Number.POSITIVE_INFINITY;
+  isNextProbeLost = () => false;
   readonly #overhead: number;
 
   constructor(overhead: number, systemMtu: number, passes: number, family: Family = 4) {
@@ -31,11 +34,16 @@ class Path {
       for (let bytes = this.pmtu.pollProbeSize(); bytes !== 0; bytes = this.pmtu.pollProbeSize()) {
         tests.push(bytes - 14);
       }
+      let freeBytes = tests.length > 0 ? this.freeQueueBytes() : 0;
       for (const mtu of tests) {
         this.sentProbes.push(mtu);
         if (mtu + this.#overhead > this.systemMtu) {
           this.pmtu.handleTooBig(this.systemMtu, this.nowMs);
-        } else if (mtu <= this.passes && answers) this.pmtu.handleProbeAck(mtu, this.nowMs);
+        } else if (mtu + this.#overhead <= freeBytes) {
+          freeBytes -= mtu + this.#overhead;
+          if (mtu <= this.passes && answers && !this.isNextProbeLost())
+            this.pmtu.handleProbeAck(mtu, this.nowMs);
+        }
       }
       if (tests.length > 0) continue;
       const next = this.pmtu.nextTimeout();
@@ -85,14 +93,15 @@ test('PMTU discovery picks a working MTU within 4 s and converges on the exact v
   );
 });
 
-test('PMTU discovery over IPv6 never probes below an underlay MTU of 1,280', () => {
+test('PMTU discovery over IPv6 never searches below an underlay MTU of 1,280', () => {
   for (const passes of [1172, 1180, 1392]) {
     const path = new Path(108, 70_000, passes, 6);
     path.pmtu.start(0);
     path.run(60_000);
     assert.equal(path.pmtu.mtu, passes);
     assert.equal(path.pmtu.maxPayloadBytes, passes + 108 - 48);
-    assert.equal(Math.min(...path.sentProbes), 1172);
+    // Fillers are one byte smaller than the size that they confirm.
+    assert.equal(Math.min(...path.sentProbes), passes === 1392 ? 1172 : 1171);
     path.pmtu.handleTooBig(900, path.nowMs);
     assert.equal(path.pmtu.mtu, 1172);
   }
@@ -137,6 +146,70 @@ test('the path MTU is unchanged after a total outage', () => {
   assert.equal(path.pmtu.mtu, 1414);
   path.run(20_000);
   assert.equal(path.pmtu.state, 'verified');
+  assert.equal(path.pmtu.mtu, 1414);
+});
+
+test('a full queue that admits only small probes does not lower the MTU', () => {
+  fc.assert(
+    fc.property(
+      fc.constantFrom(1500, 9000),
+      fc.array(fc.nat({ max: 99 }), { minLength: 1 }),
+      fc.boolean(),
+      (systemMtu, freePercents, isFullAtStart) => {
+        const mtu = systemMtu - 86;
+        const path = new Path(86, systemMtu, mtu);
+        path.pmtu.start(0);
+        if (!isFullAtStart) path.run(100);
+        let batch = 0;
+        path.freeQueueBytes = () =>
+          (systemMtu * (freePercents[batch++ % freePercents.length] as number)) / 100;
+        for (let second = 0; second < 30; second++) {
+          path.pmtu.noteLargeTraffic();
+          path.run(1_000);
+          assert.equal(path.pmtu.mtu, mtu);
+        }
+      },
+    ),
+  );
+});
+
+test("an MTU black hole is found behind a short queue that the search's own probes fill", () => {
+  for (const [systemMtu, passes, queueBytes] of [
+    [1500, 1194, 22_000],
+    [1500, 1314, 14_000],
+    [9000, 1414, 29_000],
+    [9000, 1414, 10_000],
+  ] as const) {
+    const path = new Path(86, systemMtu, passes);
+    path.freeQueueBytes = () => queueBytes;
+    path.pmtu.start(0);
+    path.run(10_000);
+    assert.equal(path.pmtu.mtu, passes, `with a queue of ${queueBytes} bytes`);
+  }
+});
+
+test('an MTU black hole is found on a path that loses every third probe', () => {
+  const path = new Path(86, 1500, 1414);
+  path.pmtu.start(0);
+  path.run(100);
+  let probes = 0;
+  path.isNextProbeLost = () => ++probes % 3 === 0;
+  path.passes = 1200;
+  path.pmtu.noteLargeTraffic();
+  path.run(5_000);
+  assert.equal(path.pmtu.mtu, 1200);
+});
+
+test('PMTU discovery restores the full MTU soon after a brief black hole', () => {
+  const path = new Path(86, 1500, 1414);
+  path.pmtu.start(0);
+  path.run(100);
+  path.passes = 1200;
+  path.pmtu.noteLargeTraffic();
+  path.run(5_000);
+  assert.equal(path.pmtu.mtu, 1200);
+  path.passes = 1414;
+  path.run(10_000);
   assert.equal(path.pmtu.mtu, 1414);
 });
 
