@@ -56,10 +56,12 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
   const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
   const options = { password: PASSWORD, args: ['--ipalloc-range', '10.36.0.0/16'] };
   await h1.startRouter(options);
-  // The router saves this key shortly after it has started, which would look like a change.
-  await waitFor('the CA key of the rules', 5_000, async () =>
-    JSON.stringify(await readReplicatedState(h1)).includes('"caKey":"'),
-  );
+  // The router saves this key shortly after it has started, which would look like a change. The
+  // rules and the route approvals each save their own copy.
+  await waitFor('every copy of the CA key', 20_000, async () => {
+    const state = JSON.stringify(await readReplicatedState(h1));
+    return state.includes('"caKey":"') && !state.includes('"caKey":null');
+  });
   lab.ip(h1.netns, [
     'link add lan type veth peer name lan-peer',
     ...['link set lan up', 'link set lan-peer up'],
