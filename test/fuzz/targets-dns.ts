@@ -90,7 +90,12 @@ export function querySeeds(): Uint8Array[] {
     ednsVersion: 0,
     flag_do: false,
   };
-  return all.flatMap((name) =>
+  // `dns-packet` cannot encode this query, whose additional record has two compression pointers.
+  const compressed = Buffer.from(
+    '000101000001000000000001016101610000010001c00c00050001000000000002c00c',
+    'hex',
+  );
+  const plain = all.flatMap((name) =>
     (['A', 'AAAA', 'SRV', 'PTR', 'NULL'] as const).map((type, i) =>
       encode({
         type: 'query',
@@ -101,6 +106,7 @@ export function querySeeds(): Uint8Array[] {
       }),
     ),
   );
+  return [...plain, compressed];
 }
 
 /** Returns a target that processes a DNS gossip message and checks the resulting name table. */

@@ -18,6 +18,12 @@ import { DockerHost, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import {
+  assertWithstandsFlood,
+  buildPointerQuery,
+  type Flood,
+  pipelineDnsQuery,
+} from '../../support/traffic/floods.js';
 import { waitFor } from '../../support/wait.js';
 
 const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
@@ -61,7 +67,7 @@ interface Rig {
   readonly remote: string;
 }
 
-function resolverTest(name: string, body: (rig: Rig) => Promise<void>): void {
+function resolverTest(name: string, body: (rig: Rig, t: TestContext) => Promise<void>): void {
   e2e(name, ['nsenter', 'tar', 'unshare'], async (lab, t: TestContext) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
     await DockerHost.with(t, h1, async (docker) => {
@@ -76,7 +82,7 @@ function resolverTest(name: string, body: (rig: Rig) => Promise<void>): void {
         return (await docker.docker('network', 'inspect', 'weave')).code === 0;
       });
       await docker.ok('network', 'create', '--subnet=172.30.0.0/24', '--internal', 'local');
-      await body({ h1, docker, args, remote });
+      await body({ h1, docker, args, remote }, t);
     });
   });
 }
@@ -207,5 +213,27 @@ resolverTest(
     await docker.ok('restart', '-t', '0', 'shell');
     assert.deepEqual(await lookUp(await docker.pidOf('shell'), 'cache'), [remote]);
     assert.doesNotMatch((await h1.weave('doctor')).stdout, /cannot resolve/);
+  },
+);
+
+resolverTest(
+  "a container that floods its own listener does not starve another container's queries",
+  async ({ h1, docker, remote }, t) => {
+    for (const name of ['attacker', 'bystander']) await docker.run(name, '--net=weave');
+    const netnsPath = `/proc/${await docker.pidOf('attacker')}/ns/net`;
+    const bystander = await docker.pidOf('bystander');
+    const listener = { address: DOCKER_RESOLVER.ip, port: DOCKER_RESOLVER.port };
+    const external = encode({ questions: [{ type: 'A', name: 'slow.example' }] });
+    const floods: Flood[] = [buildPointerQuery(), external].flatMap((query) => [
+      { kind: 'datagrams', ...listener, payload: query },
+      { kind: 'streams', ...listener, connections: 64, payload: pipelineDnsQuery(query) },
+    ]);
+    for (const flood of floods) {
+      await assertWithstandsFlood(t, h1, { netnsPath, flood }, async () => {
+        for (const transport of ['udp', 'tcp'] as const)
+          assert.deepEqual(await lookUp(bystander, 'printer', transport), [remote]);
+        assert.match((await h1.weave('status')).stdout, /Service: router/);
+      });
+    }
   },
 );

@@ -1,0 +1,363 @@
+/**
+ * Floods every listener that a workload or an outsider can reach with the most expensive input that
+ * is known for it. Meanwhile, `weave status`, another workload's DNS queries and another client of
+ * the flooded listener must succeed. `--verbose` prints the cost of each flood.
+ *
+ * Add a flood for every new listener. The DNS listener inside containers is flooded in
+ * docker/resolver.test.ts.
+ *
+ *   attacker, bystander, VMs ── [h1] ── switch ── [h2] ── remote attacker
+ *                                                 also the outsider, and h1's upstream resolver
+ */
+import assert from 'node:assert/strict';
+import { createSocket } from 'node:dgram';
+import { once } from 'node:events';
+import { writeFileSync } from 'node:fs';
+import { Socket } from 'node:net';
+import { join } from 'node:path';
+import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
+import { parseIp } from '../../../core/ip.js';
+import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
+import { openInetSocket } from '../../../sys/inet-socket.js';
+import { withNetns } from '../../../sys/netns.js';
+import { DhcpMessageType } from '../../../workloads/vms/dhcp-message.js';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { VirtualMachine } from '../../support/lab/virtual-machine.js';
+import { Workload } from '../../support/lab/workload.js';
+import { runSync } from '../../support/shell.js';
+import { dhcpRequest } from '../../support/traffic/dhcp.js';
+import {
+  assertWithstandsFlood,
+  buildPointerQuery,
+  type Flood,
+  pipelineDnsQuery,
+} from '../../support/traffic/floods.js';
+import {
+  arp,
+  BROADCAST,
+  checksum,
+  EtherType,
+  ethernet,
+  ipBytes,
+  ipv4,
+  Protocol,
+  udp,
+} from '../../support/traffic/frames.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
+import { underLoad, waitFor } from '../../support/wait.js';
+
+const GATEWAY = '10.36.0.1';
+/** The underlay addresses of h1, of h2, and of an outsider that shares h2's interface. */
+const [H1, H2, OUTSIDER] = ['198.51.100.1', '198.51.100.2', '198.51.100.66'];
+const [METRICS_PORT, STATUS_PORT, MESH_PORT] = [6790, 6782, 6783];
+/** The further addresses that the attacker gives itself, as it can with `NET_ADMIN`. */
+const ALIASES = Array.from({ length: 16 }, (_, index) => `10.36.9.${index + 1}`);
+/** Some costs grow with the number of replicas of a name, and with the host's interfaces. */
+const [REPLICAS, INTERFACES] = [500, 100];
+
+interface Stage {
+  readonly h1: Host;
+  readonly h2: Host;
+  readonly attacker: Workload;
+  readonly remoteAttacker: Workload;
+  readonly bystander: Workload;
+  readonly vm: VirtualMachine;
+  /** A VM that has a lease and is switched off. */
+  readonly stoppedVm: VirtualMachine;
+}
+
+const count = (length: number): number[] => Array.from({ length }, (_, index) => index);
+const pathOf = ({ netns }: { netns: string }): string => `/run/netns/${netns}`;
+const macOf = ({ netns }: { netns: string }, device: string): string =>
+  runSync(['ip', 'netns', 'exec', netns, 'cat', `/sys/class/net/${device}/address`]).trim();
+const query = (name: string): Buffer =>
+  encode({ id: 7, flags: RECURSION_DESIRED, questions: [{ type: 'A', name }] });
+
+/** Starts a resolver that answers for `www.example`, and ignores all other queries. */
+function startUpstreamResolver(lab: Lab, h2: Host): void {
+  const fd = withNetns(pathOf(h2), () => openInetSocket('udp', { ip: parseIp(H2), port: 53 }));
+  const socket = createSocket('udp4').bind({ fd });
+  lab.onClose(() => socket.close());
+  socket.on('message', (message, { port, address }) => {
+    if (!message.includes('www')) return;
+    const answers = [{ type: 'A', name: 'www.example', data: '192.0.2.80' } as const];
+    socket.send(encode({ ...decode(message), type: 'response', answers }), port, address);
+  });
+}
+
+async function prepare(lab: Lab): Promise<Stage> {
+  const [h1, h2] = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
+  lab.ip(h2.netns, [`address add ${OUTSIDER}/24 dev eth0`, 'route add 224.0.0.0/4 dev eth0']);
+  lab.ip(
+    h1.netns,
+    count(INTERFACES / 2).map((index) => `link add a${index} type veth peer name b${index}`),
+  );
+  startUpstreamResolver(lab, h2);
+  const resolvConf = join(h1.folder, 'resolv.conf');
+  writeFileSync(resolvConf, `nameserver ${H2}\n`);
+  const range = ['--ipalloc-range', '10.36.0.0/16'];
+  const listeners = [
+    ...[`--metrics-addr=:${METRICS_PORT}`, `--status-addr=:${STATUS_PORT}`],
+    ...['--discovery=multicast', `--resolv-conf=${resolvConf}`, '--no-expose=false'],
+  ];
+  await h1.startRouter({ password: PASSWORD, args: [...range, ...listeners] });
+  await waitFor('the overlay address', 20_000, async () =>
+    (await h1.weaveOk('ps')).includes(`${GATEWAY}/16`),
+  );
+  await h2.startRouter({ password: PASSWORD, args: range, peers: [H1] });
+  const attacker = await Workload.join(h1, 'attacker');
+  const bystander = await Workload.join(h1, 'bystander');
+  const remoteAttacker = await Workload.join(h2, 'remote');
+  lab.ip(
+    attacker.netns,
+    ALIASES.map((address) => `address add ${address}/16 dev ethwe`),
+  );
+  await h1.weaveOk('dns-add', '10.36.8.1', '-h', 'db.weave.local');
+  const form = { 'Content-Type': 'application/x-www-form-urlencoded' };
+  for (const index of count(REPLICAS)) {
+    const path = `/name/weave:extern/10.37.${index >> 8}.${index & 255}`;
+    assert.equal((await h1.api('PUT', path, 'fqdn=many.weave.local', form)).status, 204);
+  }
+  const [vm, stoppedVm] = [new VirtualMachine(h1, 'vm', 1), new VirtualMachine(h1, 'stopped', 2)];
+  for (const machine of [vm, stoppedVm]) {
+    const sockets = new NamespaceSockets(lab, machine.netns, [], 'eth0');
+    await waitFor('a DHCP lease', 20_000, async () => {
+      sockets.sendFrame(dhcpRequest({ type: DhcpMessageType.discover, mac: machine.mac }));
+      return (await h1.weaveOk('ps')).includes(machine.mac);
+    });
+  }
+  stoppedVm.switchOff();
+  lab.ip(h1.netns, ['link set tap1 mtu 1500']);
+  lab.ip(vm.netns, ['link set eth0 mtu 1500']);
+  await waitFor('a reply from h1', 20_000, () => remoteAttacker.reaches(GATEWAY));
+  return { h1, h2, attacker, remoteAttacker, bystander, vm, stoppedVm };
+}
+
+/** Sends one query, without retrying, and asserts that it is answered with an address. */
+async function assertResolves(client: Workload, name: string, transport: DnsTransport) {
+  const server = { ip: parseIp(GATEWAY), port: 53 };
+  const local = { ip: parseIp(client.address), port: 0 };
+  const socketFd = withNetns(pathOf(client), () =>
+    openInetSocket(transport, local, transport === 'tcp' ? server : undefined),
+  );
+  const { signal } = new AbortController();
+  const timeoutMs = underLoad(5000);
+  const options = { address: GATEWAY, port: 53, transport, timeoutMs, signal, socketFd };
+  const response = await queryUpstream(query(name), options).catch((error: Error) =>
+    assert.fail(`${name} over ${transport}: ${error.message}`),
+  );
+  assert.equal(decode(response).answers?.length, 1, `${name} over ${transport}`);
+}
+
+/** Connects to h1 from h2's own address, and asserts that the router replies. */
+async function assertReplies(h2: Host, port: number, request: string, reply: RegExp) {
+  const fd = withNetns(pathOf(h2), () =>
+    openInetSocket('tcp', { ip: parseIp(H2), port: 0 }, { ip: parseIp(H1), port }),
+  );
+  const socket = new Socket({ fd });
+  try {
+    socket.write(request, 'latin1');
+    const signal = AbortSignal.timeout(underLoad(10_000));
+    const [data] = await Promise.race([once(socket, 'data', { signal }), once(socket, 'end')]);
+    assert.match(`${data}`, reply, `the reply on port ${port}`);
+  } finally {
+    socket.destroy();
+  }
+}
+
+interface Attack {
+  readonly from: { readonly netns: string };
+  readonly flood: Flood;
+  /** Checks that the flooded listener serves another client. DNS is always checked. */
+  readonly check?: () => Promise<void>;
+}
+
+/** Sends UDP queries in raw frames, which is several times as fast as a socket. */
+function dnsFrames({ h1 }: Stage, from: Workload, name: string, sources = [from.address]): Attack {
+  const macs = { from: macOf(from, 'ethwe'), to: macOf(h1, 'weave') };
+  const frames = sources.map((source) => {
+    const ips = { from: source, to: GATEWAY };
+    return ethernet(
+      macs,
+      EtherType.ipv4,
+      ipv4(ips, Protocol.udp, udp(ips, [999, 53], query(name))),
+    );
+  });
+  return { from, flood: { kind: 'frames', device: 'ethwe', frames } };
+}
+
+const dnsDatagrams = (from: Workload, payload: Buffer): Attack => ({
+  from,
+  flood: { kind: 'datagrams', address: GATEWAY, port: 53, payload },
+});
+
+type StreamFlood = Flood & { kind: 'streams' };
+
+const dnsStreams = (
+  from: Workload,
+  payload: StreamFlood['payload'],
+  more: Partial<StreamFlood> = {},
+): Attack => ({
+  from,
+  flood: { kind: 'streams', address: GATEWAY, port: 53, connections: 64, payload, ...more },
+});
+
+const outsiderStreams = (port: number, payload: StreamFlood['payload']): StreamFlood => ({
+  kind: 'streams',
+  address: H1,
+  port,
+  sources: [OUTSIDER],
+  connections: 64,
+  payload,
+});
+
+const httpRequest = (line: string, headers = ''): string =>
+  `${line} HTTP/1.1\r\nHost: h1\r\n${headers}\r\n`;
+const repeatTo64Kb = (text: string): Buffer =>
+  Buffer.from(text.repeat(Math.floor(65_536 / text.length)));
+
+const httpStreams = ({ h2 }: Stage, port: number, repeated: string, opening = ''): Attack => ({
+  from: h2,
+  flood: { ...outsiderStreams(port, repeatTo64Kb(repeated)), opening: Buffer.from(opening) },
+  check: () => assertReplies(h2, port, httpRequest('GET /metrics'), /^HTTP\/1.1 200/),
+});
+
+const MESH_HEADER = 'weave\x03\x03';
+
+const meshStreams = ({ h2 }: Stage, more: Partial<StreamFlood>): Attack => ({
+  from: h2,
+  flood: { ...outsiderStreams(MESH_PORT, 'reset'), ...more },
+  check: () => assertReplies(h2, MESH_PORT, MESH_HEADER, /^weave/),
+});
+
+/** Sends IGMPv3 reports that are full of records, and alternately join and leave the groups. */
+function igmpReports({ attacker }: Stage): Attack {
+  const records = 160;
+  const macs = { from: macOf(attacker, 'ethwe'), to: '01:00:5e:00:00:16' };
+  const ips = { from: attacker.address, to: '224.0.0.22' };
+  const frames = [4, 3].flatMap((type) =>
+    count(6).map((block) => {
+      const groups = count(records).flatMap((group) => [type, 0, 0, 0, 239, 1, block, group]);
+      const report = Buffer.from([0x22, 0, 0, 0, 0, 0, 0, records, ...groups]);
+      report.writeUInt16BE(checksum(report), 2);
+      return ethernet(macs, EtherType.ipv4, ipv4(ips, Protocol.igmp, report, { ttl: 1 }));
+    }),
+  );
+  return { from: attacker, flood: { kind: 'frames', device: 'ethwe', frames } };
+}
+
+function udpFrames(from: { netns: string }, device: string, to: string, bytes: number): Attack {
+  const macs = { from: macOf(from, device), to: '02:00:00:00:00:99' };
+  const ips = { from: '10.36.6.6', to };
+  const packet = ipv4(ips, Protocol.udp, udp(ips, [999, 999], Buffer.alloc(bytes)));
+  return {
+    from,
+    flood: { kind: 'frames', device, frames: [ethernet(macs, EtherType.ipv4, packet)] },
+  };
+}
+
+const dhcpFrames = (from: { netns: string }, device: string, mac: string): Attack => ({
+  from,
+  flood: { kind: 'frames', device, frames: [dhcpRequest({ type: DhcpMessageType.discover, mac })] },
+});
+
+const SPOOFED = count(20_000).map((index) => `10.36.${100 + (index >> 8)}.${index & 255}`);
+
+function arpFrames(from: { netns: string }, device: string): Attack {
+  const frames = SPOOFED.map((address) => {
+    const macs = { from: `02:00:${ipBytes(address).toString('hex')}`, to: BROADCAST };
+    const fields = { operation: 1, macs, ips: { from: address, to: GATEWAY } };
+    return ethernet(macs, EtherType.arp, arp(fields, Buffer.alloc(0)));
+  });
+  return { from, flood: { kind: 'frames', device, frames } };
+}
+
+const MANY = 'many.weave.local';
+const TEMPLATE = encodeURIComponent('{{json .}}'.repeat(400));
+
+const ATTACKS: Readonly<Record<string, (stage: Stage) => Attack>> = {
+  'DNS over UDP, with compression pointers': ({ attacker }) =>
+    dnsDatagrams(attacker, buildPointerQuery()),
+  'DNS over UDP, with the largest datagrams': ({ attacker }) =>
+    dnsDatagrams(attacker, Buffer.alloc(60_000)),
+  'DNS over UDP, for a name with many replicas': (stage) => dnsFrames(stage, stage.attacker, MANY),
+  'DNS over UDP, from another host': (stage) => dnsFrames(stage, stage.remoteAttacker, MANY),
+  'DNS over UDP, from spoofed addresses': (stage) =>
+    dnsFrames(stage, stage.attacker, MANY, SPOOFED),
+  'DNS over UDP, for a name that the upstream resolver ignores': (stage) =>
+    dnsFrames(stage, stage.attacker, 'slow.example', ALIASES),
+  'DNS over TCP, with compression pointers': ({ attacker }) =>
+    dnsStreams(attacker, pipelineDnsQuery(buildPointerQuery())),
+  'DNS over TCP, for a name with many replicas': ({ attacker }) =>
+    dnsStreams(attacker, pipelineDnsQuery(query(MANY)), { sources: ALIASES }),
+  'DNS over TCP, with idle connections': ({ attacker }) =>
+    dnsStreams(attacker, Buffer.alloc(0), { connections: 400, sources: ALIASES }),
+  'DNS over TCP, with aborted connections': ({ attacker }) => dnsStreams(attacker, 'reset'),
+  'DHCP, from a VM': ({ vm }) => dhcpFrames(vm, 'eth0', vm.mac),
+  'DHCP, in the name of a stopped VM': ({ attacker, stoppedVm }) =>
+    dhcpFrames(attacker, 'ethwe', stoppedVm.mac),
+  'oversized packets from a VM': ({ vm }) => udpFrames(vm, 'eth0', '10.36.6.7', 1450),
+  'IGMP reports': igmpReports,
+  'ARP requests from new addresses, from a VM': ({ vm }) => arpFrames(vm, 'eth0'),
+  'ARP requests from new addresses, from a container': ({ attacker }) =>
+    arpFrames(attacker, 'ethwe'),
+  'link changes': ({ attacker }) => ({
+    from: attacker,
+    flood: { kind: 'link-changes', device: 'ethwe' },
+  }),
+  'the metrics port, with pipelined requests': (stage) =>
+    httpStreams(stage, METRICS_PORT, httpRequest('GET /metrics')),
+  'the metrics port, with a body in one-byte chunks': (stage) =>
+    httpStreams(
+      stage,
+      METRICS_PORT,
+      '1\r\na\r\n',
+      httpRequest('GET /metrics', 'Transfer-Encoding: chunked\r\n'),
+    ),
+  'the status port, with report templates': (stage) =>
+    httpStreams(stage, STATUS_PORT, httpRequest(`GET /report?format=${TEMPLATE}`)),
+  'the mesh port, with aborted connections': (stage) => meshStreams(stage, {}),
+  'the mesh port, with handshakes': (stage) =>
+    meshStreams(stage, {
+      connections: 600,
+      opening: Buffer.concat([Buffer.from(MESH_HEADER), Buffer.alloc(1500, 1)]),
+      payload: Buffer.alloc(0),
+    }),
+  'the mesh port, with datagrams': ({ h2 }) => ({
+    from: h2,
+    flood: { kind: 'datagrams', address: H1, port: MESH_PORT, payload: Buffer.alloc(1400, 1) },
+  }),
+  'LAN discovery': ({ h2 }) => {
+    const payload = Buffer.concat([Buffer.from('WvLA\x01'), Buffer.alloc(49)]);
+    return {
+      from: h2,
+      flood: { kind: 'datagrams', address: '239.192.67.83', port: 6785, payload },
+    };
+  },
+};
+
+e2eWithSharedFixture(
+  'no flood holds the main thread or starves other clients',
+  prepare,
+  Object.fromEntries(
+    Object.entries(ATTACKS).map(([title, plan]) => [
+      title,
+      async (stage, _lab, t) => {
+        const { h1, bystander } = stage;
+        const { from, flood, check } = plan(stage);
+        await assertWithstandsFlood(t, h1, { netnsPath: pathOf(from), flood }, () =>
+          Promise.all([
+            assertResolves(bystander, 'db.weave.local', 'udp'),
+            assertResolves(bystander, 'db.weave.local', 'tcp'),
+            assertResolves(bystander, 'www.example', 'udp'),
+            h1.weave('status').then(({ stdout }) => assert.match(stdout, /Service: router/)),
+            check?.(),
+          ]),
+        );
+      },
+    ]),
+  ),
+);
