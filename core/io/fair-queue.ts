@@ -1,0 +1,69 @@
+/**
+ * Shares the main thread among the clients of a listener by the CPU time that their requests take,
+ * with deficit round robin (Shreedhar and Varghese, 1995). A limit on the number of requests cannot
+ * do that, because one request can cost a thousand times as much as another.
+ *
+ * A client that needs less than its share is served almost immediately, whatever the others send.
+ * All clients together hold the thread for one slice at a time, and get about half of its time.
+ */
+
+/** The CPU time that each waiting source is credited with in one round. */
+const QUANTUM_MS = 0.2;
+/** How long the queue runs before it pauses for the same time. */
+const SLICE_MS = 5;
+/**
+ * The most that one turn is charged. Turns are timed by the clock, so without this limit a client
+ * would pay for a stall of the whole process.
+ */
+const MAX_CHARGE_MS = 50;
+const MAX_SOURCES = 1024;
+const MAX_WAITING_PER_SOURCE = 1024;
+/** While this many requests are waiting in total, each source may have only RESERVED_PER_SOURCE. */
+const MAX_WAITING = 4096;
+const RESERVED_PER_SOURCE = 8;
+
+interface Flow {
+  readonly waiting: ((isAdmitted: true) => void)[];
+  /** The CPU time that the source may still use in this round. It is negative after an overrun. */
+  creditMs: number;
+}
+
+export class FairQueue {
+  /** The sources that have waiting requests or a debt, in the order of their next turns. */
+  readonly #flows = new Map<string, Flow>();
+  #waitingCount = 0;
+
+  /**
+   * Resolves to true when it is the source's turn, or immediately to false if too many requests are
+   * waiting. The source is charged for all that the caller then does until it waits for I/O.
+   */
+  waitForTurn(source: string): Promise<boolean> {
+    const flow = this.#flows.get(source) ?? { waiting: [], creditMs: 0 };
+    const limit = this.#waitingCount < MAX_WAITING ? MAX_WAITING_PER_SOURCE : RESERVED_PER_SOURCE;
+    const hasRoom = this.#flows.has(source) || this.#flows.size < MAX_SOURCES;
+    if (!hasRoom || flow.waiting.length >= limit) return Promise.resolve(false);
+    if (this.#flows.size === 0) setImmediate(() => this.#runSlice());
+    this.#flows.set(source, flow);
+    this.#waitingCount++;
+    return new Promise((resolve) => flow.waiting.push(resolve));
+  }
+
+  async #runSlice(): Promise<void> {
+    const endMs = performance.now() + SLICE_MS;
+    // The loop also visits the flows that it moves to the end of the map.
+    for (const [source, flow] of this.#flows) {
+      if (performance.now() >= endMs) return void setTimeout(() => this.#runSlice(), SLICE_MS);
+      flow.creditMs += QUANTUM_MS;
+      while (flow.creditMs > 0 && flow.waiting.length > 0) {
+        const startedMs = performance.now();
+        this.#waitingCount--;
+        flow.waiting.shift()?.(true);
+        // From within a promise callback, the next tick comes after all other promise callbacks.
+        await Promise.resolve().then(() => new Promise((resolve) => process.nextTick(resolve)));
+        flow.creditMs -= Math.min(performance.now() - startedMs, MAX_CHARGE_MS);
+      }
+      this.#flows.delete(source);
+      if (flow.waiting.length > 0 || flow.creditMs < 0) this.#flows.set(source, flow);
+    }
+  }
+}
