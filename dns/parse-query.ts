@@ -2,7 +2,7 @@
  * Decodes and checks a query. A malformed query is either ignored or answered with an error code,
  * depending on what is wrong. Source: RFC 1035 4.1, RFC 6891, RFC 9619 (one question).
  */
-import { type DecodedPacket, decode } from 'dns-packet';
+import { decode } from 'dns-packet';
 import { canonicalizeDomainName } from '../core/domain-name.js';
 
 export const DNS_HEADER_BYTES = 12;
@@ -49,10 +49,17 @@ export type DnsQueryParseResult =
   | { readonly kind: 'error'; readonly rcode: Rcode; readonly query: DnsQuery }
   | { readonly kind: 'ignore'; readonly reason: 'short' | 'response' };
 
-/**
- * Size of the smallest possible record: the root name, type, class, TTL and length, with no data.
- */
-const MIN_RECORD_BYTES = 11;
+/** A resource record whose names have not been expanded. */
+export interface RawDnsRecord {
+  readonly type: number;
+  /** The class, or in an OPT record the UDP payload size. */
+  readonly class: number;
+  /** The TTL in seconds, or in an OPT record the extended response code, version and flags. */
+  readonly ttl: number;
+  readonly data: Buffer;
+}
+
+const OPT = 41;
 const QR = 0x8000;
 const OPCODE = 0x7800;
 
@@ -79,43 +86,52 @@ export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
   if ((flags & OPCODE) !== 0) return error('NOTIMP');
   if (bytes.readUInt16BE(4) !== 1) return error('FORMERR');
   const questionEnd = endOfQuestion(bytes);
-  if (questionEnd === null || !hasRoomForRecords(bytes, questionEnd)) return error('FORMERR');
-  let packet: DecodedPacket;
-  try {
-    packet = decode(bytes);
-  } catch {
-    // `dns-packet` throws a plain Error for malformed input, and a RangeError for truncated input.
-    return error('FORMERR');
-  }
-  const [asked] = packet.questions ?? [];
+  const opts = listRawRecords(bytes)?.filter(({ type }) => type === OPT);
+  if (questionEnd === null || opts === undefined || opts.length > 1) return error('FORMERR');
+  // Decode a copy that has only the question, by zeroing the record counts in its header.
+  const head = Buffer.from(bytes.subarray(0, questionEnd)).fill(0, 6, DNS_HEADER_BYTES);
+  const [asked] = decode(head).questions ?? [];
   if (asked === undefined) return error('FORMERR');
-  const opts = (packet.additionals ?? []).filter((record) => record.type === 'OPT');
-  const opt = opts[0];
-  if (opts.length > 1) return error('FORMERR');
+  const [opt] = opts;
   const query: DnsQuery = {
     ...blank,
     name: canonicalizeDomainName(asked.name),
     type: asked.type,
     class: asked.class ?? 'IN',
-    question: Buffer.from(bytes.subarray(DNS_HEADER_BYTES, questionEnd)),
-    edns:
-      opt?.type === 'OPT'
-        ? { udpBytes: Math.max(DEFAULT_DNS_UDP_PAYLOAD_BYTES, opt.udpPayloadSize) }
-        : null,
+    question: head.subarray(DNS_HEADER_BYTES),
+    edns: opt ? { udpBytes: Math.max(DEFAULT_DNS_UDP_PAYLOAD_BYTES, opt.class) } : null,
   };
-  if (opt?.type === 'OPT' && opt.ednsVersion > 0) return error('BADVERS', query);
+  const ednsVersion = ((opt?.ttl ?? 0) >>> 16) & 255;
+  if (ednsVersion > 0) return error('BADVERS', query);
   if (query.class !== 'IN' && query.class !== 'ANY') return error('REFUSED', query);
   return { kind: 'query', query };
 }
 
 /**
- * Returns whether the message is long enough to hold as many records as its header declares. This
- * must be checked before decoding, because `dns-packet` allocates arrays of the declared sizes up
- * front.
+ * Returns the records of all sections of a message, or null if it is malformed or does not have
+ * exactly one question. The time is linear in the message's size. Never use `dns-packet` on the
+ * records from a workload: it follows every compression pointer, which takes 15 ms for 4 KB.
  */
-function hasRoomForRecords(bytes: Buffer, start: number): boolean {
+export function listRawRecords(bytes: Buffer): RawDnsRecord[] | null {
+  let at = endOfQuestion(bytes);
+  if (at === null || bytes.readUInt16BE(4) !== 1) return null;
   const count = bytes.readUInt16BE(6) + bytes.readUInt16BE(8) + bytes.readUInt16BE(10);
-  return start + count * MIN_RECORD_BYTES <= bytes.length;
+  const records: RawDnsRecord[] = [];
+  while (records.length < count) {
+    // A name ends with an empty label of one byte, or with a pointer of two.
+    while (bytes[at] && (bytes[at] as number) < 0xc0) at += 1 + (bytes[at] as number);
+    const fields: number = at + (bytes[at] === 0 ? 1 : 2);
+    if (fields + 10 > bytes.length) return null;
+    at = fields + 10 + bytes.readUInt16BE(fields + 8);
+    if (at > bytes.length) return null;
+    records.push({
+      type: bytes.readUInt16BE(fields),
+      class: bytes.readUInt16BE(fields + 2),
+      ttl: bytes.readUInt32BE(fields + 4),
+      data: bytes.subarray(fields + 10, at),
+    });
+  }
+  return records;
 }
 
 /**

@@ -57,6 +57,19 @@ export function trySetIntSocketOption(
   return libc.setsockopt(fd, level, option, memory.address, 4) === 0;
 }
 
+/**
+ * Sets the sizes of a socket's buffers. Exceeding the system's limits requires CAP_NET_ADMIN, so
+ * without it the buffers may be smaller.
+ */
+export function setSocketBufferSizes(fd: number, receiveBytes: number, sendBytes: number): void {
+  if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
+    trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
+  }
+  if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, sendBytes)) {
+    trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUF, sendBytes);
+  }
+}
+
 /** Reads an integer socket option, and throws a SysError on failure. */
 export function getIntSocketOption(fd: number, level: number, option: number): number {
   const memory = new NativeMemory(8);

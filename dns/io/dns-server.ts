@@ -3,13 +3,14 @@
  * `handleQuery` processes each query in this order:
  *
  * 1. If the client is not allowed, it gets a REFUSED response. These responses are rate-limited.
- * 2. If the client has exceeded its query rate limit, the query is dropped.
+ * 2. The query waits for the client's share of the CPU time, or is dropped if too many are waiting.
  * 3. The query is either answered from the local zone or forwarded to the upstream resolvers.
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
 import { isWithinDomain } from '../../core/domain-name.js';
 import { errorCode, errorText } from '../../core/errors.js';
+import { FairQueue } from '../../core/io/fair-queue.js';
 import { PeriodicTask } from '../../core/io/periodic-task.js';
 import type { Cidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
@@ -102,7 +103,7 @@ const DNS_PORT = 53;
 /**
  * Maximum query size. A legitimate single-question query is always smaller, even with EDNS options.
  */
-export const MAX_QUERY_BYTES = 4096;
+const MAX_QUERY_BYTES = 4096;
 
 export interface DnsQueryClient {
   /** The client's IP address, or another string that identifies a container. */
@@ -127,6 +128,7 @@ export class DnsServer {
   readonly #counters = new DnsCounters();
   readonly #clientAllowlist: DnsClientAllowlist;
   readonly #queryLimiter: DnsQueryLimiter;
+  readonly #queue = new FairQueue();
   readonly #upstreams: UpstreamResolvers;
   readonly #forwarder: DnsForwarder;
   readonly #zoneUpstreams: UpstreamResolvers;
@@ -258,20 +260,23 @@ export class DnsServer {
     }
   }
 
+  /**
+   * Waits until the client may use the main thread for a query. Returns false if the query has been
+   * dropped instead.
+   */
+  async admitQuery(message: Buffer, client: DnsQueryClient): Promise<boolean> {
+    const isTooLarge = message.length > MAX_QUERY_BYTES;
+    if (!isTooLarge && (await this.#queue.waitForTurn(client.address))) return true;
+    this.#drop(isTooLarge ? 'too-large' : 'flood', client);
+    return false;
+  }
+
   async #serveQuery(message: Buffer, client: DnsQueryClient, startedMs: number): Promise<void> {
-    const admission = this.#queryLimiter.admit(client.address, startedMs, 'container' in client);
-    if (admission === 'flood') {
-      this.#drop('flood', client);
-      return;
-    }
-    if (admission === 'stranger') {
+    if (client.container === undefined && !this.#queryLimiter.isServed(client.address)) {
       this.#refuseClient(message, client, startedMs);
       return;
     }
-    if (message.length > MAX_QUERY_BYTES) {
-      this.#drop('too-large', client);
-      return;
-    }
+    if (!(await this.admitQuery(message, client))) return;
     // A dual-stack socket reports an IPv4 client as ::ffff:a.b.c.d.
     const isIpv4 = /^(::ffff:)?[\d.]+$/.test(client.address);
     const zone =

@@ -9,6 +9,7 @@
  */
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
+import { listBusiestSourceEntries } from '../../core/busiest-source.js';
 import type { Clock } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
@@ -23,8 +24,12 @@ import {
 import type { UpstreamResolvers } from '../upstream-resolvers.js';
 import { type DnsTransport, findDnsQuestionEnd, queryUpstream } from './query-upstream.js';
 
-/** Maximum number of forwarded queries in flight. Further queries are refused. */
+/**
+ * Maximum number of forwarded queries in flight. Beyond it, the oldest query of the client with the
+ * most fails.
+ */
 const MAX_PENDING = 1024;
+/** A client's further queries are refused. This also ends an undetected forwarding loop. */
 const MAX_PENDING_PER_CLIENT = 256;
 /** How long to wait for a resolver before also querying the next one. */
 const HEDGE_DELAY_MS = 1000;
@@ -77,12 +82,13 @@ export class DnsForwarder {
     const clientQueries = [...this.#clientByPendingQuery.values()].filter(
       (client) => client === forwarded.address,
     );
-    const isFull =
-      this.#clientByPendingQuery.size >= MAX_PENDING ||
-      clientQueries.length >= MAX_PENDING_PER_CLIENT;
-    if (isFull || this.#closing.signal.aborted) {
+    if (clientQueries.length >= MAX_PENDING_PER_CLIENT || this.#closing.signal.aborted) {
       counters.countUpstreamFailure('overload');
       return 'REFUSED';
+    }
+    if (this.#clientByPendingQuery.size >= MAX_PENDING) {
+      counters.countUpstreamFailure('overload');
+      listBusiestSourceEntries(this.#clientByPendingQuery)[0]?.abort();
     }
     counters.countForwarded();
     const abort = new AbortController();

@@ -2,12 +2,14 @@
  * Serves DNS over TCP on one address. Messages are length-prefixed and may be answered in any order
  * (RFC 7766). Clients that are too slow to send or read are disconnected.
  */
-import { createServer, type Server, type Socket } from 'node:net';
+import { createServer, type Socket } from 'node:net';
+import { listBusiestSourceEntries } from '../../core/busiest-source.js';
 import type { DnsSocketListener } from './udp-listener.js';
 
-/** Maximum number of connections across all clients. Further connections are closed immediately. */
+/** Maximum number of connections. Beyond it, the client with the most loses its oldest one. */
 const MAX_CONNECTIONS = 256;
-const MAX_CONNECTIONS_PER_CLIENT = 64;
+/** A client is disconnected if this many bytes are waiting because it does not read responses. */
+const MAX_UNSENT_BYTES = 128 * 1024;
 const FIRST_QUERY_TIMEOUT_MS = 2_000;
 const IDLE_TIMEOUT_MS = 8_000;
 /**
@@ -34,25 +36,16 @@ export async function listenForDnsOverTcp(
   isServed: (client: string) => boolean,
   fd?: number,
 ): Promise<DnsSocketListener> {
-  /** Number of open connections per client. The map holds at most MAX_CONNECTIONS entries. */
-  const perClient = new Map<string, number>();
+  /** The client address of each open connection, oldest first. */
+  const clients = new Map<Socket, string>();
   const server = createServer({ allowHalfOpen: true }, (socket) => {
     const client = socket.remoteAddress ?? '';
-    const clientConnections = perClient.get(client) ?? 0;
-    if (!isServed(client) || clientConnections >= MAX_CONNECTIONS_PER_CLIENT) {
-      socket.destroy();
-      return;
-    }
-    perClient.set(client, clientConnections + 1);
-    socket.once('close', () => {
-      const rest = (perClient.get(client) ?? 1) - 1;
-      if (rest === 0) perClient.delete(client);
-      else perClient.set(client, rest);
-    });
+    if (!isServed(client)) return void socket.destroy();
+    clients.set(socket, client);
+    socket.once('close', () => clients.delete(socket));
     serve(socket, client, handle);
+    if (clients.size > MAX_CONNECTIONS) listBusiestSourceEntries(clients)[0]?.destroy();
   });
-  server.maxConnections = MAX_CONNECTIONS;
-  const sockets = trackSockets(server);
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject);
     const target = fd === undefined ? { host: address, port, ipv6Only: true } : { fd };
@@ -69,22 +62,9 @@ export async function listenForDnsOverTcp(
     close: () =>
       new Promise((resolve) => {
         server.close(() => resolve());
-        for (const socket of sockets) socket.destroy();
+        for (const socket of clients.keys()) socket.destroy();
       }),
   };
-}
-
-/**
- * Returns a set of the server's open sockets, which is updated as connections open and close. The
- * set holds at most MAX_CONNECTIONS sockets.
- */
-function trackSockets(server: Server): ReadonlySet<Socket> {
-  const sockets = new Set<Socket>();
-  server.on('connection', (socket) => {
-    sockets.add(socket);
-    socket.once('close', () => sockets.delete(socket));
-  });
-  return sockets;
 }
 
 function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void {
@@ -101,7 +81,7 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
   const reply = (answer: Buffer | null): void => {
     outstanding--;
     if (socket.destroyed) return;
-    if (answer === null) {
+    if (answer === null || socket.writableLength > MAX_UNSENT_BYTES) {
       socket.destroy();
       return;
     }

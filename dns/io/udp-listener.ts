@@ -1,8 +1,18 @@
 /** Serves DNS over UDP on one address. Responses are sent from the address that was queried. */
+import type { Socket } from 'node:dgram';
 import { DgramAsPromised } from 'dgram-as-promised';
+import { setSocketBufferSizes } from '../../sys/socket-options.js';
 
 /** Receive buffer size. It must absorb bursts, such as hundreds of workloads starting at boot. */
 const RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024;
+/**
+ * Send buffer size, which the kernel doubles. A response to a spoofed address occupies the buffer
+ * for the three seconds until ARP fails, and a full buffer blocks the responses to all clients.
+ * This size holds all that one workload can cause within the limits in dns-rate-limits.ts.
+ */
+const SEND_BUFFER_BYTES = 32 * 1024 * 1024;
+/** Maximum number of responses that wait for room in the send buffer. Further ones are dropped. */
+const MAX_UNSENT = 1024;
 
 export type DnsUdpQueryHandler = (
   message: Buffer,
@@ -28,10 +38,9 @@ export async function listenForDnsOverUdp(
   onLost: (error: Error) => void,
   fd?: number,
 ): Promise<DnsSocketListener> {
-  const socket = DgramAsPromised.createSocket({
-    ...(address.includes(':') ? { type: 'udp6', ipv6Only: true } : { type: 'udp4' }),
-    recvBufferSize: RECEIVE_BUFFER_BYTES,
-  });
+  const socket = DgramAsPromised.createSocket(
+    address.includes(':') ? { type: 'udp6', ipv6Only: true } : { type: 'udp4' },
+  );
   // Closing fails only if the socket is already closed.
   const close = (): Promise<void> => socket.close().catch(() => {});
   const bound = await socket
@@ -40,6 +49,7 @@ export async function listenForDnsOverUdp(
       await close();
       throw error;
     });
+  setSocketBufferSizes(descriptorOf(socket.socket), RECEIVE_BUFFER_BYTES, SEND_BUFFER_BYTES);
   const serve = async (): Promise<void> => {
     // The loop must not await anything else. The library has no queue, so it drops the datagrams
     // that arrive while the loop is not waiting for one.
@@ -47,6 +57,7 @@ export async function listenForDnsOverUdp(
       // Drop queries from port 0, which cannot be answered.
       if (rinfo.port === 0) continue;
       handle(msg, rinfo.address, (answer) => {
+        if (socket.socket.getSendQueueCount() >= MAX_UNSENT) return;
         // Ignore send errors. The client will retry, as it would after packet loss.
         socket.send(answer, rinfo.port, rinfo.address).catch(() => {});
       });
@@ -57,4 +68,11 @@ export async function listenForDnsOverUdp(
     onLost(error);
   });
   return { port: bound.port, close };
+}
+
+/** Returns a socket's file descriptor, for which Node.js has no public API, or else -1. */
+function descriptorOf(socket: Socket): number {
+  const symbols = Object.getOwnPropertySymbols(socket);
+  const key = symbols.find(({ description }) => description === 'state symbol');
+  return (key && Reflect.get(socket, key)?.handle?.fd) ?? -1;
 }

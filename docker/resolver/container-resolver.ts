@@ -3,15 +3,14 @@
  * queries on to Docker's resolver, which knows the container's other networks and upstream servers.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { decode } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
 import { isSingleLabel } from '../../core/domain-name.js';
-import { type Ip, parseIp } from '../../core/ip.js';
-import { type DnsQueryClient, MAX_QUERY_BYTES } from '../../dns/io/dns-server.js';
+import { type Ip, ipFromBytes } from '../../core/ip.js';
+import type { DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { type DnsTransport, queryUpstream } from '../../dns/io/query-upstream.js';
 import { listenForDnsOverTcp } from '../../dns/io/tcp-listener.js';
 import { type DnsSocketListener, listenForDnsOverUdp } from '../../dns/io/udp-listener.js';
-import { parseDnsQuery, type Rcode } from '../../dns/parse-query.js';
+import { listRawRecords, parseDnsQuery, type Rcode } from '../../dns/parse-query.js';
 import type { NetnsHandle } from '../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../host/linux/run-inside-netns.js';
 import { openInetSocket } from '../../sys/inet-socket.js';
@@ -20,8 +19,7 @@ import { DOCKER_RESOLVER, FORWARDING_SOURCE, ROUTER_RESOLVER } from './dns-diver
 
 export interface ContainerResolverDeps {
   readonly zone: ContainerZone;
-  /** Parses, rate-limits, answers and counts a query. */
-  readonly handleQuery: (message: Buffer, client: DnsQueryClient) => Promise<void>;
+  readonly server: Pick<DnsServer, 'admitQuery' | 'handleQuery'>;
   /** Whether the container has just joined its network, and the engine will soon identify it. */
   readonly isStarting: () => boolean;
   /** Whether names are about to arrive, because this router or a local container is starting. */
@@ -47,6 +45,9 @@ const DOCKER_TTL_SECONDS = 600;
 /** Limits on unanswered queries, each of which can hold a socket. */
 const MAX_PENDING = 256;
 const MAX_PENDING_OF_ALL = 2048;
+
+/** The size of the data in A and AAAA records, by record type. */
+const ADDRESS_BYTES: Readonly<Record<number, number>> = { 1: 4, 28: 16 };
 
 type Reply = DnsQueryClient['reply'];
 
@@ -85,8 +86,7 @@ export class ContainerResolver {
               onLost,
               fd,
             )
-          : // Connections are limited per source address, and a container has many.
-            await listenForDnsOverTcp(
+          : await listenForDnsOverTcp(
               ip,
               port,
               (message, _, reply) => serve(message, reply),
@@ -105,10 +105,11 @@ export class ContainerResolver {
   }
 
   async #serve(message: Buffer, transport: DnsTransport, reply: Reply): Promise<void> {
-    const { zone, handleQuery } = this.#deps;
-    // The time to parse a crafted message grows with the square of its size.
-    const parsed = message.length > MAX_QUERY_BYTES ? null : parseDnsQuery(message);
-    const name = parsed?.kind === 'query' ? parsed.query.name : null;
+    const { zone, server } = this.#deps;
+    const client = { address: `container ${this.#netns.inode}`, transport, reply };
+    if (!(await server.admitQuery(message, client))) return;
+    const parsed = parseDnsQuery(message);
+    const name = parsed.kind === 'query' ? parsed.query.name : null;
     if (name !== null) {
       await this.#holdUntilKnown(name);
       // A short name could mean another project's service. The client will ask again.
@@ -117,8 +118,7 @@ export class ContainerResolver {
       if (local !== null) return reply(local);
     }
     const forward = () => this.#forward(name ?? '', message, transport);
-    const address = `container ${this.#netns.inode}`;
-    await handleQuery(message, { address, transport, reply, container: { zone, forward } });
+    await server.handleQuery(message, { ...client, container: { zone, forward } });
   }
 
   /**
@@ -224,15 +224,7 @@ export class ContainerResolver {
  * @param ttlSeconds If given, records with another TTL are skipped.
  */
 function listAddresses(response: Buffer, ttlSeconds?: number): Ip[] {
-  try {
-    // A container with NET_ADMIN can forge this response, so limit the work here too.
-    const { answers = [] } = response.length > MAX_QUERY_BYTES ? {} : decode(response);
-    return answers.flatMap((record) =>
-      (record.type === 'A' || record.type === 'AAAA') && record.ttl === (ttlSeconds ?? record.ttl)
-        ? parseIp(record.data)
-        : [],
-    );
-  } catch {
-    return [];
-  }
+  return (listRawRecords(response) ?? []).flatMap(({ type, ttl, data }) =>
+    data.length === ADDRESS_BYTES[type] && ttl === (ttlSeconds ?? ttl) ? ipFromBytes(data) : [],
+  );
 }

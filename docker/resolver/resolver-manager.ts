@@ -241,7 +241,7 @@ export class ResolverManager {
       if (names === null || zone === null) return removeRules(sandbox);
       sandbox.resolver = new ContainerResolver(netns, {
         zone,
-        handleQuery: (message, client) => names.server.handleQuery(message, client),
+        server: names.server,
         isStarting: () => this.#isStarting(sandbox),
         expectsNames: () =>
           !this.#deps.hasRemoteNames() ||

@@ -13,6 +13,7 @@ import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/i
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/mesh-ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
+import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits.js';
 import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';
 import { buildIsolationRules, type ExposedHostAddress } from './isolation-rules.js';
 import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
@@ -186,6 +187,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const notToNeighbours =
     neighbours.length === 0 ? '' : `ip daddr != { ${neighbours.join(', ')} } `;
   const isolation = isolationRules(family, input);
+  const dnsPort = input.dnsRedirect?.port ?? input.dnsPort ?? null;
   const chains = {
     ...(isTracking && switchedChain(ip, input)),
     input: {
@@ -202,8 +204,10 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
         // otherwise join the mesh or impersonate a peer.
         ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
         ...renderForgedIcmpDropRules(family, neighbours, fromWorkloads),
+        ...(dnsPort === null ? [] : [`th dport ${dnsPort} ${fromWorkloads} goto dns`]),
       ],
     },
+    ...(dnsPort !== null && buildDnsRateLimitChain(ip)),
     ...(family === 4 && loopbackChain(apiPorts, fromWorkloads, isTracking)),
     forward: {
       hook: 'type filter hook forward priority filter; policy accept;',
@@ -250,7 +254,11 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
       input.canUntrackVxlan === true &&
       untrackedVxlan(ip, meshPort + 1, neighbours)),
   };
-  return { family: ip, name: NFT_TABLE, sets: isTracking ? bridgedPairsSet(names) : {}, chains };
+  const sets = {
+    ...(isTracking && bridgedPairsSet(names)),
+    ...(dnsPort !== null && buildDnsRateLimitSets(names.type)),
+  };
+  return { family: ip, name: NFT_TABLE, sets, chains };
 }
 
 /**

@@ -16,16 +16,14 @@ import {
   AF_INET6,
   getIntSocketOption,
   SO_RCVBUF,
-  SO_RCVBUFFORCE,
   SO_REUSEPORT,
-  SO_SNDBUF,
-  SO_SNDBUFFORCE,
   SO_TIMESTAMP,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   SOL_SOCKET,
   setIntSocketOption,
+  setSocketBufferSizes,
   trySetIntSocketOption,
 } from '../socket-options.js';
 import {
@@ -163,14 +161,7 @@ function openSocket(
   setIntSocketOption(fd, level, mtuDiscover, discovery);
   const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
   const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
-  // SO_RCVBUFFORCE and SO_SNDBUFFORCE can exceed the system's buffer size limits, but they require
-  // CAP_NET_ADMIN. If they fail, fall back to SO_RCVBUF and SO_SNDBUF.
-  if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
-    trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
-  }
-  if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, sendBytes)) {
-    trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUF, sendBytes);
-  }
+  setSocketBufferSizes(fd, receiveBytes, sendBytes);
   return fd;
 }
 

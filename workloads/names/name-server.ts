@@ -110,6 +110,11 @@ export class NameServer {
     );
   }
 
+  /** See `DnsServer.admitQuery`. */
+  admitQuery(message: Buffer, client: DnsQueryClient): Promise<boolean> {
+    return this.#server.admitQuery(message, client);
+  }
+
   /** Answers a query that arrived on a socket other than the server's own. */
   handleQuery(message: Buffer, client: DnsQueryClient): Promise<void> {
     return this.#server.handleQuery(message, client);

@@ -5,26 +5,16 @@ import { DnsQueryLimiter } from '../../../dns/query-limiter.js';
 import { UpstreamResolvers } from '../../../dns/upstream-resolvers.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
-test('a client that floods the DNS server is rate-limited without affecting other clients', () => {
-  const limits = new DnsQueryLimiter(() => true);
-  const served = (nowMs: number): number =>
-    Array.from({ length: 20_000 }, () => limits.admit('a', nowMs)).filter(
-      (verdict) => verdict === 'serve',
-    ).length;
-  assert.deepEqual([served(1000), served(1000), served(1500)], [10_000, 0, 5_000]);
-  assert.equal(limits.admit('b', 1500), 'serve');
-});
-
 test('a DNS client is served as soon as it is allowed, and stays allowed until the access cache is flushed', () => {
   let isServed = false;
   const limits = new DnsQueryLimiter(() => isServed);
-  assert.equal(limits.admit('a', 0), 'stranger');
+  assert.equal(limits.isServed('a'), false);
   isServed = true;
-  assert.equal(limits.admit('a', 0), 'serve');
+  assert.equal(limits.isServed('a'), true);
   isServed = false;
-  assert.equal(limits.admit('a', 0), 'serve');
+  assert.equal(limits.isServed('a'), true);
   limits.clear();
-  assert.equal(limits.admit('a', 0), 'stranger');
+  assert.equal(limits.isServed('a'), false);
 });
 
 test('DNS error responses are limited to 10 per second per client, with a burst of 20', () => {
@@ -38,7 +28,7 @@ test('queries from many other addresses do not reset the rate limit of an active
   const limits = new DnsQueryLimiter(() => true);
   let allowedErrors = 0;
   for (let i = 0; i < 10_000; i++) {
-    limits.admit(`10.0.${i >> 8}.${i & 255}`, 0);
+    limits.isServed(`10.0.${i >> 8}.${i & 255}`);
     if (limits.allowErrorResponse('victim', 0)) allowedErrors++;
   }
   assert.equal(allowedErrors, 20);
@@ -48,7 +38,7 @@ test('the DNS server forgets the client that has been silent longest', () => {
   const asked: string[] = [];
   const limits = new DnsQueryLimiter((address) => asked.push(address) > 0);
   const clients = Array.from({ length: 10_000 }, (_, i) => `10.0.${i >> 8}.${i & 255}`);
-  for (const client of [...clients, '10.0.39.0', '10.0.0.0']) limits.admit(client, 0);
+  for (const client of [...clients, '10.0.39.0', '10.0.0.0']) limits.isServed(client);
   assert.deepEqual(asked, [...clients, '10.0.0.0']);
 });
 

@@ -73,7 +73,7 @@ export class ScriptedUpstream {
   }
 
   #answer(message: Buffer, proto: 'udp' | 'tcp', send: (answer: Buffer) => void): void {
-    const { id = 0, questions = [], flags = 0 } = decode(message);
+    const { id = 0, questions = [], flags = 0 } = decodeQuestion(message);
     const name = questions[0]?.name ?? '';
     if (name.endsWith('.weave-loop-probe.example.com')) return;
     const question = questions.slice(0, 1);
@@ -102,3 +102,6 @@ export class ScriptedUpstream {
     else setTimeout(() => !this.#closed && send(answer), this.delayMs).unref();
   }
 }
+
+/** Decodes a query without its records, which the router forwards without decoding them. */
+const decodeQuestion = (message: Buffer) => decode(Buffer.from(message).fill(0, 6, 12));
