@@ -11,15 +11,17 @@ import {
   type Server,
   type ServerResponse,
 } from 'node:http';
-import { type Server as NetServer, Socket } from 'node:net';
+import type { Server as NetServer, Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
+import { listBusiestSourceEntries } from '../busiest-source.js';
 import { errorCode, WeaveError } from '../errors.js';
 import { describeBindError, type ListenAddress } from '../listen-address.js';
+import { shareCpuAmongClients } from './metered-socket.js';
 import { bindUnix, recreateUnixSocketWhenDeleted } from './unix-socket.js';
 
 /**
- * Maximum number of connections per listener. At the limit, an idle connection is closed to make
- * room.
+ * Maximum number of connections per listener. At the limit, the client address with the most
+ * connections loses one.
  */
 export const MAX_HTTP_CONNECTIONS_PER_LISTENER = 256;
 /**
@@ -27,6 +29,7 @@ export const MAX_HTTP_CONNECTIONS_PER_LISTENER = 256;
  * response.
  */
 export const REQUEST_TIMEOUT_MS = 10_000;
+const TIMEOUT_GRACE_MS = 500;
 const KEEP_ALIVE_TIMEOUT_MS = 5_000;
 
 export interface HttpListener {
@@ -58,27 +61,28 @@ export async function listen(
     requestTimeout: REQUEST_TIMEOUT_MS,
     connectionsCheckingInterval: REQUEST_TIMEOUT_MS / 2,
   };
-  const server = createServer(limits, handle);
+  const server = createServer(limits);
   server.headersTimeout = REQUEST_TIMEOUT_MS;
   server.keepAliveTimeout = KEEP_ALIVE_TIMEOUT_MS;
-  const lastReceived = limitConnections(server);
+  const lastReceived = limitConnections(server, handle);
+  // Only root can connect to a Unix socket.
+  if (address.kind === 'tcp') shareCpuAmongClients(server);
   const refuse = (socket: Duplex, code: string, status: string): void => {
     onMalformed(code);
     // Destroy the socket rather than ending it. Otherwise a client that never closes its side would
     // occupy a connection slot forever.
     if (socket.writable) socket.write(`HTTP/1.1 ${status}\r\n\r\n`);
-    if (socket instanceof Socket) socket.destroySoon();
-    else socket.destroy();
+    socket.end(() => socket.destroy());
   };
   server.on('clientError', ({ code = 'unknown' }: Error & { code?: string }, socket) => {
     if (code !== 'ERR_HTTP_REQUEST_TIMEOUT') return refuse(socket, code, '400 Bad Request');
     // The timeout may be spurious. After this process has been stalled, Node checks for timeouts
-    // before it reads the data that arrived during the stall. Wait for one event loop iteration,
+    // before it reads the data that arrived during the stall. Wait for that data to have its turn,
     // and send the 408 response only if no complete request has arrived by then.
     const before = lastReceived(socket);
-    setImmediate(() => {
+    setTimeout(() => {
       if (lastReceived(socket) === before) refuse(socket, code, '408 Request Timeout');
-    });
+    }, TIMEOUT_GRACE_MS).unref();
   });
   const shown = await bindServer(server, address);
   return {
@@ -94,34 +98,44 @@ export async function listen(
 }
 
 /**
- * Limits the number of connections to a server. At the limit, the least recently used idle
- * connection is closed, so that silent or slow clients cannot lock out health probes.
+ * Passes a server's requests to `handle`, and limits its connections. At the limit, the busiest
+ * client's least recently used idle connection is closed, so that silent or slow clients cannot
+ * lock out health probes. Pipelining closes a connection too, because its responses would pile up.
  * @returns A function that returns a connection's latest request, or null if that request has not
  *   been received completely.
  */
-function limitConnections(server: Server): (socket: Duplex) => IncomingMessage | null {
+function limitConnections(
+  server: Server,
+  handle: RequestListener,
+): (socket: Duplex) => IncomingMessage | null {
   type Exchange = { readonly request: IncomingMessage; readonly response: ServerResponse };
   /**
    * Open connections and their latest requests, least recently used first. The map holds at most
    * MAX_HTTP_CONNECTIONS_PER_LISTENER entries.
    */
   const open = new Map<Duplex, Exchange | null>();
-  const isAnswering = (exchange: Exchange | null): boolean =>
-    exchange?.request.complete === true && !exchange.response.writableEnded;
+  const isAnswering = (socket: Duplex): boolean => {
+    const exchange = open.get(socket);
+    return exchange?.request.complete === true && !exchange.response.writableEnded;
+  };
+  const close = (socket: Duplex): void => {
+    open.delete(socket);
+    socket.destroy();
+  };
   server.on('connection', (socket) => {
-    if (open.size >= MAX_HTTP_CONNECTIONS_PER_LISTENER) {
-      const idle = [...open].find(([, exchange]) => !isAnswering(exchange));
-      const [leaving] = idle ?? [socket];
-      open.delete(leaving);
-      leaving.destroy();
-      if (leaving === socket) return;
-    }
     open.set(socket, null);
     socket.once('close', () => open.delete(socket));
+    if (open.size <= MAX_HTTP_CONNECTIONS_PER_LISTENER) return;
+    const busiest = listBusiestSourceEntries(
+      [...open.keys()].map((other) => [other, (other as Socket).remoteAddress ?? ''] as const),
+    );
+    close(busiest.find((other) => !isAnswering(other)) ?? busiest[0] ?? socket);
   });
   server.on('request', (request, response) => {
-    if (!open.delete(request.socket)) return;
-    open.set(request.socket, { request, response });
+    const { socket } = request;
+    if (isAnswering(socket) || !open.delete(socket)) return close(socket);
+    open.set(socket, { request, response });
+    handle(request, response);
   });
   return (socket) => {
     const request = open.get(socket)?.request;

@@ -21,6 +21,7 @@ import {
   sendJsonText,
   sendText,
 } from '../../core/http/io/route-helpers.js';
+import { FairQueue } from '../../core/io/fair-queue.js';
 import { splitReportJson } from '../../core/report-json.js';
 import {
   findEndpoint,
@@ -125,6 +126,9 @@ const views = [...statusViewRenderers].map(
   ([name, render]) => [name, memoisePerReport(render)] as const,
 );
 
+/** Many requests can wait for one report, so their templates take turns. */
+const templateQueue = new FairQueue();
+
 /**
  * Handles `GET /report`. If the Accept header is exactly `application/json`, it sends the whole
  * status report as JSON. Otherwise the request must have a `format` parameter with a template, and
@@ -138,7 +142,11 @@ async function report(reporter: ReportProvider, request: HttpRequest, reply: Htt
   if (formats.length !== 1) {
     throw new RequestError('format-missing', 'error: must supply one format parameter');
   }
-  return sendText(reply, 200, renderReportTemplate(formats[0] as string, await reporter.report()));
+  const current = await reporter.report();
+  // A template must not be able to cost much more than the whole report.
+  const maxChars = 2 * (await jsonOf(current)).length;
+  if (!(await templateQueue.waitForTurn('')) || reply.destroyed) return void reply.destroy();
+  return sendText(reply, 200, renderReportTemplate(formats[0] as string, current, maxChars));
 }
 
 export interface EndpointLookupSources {

@@ -10,7 +10,6 @@ import { RequestError } from '../../core/errors.js';
 import { isDictionaryObject, stringifyReportJson } from '../../core/report-json.js';
 
 const MAX_TEMPLATE_CHARS = 4096;
-const MAX_OUTPUT_CHARS = 16 * 1024 * 1024;
 const ACTION = /^\s*(?:(end)|("(?:[^"\\]|\\.)*")|(?:(json|len|range)\s+)?(\.|(?:\.\w+)+))\s*$/;
 
 interface TemplateAction {
@@ -28,14 +27,15 @@ type Node = string | TemplateAction;
 
 /**
  * Evaluates a `weave report -f` template against the router's status report.
+ * @param maxChars The limit on the output, which also limits the time that the template takes.
  * @throws {RequestError} With code `template-invalid` if the template cannot be evaluated. The
  *   message lists the supported syntax.
  */
-export function renderReportTemplate(template: string, report: unknown): string {
+export function renderReportTemplate(template: string, report: unknown, maxChars: number): string {
   if (template.length > MAX_TEMPLATE_CHARS) {
     throw templateError(`the template is longer than ${MAX_TEMPLATE_CHARS} characters`);
   }
-  const output = { text: '' };
+  const output = { text: '', maxChars };
   run(parse(template), report, output);
   return output.text;
 }
@@ -83,7 +83,11 @@ function parseStringLiteral(quoted: string): string {
   }
 }
 
-function run(nodes: readonly Node[], value: unknown, output: { text: string }): void {
+function run(
+  nodes: readonly Node[],
+  value: unknown,
+  output: { text: string; maxChars: number },
+): void {
   for (const node of nodes) {
     if (typeof node === 'string') output.text += node;
     else {
@@ -94,8 +98,8 @@ function run(nodes: readonly Node[], value: unknown, output: { text: string }): 
       else if (node.verb === 'len') output.text += itemsOf(found, node.field).length;
       else output.text += plainText(found, node.field);
     }
-    if (output.text.length > MAX_OUTPUT_CHARS)
-      throw templateError(`the output is longer than ${MAX_OUTPUT_CHARS} characters`);
+    if (output.text.length > output.maxChars)
+      throw templateError(`the output is longer than ${output.maxChars} characters`);
   }
 }
 

@@ -6,6 +6,7 @@ import { RequestError } from '../../../../core/errors.js';
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../core/report-json.js';
 import { renderReportTemplate } from '../../../../router/report/render-go-template.js';
 
+const MAX_CHARS = 16 * 1024 * 1024;
 const report = {
   Version: '2.8.1',
   Ready: true,
@@ -36,7 +37,7 @@ test('report templates produce the same output as in Weave Net 2', () => {
     ['no action', 'no action'],
   ];
   for (const [template, expected] of examples) {
-    assert.equal(renderReportTemplate(template, report), expected, template);
+    assert.equal(renderReportTemplate(template, report, MAX_CHARS), expected, template);
   }
 });
 
@@ -59,14 +60,14 @@ test('rejects invalid or unsupported report templates with an explanation', () =
   ];
   for (const [template, message] of wrong) {
     const expected = { name: 'RequestError', code: 'template-invalid', message };
-    assert.throws(() => renderReportTemplate(template, report), expected, template);
+    assert.throws(() => renderReportTemplate(template, report, MAX_CHARS), expected, template);
   }
 });
 
 test('limits the output size of a report template', () => {
   const large = { list: new Array(200).fill('x'.repeat(100_000)) };
   assert.throws(
-    () => renderReportTemplate('{{range .list}}{{.}}{{end}}', large),
+    () => renderReportTemplate('{{range .list}}{{.}}{{end}}', large, MAX_CHARS),
     /output is longer than 16777216 characters/,
   );
 });
@@ -79,7 +80,7 @@ test('any report template either renders or fails with a RequestError', () => {
   fc.assert(
     fc.property(fc.array(fc.oneof(piece, fc.string()), { maxLength: 20 }), (pieces) => {
       try {
-        renderReportTemplate(pieces.join(''), report);
+        renderReportTemplate(pieces.join(''), report, MAX_CHARS);
       } catch (error) {
         assert.ok(error instanceof RequestError, String(error));
       }
