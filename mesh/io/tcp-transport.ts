@@ -330,9 +330,16 @@ export class TcpTransport {
     const remoteIp = parseEndpointIp(remoteAddr);
     if (remoteIp !== null && localIp !== null)
       this.#addressesByConnId.set(connId, { remoteIp, localIp });
-    const own =
-      localIp === null ? [] : listAdvertisedAddresses(this.#options.localAddresses, localIp);
-    return { connId, localAddr, remoteAddr, ownAddresses: own };
+    const { localAddresses } = this.#options;
+    return {
+      connId,
+      localAddr,
+      remoteAddr,
+      // Listing the interfaces takes milliseconds, so don't do it before the rate limiter.
+      get ownAddresses() {
+        return localIp === null ? [] : listAdvertisedAddresses(localAddresses, localIp);
+      },
+    };
   }
 }
 

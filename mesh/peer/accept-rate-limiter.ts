@@ -9,6 +9,7 @@
  */
 
 import { LRUCache } from 'lru-cache';
+import { listBusiestSourceEntries } from '../../core/busiest-source.js';
 import { concatBytes } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import { isIpv6, networkOf, parseEndpoint } from '../../core/ip.js';
@@ -53,6 +54,8 @@ export interface InboundConnection {
 
 interface QueuedConnection {
   readonly connection: InboundConnection;
+  /** The result of `computeRateLimitKey`, which is too slow to repeat for each comparison. */
+  readonly source: string;
   /** Bytes received while queued. At most MAX_QUEUED_CONNECTION_BUFFER_BYTES bytes are stored. */
   earlyBytes: Uint8Array;
 }
@@ -85,20 +88,12 @@ export class AcceptRateLimiter {
    * host that floods the router therefore displaces only its own connections.
    */
   add(connection: InboundConnection): InboundConnection | null {
-    this.#queue.push({ connection, earlyBytes: new Uint8Array(0) });
+    const source = computeRateLimitKey(connection.remoteAddr);
+    this.#queue.push({ connection, source, earlyBytes: new Uint8Array(0) });
     if (this.#queue.length <= MAX_QUEUED_CONNECTIONS) return null;
-    const counts = new Map<string, number>();
-    let busiest = '';
-    for (const waiting of this.#queue) {
-      const host = computeRateLimitKey(waiting.connection.remoteAddr);
-      const count = (counts.get(host) ?? 0) + 1;
-      counts.set(host, count);
-      if (count > (counts.get(busiest) ?? 0)) busiest = host;
-    }
-    const index = this.#queue.findIndex(
-      (waiting) => computeRateLimitKey(waiting.connection.remoteAddr) === busiest,
-    );
-    return this.#queue.splice(index, 1)[0]?.connection ?? null;
+    const sources = this.#queue.map((waiting, index) => [index, waiting.source] as const);
+    const [oldest = 0] = listBusiestSourceEntries(sources);
+    return this.#queue.splice(oldest, 1)[0]?.connection ?? null;
   }
 
   /**
@@ -134,15 +129,14 @@ export class AcceptRateLimiter {
     const next = this.#useRoundRobin ? this.#nextIndex() : 0;
     const [waiting] = this.#queue.splice(next, 1);
     if (waiting === undefined) return null;
-    this.#recentlyServedSources.set(computeRateLimitKey(waiting.connection.remoteAddr), true);
+    this.#recentlyServedSources.set(waiting.source, true);
     return waiting;
   }
 
   /** Returns the index of the first connection from the least recently served host. */
   #nextIndex(): number {
     const first = new Map<string, number>();
-    for (const [index, { connection }] of this.#queue.entries()) {
-      const host = computeRateLimitKey(connection.remoteAddr);
+    for (const [index, { source: host }] of this.#queue.entries()) {
       if (!this.#recentlyServedSources.has(host)) return index;
       if (!first.has(host)) first.set(host, index);
     }
