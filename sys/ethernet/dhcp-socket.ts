@@ -1,7 +1,8 @@
 /**
- * Captures DHCP frames on an interface with a packet socket. This leaves UDP port 67 free for other
- * servers and bypasses the firewall. Source: packet(7).
+ * Captures and sends DHCP frames on an interface with a packet socket. This leaves UDP port 67 free
+ * for other servers and bypasses the firewall. Source: packet(7).
  */
+import { writeSync } from 'node:fs';
 import { checkSyscall, Errno, errno, libc } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
 import { SO_ATTACH_FILTER } from '../socket-options.js';
@@ -58,6 +59,15 @@ export class DhcpSocket {
       frames.push(bytes.slice(0, length));
     }
     return frames;
+  }
+
+  /**
+   * Sends a frame. Unlike `sendFrame`, this does not block for the 15 ms that closing a packet socket
+   * takes.
+   * @throws {Error} `ENXIO` if the interface has been deleted.
+   */
+  send(frame: Uint8Array): void {
+    writeSync(this.#fd, frame);
   }
 
   close(): void {

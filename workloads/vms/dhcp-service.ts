@@ -15,6 +15,7 @@ import { DHCP_NFLOG_GROUP } from '../../api/host-resource-names.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { FairQueue } from '../../core/io/fair-queue.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac, parseMac } from '../../core/mac.js';
@@ -27,7 +28,6 @@ import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../sys/ethernet/inject-packet.js';
-import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
 import {
   buildDhcpPortProbe,
@@ -119,6 +119,7 @@ export class DhcpService {
   readonly #rejectedMacs = new LRUCache<number, Mac>({ max: MAX_REMEMBERED });
   /** The transaction IDs of the port probes that have not arrived yet. */
   readonly #portProbes = new Set<number>();
+  readonly #queue = new FairQueue();
   #isUsed = false;
   #malformedCount = 0;
 
@@ -329,7 +330,7 @@ export class DhcpService {
   #probeForServers(nowMs: number): void {
     const number = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
     this.#serverProbe = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames };
-    sendFrame(this.#options.bridge, buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
+    this.#socket?.send(buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {
@@ -344,6 +345,7 @@ export class DhcpService {
     }
     const { message } = action;
     const { clientMac, type } = message;
+    if (!(await this.#queue.waitForTurn(vmIdForMac(clientMac)))) return;
     const address = action.type === 'answer' ? action.address : await this.#obtain(action);
     if (address === 'no reply') return;
     if (address !== null && vms.isRunning(clientMac)) {
@@ -432,7 +434,7 @@ export class DhcpService {
       domain: resolver?.searchDomain.replace(/\.$/, '') ?? null,
       mtuBytes: mtu,
     });
-    sendFrame(this.#options.bridge, frame);
+    this.#socket?.send(frame);
   }
 
   #allocatedAddresses(ident: string): readonly Cidr[] {
@@ -454,8 +456,8 @@ export class DhcpService {
 
   #bridge() {
     const { ip, netns } = this.#deps.hostDeps;
-    const bridge = ip.links(netns.host).find(({ name }) => name === this.#options.bridge);
-    if (bridge === undefined) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
+    const bridge = ip.link(netns.host, this.#options.bridge);
+    if (bridge === null) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
     return bridge;
   }
 }
