@@ -9,10 +9,12 @@ import type { Frame } from '../packet/frame.js';
 import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
 
 /**
- * Rate limit for snooped messages: a burst of 2,000, then 1,000 per second. The main thread is
- * notified if any are dropped.
+ * Rate limit for snooped messages: a burst of 2,000 tokens, then 1,000 per second. The main thread
+ * is notified if any messages are dropped.
  */
 const RATE_LIMIT = { capacity: 2_000, refillMs: 1 };
+/** A message takes a token for each block of this size, because each group in it has a cost. */
+const BYTES_PER_TOKEN = 128;
 const MISSED_INTERVAL_MS = 1_000;
 
 export class IgmpSnooping {
@@ -29,30 +31,33 @@ export class IgmpSnooping {
    * `report` or `router`.
    */
   snoop(frame: Frame, kind: MulticastFrameKind, nowMs: number): void {
+    if (!this.#admit(Math.ceil(frame.bytes / BYTES_PER_TOKEN), nowMs)) return;
     const mac = frame.sourceMac as Mac;
     if (kind === MulticastFrameKind.router) {
-      this.#queueEvent({ type: 'router', mac }, nowMs);
+      this.#events.push({ type: 'router', mac });
       return;
     }
     const reports = parseMembershipReports(frame);
-    if (reports.length > 0) this.#queueEvent({ type: 'report', mac, reports }, nowMs);
+    if (reports.length > 0) this.#events.push({ type: 'report', mac, reports });
   }
 
   /** Notifies the main thread that a new MAC address has appeared on the bridge. */
   handleNewLocalMac(mac: number, nowMs: number): void {
-    this.#queueEvent({ type: 'arrived', mac: mac as Mac }, nowMs);
+    if (this.#admit(1, nowMs)) this.#events.push({ type: 'arrived', mac: mac as Mac });
   }
 
   pollEvent(): MulticastSnoopingEvent | null {
     return this.#events.shift() ?? null;
   }
 
-  #queueEvent(message: MulticastSnoopingEvent, nowMs: number): void {
+  /** Returns whether the rate limit allows an event. If not, it reports the loss. */
+  #admit(tokens: number, nowMs: number): boolean {
     this.#rateLimit ??= new TokenBucket(RATE_LIMIT, nowMs);
-    if (this.#rateLimit.tryTake(nowMs)) this.#events.push(message);
-    else if (nowMs - this.#lastMissedEventMs >= MISSED_INTERVAL_MS) {
+    if (this.#rateLimit.tryTake(nowMs, tokens)) return true;
+    if (nowMs - this.#lastMissedEventMs >= MISSED_INTERVAL_MS) {
       this.#lastMissedEventMs = nowMs;
       this.#events.push({ type: 'missed' });
     }
+    return false;
   }
 }
