@@ -65,14 +65,8 @@ export function planBridgeSetup(
   rejectSecondRouter(options, observed);
   const legacyCleanup = removeLegacyPort(bridge, observed);
   const mtuBytes = Math.min(options.mtu ?? existing?.mtu ?? DEFAULT_MTU, MAX_BRIDGE_MTU);
-  if (existing !== undefined) {
-    return {
-      ...legacyCleanup,
-      changes: planDisablingStpAndQuerier(existing),
-      adoptsExistingBridge: true,
-      mtuBytes,
-    };
-  }
+  if (existing !== undefined)
+    return { ...legacyCleanup, changes: [], adoptsExistingBridge: true, mtuBytes };
   const changes = [
     { addBridge: bridge, mac: options.peerMac, mtu: mtuBytes },
     // If the old bridge was deleted, the workloads' veths still exist and must be reattached.
@@ -82,18 +76,6 @@ export function planBridgeSetup(
   ];
   return { ...legacyCleanup, changes, adoptsExistingBridge: false, mtuBytes };
 }
-
-/**
- * Returns the changes that disable STP and the multicast querier on an existing bridge. With STP,
- * the bridges of all hosts would form one spanning tree and block overlay ports. With a querier,
- * the bridge would also filter IPv6 multicast, which neighbour discovery depends on.
- */
-export const planDisablingStpAndQuerier = ({
-  name,
-  stp,
-  multicastQuerier,
-}: Pick<LinkState, 'name' | 'stp' | 'multicastQuerier'>): NetworkConfigChange[] =>
-  stp || multicastQuerier ? [{ disableStpAndQuerier: name }] : [];
 
 /**
  * Returns the change that sets the bridge's MAC address to the peer name, or an empty list if no

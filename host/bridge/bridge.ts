@@ -16,7 +16,6 @@ import {
   isDisabledWorkloadPort,
   planBridgeMacChange,
   planBridgeSetup,
-  planDisablingStpAndQuerier,
   planPortReattachment,
 } from './bridge-plan.js';
 import {
@@ -102,7 +101,9 @@ export class Bridge {
     for (const warning of plan.warnings) log.warn(warning, { bridge });
     for (const index of plan.linkIndexesToRemove) await ip.remove(index);
     ip.change(netns.host, plan.changes);
-    ip.change(netns.host, [{ setBridge: bridge, maxLearned: MAX_LEARNED_ADDRESSES }]);
+    ip.change(netns.host, [
+      { setBridge: bridge, isRestricted: true, maxLearned: MAX_LEARNED_ADDRESSES },
+    ]);
     const mtu = links.find(({ name }) => name === bridge)?.mtu;
     if (mtu !== undefined && mtu !== plan.mtuBytes) this.previousMtu = mtu;
     ip.pinMtu(netns.host, bridge, plan.mtuBytes);
@@ -206,18 +207,16 @@ export class Bridge {
     const { log } = this.#deps.env;
     const found = links.find(({ name }) => name === this.#options.bridge);
     if (found === undefined) return false;
-    const { name: bridge, up } = found;
-    const options = planDisablingStpAndQuerier(found);
-    if (up && options.length === 0) return false;
-    if (!up)
-      log.warn('bridge was brought down by another program; bringing it back up', { bridge });
-    if (options.length > 0) {
-      const text =
-        'another program enabled STP or the multicast querier on the bridge; disabling it';
-      log.warn(text, { bridge });
+    const { name: bridge, up, isRestricted } = found;
+    if (up && isRestricted) return false;
+    if (!isRestricted) {
+      log.warn("another program changed the bridge's options; restoring them", { bridge });
+      ip.change(netns.host, [{ setBridge: bridge, isRestricted: true }]);
     }
-    if (!up) options.push({ setLink: bridge, up: true });
-    ip.change(netns.host, options);
+    if (!up) {
+      log.warn('bridge was brought down by another program; bringing it back up', { bridge });
+      ip.change(netns.host, [{ setLink: bridge, up: true }]);
+    }
     return true;
   }
 

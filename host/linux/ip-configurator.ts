@@ -55,10 +55,9 @@ export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0): IpConfi
 function applyChange(netlink: RouteNetlink, change: NetworkConfigChange): void {
   try {
     if ('addBridge' in change) netlink.addBridge({ ...change, name: change.addBridge });
-    else if ('disableStpAndQuerier' in change)
-      netlink.disableStpAndQuerier(netlink.link(change.disableStpAndQuerier).index);
     else if ('setBridge' in change) {
       const { index } = netlink.link(change.setBridge);
+      if (change.isRestricted) netlink.restrictBridge(index);
       if (change.maxLearned !== undefined) netlink.limitLearnedAddresses(index, change.maxLearned);
       if (change.filtersPackets !== undefined)
         netlink.setBridgeNetfilter(index, change.filtersPackets);
@@ -82,7 +81,6 @@ function applyChange(netlink: RouteNetlink, change: NetworkConfigChange): void {
 
 function nameOf(change: NetworkConfigChange): string {
   if ('addBridge' in change) return change.addBridge;
-  if ('disableStpAndQuerier' in change) return change.disableStpAndQuerier;
   if ('setBridge' in change) return change.setBridge;
   return 'setLink' in change ? change.setLink : change.dev;
 }

@@ -38,11 +38,9 @@ export interface LinkState {
   readonly group: number;
   /** The interface alias. `weave attach` stores the workload's name or ID in the alias. */
   readonly alias: string;
-  /** Whether this is a bridge with STP enabled. */
-  readonly stp: boolean;
+  /** Whether this is a bridge whose options are as the change `isRestricted` leaves them. */
+  readonly isRestricted: boolean;
   readonly multicastSnooping: boolean;
-  /** Whether this is a bridge that sends its own IGMP and MLD queries. */
-  readonly multicastQuerier: boolean;
   /**
    * Whether this is a bridge whose traffic traverses netfilter regardless of the global sysctls.
    */

@@ -28,10 +28,15 @@ export interface LinkSettings {
 export type NetworkConfigChange =
   /** Creates a bridge with STP and multicast snooping disabled. */
   | { readonly addBridge: string; readonly mac: string; readonly mtu: number }
-  /** Disables STP and the multicast querier on a bridge. Both can block traffic to bridge ports. */
-  | { readonly disableStpAndQuerier: string }
   | {
       readonly setBridge: string;
+      /**
+       * Disables three features. With STP, the bridges of all hosts would form one spanning tree
+       * and block overlay ports. With a multicast querier, the bridge would filter IPv6 multicast,
+       * which neighbour discovery depends on. With learning from link-local frames, which bypass
+       * port security, a pod could attract the frames for any MAC address.
+       */
+      readonly isRestricted?: true;
       /** Whether bridged packets traverse netfilter, regardless of the global sysctls. */
       readonly filtersPackets?: boolean;
       /** The maximum number of learned MAC addresses (Linux 6.7 or later). */

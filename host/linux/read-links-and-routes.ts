@@ -67,9 +67,8 @@ const toLinkState = (
   peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
   peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,
   peerNetnsId: link.kind === 'veth' ? link.peerNetnsId : null,
-  stp: link.bridge?.spanningTree === true,
+  isRestricted: link.bridge?.isRestricted === true,
   multicastSnooping: link.bridge?.multicastSnooping === true,
-  multicastQuerier: link.bridge?.multicastQuerier === true,
   filtersPackets: link.bridge?.usesBridgeNetfilter === true,
   addresses: addresses
     .filter(({ interfaceIndex, isGlobal }) => isGlobal && interfaceIndex === link.index)

@@ -91,8 +91,11 @@ const IFLA_BRIDGE = {
   multicastQuerier: 25,
   filterIpv4: 36,
   filterIpv6: 37,
+  booleanOptions: 46,
   maxLearned: 49,
 } as const;
+/** The bit of `no_linklocal_learn` in a `struct br_boolopt_multi`. Source: linux/if_bridge.h. */
+const NO_LINK_LOCAL_LEARNING = 1;
 const IFLA_VXLAN = { learning: 7, port: 15, collectMetadata: 25 } as const;
 /**
  * The attributes that hold a tunnel's remote address, by tunnel kind. Source: linux/if_link.h,
@@ -171,10 +174,9 @@ export interface NetlinkLink {
 }
 
 interface BridgeLinkAttributes {
-  readonly spanningTree: boolean;
+  /** Whether the options that `restrictBridge` sets are in force. */
+  readonly isRestricted: boolean;
   readonly multicastSnooping: boolean;
-  /** Whether the bridge sends its own IGMP and MLD queries. */
-  readonly multicastQuerier: boolean;
   /**
    * Whether bridged packets pass through the IP firewall (br_netfilter) regardless of the global
    * sysctls.
@@ -428,13 +430,17 @@ export class RouteNetlink {
   }
 
   /**
-   * Disables STP and the multicast querier on a bridge, because either could block traffic to a
-   * port.
+   * Disables STP, the multicast querier, and learning from frames for the reserved addresses
+   * 01:80:c2:00:00:0X. The last option requires Linux 5.0.
    */
-  disableStpAndQuerier(index: number): void {
-    const { spanningTree, multicastQuerier } = IFLA_BRIDGE;
+  restrictBridge(index: number): void {
+    const { spanningTree, multicastQuerier, booleanOptions } = IFLA_BRIDGE;
+    const valueAndMask = Uint32Array.of(NO_LINK_LOCAL_LEARNING, NO_LINK_LOCAL_LEARNING);
     this.#setBridgeOptions(index, (data) =>
-      data.attributeU32(spanningTree, 0).attributeU8(multicastQuerier, 0),
+      data
+        .attributeU32(spanningTree, 0)
+        .attributeU8(multicastQuerier, 0)
+        .attribute(booleanOptions, new Uint8Array(valueAndMask.buffer)),
     );
   }
 
@@ -686,10 +692,13 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
 function parseBridge(data: Buffer): BridgeLinkAttributes {
   const attributes = parseNetlinkAttributes(data);
   const isOn = (type: number): boolean => attributes.get(type)?.some((byte) => byte !== 0) === true;
+  const booleanOptions = attributes.get(IFLA_BRIDGE.booleanOptions)?.readUInt32LE(0) ?? 0;
   return {
-    spanningTree: isOn(IFLA_BRIDGE.spanningTree),
+    isRestricted:
+      !isOn(IFLA_BRIDGE.spanningTree) &&
+      !isOn(IFLA_BRIDGE.multicastQuerier) &&
+      (booleanOptions & NO_LINK_LOCAL_LEARNING) !== 0,
     multicastSnooping: isOn(IFLA_BRIDGE.multicastSnooping),
-    multicastQuerier: isOn(IFLA_BRIDGE.multicastQuerier),
     usesBridgeNetfilter: isOn(IFLA_BRIDGE.filterIpv4) && isOn(IFLA_BRIDGE.filterIpv6),
   };
 }

@@ -151,14 +151,18 @@ test('the bridge is brought back up after another program sets it down', async (
   assert.equal(await network.reconcile(), false);
 });
 
-test('STP and the multicast querier are disabled again after being enabled on the bridge', async (t) => {
+test('STP, the querier and link-local learning are disabled at startup, and again if enabled', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
-  await rig.ip('link', 'set', 'weave', 'type', 'bridge', 'stp_state', '1', 'mcast_querier', '1');
-  assert.equal(await network.reconcile(), true);
-  assert.match(await linkOf(rig, 'weave'), / stp_state 0 .* mcast_querier 0/);
-  assert.equal(await network.reconcile(), false);
+  const restricted = / stp_state 0 .* no_linklocal_learn 1 .* mcast_querier 0/;
+  assert.match(await linkOf(rig, 'weave'), restricted);
+  for (const option of ['stp_state 1', 'mcast_querier 1', 'no_linklocal_learn 0']) {
+    await rig.ip('link', 'set', 'weave', 'type', 'bridge', ...option.split(' '));
+    assert.equal(await network.reconcile(), true, option);
+    assert.match(await linkOf(rig, 'weave'), restricted);
+    assert.equal(await network.reconcile(), false);
+  }
 });
 
 test("a pod's veth is added back to the bridge, with its firewall rules, if it is removed", async (t) => {

@@ -43,17 +43,8 @@ test('an existing bridge keeps its MTU unless one is configured or it exceeds th
   const huge = plan([bridgeLink({ mtu: 65535 })]);
   assert.equal(huge.mtuBytes, 65521);
   assert.equal(huge.adoptsExistingBridge, true);
+  assert.deepEqual(huge.changes, []);
   assert.deepEqual(huge.warnings, []);
-});
-
-test('an existing bridge is reconfigured only if STP or the multicast querier is enabled', () => {
-  assert.deepEqual(plan([bridgeLink()]).changes, []);
-  for (const option of ['stp', 'multicastQuerier']) {
-    assert.deepEqual(plan([bridgeLink({ [option]: true })]).changes, [
-      { disableStpAndQuerier: 'weave' },
-    ]);
-  }
-  assert.deepEqual(plan([bridgeLink({ multicastSnooping: true })]).changes, []);
 });
 
 test('orphaned workload veths are attached to a newly created bridge', () => {

@@ -19,9 +19,8 @@ const PLAIN: LinkState = {
   isIsolated: false,
   alias: '',
   group: 0,
-  stp: false,
+  isRestricted: false,
   multicastSnooping: false,
-  multicastQuerier: false,
   filtersPackets: false,
   addresses: [],
 };
