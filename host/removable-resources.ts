@@ -83,6 +83,7 @@ export function listRemovableHostResources(
 const TABLES: readonly NftTableName[] = [
   { family: 'ip', name: NFT_TABLE },
   { family: 'ip6', name: NFT_TABLE },
+  { family: 'arp', name: NFT_TABLE },
   ...TRANSIT_TABLES,
   { family: 'ip', name: SERVICES_NFT_TABLE },
   { family: 'ip', name: EXIT_NFT_TABLE },

@@ -1,7 +1,7 @@
 /**
- * Maintains the host's own firewall: the tables `ip weave` and `ip6 weave`, the transit tables, and
- * the rules in other programs' chains. The methods are not reentrant, so `HostNetwork` calls them
- * through its queue.
+ * Maintains the host's own firewall: the tables `ip weave`, `ip6 weave` and `arp weave`, the transit
+ * tables, and the rules in other programs' chains. The methods are not reentrant, so `HostNetwork`
+ * calls them through its queue.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
 
@@ -28,6 +28,7 @@ import {
 } from './isolation-rules.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
+import { ARP_TABLE } from './port-input-rules.js';
 import { ThirdPartyChainManager } from './third-party-chain-manager.js';
 import { TransitFilter } from './transit-filter.js';
 
@@ -76,6 +77,8 @@ export class HostFirewall {
   readonly #options: HostFirewallOptions;
   readonly #deps: HostFirewallDeps;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
+  /** The ARP table has its own transactions, because a kernel may lack the `arp` family. */
+  readonly #arpTable: ManagedNftTables<readonly NftTableSpec[]>;
   #neighbours: readonly Ip[] = [];
   #lans = NO_ROUTED_LAN_SUBNETS;
   #dnsRedirect: DnsRedirect | null = null;
@@ -124,12 +127,21 @@ export class HostFirewall {
       },
     });
     this.#managedTables.handleSynced();
+    this.#arpTable = nftTables.manage({
+      tables: [ARP_TABLE],
+      rules: { start: () => [ARP_TABLE], compile: () => [ARP_TABLE], ...NFT_TABLE_RENDERER },
+    });
+    this.#arpTable.handleSynced();
   }
 
   /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
   async start(): Promise<void> {
     this.#managedTables.start();
+    this.#arpTable.start();
     await this.apply();
+    await this.#arpTable.settle().catch((error: unknown) => {
+      this.#deps.env.log.warn('failed to filter ARP on bridge ports', { error: errorText(error) });
+    });
   }
 
   /**

@@ -17,6 +17,7 @@ import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits
 import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';
 import { buildIsolationRules, type ExposedHostAddress } from './isolation-rules.js';
 import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
+import { buildPortInputChain } from './port-input-rules.js';
 import {
   buildLocalTransitChains,
   buildNoMasqueradeChain,
@@ -190,6 +191,10 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const dnsPort = input.dnsRedirect?.port ?? input.dnsPort ?? null;
   const chains = {
     ...(isTracking && switchedChain(ip, input)),
+    'port-input': buildPortInputChain(
+      'prerouting',
+      family === 4 ? [`ip saddr 127.0.0.0/8 ${fromWorkloads} counter drop`] : [],
+    ),
     input: {
       // Use priority 110, so that this chain runs after NAT (priority 100) has restored the source
       // address of reply packets.
@@ -302,8 +307,8 @@ function isolationRules(family: Family, input: HostRulesetInput) {
 /**
  * Returns the chain that filters external packets addressed to 127.0.0.0/8. Without this chain,
  * hosts on the same link could reach the API, and workloads could reach any service bound to
- * loopback. Workloads may still send to other ports if the source address is also in 127.0.0.0/8,
- * because replies through a published container port can have such a source address.
+ * loopback. Replies through a published container port have a source in 127.0.0.0/8 after NAT, and
+ * must pass. The chain `port-input` drops a workload's packets that have such a source before NAT.
  */
 const loopbackChain = (
   apiPorts: readonly number[],

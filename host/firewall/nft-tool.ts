@@ -35,7 +35,7 @@ const IGMP = 2;
 const NFPROTO_IPV4 = 2;
 const NFPROTO_BRIDGE = 7;
 /** Address family numbers. Source: linux/netfilter.h. */
-const FAMILIES = { inet: 1, ip: NFPROTO_IPV4, bridge: NFPROTO_BRIDGE, ip6: 10 } as const;
+const FAMILIES = { inet: 1, ip: NFPROTO_IPV4, arp: 3, bridge: NFPROTO_BRIDGE, ip6: 10 } as const;
 
 /**
  * The netlink socket for updating nftables sets, and the inode of the network namespace in which it

@@ -168,7 +168,7 @@ export interface IpConfigurator {
 
 /** Identifies an nftables table by family and name. */
 export interface NftTableName {
-  readonly family: 'ip' | 'ip6' | 'inet' | 'bridge';
+  readonly family: 'ip' | 'ip6' | 'inet' | 'arp' | 'bridge';
   readonly name: string;
 }
 
