@@ -535,9 +535,9 @@ function portTable(
           'meta priority set none',
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),
           // Drop frames that have two VLAN tags if the outer VLAN ID is 0. These rules cannot
-          // inspect the IP packet behind two tags, but the receiver would strip the tags and accept
-          // the packet.
-          'meta protocol { 0x8100, 0x88a8 } @ll,116,12 0 drop',
+          // inspect the packet behind two tags, but the receiver would strip the tags and accept
+          // it. Read the second tag by offset, because on recent kernels `meta protocol` skips it.
+          'ether type { 0x8100, 0x88a8 } @ll,116,12 0 @ll,128,16 { 0x8100, 0x88a8 } drop',
           'iif != @known goto from-new',
           `${matchProtocol('arp')} arp saddr ip @protected4 iif . arp saddr ip != @port-addresses4 drop`,
         ],
