@@ -15,6 +15,10 @@ export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   unreachable: 'unreachable',
 };
 
+/** Describes a host address whose subnet `weave expose` has opened to the underlay. */
+export const formatOpenSubnet = (cidr: string): string =>
+  `the subnet of ${cidr} is open to every machine that can route through this host`;
+
 /** Formats the text that follows the host name in an event, such as `: 12 % packet loss`. */
 export const formatEventSuffix = ({ level, text }: NetworkEvent): string =>
   level === 'ok' ? ` ${text}` : `: ${text}`;

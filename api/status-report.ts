@@ -441,6 +441,8 @@ export interface ExtendedStatusReport {
   readonly Problems: readonly Problem[];
   /** The MTU of the bridge, or null if the bridge is missing. */
   readonly BridgeMtu?: number | null;
+  /** This host's addresses, in CIDR notation, whose subnets `weave expose` has opened. */
+  readonly OpenAddresses?: readonly string[];
   readonly Connections: readonly {
     readonly Address: string;
     readonly Overlay: string | null;

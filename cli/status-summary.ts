@@ -6,7 +6,7 @@
 import { formatLocalRole } from '../api/host-labels.js';
 import type { HealthLevel } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkOverview } from '../api/network-overview.js';
-import { formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
+import { formatLatency, formatOpenSubnet, HOST_STATE_LABELS } from '../api/overview-format.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import { compareSeverities } from '../core/problem.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';
@@ -97,6 +97,7 @@ function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusRepo
     ...(WeaveNet?.Members ? [`Role:        ${formatLocalRole(WeaveNet.Members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,
     `DNS:         ${DNS == null ? 'disabled' : DNS.Domain.replace(/\.$/, '')}`,
+    ...(WeaveNet?.OpenAddresses ?? []).map((cidr) => `Exposed:     ${formatOpenSubnet(cidr)}`),
     ...[WeaveNet?.LanRoutes ?? [], WeaveNet?.ExitNodes?.Summary ?? []]
       .flat()
       .map((route) => `Route:       ${route}`),

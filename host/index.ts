@@ -89,7 +89,11 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     hostDeps,
     routes: createFirewallProbeRoutes(host),
     report: () => ({
-      extendedFields: { Ports: host.portSecurity.report(), BridgeMtu: host.bridgeMtu },
+      extendedFields: {
+        Ports: host.portSecurity.report(),
+        BridgeMtu: host.bridgeMtu,
+        OpenAddresses: host.exposures().flatMap(({ cidr, open }) => (open ? [cidr] : [])),
+      },
       diagnostics: { Host: host.counters() },
     }),
     registerMetrics: registerHostMetrics,

@@ -4,6 +4,7 @@
  */
 
 import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
+import { formatOpenSubnet } from '../../api/overview-format.js';
 import type { RouterStatusReport } from '../../api/status-report.js';
 import { errorText } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
@@ -139,7 +140,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
       .map(({ cidr, masquerade }) =>
         createPassedCheck(
           'isolation',
-          `the subnet of ${cidr} is open to every machine that can route through this host; to close it, run 'weave expose ${cidr} --closed${masquerade ? '' : ' --without-masquerade'}'`,
+          `${formatOpenSubnet(cidr)}; to close it, run 'weave expose ${cidr} --closed${masquerade ? '' : ' --without-masquerade'}'`,
         ),
       );
   },

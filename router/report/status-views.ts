@@ -12,7 +12,7 @@
 
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
 import { buildMulticastStatusRows } from '../../api/multicast-status-rows.js';
-import { formatLocalTime } from '../../api/overview-format.js';
+import { formatLocalTime, formatOpenSubnet } from '../../api/overview-format.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -77,6 +77,8 @@ export function renderStatus(report: RouterStatusReport): string {
   }
   const exitNode = report.WeaveNet?.ExitNodes?.Summary ?? null;
   if (exitNode !== null) blocks.push([row('Route', exitNode)]);
+  const open = report.WeaveNet?.OpenAddresses ?? [];
+  if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
   // Print the warnings last, where they are most visible in a terminal.
   const warnings = (report.WeaveNet?.Problems ?? []).map(formatWarning);
   if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));

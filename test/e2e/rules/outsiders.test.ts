@@ -6,6 +6,8 @@
  *        near ───┘                   └──── far
  */
 import assert from 'node:assert/strict';
+import { OverviewEndpoints } from '../../../api/network-overview.js';
+import { formatStatusSummary } from '../../../cli/status-summary.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -40,6 +42,12 @@ async function addOutsider(host: Host, subnet: number): Promise<Member> {
   const outsider = new Member(lab, netns, [IPP], 'eth0');
   for (const gateway of gateways) await expectOpen(outsider, gateway);
   return outsider;
+}
+
+/** Returns what `weave status` prints on a terminal. */
+async function readSummary(host: Host): Promise<string> {
+  const { body } = await host.api('GET', OverviewEndpoints.overview.path);
+  return formatStatusSummary(JSON.parse(body), await host.report());
 }
 
 const expectOpen = (client: NamespaceSockets, address: string, port = IPP) =>
@@ -181,6 +189,14 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
       ...targets,
       [far, h1.address, PUBLISHED],
     ]);
+  },
+
+  'weave status says when the overlay is open': async ({ h1, h2, host }) => {
+    const line = new RegExp(`Exposed: +the subnet of ${host.ipv4}/\\d+ is open to every machine`);
+    for (const readStatus of [(on: Host) => on.weaveOk('status'), readSummary]) {
+      assert.match(await readStatus(h1), line);
+      assert.doesNotMatch(await readStatus(h2), /Exposed/);
+    }
   },
 
   'weave doctor prints a command that closes an open subnet': async ({ h1, outsider, targets }) => {
