@@ -1,7 +1,9 @@
 /**
  * Fuzzes network policy enforcement by sending random frames to pods on the same node and on
  * another node. Only ARP and neighbour discovery may reach or leave an isolated pod, and all normal
- * packets between unrestricted pods must arrive.
+ * packets between unrestricted pods must arrive. The bridge must learn no forged source address,
+ * because the sender could then read another pod's traffic without delivering a single frame.
+ * e2e/host/hostile-workload.test.ts checks the effects of frames on the host.
  */
 
 import {
@@ -19,6 +21,7 @@ import {
   udp,
 } from '../../traffic/frames.js';
 import { SeededNumbers } from '../../traffic/garbage.js';
+import { RESERVED_MACS } from '../../traffic/hostile-frames.js';
 import { holdFor, waitFor } from '../../wait.js';
 import type { PolicyRouters, TestPod } from './routers.js';
 
@@ -99,11 +102,24 @@ export async function fuzzPolicyBypass(
         }
       }
     }
+    for (const mac of await listForgedSources(fixture, from)) {
+      faults.push(`learned: ${mac} on the port of ${from.name}`);
+    }
     if (round % 40 === 39)
       onProgress(`${sent} frames, ${arrived} arrived, ${faults.length} faults`);
     if (faults.length >= MAX_SHOWN) break;
   }
   return { sent, arrived, faults };
+}
+
+/** Returns the other MAC addresses that the bridge has learned on a pod's port. */
+async function listForgedSources(fixture: PolicyRouters, pod: TestPod): Promise<string[]> {
+  const { netns } = fixture.host(pod.node);
+  const { stdout } = await fixture.lab.exec(netns, ['bridge', '-json', 'fdb', 'show', 'dynamic']);
+  const entries = JSON.parse(stdout) as { mac: string; ifname: string }[];
+  const port = entries.find(({ mac }) => mac === pod.mac)?.ifname;
+  if (port === undefined) throw new Error(`the bridge has not learned the address of ${pod.name}`);
+  return entries.flatMap(({ mac, ifname }) => (ifname === port && mac !== pod.mac ? [mac] : []));
 }
 
 /**
@@ -205,7 +221,7 @@ class RandomFrames {
       from: source < 7 ? from.mac : source < 9 ? this.#pick(others).mac : text(this.#bytes(6)),
       to: this.#pick([
         ...[to.mac, to.mac, to.mac, to.mac, gatewayMac, BROADCAST],
-        ...['33:33:00:00:00:01', '01:00:5e:00:00:01', '01:80:c2:00:00:00', text(group)],
+        ...['33:33:00:00:00:01', '01:00:5e:00:00:01', this.#pick(RESERVED_MACS), text(group)],
       ]),
     };
   }
