@@ -472,7 +472,13 @@ export class HostNetwork {
 function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): BridgeSnapshot {
   const others = links.filter((link) => link.master === name && !isWeaveBridgePort(link.name));
   const externalPorts = others.map((link) => link.name);
-  return { mtu, mac, externalPorts, hasPhysicalNetworks: !others.every(isVmBridgePort) };
+  const hasPhysicalNetworks = !others.every(isVmBridgePort);
+  const elsewhere = links.filter(({ master }) => master !== null && master !== name);
+  const lans = new Set(
+    elsewhere.filter((link) => !isVmBridgePort(link)).map(({ master }) => master),
+  );
+  const lanPorts = elsewhere.filter(({ master }) => lans.has(master)).map(({ index }) => index);
+  return { mtu, mac, externalPorts, hasPhysicalNetworks, lanPorts };
 }
 
 const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>

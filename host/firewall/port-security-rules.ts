@@ -187,12 +187,14 @@ const clampMssRule = (etherType: string, bytes: number): string =>
 
 const buildChains = (
   limits: BridgePortRateLimits,
-  { isForPods, allowsIpv6Routers, bridge: { mtu, mac } }: PortSecurityRuleState,
+  { isForPods, allowsIpv6Routers, bridge: { mtu, mac, lanPorts } }: PortSecurityRuleState,
 ): Readonly<Record<string, readonly string[]>> => ({
   // Count the frame in one rule and drop it in the next. If a single rule did both and the counter
   // set was full, the kernel would abort the rule and the frame would not be dropped.
   unknown: ['update @unknown { iifname counter }', 'drop'],
   'ipv6-router': [
+    // This table sees the frames of every bridge. A LAN behind another bridge needs its routers.
+    ...(lanPorts.length === 0 ? [] : [`iif { ${lanPorts.join(', ')} } return`]),
     // Do not drop frames with a non-zero VLAN ID, because they belong to a separate VLAN and cannot
     // reconfigure untagged workloads.
     'ether type { 0x8100, 0x88a8 } @ll,116,12 != 0 return',
@@ -412,6 +414,11 @@ export interface BridgeSnapshot {
    * or bond) rather than to a VM.
    */
   readonly hasPhysicalNetworks: boolean;
+  /**
+   * The interface indexes of the ports of other bridges that lead to a physical network, such as a
+   * hypervisor's `br0`. Any other port may belong to a VM that has just joined the Weave bridge.
+   */
+  readonly lanPorts: readonly number[];
   readonly mac: string;
 }
 
@@ -420,6 +427,7 @@ export const EMPTY_BRIDGE_SNAPSHOT: BridgeSnapshot = {
   mac: '00:00:00:00:00:00',
   externalPorts: [],
   hasPhysicalNetworks: false,
+  lanPorts: [],
 };
 
 /** The desired state of the port security nftables table. */
@@ -483,7 +491,7 @@ export function diffPortSecurityRules(
   after: PortSecurityRuleState,
 ): string | NftSetElementUpdate | null {
   const ruleInputs = ({ bridge, isOldNft }: PortSecurityRuleState) =>
-    `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
+    `${bridge.mtu} ${bridge.mac} ${bridge.lanPorts} ${isOldNft}`;
   if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
   // Port objects are immutable, so an unchanged port is the same object in `before` and `after`.
   // Only the remaining ports need to be compared.

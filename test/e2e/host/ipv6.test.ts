@@ -1,8 +1,18 @@
-/** Tests the IPv6 addresses that workloads and the host derive from their IPv4 addresses. */
+/**
+ * Tests the IPv6 addresses that workloads and the host derive from their IPv4 addresses, and that
+ * the host keeps its own IPv6 configuration.
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
+import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../sys/netns.js';
+import { e2e } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
+import { EtherType, ethernet, icmpError, ipv6, Protocol } from '../../support/traffic/frames.js';
+import { waitFor } from '../../support/wait.js';
 import { HostFixture, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
@@ -121,3 +131,29 @@ test('a host with IPv6 disabled logs one warning and attaches workloads with IPv
     1,
   );
 });
+
+e2e(
+  "a LAN's router advertisements still reach the host through its own bridge",
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    await h1.startRouter();
+    const lan = lab.addNetns('lan');
+    lab.addVethPair({ netns: h1.netns, device: 'cable' }, { netns: lan, device: 'eth0' }, 1500);
+    lab.sysctl(h1.netns, 'net/ipv6/conf/cable/disable_ipv6', '1');
+    // A macvlan port stands in for a physical NIC.
+    lab.ip(h1.netns, ['link add br0 up type bridge', 'link add nic link cable type macvlan']);
+    lab.sysctl(h1.netns, 'net/ipv6/conf/br0/accept_ra', '2');
+    lab.ip(h1.netns, ['link set nic master br0 up']);
+    const macs = { from: '02:00:00:00:00:01', to: '33:33:00:00:00:01' };
+    const ips = { from: 'fe80::1', to: 'ff02::1' };
+    // The last argument is the router lifetime.
+    const advertisement = icmpError(ips, [134, 0], Buffer.alloc(8), 1800);
+    const frame = ethernet(macs, EtherType.ipv6, ipv6(ips, Protocol.icmpv6, advertisement, 255));
+    await waitFor('the default route', 10_000, async () => {
+      withNetns(`/run/netns/${lan}`, () => sendFrame('eth0', frame));
+      const { stdout } = await lab.exec(h1.netns, ['ip', '-6', 'route', 'show', 'default']);
+      return stdout.includes('via fe80::1 dev br0');
+    });
+  },
+);
