@@ -5,7 +5,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
 import { errorCode } from '../core/errors.js';
-import { declareCFunction } from './libc.js';
+import { declareCFunction, type Pointer } from './libc.js';
 import { NativeMemory } from './native-memory.js';
 
 /** System call numbers of sched_setattr and sched_getattr, by architecture. */
@@ -20,8 +20,8 @@ const RUNTIME_AT = 24;
 const SCHED_OTHER = 0;
 
 const syscall = declareCFunction<
-  (number: number, pid: number, attr: number, bytesOrFlags: number, flags: number) => number
->('intptr_t syscall(intptr_t, intptr_t, uintptr_t, uintptr_t, uintptr_t)');
+  (number: number, pid: number, attr: Pointer, bytesOrFlags: number, flags: number) => number
+>('intptr_t syscall(intptr_t, intptr_t, void*, uintptr_t, uintptr_t)');
 
 /**
  * Requests a short time slice for the calling thread, which needs no privilege. The thread's CPU
@@ -35,11 +35,11 @@ export function requestShortTimeSlice(nanoseconds: number): boolean {
   const attr = new NativeMemory(ATTR_BYTES);
   // Read the current attributes first, because sched_setattr overwrites all of them, including the
   // nice value.
-  if (syscall(numbers.get, 0, attr.address, ATTR_BYTES, 0) < 0) return false;
+  if (syscall(numbers.get, 0, attr.bytes, ATTR_BYTES, 0) < 0) return false;
   if (attr.getInt(POLICY_AT) !== SCHED_OTHER) return false;
   attr.setInt(0, ATTR_BYTES);
   attr.setWord(RUNTIME_AT, nanoseconds);
-  return syscall(numbers.set, 0, attr.address, 0, 0) === 0;
+  return syscall(numbers.set, 0, attr.bytes, 0, 0) === 0;
 }
 
 /**
@@ -99,6 +99,6 @@ export function getTimeSliceNanoseconds(): number {
   const numbers = SYSCALLS[process.arch];
   const attr = new NativeMemory(ATTR_BYTES);
   if (numbers === undefined) return 0;
-  if (syscall(numbers.get, 0, attr.address, ATTR_BYTES, 0) < 0) return 0;
+  if (syscall(numbers.get, 0, attr.bytes, ATTR_BYTES, 0) < 0) return 0;
   return attr.getInt(RUNTIME_AT);
 }

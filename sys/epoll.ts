@@ -2,16 +2,13 @@
  * Waits for input on several file descriptors without allocating. Unlike poll(2), a wait does not
  * have to register with every descriptor again. Source: epoll(7), epoll_wait(2).
  */
-import { checkSyscall, declareCFunction, Errno, errno, libc } from './libc.js';
+import { checkSyscall, declareCFunction, Errno, errno, libc, type Pointer } from './libc.js';
 import { NativeMemory } from './native-memory.js';
 
 const create = declareCFunction<(flags: number) => number>('int epoll_create1(int)');
-const control = declareCFunction<(epoll: number, op: number, fd: number, event: number) => number>(
-  'int epoll_ctl(int, int, int, uintptr_t)',
+const control = declareCFunction<(epoll: number, op: number, fd: number, event: Pointer) => number>(
+  'int epoll_ctl(int, int, int, void*)',
 );
-const wait = declareCFunction<
-  (epoll: number, events: number, count: number, timeoutMs: number) => number
->('int epoll_wait(int, uintptr_t, int, int)');
 
 const EPOLL_CLOEXEC = 0x80000;
 const EPOLL_CTL_ADD = 1;
@@ -23,7 +20,7 @@ const MAX_EVENTS = 8;
 
 export class Epoll {
   readonly #fd = checkSyscall(create(EPOLL_CLOEXEC), 'epoll_create1');
-  readonly #events = NativeMemory.allocateBelow2GiB(MAX_EVENTS * EVENT_BYTES);
+  readonly #events = new NativeMemory(MAX_EVENTS * EVENT_BYTES);
   /** The flags of the descriptors that the last wait found readable or failed. */
   readyFlags = 0;
 
@@ -35,7 +32,7 @@ export class Epoll {
   add(fd: number, flag: number): void {
     this.#events.setInt(0, EPOLLIN);
     this.#events.setWord(DATA_OFFSET, flag);
-    checkSyscall(control(this.#fd, EPOLL_CTL_ADD, fd, this.#events.address), 'epoll_ctl');
+    checkSyscall(control(this.#fd, EPOLL_CTL_ADD, fd, this.#events.bytes), 'epoll_ctl');
   }
 
   /**
@@ -43,7 +40,7 @@ export class Epoll {
    * @param timeoutMs The timeout in whole milliseconds.
    */
   wait(timeoutMs: number): number {
-    const count = wait(this.#fd, this.#events.address, MAX_EVENTS, timeoutMs);
+    const count = this.#events.epollWait(this.#fd, MAX_EVENTS, timeoutMs);
     this.readyFlags = 0;
     if (count < 0 && errno() !== Errno.EINTR) checkSyscall(count, 'epoll_wait');
     for (let i = 0; i < count; i++)

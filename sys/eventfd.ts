@@ -29,12 +29,12 @@ export class EventFd {
    * already pending.
    */
   signal(): void {
-    libc.write(this.fd, this.#memory.address, 8);
+    libc.write(this.fd, this.#memory.bytes, 8);
   }
 
   /** Resets the counter so that the descriptor is no longer readable. */
   clear(): void {
-    libc.read(this.fd, this.#memory.address + 8, 8);
+    this.#memory.read(this.fd, 8, 8);
   }
 
   close(): void {

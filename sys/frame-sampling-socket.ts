@@ -79,9 +79,9 @@ export class FrameSamplingSocket {
    * @throws {SysError} `ENETDOWN` if the interface has gone down.
    */
   receive(take: (head: Uint8Array) => void): number {
-    const { address, bytes } = this.#sampleBuffer;
+    const { bytes } = this.#sampleBuffer;
     for (let count = 0; count < MAX_SAMPLES; count++) {
-      const length = libc.read(this.#fd, address, HEAD_BYTES);
+      const length = libc.read(this.#fd, bytes, HEAD_BYTES);
       if (length < 0 && errno() === Errno.EAGAIN) return count;
       checkSyscall(length, 'read', 'sampled frames');
       take(bytes.subarray(0, length));

@@ -40,7 +40,7 @@ export class IcmpEchoSocket {
     const to = new NativeMemory(SOCKADDR_IN_BYTES);
     to.setShort(0, AF_INET);
     to.bytes.set(ipBytes(address), 4);
-    libc.sendto(this.#fd, packet.address, ECHO_BYTES, 0, to.address, SOCKADDR_IN_BYTES);
+    libc.sendto(this.#fd, packet.bytes, ECHO_BYTES, 0, to.bytes, SOCKADDR_IN_BYTES);
   }
 
   /** Returns the source addresses of the replies that have arrived since the last call. */

@@ -32,11 +32,11 @@ export function openInetSocket(
   const type = (transport === 'udp' ? SOCK_DGRAM : SOCK_STREAM) | SOCK_CLOEXEC | SOCK_NONBLOCK;
   const fd = checkSyscall(libc.socket(AF_INET, type, 0), 'socket', transport);
   const address = new NativeMemory(SOCKADDR_IN_BYTES);
-  const encode = ({ ip, port }: Endpoint): number => {
+  const encode = ({ ip, port }: Endpoint): Uint8Array => {
     address.setShort(0, AF_INET);
     address.view.setUint16(2, port);
     address.bytes.set(ipBytes(ip), 4);
-    return address.address;
+    return address.bytes;
   };
   try {
     if (transport === 'tcp') setIntSocketOption(fd, SOL_SOCKET, SO_REUSEADDR, 1);

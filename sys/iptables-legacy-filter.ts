@@ -95,7 +95,7 @@ export function readIptablesLegacyFilter(): IptablesLegacyFilterSummary {
 function getOption(fd: number, option: number, value: NativeMemory): void {
   const length = new NativeMemory(4);
   length.setInt(0, value.bytes.length);
-  const result = libc.getsockopt(fd, SOL_IP, option, value.address, length.address);
+  const result = libc.getsockopt(fd, SOL_IP, option, value.bytes, length.bytes);
   checkSyscall(result, 'getsockopt', 'iptables-legacy filter table');
 }
 

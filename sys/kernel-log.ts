@@ -47,7 +47,7 @@ export class KernelLog {
    */
   readNextMessage(): string | null {
     for (;;) {
-      const bytes = libc.read(this.#fd, this.#record.address, RECORD_BYTES);
+      const bytes = libc.read(this.#fd, this.#record.bytes, RECORD_BYTES);
       if (bytes >= 0) {
         return (
           parseKernelLogRecord(Buffer.from(this.#record.bytes.subarray(0, bytes)).toString()) ?? ''

@@ -1,11 +1,11 @@
 /**
- * Bindings to the C library, through koffi. Pointers are declared as `uintptr_t` and passed as
- * plain numbers, so calls do not allocate and a buffer's address is looked up only once. Symbols
- * are resolved in the running process, so both glibc and musl work.
+ * Bindings to the C library, through koffi. Symbols are resolved in the running process, so both
+ * glibc and musl work.
  *
  * Structures are laid out by hand for 64-bit little-endian Linux. x86-64 and arm64 use the same
  * constants.
  */
+import { promisify } from 'node:util';
 import koffi from 'koffi';
 import { SysError } from '../core/errors.js';
 
@@ -16,8 +16,26 @@ export function declareCFunction<T>(prototype: string): T {
   return self.func(prototype) as unknown as T;
 }
 
+/** The arguments of the calls that are running on the thread pool. koffi does not retain them. */
+const argumentsInUse = new Set<unknown>();
+
+/** Binds a C function that runs on the thread pool. Its errno is not available to the caller. */
+export function declareAsyncCFunction<Args extends unknown[]>(
+  prototype: string,
+): (...args: Args) => Promise<number> {
+  const call = promisify(self.func(prototype).async);
+  return (...args) => {
+    argumentsInUse.add(args);
+    return call(...args).finally(() => argumentsInUse.delete(args));
+  };
+}
+
 type Fd = number;
-type Address = number;
+/**
+ * The argument for a `void*` parameter. It is never a number, because a number would not keep its
+ * buffer alive until the call returns.
+ */
+export type Pointer = Uint8Array | null;
 
 /**
  * The libc functions. Most return −1 on failure, and `errno()` holds the cause until the next call.
@@ -28,26 +46,27 @@ export const libc = {
   close: declareCFunction<(fd: Fd) => number>('int close(int)'),
   dup2: declareCFunction<(fd: Fd, other: Fd) => number>('int dup2(int, int)'),
   flock: declareCFunction<(fd: Fd, operation: number) => number>('int flock(int, int)'),
-  read: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
-    'intptr_t read(int, uintptr_t, size_t)',
+  read: declareCFunction<(fd: Fd, data: Pointer, bytes: number) => number>(
+    'intptr_t read(int, void*, size_t)',
   ),
   lseek: declareCFunction<(fd: Fd, offset: number, from: number) => number>(
     'intptr_t lseek(int, intptr_t, int)',
   ),
-  write: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
-    'intptr_t write(int, uintptr_t, size_t)',
+  write: declareCFunction<(fd: Fd, data: Pointer, bytes: number) => number>(
+    'intptr_t write(int, void*, size_t)',
   ),
-  writev: declareCFunction<(fd: Fd, pieces: Address, count: number) => number>(
-    'intptr_t writev(int, uintptr_t, int)',
+  getrandom: declareCFunction<(data: Pointer, bytes: number, flags: number) => number>(
+    'intptr_t getrandom(void*, size_t, uint)',
   ),
-  getrandom: declareCFunction<(address: Address, bytes: number, flags: number) => number>(
-    'intptr_t getrandom(uintptr_t, size_t, uint)',
+  ioctl: declareCFunction<(fd: Fd, request: number, argument: Pointer) => number>(
+    'int ioctl(int, ulong, void*)',
   ),
-  ioctl: declareCFunction<(fd: Fd, request: number, argument: Address) => number>(
-    'int ioctl(int, ulong, uintptr_t)',
+  /** An ioctl whose argument is an integer rather than a pointer. */
+  ioctlWithValue: declareCFunction<(fd: Fd, request: number, value: number) => number>(
+    'int ioctl(int, ulong, ulong)',
   ),
-  poll: declareCFunction<(fds: Address, count: number, timeoutMs: number) => number>(
-    'int poll(uintptr_t, ulong, int)',
+  poll: declareCFunction<(fds: Pointer, count: number, timeoutMs: number) => number>(
+    'int poll(void*, ulong, int)',
   ),
   eventfd: declareCFunction<(initial: number, flags: number) => Fd>('int eventfd(uint, int)'),
   unshare: declareCFunction<(kinds: number) => number>('int unshare(int)'),
@@ -55,37 +74,31 @@ export const libc = {
   socket: declareCFunction<(family: number, type: number, protocol: number) => Fd>(
     'int socket(int, int, int)',
   ),
-  bind: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
-    'int bind(int, uintptr_t, uint)',
+  bind: declareCFunction<(fd: Fd, address: Pointer, bytes: number) => number>(
+    'int bind(int, void*, uint)',
   ),
-  connect: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
-    'int connect(int, uintptr_t, uint)',
+  connect: declareCFunction<(fd: Fd, address: Pointer, bytes: number) => number>(
+    'int connect(int, void*, uint)',
   ),
-  getsockname: declareCFunction<(fd: Fd, address: Address, bytes: Address) => number>(
-    'int getsockname(int, uintptr_t, uintptr_t)',
+  getsockname: declareCFunction<(fd: Fd, address: Pointer, bytes: Pointer) => number>(
+    'int getsockname(int, void*, void*)',
   ),
   setsockopt: declareCFunction<
-    (fd: Fd, level: number, option: number, value: Address, bytes: number) => number
-  >('int setsockopt(int, int, int, uintptr_t, uint)'),
+    (fd: Fd, level: number, option: number, value: Pointer, bytes: number) => number
+  >('int setsockopt(int, int, int, void*, uint)'),
   getsockopt: declareCFunction<
-    (fd: Fd, level: number, option: number, value: Address, bytes: Address) => number
-  >('int getsockopt(int, int, int, uintptr_t, uintptr_t)'),
+    (fd: Fd, level: number, option: number, value: Pointer, bytes: Pointer) => number
+  >('int getsockopt(int, int, int, void*, void*)'),
   sendto: declareCFunction<
     (
       fd: Fd,
-      data: Address,
+      data: Pointer,
       bytes: number,
       flags: number,
-      address: Address,
+      address: Pointer,
       addressBytes: number,
     ) => number
-  >('intptr_t sendto(int, uintptr_t, size_t, int, uintptr_t, uint)'),
-  sendmmsg: declareCFunction<(fd: Fd, messages: Address, count: number, flags: number) => number>(
-    'int sendmmsg(int, uintptr_t, uint, int)',
-  ),
-  recvmmsg: declareCFunction<
-    (fd: Fd, messages: Address, count: number, flags: number, timeout: Address) => number
-  >('int recvmmsg(int, uintptr_t, uint, int, uintptr_t)'),
+  >('intptr_t sendto(int, void*, size_t, int, void*, uint)'),
   ifNameToIndex: declareCFunction<(name: string) => number>('uint if_nametoindex(const char*)'),
 } as const;
 

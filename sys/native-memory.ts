@@ -1,39 +1,57 @@
 /**
- * Buffers with stable addresses, for system calls. A `NativeMemory` is backed by an ArrayBuffer
- * outside the Buffer pool and the JavaScript heap, so its address stays valid while the object is
- * referenced. Code that passes `address` to the kernel must keep a reference to the object.
+ * Buffers for C functions and system calls. This is the only module that knows a buffer's address,
+ * and it never returns one. Optimised code drops an object after its last use, so the garbage
+ * collector could free a buffer while its address is still in a variable or in a C structure.
+ *
+ * There are three ways to hand a buffer to C code, and each of them keeps the buffer alive:
+ *
+ * - Pass `bytes`, or any other byte array, as the argument.
+ * - On the packet path, use a method such as `read`. Passing an array would cost 20 ns more, and
+ *   creating a view at an offset another 50 ns.
+ * - Store a pointer in another buffer with `setPointer`.
  */
 import koffi from 'koffi';
 import { SocketAddress } from '../core/socket-address.js';
-import { declareCFunction } from './libc.js';
+import { checkSyscall, declareCFunction } from './libc.js';
+import { systemRandom } from './random.js';
 
-export const mmap = declareCFunction<
+const mmap = declareCFunction<
   (address: number, bytes: number, prot: number, flags: number, fd: number, at: number) => number
->('uintptr_t mmap(uintptr_t, size_t, int, int, int, intptr_t)');
-export const munmap = declareCFunction<(address: number, bytes: number) => number>(
+>('intptr_t mmap(uintptr_t, size_t, int, int, int, intptr_t)');
+const munmap = declareCFunction<(address: number, bytes: number) => number>(
   'int munmap(uintptr_t, size_t)',
 );
-export const mprotect = declareCFunction<
-  (address: number, bytes: number, protection: number) => number
->('int mprotect(uintptr_t, size_t, int)');
+const mprotect = declareCFunction<(address: number, bytes: number, protection: number) => number>(
+  'int mprotect(uintptr_t, size_t, int)',
+);
 const madvise = declareCFunction<(address: number, bytes: number, advice: number) => number>(
   'int madvise(uintptr_t, size_t, int)',
 );
+const read = declareCFunction<(fd: number, address: number, bytes: number) => number>(
+  'intptr_t read(int, uintptr_t, size_t)',
+);
+const writev = declareCFunction<(fd: number, iovecs: bigint, count: number) => number>(
+  'intptr_t writev(int, void*, int)',
+);
+const sendmmsg = declareCFunction<
+  (fd: number, messages: number, count: number, flags: number) => number
+>('int sendmmsg(int, uintptr_t, uint, int)');
+const recvmmsg = declareCFunction<
+  (fd: number, messages: bigint, count: number, flags: number, timeout: 0) => number
+>('int recvmmsg(int, void*, uint, int, uintptr_t)');
+const epollWait = declareCFunction<
+  (fd: number, events: bigint, count: number, timeoutMs: number) => number
+>('int epoll_wait(int, void*, int, int)');
 const MADV_DONTNEED = 4;
+const PROT_NONE = 0;
 const PROT_READ_WRITE = 3;
+const PROT_READ_EXECUTE = 5;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
-/**
- * The address range in which `NativeMemory.allocateBelow2GiB` allocates buffers. The range ends
- * below 2^31, because V8 stores smaller integers without a heap allocation. The range starts above
- * the usual location of the C heap.
- */
-const LOW_END = 0x7fff_0000;
-const LOW_START = 0x4000_0000;
-/** Distance between the candidate addresses that are tried when mapping memory below 2^31. */
-const PROBE_STEP_BYTES = 0x400_0000;
-const MAX_PROBES = 16;
+const MIN_PAGE_BYTES = 4096;
 /** The largest page size of any supported architecture. */
 const PAGE_BYTES = 65536;
+/** A multiple of every supported page size, and more than any 16-bit length can skip. */
+const GUARD_BYTES = 2 * PAGE_BYTES;
 
 const TWO_32 = 0x1_0000_0000;
 const AF_INET = 2;
@@ -44,87 +62,162 @@ const SOCKADDR_IN6_BYTES = 28;
 export const SOCKADDR_BYTES = SOCKADDR_IN6_BYTES;
 
 /**
- * Returns the native address of a byte array. The address stays valid while the array is
- * referenced. If V8 stores the array on the JavaScript heap, this call moves it off the heap, so
- * that the garbage collector cannot relocate it.
+ * Reserves inaccessible pages at a random address, and returns that address. The kernel alone would
+ * place all mappings next to each other, so that one leaked address would reveal the others.
  */
-export function getNativeAddress(bytes: Uint8Array): number {
-  return Number(koffi.address(bytes));
+function reserveRandomPages(bytes: number): number {
+  const reserve = (hint: number): number =>
+    checkSyscall(mmap(hint, bytes, PROT_NONE, MAP_PRIVATE_ANONYMOUS, -1, 0), 'mmap');
+  // The kernel's own choice is near the top of the address space, which has 39 to 48 bits.
+  const top = reserve(0);
+  munmap(top, bytes);
+  // Leave the upper half in one piece, for the stack and V8's large reservations. The kernel
+  // chooses another address if the range is in use.
+  return reserve(Math.floor((systemRandom.float() * top) / 2 / MIN_PAGE_BYTES) * MIN_PAGE_BYTES);
 }
 
-let nextLow = LOW_START;
+declare const machineCode: unique symbol;
+/** A C function `void (void *data, long count)`. Only `loadMachineCode` can create one. */
+export type MachineCode = ((data: bigint, count: number) => void) & { [machineCode]: true };
+
+/** Maps machine code permanently. Returns null if this process may not create executable memory. */
+export function loadMachineCode(code: Uint8Array): MachineCode | null {
+  const address = reserveRandomPages(code.length);
+  checkSyscall(mprotect(address, code.length, PROT_READ_WRITE), 'mprotect');
+  new Uint8Array(koffi.view(address, code.length)).set(code);
+  // The page is never writable and executable at the same time. On arm64, mprotect also
+  // synchronises the instruction cache.
+  if (mprotect(address, code.length, PROT_READ_EXECUTE) !== 0) return null;
+  return koffi.decode(BigInt(address), koffi.proto('void (void*, intptr_t)')) as MachineCode;
+}
+
 const unmap = new FinalizationRegistry(({ address, bytes }: { address: number; bytes: number }) =>
   munmap(address, bytes),
 );
-
 /**
- * Maps memory below 2^31, or returns null if there is no space. The mapping is released when the
- * buffer is garbage-collected.
+ * The objects that have stored pointers in each ArrayBuffer. A C call retains only the array that
+ * it was given, and this map extends that to the buffers that the array points to.
  */
-function mapLow(byteLength: number): ArrayBuffer | null {
-  const bytes = Math.ceil(byteLength / PAGE_BYTES) * PAGE_BYTES;
-  for (let i = 0; i < MAX_PROBES; i++) {
-    if (nextLow + bytes > LOW_END) nextLow = LOW_START;
-    const address = mmap(nextLow, bytes, PROT_READ_WRITE, MAP_PRIVATE_ANONYMOUS, -1, 0);
-    // MAP_FAILED is (void *)-1, which is larger than any valid address.
-    if (address > Number.MAX_SAFE_INTEGER) return null;
-    if (address + bytes <= LOW_END) {
-      nextLow = address + bytes;
-      const buffer = koffi.view(address, byteLength);
-      unmap.register(buffer, { address, bytes });
-      return buffer;
-    }
-    // The kernel mapped the memory at a high address, because the requested address was already in
-    // use. Undo the mapping and try the next candidate address.
-    munmap(address, bytes);
-    nextLow += PROBE_STEP_BYTES;
-  }
-  return null;
-}
+const pointerHolders = new WeakMap<ArrayBufferLike, NativeMemory[]>();
+/** The buffer of the latest call on the packet path, which this reference keeps alive. */
+const inUse: { memory: NativeMemory | null } = { memory: null };
+
+const NO_HALVES: Int32Array = new Int32Array(new ArrayBuffer(0));
 
 export class NativeMemory {
   readonly bytes: Uint8Array;
   readonly view: DataView;
-  readonly address: number;
+  readonly #address: number;
+  /** The address as a BigInt, which V8 can pass to a C function without allocating. */
+  readonly #bigAddress: bigint;
+  /** The buffer that each 8-byte word points to, or last pointed to. */
+  readonly #targets: (NativeMemory | null)[] = [];
+  /** The 32-bit halves of the words, which `setPointer` writes faster than through `view`. */
+  #halves = NO_HALVES;
 
-  /**
-   * Allocates zero-filled memory, or wraps existing memory.
-   * @param backing Either a NativeMemory to slice at `offset`, or an ArrayBuffer to wrap entirely.
-   */
-  constructor(byteLength: number, backing?: NativeMemory | ArrayBuffer, offset = 0) {
-    if (backing instanceof ArrayBuffer) {
-      this.bytes = new Uint8Array(backing);
-      this.view = new DataView(backing);
-      this.address = getNativeAddress(this.bytes);
-      return;
-    }
-    const buffer = backing?.bytes.buffer ?? new ArrayBuffer(byteLength);
-    const from = backing === undefined ? 0 : backing.bytes.byteOffset + offset;
-    this.bytes = new Uint8Array(buffer, from, byteLength);
-    this.view = new DataView(buffer, from, byteLength);
-    this.address = backing === undefined ? getNativeAddress(this.bytes) : backing.address + offset;
+  /** Allocates the given number of zero bytes, or wraps an array without copying it. */
+  constructor(source: number | Uint8Array) {
+    this.bytes = typeof source === 'number' ? new Uint8Array(new ArrayBuffer(source)) : source;
+    // Reading `buffer` moves a small array off the JavaScript heap, where V8 could relocate it.
+    this.view = new DataView(this.bytes.buffer, this.bytes.byteOffset, this.bytes.length);
+    this.#bigAddress = koffi.address(this.bytes);
+    this.#address = Number(this.#bigAddress);
   }
 
   /**
-   * Allocates memory at an address below 2^31 if possible. V8 can pass such addresses to native
-   * calls without allocating.
+   * Maps zero-filled memory at a random address, between inaccessible pages. An access beyond its
+   * first or last page raises SIGSEGV, or fails with EFAULT in a system call. The memory is
+   * unmapped when it is garbage-collected.
+   * @throws {SysError} If the memory cannot be mapped.
    */
-  static allocateBelow2GiB(byteLength: number): NativeMemory {
-    const buffer = mapLow(byteLength);
-    return buffer === null ? new NativeMemory(byteLength) : new NativeMemory(byteLength, buffer);
+  static map(byteLength: number): NativeMemory {
+    const bytes = byteLength + 2 * GUARD_BYTES;
+    const address = reserveRandomPages(bytes);
+    checkSyscall(mprotect(address + GUARD_BYTES, byteLength, PROT_READ_WRITE), 'mprotect');
+    const buffer = koffi.view(address + GUARD_BYTES, byteLength);
+    unmap.register(buffer, { address, bytes });
+    return new NativeMemory(new Uint8Array(buffer));
+  }
+
+  /** Returns a part of this memory, without copying it. */
+  subarray(offset: number, byteLength: number): NativeMemory {
+    return new NativeMemory(this.bytes.subarray(offset, offset + byteLength));
+  }
+
+  // The calls of the packet path. They return the C function's result. Each has its own method,
+  // because V8 takes a slow path at a call site that sees several C functions.
+
+  /** Calls read(2), with the destination at `offset`. */
+  read(fd: number, offset: number, bytes: number): number {
+    inUse.memory = this;
+    return read(fd, this.#address + offset, bytes);
+  }
+
+  /** Calls writev(2) on the iovec array in this memory. */
+  writev(fd: number, count: number): number {
+    inUse.memory = this;
+    return writev(fd, this.#bigAddress, count);
+  }
+
+  /** Calls sendmmsg(2) on the mmsghdr array at `offset`. */
+  sendmmsg(fd: number, offset: number, count: number, flags: number): number {
+    inUse.memory = this;
+    return sendmmsg(fd, this.#address + offset, count, flags);
+  }
+
+  /** Calls recvmmsg(2) on the mmsghdr array in this memory, without a timeout. */
+  recvmmsg(fd: number, count: number, flags: number): number {
+    inUse.memory = this;
+    return recvmmsg(fd, this.#bigAddress, count, flags, 0);
+  }
+
+  /** Calls epoll_wait(2), which stores the events in this memory. */
+  epollWait(fd: number, count: number, timeoutMs: number): number {
+    inUse.memory = this;
+    return epollWait(fd, this.#bigAddress, count, timeoutMs);
+  }
+
+  /** Runs machine code with this memory as its data. */
+  execute(code: MachineCode, count: number): void {
+    inUse.memory = this;
+    code(this.#bigAddress, count);
+  }
+
+  /**
+   * Writes a pointer to `targetOffset` in `target`. The target stays alive for as long as these
+   * bytes do, or until another pointer is written at the same offset.
+   * @param offset A multiple of 8.
+   */
+  setPointer(offset: number, target: NativeMemory, targetOffset = 0): void {
+    if (this.#targets[offset >> 3] !== target) this.#retain(offset >> 3, target);
+    // Passing the address to `setWord` would allocate a heap number whenever V8 does not inline it.
+    const address = target.#address + targetOffset;
+    this.#halves[offset >> 2] = address;
+    this.#halves[(offset >> 2) + 1] = address / TWO_32;
+  }
+
+  #retain(word: number, target: NativeMemory): void {
+    if (this.#targets.length === 0) {
+      const { buffer, byteOffset, length } = this.bytes;
+      this.#halves = new Int32Array(buffer, byteOffset, length >> 2);
+      pointerHolders.set(buffer, [this, ...(pointerHolders.get(buffer) ?? [])]);
+    }
+    // V8 would turn an array with a large gap into a dictionary, and slow down every `setPointer`.
+    while (this.#targets.length < word) this.#targets.push(null);
+    this.#targets[word] = target;
   }
 
   /** Returns the whole pages after `offset` to the kernel. They read as zeros afterwards. */
   discardFrom(offset: number): void {
-    const start = Math.ceil((this.address + offset) / PAGE_BYTES) * PAGE_BYTES;
-    const end = Math.floor((this.address + this.bytes.length) / PAGE_BYTES) * PAGE_BYTES;
+    const start = Math.ceil((this.#address + offset) / PAGE_BYTES) * PAGE_BYTES;
+    const end = Math.floor((this.#address + this.bytes.length) / PAGE_BYTES) * PAGE_BYTES;
     if (end > start) madvise(start, end - start, MADV_DONTNEED);
   }
 
-  /** Writes a 64-bit pointer or `size_t` in host byte order. Values up to 2^53 are exact. */
+  /** Writes an unsigned 64-bit integer in host byte order. Values up to 2^53 are exact. */
   setWord(offset: number, value: number): void {
     this.view.setUint32(offset, value >>> 0, true);
-    this.view.setUint32(offset + 4, Math.floor(value / TWO_32), true);
+    this.view.setUint32(offset + 4, value < TWO_32 ? 0 : value / TWO_32, true);
   }
 
   setInt(offset: number, value: number): void {
@@ -213,31 +306,20 @@ export class NativeMemory {
   }
 }
 
-/** Caches the native addresses and DataViews of frequently reused buffers. */
-export class BufferAddressCache {
-  readonly #addresses = new WeakMap<Uint8Array, number>();
-  #lastBuffer: Uint8Array | null = null;
-  #lastAddress = 0;
-  #lastViewedBuffer: Uint8Array | null = null;
-  #view: DataView = new DataView(new ArrayBuffer(0));
+const wrappers = new WeakMap<Uint8Array, NativeMemory>();
 
-  viewOf(bytes: Uint8Array): DataView {
-    if (bytes !== this.#lastViewedBuffer) {
-      this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-      this.#lastViewedBuffer = bytes;
-    }
-    return this.#view;
-  }
+/** Wraps byte arrays that are used repeatedly, and is fastest for the same array as last time. */
+export class NativeMemoryCache {
+  #last = new NativeMemory(0);
 
-  addressOf(bytes: Uint8Array): number {
-    if (bytes === this.#lastBuffer) return this.#lastAddress;
-    let address = this.#addresses.get(bytes);
-    if (address === undefined) {
-      address = getNativeAddress(bytes);
-      this.#addresses.set(bytes, address);
+  wrap(bytes: Uint8Array): NativeMemory {
+    if (bytes === this.#last.bytes) return this.#last;
+    let memory = wrappers.get(bytes);
+    if (memory === undefined) {
+      memory = new NativeMemory(bytes);
+      wrappers.set(bytes, memory);
     }
-    this.#lastBuffer = bytes;
-    this.#lastAddress = address;
-    return address;
+    this.#last = memory;
+    return memory;
   }
 }

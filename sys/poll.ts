@@ -32,7 +32,7 @@ export class PollSet {
    * @param timeoutMs The timeout in whole milliseconds, or −1 to wait indefinitely.
    */
   wait(timeoutMs: number): number {
-    const ready = libc.poll(this.#memory.address, this.#slotCount, timeoutMs);
+    const ready = libc.poll(this.#memory.bytes, this.#slotCount, timeoutMs);
     if (ready >= 0) return ready;
     if (errno() !== Errno.EINTR) checkSyscall(ready, 'poll');
     for (let slot = 0; slot < this.#slotCount; slot++) {

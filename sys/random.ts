@@ -5,23 +5,22 @@
  */
 import type { Random } from '../core/random.js';
 import { Errno, errno, libc, sysError } from './libc.js';
-import { NativeMemory } from './native-memory.js';
 
 const TWO_53 = 2 ** 53;
 
 export const systemRandom: Random = {
-  bytes: (count) => fill(count).bytes,
-  uint64: () => fill(8).view.getBigUint64(0),
-  float: () => Number(fill(8).view.getBigUint64(0) >> 11n) / TWO_53,
+  bytes: (count) => new Uint8Array(fill(count)),
+  uint64: () => new DataView(fill(8)).getBigUint64(0),
+  float: () => Number(new DataView(fill(8)).getBigUint64(0) >> 11n) / TWO_53,
 };
 
-function fill(count: number): NativeMemory {
-  const memory = new NativeMemory(count);
+function fill(count: number): ArrayBuffer {
+  const buffer = new ArrayBuffer(count);
   // A signal can interrupt getrandom, so loop until the buffer is full.
   for (let filled = 0; filled < count; ) {
-    const bytes = libc.getrandom(memory.address + filled, count - filled, 0);
+    const bytes = libc.getrandom(new Uint8Array(buffer, filled), count - filled, 0);
     if (bytes >= 0) filled += bytes;
     else if (errno() !== Errno.EINTR) throw sysError('getrandom');
   }
-  return memory;
+  return buffer;
 }

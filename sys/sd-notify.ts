@@ -31,13 +31,10 @@ export function sdNotify(socketPath: string, state: string): void {
   address.bytes.set(path, 2);
   if (abstract) address.bytes[2] = 0;
   const addressBytes = 2 + path.length + (abstract ? 0 : 1);
-  const message = new NativeMemory(Math.max(1, text.length));
-  message.bytes.set(text);
   const fd = checkSyscall(libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'AF_UNIX');
   try {
     const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
-    const to = address.address;
-    const sent = libc.sendto(fd, message.address, text.length, flags, to, addressBytes);
+    const sent = libc.sendto(fd, text, text.length, flags, address.bytes, addressBytes);
     checkSyscall(sent, 'sendto', 'service notification');
   } finally {
     libc.close(fd);

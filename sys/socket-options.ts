@@ -54,7 +54,7 @@ export function trySetIntSocketOption(
 ): boolean {
   const memory = new NativeMemory(4);
   memory.setInt(0, value);
-  return libc.setsockopt(fd, level, option, memory.address, 4) === 0;
+  return libc.setsockopt(fd, level, option, memory.bytes, 4) === 0;
 }
 
 /**
@@ -75,7 +75,7 @@ export function getIntSocketOption(fd: number, level: number, option: number): n
   const memory = new NativeMemory(8);
   memory.setInt(4, 4);
   checkSyscall(
-    libc.getsockopt(fd, level, option, memory.address, memory.address + 4),
+    libc.getsockopt(fd, level, option, memory.bytes, memory.bytes.subarray(4)),
     'getsockopt',
   );
   return memory.getInt(0);

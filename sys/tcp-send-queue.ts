@@ -19,7 +19,7 @@ const LAST_ACK_AT = 56;
  */
 export function getUnacknowledgedBytes(fd: number): number {
   const memory = new NativeMemory(4);
-  return libc.ioctl(fd, SIOCOUTQ, memory.address) < 0 ? 0 : memory.getInt(0);
+  return libc.ioctl(fd, SIOCOUTQ, memory.bytes) < 0 ? 0 : memory.getInt(0);
 }
 
 /**
@@ -41,8 +41,7 @@ export interface TcpAckState {
 export function readTcpAckState(fd: number): TcpAckState {
   const memory = new NativeMemory(INFO_BYTES + 4);
   memory.setInt(INFO_BYTES, INFO_BYTES);
-  const { address } = memory;
-  libc.getsockopt(fd, IPPROTO_TCP, TCP_INFO, address, address + INFO_BYTES);
+  libc.getsockopt(fd, IPPROTO_TCP, TCP_INFO, memory.bytes, memory.bytes.subarray(INFO_BYTES));
   return {
     unackedRetransmissions: memory.bytes[RETRANSMITS_AT] as number,
     sinceLastAckMs: memory.getInt(LAST_ACK_AT),

@@ -68,6 +68,23 @@ test('the import rules cover every source directory, and name only files that ex
   assertNone(named.flatMap(([, path = '']) => (existsSync(join(projectRoot, path)) ? [] : [path])));
 });
 
+test('no code can obtain the address of a buffer, except sys/native-memory.ts', () => {
+  const rules = [
+    { pattern: /koffi\.(address|view|alloc)\b|as MachineCode/, owner: 'sys/native-memory.ts' },
+    // koffi does not keep the arguments of an asynchronous call alive.
+    { pattern: /\.async\b/, owner: 'sys/libc.ts' },
+    // Any other import would hide the calls above from this test.
+    { pattern: /(?<!^import koffi from )'koffi'/m, owner: 'scripts/bundle.ts' },
+  ];
+  for (const { pattern, owner } of rules) {
+    const users = files.filter(({ path, text }) => isProduct(path) && pattern.test(text));
+    assert.deepEqual(
+      users.map(({ path }) => path),
+      [owner],
+    );
+  }
+});
+
 test('lines are at most 100 columns wide', () => {
   const wrong: string[] = [];
   for (const file of files) {

@@ -65,8 +65,8 @@ function send(
   { bytes, seconds, rate, group }: Load,
 ): void {
   const { plainFd, dfFd } = UdpSocketPair.open({ port: 0, gro: false });
-  const batch = new SendBatch(group > 1 ? dfFd : plainFd, BATCH, group > 1);
   const payload = new NativeMemory(group * bytes);
+  const batch = new SendBatch(group > 1 ? dfFd : plainFd, payload, BATCH, group > 1);
   const paths = ports.map((port) => ({ remote: toSocketAddress(address, port), source: null }));
   let pathIndex = 0;
   const startedMs = performance.now();
@@ -82,7 +82,7 @@ function send(
       continue;
     }
     for (let left = Math.min(BATCH, due); left >= group; left -= group) {
-      batch.add(payload.address, group * bytes, bytes, paths[pathIndex] as UnderlayPath, 0);
+      batch.add(0, group * bytes, bytes, paths[pathIndex] as UnderlayPath, 0);
       pathIndex = (pathIndex + 1) % paths.length;
     }
     batch.flush(() => {});
@@ -92,13 +92,12 @@ function send(
 
 function sendBursts(path: UnderlayPath): void {
   const { plainFd } = UdpSocketPair.open({ port: 0, gro: false });
-  const batch = new SendBatch(plainFd, BATCH, false);
   const { count, datagrams, payloadBytes, pauseMs } = BURSTS;
-  const payload = new NativeMemory(payloadBytes);
+  const batch = new SendBatch(plainFd, new NativeMemory(payloadBytes), BATCH, false);
   for (let burst = 0; burst < count; burst++) {
     if (burst > 0) Atomics.wait(pause, 0, 0, pauseMs);
     for (let left = datagrams; left > 0; left--) {
-      batch.add(payload.address, payloadBytes, payloadBytes, path, 0);
+      batch.add(0, payloadBytes, payloadBytes, path, 0);
       if (batch.isFull || left === 1) batch.flush(() => {});
     }
   }
@@ -118,7 +117,7 @@ function joinMulticast({ plainFd, dfFd }: UdpSocketPair, address: string, local:
   const request = new NativeMemory(8);
   request.view.setInt32(0, toSocketAddress(address).word0);
   request.view.setInt32(4, toSocketAddress(local).word0);
-  const result = libc.setsockopt(plainFd, IPPROTO_IP, IP_ADD_MEMBERSHIP, request.address, 8);
+  const result = libc.setsockopt(plainFd, IPPROTO_IP, IP_ADD_MEMBERSHIP, request.bytes, 8);
   checkSyscall(result, 'setsockopt', `failed to join ${address}`);
   // The unused socket would otherwise receive a copy of every datagram.
   setIntSocketOption(dfFd, IPPROTO_IP, IP_MULTICAST_ALL, 0);

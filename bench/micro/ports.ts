@@ -108,7 +108,7 @@ export class InMemoryDatagramPort implements DatagramPort {
 
   /** Creates two fake sockets that are connected to each other. */
   static pair(): readonly [InMemoryDatagramPort, InMemoryDatagramPort] {
-    const { bytes } = NativeMemory.allocateBelow2GiB(2 * PORT_BYTES);
+    const { bytes } = NativeMemory.map(2 * PORT_BYTES);
     const a = new InMemoryDatagramPort(bytes, 0);
     const b = new InMemoryDatagramPort(bytes, PORT_BYTES);
     a.#other = b;

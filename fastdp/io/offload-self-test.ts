@@ -126,12 +126,11 @@ function exchangeDatagrams(
   const to = UdpSocketPair.open({ port: 0, address, gro });
   try {
     const path = createUnderlayPath({ ip: address, port: to.port }, address);
-    const batch = new SendBatch(from.dfFd, sent.length, grouped);
-    const memory = new NativeMemory(sent.reduce((sum, { length }) => sum + length, 0));
+    const memory = new NativeMemory(Buffer.concat(sent));
+    const batch = new SendBatch(from.dfFd, memory, sent.length, grouped);
     let at = 0;
     for (const bytes of sent) {
-      memory.bytes.set(bytes, at);
-      batch.add(memory.address + at, bytes.length, bytes.length, path, 0);
+      batch.add(at, bytes.length, bytes.length, path, 0);
       at += bytes.length;
     }
     batch.flush(() => {});

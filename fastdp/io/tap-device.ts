@@ -5,6 +5,7 @@
 import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
+import type { NativeMemory } from '../../sys/native-memory.js';
 import { VNET_HEADER_BYTES } from './offload/vnet-header.js';
 import type { OffloadStateTracker } from './offload-state-tracker.js';
 import type { DataPlaneDeviceEvent } from './thread-messages.js';
@@ -65,10 +66,10 @@ export class TapDevice {
     return this.#tap === null ? this.#reopenAtMs : null;
   }
 
-  /** Reads one frame to a native address. Returns its length, or 0 if no frame is waiting. */
-  read(address: number, maxBytes: number, nowMs: number): number {
+  /** Reads one frame to `offset` in `memory`. Returns its length, or 0 if no frame is waiting. */
+  read(memory: NativeMemory, offset: number, maxBytes: number, nowMs: number): number {
     if (this.#tap === null) return 0;
-    const bytes = this.#tap.read(address, maxBytes);
+    const bytes = this.#tap.read(memory, offset, maxBytes);
     if (bytes > 0) {
       this.reads++;
       return bytes;
@@ -78,8 +79,8 @@ export class TapDevice {
   }
 
   /** Writes `count` iovecs as one frame. Returns false if the kernel rejected it. */
-  writev(iovecsAddress: number, count: number): boolean {
-    const written = this.#tap?.writev(iovecsAddress, count) ?? -Errno.EBADFD;
+  writev(iovecs: NativeMemory, count: number): boolean {
+    const written = this.#tap?.writev(iovecs, count) ?? -Errno.EBADFD;
     if (written >= 0) {
       this.writes++;
       if (this.#isDown) this.#setDown(false);

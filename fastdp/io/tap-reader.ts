@@ -141,8 +141,8 @@ export class TapReader {
     // If the device has no vnet header, supply one. An all-zero header describes an ordinary frame.
     const missing = VNET_HEADER_BYTES - this.#device.vnetHeaderBytes;
     if (missing > 0) this.#memory.bytes.fill(0, entry, entry + missing);
-    const address = this.#memory.address + entry + missing;
-    const bytes = this.#device.read(address, MAX_TAP_FRAME_BYTES - missing, nowMs);
+    const offset = entry + missing;
+    const bytes = this.#device.read(this.#memory, offset, MAX_TAP_FRAME_BYTES - missing, nowMs);
     this.#deviceMayHaveFrames = bytes > 0;
     if (bytes === 0) return 0;
     const frameBytes = bytes + missing - VNET_HEADER_BYTES;

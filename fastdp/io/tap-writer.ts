@@ -3,7 +3,7 @@
  * UDP socket has a backlog, frames go through a flow queue instead of being written immediately.
  * The loop can then empty the socket, which is a FIFO, and let other flows pass the bulk transfers.
  */
-import { BufferAddressCache, NativeMemory } from '../../sys/native-memory.js';
+import { NativeMemory, NativeMemoryCache } from '../../sys/native-memory.js';
 import type { TapPort } from '../datagram-and-tap-ports.js';
 import { BufferCopier } from '../packet/buffer-copier.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
@@ -35,7 +35,8 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
   /** The coalescer, or null if coalescing is disabled. */
   readonly #coalescer: SegmentCoalescer | null;
   readonly #copier: BufferCopier;
-  readonly #bufferAddresses = new BufferAddressCache();
+  readonly #buffers = new NativeMemoryCache();
+  readonly #headers = new NativeMemoryCache();
   readonly #emptyVnetHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
   readonly #partialChecksumHeader = new NativeMemory(VNET_HEADER_BYTES);
@@ -100,8 +101,8 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
       const entry = queue.dequeue(nowMs);
       if (entry === NO_ENTRY) break;
       const bytes = queue.ring.bytesOf(entry);
-      this.#setIovec(0, this.#memory.address + entry + skipped, bytes - skipped);
-      this.#device.writev(this.#iovecs.address, 1);
+      this.#setIovec(0, this.#memory, entry + skipped, bytes - skipped);
+      this.#device.writev(this.#iovecs, 1);
       count += countPackets(bytes);
     }
     this.#isQueueing = !queue.isEmpty;
@@ -129,9 +130,9 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
       this.queue.enqueue(entry, bytes, this.#arrivedAtMs);
       return true;
     }
-    this.#setIovec(0, header.address, vnetHeaderBytes);
-    this.#setIovec(1, this.#bufferAddresses.addressOf(buffer) + offset, frameBytes);
-    return this.#device.writev(this.#iovecs.address, 2);
+    this.#setIovec(0, header, 0, vnetHeaderBytes);
+    this.#setIovec(1, this.#buffers.wrap(buffer), offset, frameBytes);
+    return this.#device.writev(this.#iovecs, 2);
   }
 
   writeCoalesced(buffer: Uint8Array, frame: CoalescedFrame): boolean {
@@ -147,11 +148,11 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
       this.queue.enqueue(entry, at - entry, this.#arrivedAtMs);
       return true;
     }
-    const base = this.#bufferAddresses.addressOf(buffer);
-    this.#setIovec(0, this.#bufferAddresses.addressOf(header), headerBytes);
+    const memory = this.#buffers.wrap(buffer);
+    this.#setIovec(0, this.#headers.wrap(header), 0, headerBytes);
     for (let i = 0; i < segmentCount; i++)
-      this.#setIovec(1 + i, base + (payloadOffsets[i] as number), payloadBytes[i] as number);
-    return this.#device.writev(this.#iovecs.address, 1 + segmentCount);
+      this.#setIovec(1 + i, memory, payloadOffsets[i] as number, payloadBytes[i] as number);
+    return this.#device.writev(this.#iovecs, 1 + segmentCount);
   }
 
   /** Copies bytes to offset `at` of the queue's memory, and returns the offset after them. */
@@ -171,8 +172,9 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
     return header;
   }
 
-  #setIovec(index: number, address: number, bytes: number): void {
-    this.#iovecs.setWord(index * IOVEC_BYTES, address);
-    this.#iovecs.setWord(index * IOVEC_BYTES + 8, bytes);
+  #setIovec(index: number, memory: NativeMemory, offset: number, bytes: number): void {
+    this.#iovecs.setPointer(index * IOVEC_BYTES, memory, offset);
+    // The upper half of the length stays zero.
+    this.#iovecs.setInt(index * IOVEC_BYTES + 8, bytes);
   }
 }

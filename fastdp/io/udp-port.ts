@@ -52,7 +52,7 @@ export class UdpPort implements DatagramPort {
    * cheaper.
    */
   readonly receiveMemory: NativeMemory;
-  readonly #memory = NativeMemory.allocateBelow2GiB(
+  readonly #memory = NativeMemory.map(
     ARENA_BYTES + 2 * TAP_QUEUE_BYTES + DATAGRAM_BUILDER_POOL_BYTES + RECEIVE_BYTES,
   );
   readonly #ipv4Batches: SendBatchPair | null;
@@ -77,10 +77,10 @@ export class UdpPort implements DatagramPort {
 
   /** Creates the port from one socket pair per address family. `grouping` enables UDP GSO. */
   constructor(pairs: readonly UdpSocketPair[], grouping = true) {
-    this.sendBuffer = new NativeMemory(ARENA_BYTES, this.#memory).bytes;
+    this.sendBuffer = this.#memory.bytes.subarray(0, ARENA_BYTES);
     let at = ARENA_BYTES;
     const take = (bytes: number): NativeMemory => {
-      const part = new NativeMemory(bytes, this.#memory, at);
+      const part = this.#memory.subarray(at, bytes);
       at += bytes;
       return part;
     };
@@ -93,7 +93,7 @@ export class UdpPort implements DatagramPort {
       const pair = pairs.find((each) => each.family === family);
       if (pair === undefined) return null;
       const [dontFragment, mayFragment] = [pair.dfFd, pair.plainFd].map(
-        (fd) => new SendBatch(fd, BATCH_MESSAGES, grouping),
+        (fd) => new SendBatch(fd, this.#memory, BATCH_MESSAGES, grouping),
       ) as [SendBatch, SendBatch];
       return { dontFragment, mayFragment };
     };
@@ -135,14 +135,7 @@ export class UdpPort implements DatagramPort {
       path.remote.family === 4 ? this.#ipv4Batches : this.#ipv6Batches
     ) as SendBatchPair;
     const batch = dontFragment ? batches.dontFragment : batches.mayFragment;
-    batch.add(
-      this.#memory.address + this.#nextFreeOffset,
-      bytes,
-      segmentBytes,
-      path,
-      connId,
-      this.carriesEcn ? ecn : 0,
-    );
+    batch.add(this.#nextFreeOffset, bytes, segmentBytes, path, connId, this.carriesEcn ? ecn : 0);
     this.#isAnyBatchFull ||= batch.isFull;
     // Leave no gap, so that consecutive datagrams of equal size can form one UDP GSO batch.
     this.#nextFreeOffset += bytes;

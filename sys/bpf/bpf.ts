@@ -4,7 +4,7 @@
  * Source: bpf(2), linux/bpf.h (`union bpf_attr`).
  */
 import { type SysError, WeaveError } from '../../core/errors.js';
-import { declareCFunction, Errno, errno, libc, sysError } from '../libc.js';
+import { declareCFunction, Errno, errno, libc, type Pointer, sysError } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
 import { BPF_INSTRUCTION_BYTES } from './bpf-assembler.js';
 
@@ -49,10 +49,10 @@ const RLIMIT_MEMLOCK = 8;
 const MAX_TRIES = 50;
 
 const syscall = declareCFunction<
-  (number: number, command: number, at: number, bytes: number) => number
->('intptr_t syscall(intptr_t, intptr_t, uintptr_t, uintptr_t)');
-const setrlimit = declareCFunction<(resource: number, limits: number) => number>(
-  'int setrlimit(int, uintptr_t)',
+  (number: number, command: number, at: Pointer, bytes: number) => number
+>('intptr_t syscall(intptr_t, intptr_t, void*, size_t)');
+const setrlimit = declareCFunction<(resource: number, limits: Pointer) => number>(
+  'int setrlimit(int, void*)',
 );
 
 export interface BpfMapSpec {
@@ -62,13 +62,9 @@ export interface BpfMapSpec {
   readonly maxEntries: number;
 }
 
-/**
- * The `bpf_attr` argument of a bpf(2) call. The object holds references to the buffers that it
- * points to, so that they are not garbage-collected.
- */
+/** The `bpf_attr` argument of a bpf(2) call. */
 export class BpfAttr {
   readonly memory = new NativeMemory(ATTRIBUTE_BYTES);
-  readonly #pointedTo: NativeMemory[] = [];
 
   /** Writes consecutive 32-bit fields, starting at `offset`. */
   setUint32s(offset: number, ...values: readonly number[]): this {
@@ -77,8 +73,7 @@ export class BpfAttr {
   }
 
   setPointer(offset: number, to: NativeMemory): this {
-    this.memory.setWord(offset, to.address);
-    this.#pointedTo.push(to);
+    this.memory.setPointer(offset, to);
     return this;
   }
 
@@ -191,7 +186,7 @@ export class BpfMap {
     ) {
       keys.push(this.#nextKeyBuffer.bytes.slice());
       this.#keyBuffer.bytes.set(this.#nextKeyBuffer.bytes);
-      this.#nextKeyAttr.memory.setWord(8, this.#keyBuffer.address);
+      this.#nextKeyAttr.setPointer(8, this.#keyBuffer);
     }
     return keys;
   }
@@ -226,13 +221,11 @@ export class BpfProgram {
     code: Uint8Array,
     type: keyof typeof PROGRAM_TYPES = 'traffic-control',
   ): BpfProgram {
-    const instructions = new NativeMemory(code.length);
-    instructions.bytes.set(code);
     const license = new NativeMemory(4);
     license.setText(0, 'GPL');
     const attribute = new BpfAttr()
       .setUint32s(0, PROGRAM_TYPES[type], code.length / BPF_INSTRUCTION_BYTES)
-      .setPointer(8, instructions)
+      .setPointer(8, new NativeMemory(code))
       .setPointer(16, license)
       .setName(48, name);
     let fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
@@ -254,12 +247,10 @@ export class BpfProgram {
    * @throws {SysError} On kernels before 4.12, or if the packet is shorter than an Ethernet header.
    */
   testRun(packet: Uint8Array): { readonly result: number; readonly packet: Uint8Array } {
-    const sent = new NativeMemory(packet.length);
-    sent.bytes.set(packet);
     const changed = new NativeMemory(packet.length + TEST_GROWTH_BYTES);
     const attribute = new BpfAttr()
       .setUint32s(0, this.fd, 0, packet.length, changed.bytes.length)
-      .setPointer(16, sent)
+      .setPointer(16, new NativeMemory(packet))
       .setPointer(24, changed)
       .setUint32s(32, 1);
     bpf(BpfCommand.testRun, attribute, `test program ${this.name}`);
@@ -283,7 +274,7 @@ export function openProgramMaps(programId: number): BpfMap[] {
     const ids = new NativeMemory(MAX_MAPS * 4);
     const info = new NativeMemory(INFO_BYTES);
     info.setInt(52, MAX_MAPS);
-    info.setWord(56, ids.address);
+    info.setPointer(56, ids);
     readInfo(program, info);
     const count = Math.min(info.getInt(52), MAX_MAPS);
     const maps: BpfMap[] = [];
@@ -359,7 +350,7 @@ export function tryBpfSyscall(command: number, attribute: BpfAttr): number {
   }
   if (!limitRaised) raiseMemoryLimit();
   for (let tries = 1; ; tries++) {
-    const result = syscall(number, command, attribute.memory.address, ATTRIBUTE_BYTES);
+    const result = syscall(number, command, attribute.memory.bytes, ATTRIBUTE_BYTES);
     const isInterrupted = result < 0 && (errno() === Errno.EAGAIN || errno() === Errno.EINTR);
     if (!isInterrupted || tries === MAX_TRIES) return result;
   }
@@ -371,9 +362,7 @@ export function tryBpfSyscall(command: number, attribute: BpfAttr): number {
  */
 function raiseMemoryLimit(): void {
   limitRaised = true;
-  const limits = new NativeMemory(16);
-  limits.bytes.fill(0xff);
   // The result is ignored. An unprivileged process cannot raise RLIMIT_MEMLOCK, and Linux 5.11 and
   // later do not apply the limit to eBPF maps.
-  setrlimit(RLIMIT_MEMLOCK, limits.address);
+  setrlimit(RLIMIT_MEMLOCK, new Uint8Array(16).fill(0xff));
 }

@@ -12,7 +12,7 @@ import {
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
 } from '../../core/crypto/datagram-ciphers.js';
-import { BufferAddressCache } from '../native-memory.js';
+import { type NativeMemory, NativeMemoryCache } from '../native-memory.js';
 
 export const AEAD_KEY_BYTES = 32;
 export const AEAD_NONCE_SALT_BYTES = 4;
@@ -49,7 +49,7 @@ export interface AeadBackendKey {
    * @param results Receives one entry per datagram: 1 for success or 0 for failure.
    */
   cryptBatch(
-    buffer: Uint8Array,
+    memory: NativeMemory,
     offset: number,
     count: number,
     stride: number,
@@ -116,7 +116,7 @@ class BatchSealer implements AeadSealer {
   /** The nonce counter for the next datagram. */
   #nonceCounter = 0;
   readonly #results = new Uint8Array(MAX_BATCH_DATAGRAMS);
-  readonly #buffers = new BufferAddressCache();
+  readonly #buffers = new NativeMemoryCache();
 
   constructor(key: AeadBackendKey) {
     this.#key = key;
@@ -139,13 +139,13 @@ class BatchSealer implements AeadSealer {
     checkBatch(buffer, offset, count, stride, bytes, lastBytes);
     const key = this.#key;
     if (key === null || this.#nonceCounter + count > MAX_COUNT) throw new Error(FAILED);
-    const view = this.#buffers.viewOf(buffer);
+    const memory = this.#buffers.wrap(buffer);
     for (let i = 0; i < count; i++) {
-      view.setInt32(offset + i * stride, 0);
-      view.setInt32(offset + i * stride + 4, this.#nonceCounter++ | 0);
+      memory.view.setInt32(offset + i * stride, 0);
+      memory.view.setInt32(offset + i * stride + 4, this.#nonceCounter++ | 0);
     }
     const results = this.#results;
-    key.cryptBatch(buffer, offset, count, stride, bytes, lastBytes, results);
+    key.cryptBatch(memory, offset, count, stride, bytes, lastBytes, results);
     for (let i = 0; i < count; i++) if (results[i] !== 1) throw new Error(FAILED);
   }
 
@@ -158,6 +158,7 @@ class BatchSealer implements AeadSealer {
 class BatchOpener implements AeadOpener {
   #key: AeadBackendKey | null;
   readonly #result = new Uint8Array(1);
+  readonly #buffers = new NativeMemoryCache();
 
   constructor(key: AeadBackendKey) {
     this.#key = key;
@@ -179,8 +180,9 @@ class BatchOpener implements AeadOpener {
     results: Uint8Array,
   ): void {
     checkBatch(buffer, offset, count, stride, bytes, lastBytes);
+    const memory = this.#buffers.wrap(buffer);
     if (this.#key === null) results.fill(0, 0, count);
-    else this.#key.cryptBatch(buffer, offset, count, stride, bytes, lastBytes, results);
+    else this.#key.cryptBatch(memory, offset, count, stride, bytes, lastBytes, results);
   }
 
   destroy(): void {

@@ -11,7 +11,7 @@
 
 import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
 import { resolvePackageFile } from '../../core/io/package-file.js';
-import { BufferAddressCache, NativeMemory } from '../native-memory.js';
+import { NativeMemory } from '../native-memory.js';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,
@@ -44,8 +44,7 @@ export function loadAegisBackend(
     const sharedFor = (name: string): AegisBackendState => ({
       calls: createCallBatch(),
       cipherFunctionAddress: findNativeFunctionAddress(name, library),
-      nonces: NativeMemory.allocateBelow2GiB(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
-      buffers: new BufferAddressCache(),
+      nonces: new NativeMemory(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
     });
     const sealing = sharedFor('aegis256_encrypt_detached');
     const opening = sharedFor('aegis256_decrypt_detached');
@@ -68,7 +67,6 @@ interface AegisBackendState {
   readonly calls: NativeCallBatch;
   readonly cipherFunctionAddress: number;
   readonly nonces: NativeMemory;
-  readonly buffers: BufferAddressCache;
 }
 
 class AegisKey implements AeadBackendKey {
@@ -77,9 +75,8 @@ class AegisKey implements AeadBackendKey {
   readonly #key = new NativeMemory(AEAD_KEY_BYTES);
   readonly #salt: Uint8Array;
   /**
-   * Two copies of the associated data, which includes the plaintext length. The first copy is used
-   * for every datagram of a batch except the last. The second copy is used for the last datagram,
-   * which may be shorter.
+   * Two copies of the associated data, which includes the plaintext length. The second copy is used
+   * only for a shorter last datagram of a batch.
    */
   readonly #associatedData = new NativeMemory(2 * AAD_SPACE);
   readonly #ownerId: number;
@@ -100,7 +97,7 @@ class AegisKey implements AeadBackendKey {
   }
 
   cryptBatch(
-    buffer: Uint8Array,
+    memory: NativeMemory,
     offset: number,
     count: number,
     stride: number,
@@ -108,15 +105,9 @@ class AegisKey implements AeadBackendKey {
     lastBytes: number,
     results: Uint8Array,
   ): void {
-    const { buffers, calls, nonces } = this.#backend;
+    const { calls, nonces } = this.#backend;
     writePlaintextLengthToAad(this.#associatedData.bytes, 0, bytes - AEAD_OVERHEAD_BYTES);
-    writePlaintextLengthToAad(
-      this.#associatedData.bytes,
-      AAD_SPACE,
-      lastBytes - AEAD_OVERHEAD_BYTES,
-    );
-    const view = buffers.viewOf(buffer);
-    const address = buffers.addressOf(buffer);
+    const { view } = memory;
     // The encrypt function takes the tag before the input, and the decrypt function takes it after.
     const tagAt = this.#isSealing ? 2 : 4;
     const textAt = this.#isSealing ? 4 : 2;
@@ -127,16 +118,26 @@ class AegisKey implements AeadBackendKey {
       nonces.view.setInt32(counterAt, view.getInt32(at));
       nonces.view.setInt32(counterAt + 4, view.getInt32(at + 4));
       if (calls.claimCall(i, this.#ownerId)) this.#setConstants(i);
-      const text = address + at + AEAD_NONCE_COUNTER_BYTES;
+      const text = at + AEAD_NONCE_COUNTER_BYTES;
       const textBytes = (isLast ? lastBytes : bytes) - AEAD_OVERHEAD_BYTES;
-      calls.setCallWord(i, 1, text);
-      calls.setCallWord(i, tagAt, text + textBytes);
-      calls.setCallWord(i, textAt, text);
+      calls.setCallPointer(i, 1, memory, text);
+      calls.setCallPointer(i, tagAt, memory, text + textBytes);
+      calls.setCallPointer(i, textAt, memory, text);
       calls.setCallWord(i, textAt + 1, textBytes);
-      calls.setCallWord(i, 6, this.#associatedData.address + (isLast ? AAD_SPACE : 0));
     }
-    calls.run(count);
+    if (lastBytes === bytes) calls.run(count);
+    else this.#runWithShortLast(count, lastBytes);
     for (let i = 0; i < count; i++) results[i] = calls.result(i) === 0 ? 1 : 0;
+  }
+
+  /** Runs a batch whose last datagram has a different length, and so its own associated data. */
+  #runWithShortLast(count: number, lastBytes: number): void {
+    const { calls } = this.#backend;
+    const aad = this.#associatedData;
+    writePlaintextLengthToAad(aad.bytes, AAD_SPACE, lastBytes - AEAD_OVERHEAD_BYTES);
+    calls.setCallPointer(count - 1, 6, aad, AAD_SPACE);
+    calls.run(count);
+    calls.setCallPointer(count - 1, 6, aad, 0);
   }
 
   #setConstants(call: number): void {
@@ -144,9 +145,10 @@ class AegisKey implements AeadBackendKey {
     nonces.bytes.set(this.#salt, call * NONCE_BYTES);
     calls.setCallWord(call, 0, cipherFunctionAddress);
     calls.setCallWord(call, this.#isSealing ? 3 : 5, TAG_BYTES);
+    calls.setCallPointer(call, 6, this.#associatedData, 0);
     calls.setCallWord(call, 7, AAD_BYTES);
-    calls.setCallWord(call, 8, nonces.address + call * NONCE_BYTES);
-    calls.setCallWord(call, 9, this.#key.address);
+    calls.setCallPointer(call, 8, nonces, call * NONCE_BYTES);
+    calls.setCallPointer(call, 9, this.#key, 0);
   }
 
   destroy(): void {

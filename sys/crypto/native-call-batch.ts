@@ -11,15 +11,11 @@
 import koffi from 'koffi';
 import { MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
 import { declareCFunction } from '../libc.js';
-import { mmap, mprotect, NativeMemory } from '../native-memory.js';
+import { loadMachineCode, type MachineCode, NativeMemory } from '../native-memory.js';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. ChaCha20-Poly1305 needs three for each datagram. */
 const MAX_NATIVE_CALLS_PER_BATCH = 3 * MAX_BATCH_DATAGRAMS;
-const PAGE_BYTES = 4096;
-const READ_WRITE = 3;
-const READ_EXECUTE = 5;
-const PRIVATE_ANONYMOUS = 0x22;
 const RTLD_NOW = 2;
 const TWO_32 = 0x1_0000_0000;
 
@@ -63,9 +59,6 @@ const libdl = {
     'uintptr_t dlsym(uintptr_t, const char*)',
   ),
 };
-const copyTo = declareCFunction<(to: number, from: Uint8Array, bytes: number) => number>(
-  'uintptr_t memcpy(uintptr_t, const uint8_t*, size_t)',
-);
 
 /** Returns the address of a C function. Throws if the library or the symbol is not found. */
 export function findNativeFunctionAddress(name: string, library: string | null = null): number {
@@ -75,42 +68,23 @@ export function findNativeFunctionAddress(name: string, library: string | null =
   return address;
 }
 
-type Run = (list: number, count: number) => void;
-
 /** The trampoline: undefined until first use, and null if executable memory is unavailable. */
-let runner: Run | null | undefined;
-
-function makeRunner(): Run | null {
-  const page = mmap(0, PAGE_BYTES, READ_WRITE, PRIVATE_ANONYMOUS, -1, 0);
-  // MAP_FAILED is (void *)-1, which is larger than any valid address.
-  if (page > Number.MAX_SAFE_INTEGER) return null;
-  copyTo(page, RUN, RUN.length);
-  // The page is never writable and executable at the same time. On arm64, mprotect also
-  // synchronises the instruction cache.
-  if (mprotect(page, PAGE_BYTES, READ_EXECUTE) !== 0) return null;
-  const type = koffi.proto('void (uintptr_t, intptr_t)');
-  return koffi.decode(BigInt(page), type) as unknown as Run;
-}
+let runner: MachineCode | null | undefined;
 
 /** A generic ten-argument prototype. The callee ignores any surplus arguments. */
 const ANY_FUNCTION = koffi.proto(`int (${new Array(10).fill('uintptr_t').join(', ')})`);
-type AnyFunction = (...words: number[]) => number;
+type AnyFunction = (...words: bigint[]) => number;
 
 export class NativeCallBatch {
   /** The trampoline, or null if each function is called through koffi. */
-  readonly #trampoline: Run | null;
+  readonly #trampoline: MachineCode | null;
   /**
    * The koffi wrapper for each C function, keyed by the function's address. The wrappers are used
    * only if the machine code trampoline is unavailable.
    */
-  readonly #functions = new Map<number, AnyFunction>();
-  readonly #memory = NativeMemory.allocateBelow2GiB(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
-  readonly #int32View = new Int32Array(
-    this.#memory.bytes.buffer,
-    0,
-    MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 2,
-  );
-  readonly #address = this.#memory.address;
+  readonly #functions = new Map<bigint, AnyFunction>();
+  readonly #memory = NativeMemory.map(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
+  readonly #int32View = new Int32Array(this.#memory.bytes.buffer);
   /**
    * For each entry in the call list, the ID of the caller that used it last. If the same caller
    * uses the entry again, that caller does not have to rewrite its constant arguments.
@@ -120,7 +94,7 @@ export class NativeCallBatch {
 
   /** Creates an empty list. Passing false for `hasRunner` disables the trampoline, for tests. */
   constructor(hasRunner = true) {
-    if (runner === undefined) runner = makeRunner();
+    if (runner === undefined) runner = loadMachineCode(RUN);
     this.#trampoline = hasRunner ? runner : null;
   }
 
@@ -146,7 +120,7 @@ export class NativeCallBatch {
   /**
    * Sets one 8-byte word of entry `call` in the call list.
    * @param word 0 for the function address, or 1 to 10 for an argument.
-   * @param value A non-negative integer or address.
+   * @param value A non-negative integer, or an address that belongs to a C library.
    */
   setCallWord(call: number, word: number, value: number): void {
     const at = (call * ENTRY_WORDS + word) * 2;
@@ -154,25 +128,28 @@ export class NativeCallBatch {
     this.#int32View[at + 1] = value < TWO_32 ? 0 : value / TWO_32;
   }
 
+  /** Sets argument `word` of entry `call` to a pointer, and retains the target. */
+  setCallPointer(call: number, word: number, target: NativeMemory, offset: number): void {
+    this.#memory.setPointer((call * ENTRY_WORDS + word) * 8, target, offset);
+  }
+
   /** Executes the first `count` calls in order. */
   run(count: number): void {
-    if (this.#trampoline !== null) this.#trampoline(this.#address, count);
+    if (this.#trampoline !== null) this.#memory.execute(this.#trampoline, count);
     else for (let call = 0; call < count; call++) this.#callThroughKoffi(call);
   }
 
   #callThroughKoffi(call: number): void {
-    const first = call * ENTRY_WORDS * 2;
-    const words = Array.from({ length: ENTRY_WORDS - 1 }, (_, word) => {
-      const [low, high] = this.#int32View.subarray(first + word * 2) as unknown as [number, number];
-      return (low >>> 0) + high * TWO_32;
-    });
-    const address = words.shift() as number;
+    const words = Array.from({ length: ENTRY_WORDS - 1 }, (_, word) =>
+      this.#memory.view.getBigUint64((call * ENTRY_WORDS + word) * 8, true),
+    );
+    const address = words.shift() as bigint;
     let run = this.#functions.get(address);
     if (run === undefined) {
-      run = koffi.decode(BigInt(address), ANY_FUNCTION) as unknown as AnyFunction;
+      run = koffi.decode(address, ANY_FUNCTION) as unknown as AnyFunction;
       this.#functions.set(address, run);
     }
-    this.#int32View[first + (ENTRY_WORDS - 1) * 2] = run(...words);
+    this.#int32View[(call * ENTRY_WORDS + 11) * 2] = run(...words);
   }
 
   /** Returns a call's result as a C `int`. */

@@ -4,6 +4,7 @@
  */
 import { type CipherGCMTypes, createCipheriv, createDecipheriv } from 'node:crypto';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
+import type { NativeMemory } from '../native-memory.js';
 import {
   AAD_BYTES,
   AEAD_NONCE_COUNTER_BYTES,
@@ -43,7 +44,7 @@ class NodeCryptoKey implements AeadBackendKey {
   }
 
   cryptBatch(
-    buffer: Uint8Array,
+    memory: NativeMemory,
     offset: number,
     count: number,
     stride: number,
@@ -53,7 +54,7 @@ class NodeCryptoKey implements AeadBackendKey {
   ): void {
     for (let i = 0; i < count; i++) {
       const at = offset + i * stride;
-      const datagram = buffer.subarray(at, at + (i === count - 1 ? lastBytes : bytes));
+      const datagram = memory.bytes.subarray(at, at + (i === count - 1 ? lastBytes : bytes));
       this.#nonce.set(datagram.subarray(0, AEAD_NONCE_COUNTER_BYTES), AEAD_NONCE_SALT_BYTES);
       writePlaintextLengthToAad(this.#aad, 0, datagram.length - AEAD_OVERHEAD_BYTES);
       const text = datagram.subarray(AEAD_NONCE_COUNTER_BYTES, datagram.length - TAG_BYTES);

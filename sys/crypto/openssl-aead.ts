@@ -6,9 +6,9 @@
  * that is prepared once per key. This is 80 ns faster than calling EVP_CIPHER_CTX_ctrl.
  * Source: EVP_EncryptInit(3), "AEAD INTERFACE" and "tlsaad"; OSSL_PARAM(3).
  */
-import koffi from 'koffi';
 import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
-import { BufferAddressCache, NativeMemory } from '../native-memory.js';
+import { declareCFunction, type Pointer } from '../libc.js';
+import { NativeMemory } from '../native-memory.js';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,
@@ -27,6 +27,7 @@ const EVP_CTRL_AEAD_SET_IV_FIXED = 0x12;
 const WHOLE_IV = -1;
 const IV_BYTES = AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES;
 
+/** The address of a function or an object that belongs to OpenSSL. */
 type Address = number;
 
 interface OpensslEvpBindings {
@@ -38,12 +39,12 @@ interface OpensslEvpBindings {
     context: Address,
     cipher: Address,
     engine: Address,
-    key: Address,
-    iv: Address,
+    key: Pointer,
+    iv: Pointer,
     /** 1 to encrypt, or 0 to decrypt. */
     direction: number,
   ) => number;
-  readonly control: (context: Address, type: number, bytes: number, data: Address) => number;
+  readonly control: (context: Address, type: number, bytes: number, data: Pointer) => number;
   /**
    * Addresses of the C functions that are called for each datagram: EVP_CIPHER_CTX_ctrl,
    * EVP_CIPHER_CTX_set_params and EVP_Cipher.
@@ -52,26 +53,22 @@ interface OpensslEvpBindings {
   readonly setParameters: Address;
   readonly cipher: Address;
   readonly calls: NativeCallBatch;
-  readonly buffers: BufferAddressCache;
 }
 
 /** Binds the OpenSSL functions. Throws if this build of Node does not export them. */
 function declareEvp(cipher: OpensslCipher, calls: NativeCallBatch): OpensslEvpBindings {
-  const self = koffi.load(null);
-  const declare = <T>(prototype: string): T => self.func(prototype) as unknown as T;
   return {
-    newContext: declare('uintptr_t EVP_CIPHER_CTX_new()'),
-    freeContext: declare('void EVP_CIPHER_CTX_free(uintptr_t)'),
-    algorithm: declare(`uintptr_t EVP_${cipher.replaceAll('-', '_')}()`),
-    init: declare(
-      'int EVP_CipherInit_ex(uintptr_t, uintptr_t, uintptr_t, uintptr_t, uintptr_t, int)',
+    newContext: declareCFunction('uintptr_t EVP_CIPHER_CTX_new()'),
+    freeContext: declareCFunction('void EVP_CIPHER_CTX_free(uintptr_t)'),
+    algorithm: declareCFunction(`uintptr_t EVP_${cipher.replaceAll('-', '_')}()`),
+    init: declareCFunction(
+      'int EVP_CipherInit_ex(uintptr_t, uintptr_t, uintptr_t, void*, void*, int)',
     ),
-    control: declare('int EVP_CIPHER_CTX_ctrl(uintptr_t, int, int, uintptr_t)'),
+    control: declareCFunction('int EVP_CIPHER_CTX_ctrl(uintptr_t, int, int, void*)'),
     setIv: findNativeFunctionAddress('EVP_CIPHER_CTX_ctrl'),
     setParameters: findNativeFunctionAddress('EVP_CIPHER_CTX_set_params'),
     cipher: findNativeFunctionAddress('EVP_Cipher'),
     calls,
-    buffers: new BufferAddressCache(),
   };
 }
 
@@ -84,7 +81,7 @@ export function loadOpensslBackend(
     // Use separate call batches for encryption and decryption. This avoids rewriting the constant
     // call arguments whenever the thread switches between encrypting and decrypting.
     const sealing = declareEvp(cipher, createCallBatch());
-    const opening = { ...sealing, calls: createCallBatch(), buffers: new BufferAddressCache() };
+    const opening = { ...sealing, calls: createCallBatch() };
     const Key = cipher === 'aes-256-gcm' ? GcmKey : ChaChaKey;
     return createAeadFactory(
       `OpenSSL ${process.versions.openssl}`,
@@ -115,9 +112,9 @@ function aadParameters(context: Uint8Array): NativeMemory {
   const memory = new NativeMemory(PARAMETERS_OFFSET + 2 * OSSL_PARAM_BYTES);
   memory.bytes.set(context);
   memory.setText(AAD_NAME_OFFSET, AAD_NAME);
-  memory.setWord(PARAMETERS_OFFSET, memory.address + AAD_NAME_OFFSET);
+  memory.setPointer(PARAMETERS_OFFSET, memory, AAD_NAME_OFFSET);
   memory.setInt(PARAMETERS_OFFSET + 8, OSSL_PARAM_OCTET_STRING);
-  memory.setWord(PARAMETERS_OFFSET + 16, memory.address);
+  memory.setPointer(PARAMETERS_OFFSET + 16, memory);
   memory.setWord(PARAMETERS_OFFSET + 24, AAD_BYTES);
   return memory;
 }
@@ -133,16 +130,16 @@ function createContext(
   salt: Uint8Array,
   ivBytes: number,
 ): Address {
-  const secret = new NativeMemory(AEAD_KEY_BYTES + IV_BYTES);
-  secret.bytes.set(key);
-  secret.bytes.set(salt, AEAD_KEY_BYTES);
-  const iv = secret.address + AEAD_KEY_BYTES;
+  const secret = new NativeMemory(AEAD_KEY_BYTES + IV_BYTES).bytes;
+  secret.set(key);
+  secret.set(salt, AEAD_KEY_BYTES);
+  const iv = secret.subarray(AEAD_KEY_BYTES);
   const context = evp.newContext();
   const isMade =
     context !== 0 &&
-    evp.init(context, evp.algorithm(), 0, secret.address, 0, isSealing ? 1 : 0) === 1 &&
+    evp.init(context, evp.algorithm(), 0, secret, null, isSealing ? 1 : 0) === 1 &&
     evp.control(context, EVP_CTRL_AEAD_SET_IV_FIXED, ivBytes, iv) === 1;
-  secret.bytes.fill(0);
+  secret.fill(0);
   if (isMade) return context;
   evp.freeContext(context);
   throw new Error('OpenSSL failed to initialise the cipher');
@@ -157,8 +154,8 @@ class GcmKey implements AeadBackendKey {
   /** OpenSSL's EVP_CIPHER_CTX. */
   readonly #context: Address;
   /**
-   * The OSSL_PARAM blocks that hold the associated data. The last datagram of a batch has its own
-   * block, because the associated data includes the length and that datagram may be shorter.
+   * The OSSL_PARAM blocks that hold the associated data. A shorter last datagram of a batch has
+   * its own block, because the associated data includes the length.
    */
   readonly #aad: NativeMemory;
   readonly #lastAad: NativeMemory;
@@ -181,7 +178,7 @@ class GcmKey implements AeadBackendKey {
   }
 
   cryptBatch(
-    buffer: Uint8Array,
+    memory: NativeMemory,
     offset: number,
     count: number,
     stride: number,
@@ -189,32 +186,40 @@ class GcmKey implements AeadBackendKey {
     lastBytes: number,
     results: Uint8Array,
   ): void {
-    const { calls, buffers } = this.#evp;
+    const { calls } = this.#evp;
     this.#setLength(this.#aad, bytes);
-    this.#setLength(this.#lastAad, lastBytes);
-    const start = buffers.addressOf(buffer) + offset;
     for (let i = 0; i < count; i++) {
       const isLast = i === count - 1;
-      const at = start + i * stride;
+      const at = offset + i * stride;
       const first = 2 * i;
       const second = first + 1;
       if (calls.claimCall(first, this.#ownerId)) this.#setConstants(first, second);
-      calls.setCallWord(first, 2, (isLast ? this.#lastAad : this.#aad).address + PARAMETERS_OFFSET);
-      calls.setCallWord(second, 2, at);
-      calls.setCallWord(second, 3, at);
+      calls.setCallPointer(second, 2, memory, at);
+      calls.setCallPointer(second, 3, memory, at);
       calls.setCallWord(second, 4, isLast ? lastBytes : bytes);
     }
-    calls.run(2 * count);
+    if (lastBytes === bytes) calls.run(2 * count);
+    else this.#runWithShortLast(count, lastBytes);
     for (let i = 0; i < count; i++) {
       const isDone = calls.result(2 * i) === 1 && calls.result(2 * i + 1) >= 0;
       results[i] = isDone ? 1 : 0;
     }
   }
 
+  /** Runs a batch whose last datagram has a different length, and so its own associated data. */
+  #runWithShortLast(count: number, lastBytes: number): void {
+    const { calls } = this.#evp;
+    this.#setLength(this.#lastAad, lastBytes);
+    calls.setCallPointer(2 * count - 2, 2, this.#lastAad, PARAMETERS_OFFSET);
+    calls.run(2 * count);
+    calls.setCallPointer(2 * count - 2, 2, this.#aad, PARAMETERS_OFFSET);
+  }
+
   #setConstants(first: number, second: number): void {
     const { calls, setParameters, cipher } = this.#evp;
     calls.setCallWord(first, 0, setParameters);
     calls.setCallWord(first, 1, this.#context);
+    calls.setCallPointer(first, 2, this.#aad, PARAMETERS_OFFSET);
     calls.setCallWord(second, 0, cipher);
     calls.setCallWord(second, 1, this.#context);
   }
@@ -270,7 +275,7 @@ class ChaChaKey implements AeadBackendKey {
   }
 
   cryptBatch(
-    buffer: Uint8Array,
+    memory: NativeMemory,
     offset: number,
     count: number,
     stride: number,
@@ -278,11 +283,10 @@ class ChaChaKey implements AeadBackendKey {
     lastBytes: number,
     results: Uint8Array,
   ): void {
-    const { calls, buffers, setIv, setParameters, cipher } = this.#evp;
+    const { calls, setIv, setParameters, cipher } = this.#evp;
     writePlaintextLengthToAad(this.#aad.bytes, 0, bytes - this.#uncountedBytes);
     writePlaintextLengthToAad(this.#lastAad.bytes, 0, lastBytes - this.#uncountedBytes);
-    const view = buffers.viewOf(buffer);
-    const address = buffers.addressOf(buffer);
+    const { view } = memory;
     const ivs = this.#ivs;
     for (let i = 0; i < count; i++) {
       const isLast = i === count - 1;
@@ -292,13 +296,16 @@ class ChaChaKey implements AeadBackendKey {
       ivs.view.setInt32(counterAt, view.getInt32(at) ^ aad.view.getInt32(0));
       ivs.view.setInt32(counterAt + 4, view.getInt32(at + 4) ^ aad.view.getInt32(4));
       const call = 3 * i;
-      this.#beginCall(call, setIv, EVP_CTRL_AEAD_SET_IV_FIXED);
+      this.#beginCall(call, setIv);
+      calls.setCallWord(call, 2, EVP_CTRL_AEAD_SET_IV_FIXED);
       calls.setCallWord(call, 3, IV_BYTES);
-      calls.setCallWord(call, 4, ivs.address + i * IV_BYTES);
-      this.#beginCall(call + 1, setParameters, aad.address + PARAMETERS_OFFSET);
-      const text = address + at + AEAD_NONCE_COUNTER_BYTES;
-      this.#beginCall(call + 2, cipher, text);
-      calls.setCallWord(call + 2, 3, text);
+      calls.setCallPointer(call, 4, ivs, i * IV_BYTES);
+      this.#beginCall(call + 1, setParameters);
+      calls.setCallPointer(call + 1, 2, aad, PARAMETERS_OFFSET);
+      const text = at + AEAD_NONCE_COUNTER_BYTES;
+      this.#beginCall(call + 2, cipher);
+      calls.setCallPointer(call + 2, 2, memory, text);
+      calls.setCallPointer(call + 2, 3, memory, text);
       calls.setCallWord(call + 2, 4, (isLast ? lastBytes : bytes) - AEAD_NONCE_COUNTER_BYTES);
     }
     calls.run(3 * count);
@@ -308,12 +315,11 @@ class ChaChaKey implements AeadBackendKey {
     }
   }
 
-  /** Writes a call's function and its first two arguments. The first is always the context. */
-  #beginCall(call: number, functionAddress: Address, argument: number): void {
+  /** Writes a call's function and its first argument, which is always the context. */
+  #beginCall(call: number, functionAddress: Address): void {
     const { calls } = this.#evp;
     calls.setCallWord(call, 0, functionAddress);
     calls.setCallWord(call, 1, this.#context);
-    calls.setCallWord(call, 2, argument);
   }
 
   destroy(): void {

@@ -10,7 +10,8 @@ import {
   NONCE_BYTES,
   SECRETBOX_OVERHEAD_BYTES,
 } from '../../core/crypto/nacl-sizes.js';
-import { BufferAddressCache } from '../native-memory.js';
+import { NativeMemoryCache } from '../native-memory.js';
+import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.js';
 
 /** Sonames of libsodium 1.0.18 and later. */
 export const LIBSODIUM_SONAMES = ['libsodium.so.23', 'libsodium.so.26'];
@@ -23,31 +24,22 @@ export async function loadSecretbox(): Promise<Secretbox> {
   );
 }
 
-type Detached = (
-  text: number,
-  tagOrText: number,
-  tag: number,
-  bytes: number,
-  nonce: number,
-  key: number,
-) => number;
-
-const DETACHED_ARGUMENTS = '(uintptr_t, uintptr_t, uintptr_t, uint64_t, uintptr_t, uintptr_t)';
-
 /** Loads the system's libsodium, or returns null if no supported version is installed. */
 export function loadSystemSecretbox(): Secretbox | null {
   for (const soname of LIBSODIUM_SONAMES) {
     try {
-      const library = koffi.load(soname);
-      const declareDetached = (name: string): Detached =>
-        library.func(`int ${name}${DETACHED_ARGUMENTS}`) as unknown as Detached;
-      const init = library.func('int sodium_init()') as unknown as () => number;
-      const seal = declareDetached('crypto_secretbox_detached');
-      const open = declareDetached('crypto_secretbox_open_detached');
       // sodium_init selects the implementations for this CPU. It returns 1 if it has already been
       // called.
-      if (init() < 0) continue;
-      return overAddresses(soname, seal, open);
+      if (koffi.load(soname).func('int sodium_init()')() < 0) continue;
+      const seal = bindDetached(soname, 'crypto_secretbox_detached', 2, 3);
+      const open = bindDetached(soname, 'crypto_secretbox_open_detached', 3, 2);
+      return {
+        libraryName: soname,
+        seal: (buffer, offset, plaintextBytes, nonce, key) =>
+          seal(buffer, offset, plaintextBytes + TAG, nonce, key),
+        open: (buffer, offset, boxBytes, nonce, key) =>
+          boxBytes >= TAG && open(buffer, offset, boxBytes, nonce, key),
+      };
     } catch {
       // This soname is not installed, so try the next one.
     }
@@ -55,27 +47,37 @@ export function loadSystemSecretbox(): Secretbox | null {
   return null;
 }
 
-function overAddresses(libraryName: string, seal: Detached, open: Detached): Secretbox {
-  const buffers = new BufferAddressCache();
-  const nonces = new BufferAddressCache();
-  const keys = new BufferAddressCache();
-  return {
-    libraryName,
-    seal(buffer, offset, plaintextBytes, nonce, key) {
-      checkBounds(buffer, offset, plaintextBytes + TAG, nonce, key);
-      const at = buffers.addressOf(buffer) + offset;
-      const text = at + TAG;
-      seal(text, at, text, plaintextBytes, nonces.addressOf(nonce), keys.addressOf(key));
-    },
-    open(buffer, offset, boxBytes, nonce, key) {
-      if (boxBytes < TAG) return false;
-      checkBounds(buffer, offset, boxBytes, nonce, key);
-      const at = buffers.addressOf(buffer) + offset;
-      const text = at + TAG;
-      return (
-        open(text, text, at, boxBytes - TAG, nonces.addressOf(nonce), keys.addressOf(key)) === 0
-      );
-    },
+/**
+ * Binds one of these libsodium functions, to work in place on a box:
+ *
+ *   int crypto_secretbox_detached(out, tag, in, bytes, nonce, key)
+ *   int crypto_secretbox_open_detached(out, in, tag, bytes, nonce, key)
+ *
+ * @param tagAt The position of the argument `tag`, counted from 1.
+ * @param textAt The position of the argument `in`.
+ */
+function bindDetached(
+  soname: string,
+  name: string,
+  tagAt: number,
+  textAt: number,
+): Secretbox['open'] {
+  const calls = new NativeCallBatch();
+  calls.setCallWord(0, 0, findNativeFunctionAddress(name, soname));
+  const buffers = new NativeMemoryCache();
+  const nonces = new NativeMemoryCache();
+  const keys = new NativeMemoryCache();
+  return (buffer, offset, boxBytes, nonce, key) => {
+    checkBounds(buffer, offset, boxBytes, nonce, key);
+    const memory = buffers.wrap(buffer);
+    calls.setCallPointer(0, 1, memory, offset + TAG);
+    calls.setCallPointer(0, tagAt, memory, offset);
+    calls.setCallPointer(0, textAt, memory, offset + TAG);
+    calls.setCallWord(0, 4, boxBytes - TAG);
+    calls.setCallPointer(0, 5, nonces.wrap(nonce), 0);
+    calls.setCallPointer(0, 6, keys.wrap(key), 0);
+    calls.run(1);
+    return calls.result(0) === 0;
   };
 }
 

@@ -66,7 +66,7 @@ export class ArpProbeSocket {
   probe(address: Ip, to?: Mac): void {
     writeArpRequest(this.#frame.view, 0, this.#mac, this.#sender, toIpv4(address));
     if (to !== undefined) writeMac(this.#frame.view, 0, to);
-    const sent = libc.write(this.#fd, this.#frame.address, ARP_FRAME_BYTES);
+    const sent = libc.write(this.#fd, this.#frame.bytes, ARP_FRAME_BYTES);
     checkSyscall(sent, 'write', 'ARP probe');
   }
 
@@ -76,9 +76,9 @@ export class ArpProbeSocket {
    */
   receive(): ArpReply[] {
     const answers: ArpReply[] = [];
-    const { address, view } = this.#frame;
+    const { view } = this.#frame;
     for (let frames = 0; frames < MAX_FRAMES; frames++) {
-      const bytes = libc.read(this.#fd, address, ARP_FRAME_BYTES);
+      const bytes = libc.read(this.#fd, this.#frame.bytes, ARP_FRAME_BYTES);
       if (bytes < 0 && errno() === Errno.EAGAIN) break;
       checkSyscall(bytes, 'read', 'ARP probe replies');
       if (bytes < ARP_FRAME_BYTES) continue;

@@ -51,9 +51,9 @@ export class DhcpSocket {
    */
   receive(): Uint8Array[] {
     const frames: Uint8Array[] = [];
-    const { address, bytes } = this.#frame;
+    const { bytes } = this.#frame;
     while (frames.length < MAX_FRAMES) {
-      const length = libc.read(this.#fd, address, MAX_BYTES);
+      const length = libc.read(this.#fd, bytes, MAX_BYTES);
       if (length < 0 && errno() === Errno.EAGAIN) break;
       checkSyscall(length, 'read', 'DHCP');
       frames.push(bytes.slice(0, length));

@@ -41,7 +41,7 @@ function command(name: string, number: number, value: number): NativeMemory {
   argument.setInt(0, number);
   argument.setInt(4, value);
   const request = createIfreq(name);
-  request.setWord(COMMAND_AT, argument.address);
+  request.setPointer(COMMAND_AT, argument);
   runInterfaceIoctl(SIOCETHTOOL, request, `ethtool on ${name}`);
   return argument;
 }

@@ -62,10 +62,8 @@ export function sendRawIpPacket(packet: Uint8Array, egress?: string): boolean {
       const from = new NativeMemory(SOCKADDR_IN6_BYTES);
       const address = SocketAddress.of({ ip: ipFromBytes(source), port: 0 });
       // Binding selects the source-based routing rules. If it fails, the interface still applies.
-      libc.bind(fd, from.address, from.setSocketAddress(0, address));
+      libc.bind(fd, from.bytes, from.setSocketAddress(0, address));
     }
-    const data = new NativeMemory(packet.length);
-    data.bytes.set(packet);
     const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);
     const to = new NativeMemory(SOCKADDR_IN6_BYTES);
     // Raw sockets do not use a port number.
@@ -73,7 +71,7 @@ export function sendRawIpPacket(packet: Uint8Array, egress?: string): boolean {
       0,
       SocketAddress.of({ ip: ipFromBytes(destination), port: 0 }),
     );
-    const sent = libc.sendto(fd, data.address, packet.length, 0, to.address, bytes);
+    const sent = libc.sendto(fd, packet, packet.length, 0, to.bytes, bytes);
     if (sent < 0 && errno() === Errno.EPERM) return false;
     checkSyscall(sent, 'sendto', 'raw');
     return true;

@@ -24,7 +24,7 @@ export function runInterfaceIoctl(
 ): void {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   try {
-    checkSyscall(libc.ioctl(fd, request, argument.address), 'ioctl', operation);
+    checkSyscall(libc.ioctl(fd, request, argument.bytes), 'ioctl', operation);
   } finally {
     libc.close(fd);
   }

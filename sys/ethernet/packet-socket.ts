@@ -19,8 +19,6 @@ export function sendFrame(interfaceName: string, frame: Uint8Array): void {
     'AF_PACKET',
   );
   try {
-    const memory = new NativeMemory(frame.length);
-    memory.bytes.set(frame);
     const to = new NativeMemory(SOCKADDR_LL_BYTES);
     to.setShort(0, AF_PACKET);
     // Copy the EtherType from the frame, where it is already in network byte order.
@@ -28,7 +26,7 @@ export function sendFrame(interfaceName: string, frame: Uint8Array): void {
     to.setInt(4, index);
     to.bytes[11] = MAC_BYTES;
     to.bytes.set(frame.subarray(0, MAC_BYTES), 12);
-    const sent = libc.sendto(fd, memory.address, frame.length, 0, to.address, to.bytes.length);
+    const sent = libc.sendto(fd, frame, frame.length, 0, to.bytes, to.bytes.length);
     checkSyscall(sent, 'sendto', `frame on ${interfaceName}`);
   } finally {
     libc.close(fd);
@@ -58,7 +56,7 @@ export function openPacketSocket(
     place.setShort(0, AF_PACKET);
     place.view.setUint16(2, protocol);
     place.setInt(4, index);
-    checkSyscall(libc.bind(fd, place.address, SOCKADDR_LL_BYTES), 'bind', interfaceName);
+    checkSyscall(libc.bind(fd, place.bytes, SOCKADDR_LL_BYTES), 'bind', interfaceName);
     return fd;
   } catch (error) {
     libc.close(fd);

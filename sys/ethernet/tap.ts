@@ -106,7 +106,7 @@ export class Tap {
       tap.#setSteering(options.steeringProgramFd);
       // Clear any MAC address filter that a previous process left on the device. The router must
       // receive frames for all destination addresses.
-      libc.ioctl(fd, TUNSETTXFILTER, new NativeMemory(8).address);
+      libc.ioctl(fd, TUNSETTXFILTER, new Uint8Array(8));
       setQueue(tap.name);
       tap.#setOffloads(options);
       if (options.persist !== undefined) tap.setPersist(options.persist);
@@ -124,14 +124,14 @@ export class Tap {
   #setSteering(programFd: number | undefined): void {
     const request = new NativeMemory(IFREQ_BYTES);
     request.setInt(0, programFd ?? -1);
-    const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.address);
+    const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.bytes);
     if (programFd === undefined) return;
     checkSyscall(
       result,
       'ioctl',
       `failed to attach the eBPF queue steering program to TAP device ${this.name}`,
     );
-    libc.ioctl(this.fd, TUNGETIFF, request.address);
+    libc.ioctl(this.fd, TUNGETIFF, request.bytes);
     // The caller wanted to add a queue to an existing persistent device. If the opened device is
     // not persistent, then the original was deleted and `open` has created a new device by
     // accident.
@@ -149,12 +149,12 @@ export class Tap {
     allowsUdpGso = true,
   }: TapOptions): void {
     if (!hasOffloads) {
-      libc.ioctl(this.fd, TUNSETOFFLOAD, 0);
+      libc.ioctlWithValue(this.fd, TUNSETOFFLOAD, 0);
       return;
     }
     const size = new NativeMemory(8);
     size.setInt(0, VNET_HEADER_BYTES);
-    const result = libc.ioctl(this.fd, TUNSETVNETHDRSZ, size.address);
+    const result = libc.ioctl(this.fd, TUNSETVNETHDRSZ, size.bytes);
     checkSyscall(
       result,
       'ioctl',
@@ -162,16 +162,16 @@ export class Tap {
     );
     // Probe for UDP GSO. A kernel that does not support a flag rejects the call without changing
     // anything.
-    this.supportsUdpGso = libc.ioctl(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;
+    this.supportsUdpGso = libc.ioctlWithValue(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;
     let features = TUN_F_CSUM;
     if (allowsTcpGso) features |= TUN_F_TSO | (allowsUdpGso && this.supportsUdpGso ? TUN_F_USO : 0);
-    libc.ioctl(this.fd, TUNSETOFFLOAD, features);
+    libc.ioctlWithValue(this.fd, TUNSETOFFLOAD, features);
   }
 
   /** Sets whether the device survives the exit of this process. */
   setPersist(persist: boolean): void {
     checkSyscall(
-      libc.ioctl(this.fd, TUNSETPERSIST, persist ? 1 : 0),
+      libc.ioctlWithValue(this.fd, TUNSETPERSIST, persist ? 1 : 0),
       'ioctl',
       `persist ${this.name}`,
     );
@@ -181,8 +181,8 @@ export class Tap {
    * Reads one frame. Returns its length, or a negative errno: −EAGAIN if no frame is queued, or
    * −EBADFD if the interface has been deleted.
    */
-  read(address: number, bytes: number): number {
-    const count = libc.read(this.fd, address, bytes);
+  read(memory: NativeMemory, offset: number, bytes: number): number {
+    const count = memory.read(this.fd, offset, bytes);
     return count < 0 ? failure() : count;
   }
 
@@ -190,17 +190,17 @@ export class Tap {
    * Writes one frame. Returns its length, or a negative errno: −EIO if the interface is down,
    * −EBADFD if it has been deleted, or −EINVAL for a frame under 14 bytes.
    */
-  write(address: number, bytes: number): number {
-    const count = libc.write(this.fd, address, bytes);
+  write(frame: Uint8Array): number {
+    const count = libc.write(this.fd, frame, frame.length);
     return count < 0 ? failure() : count;
   }
 
   /**
    * Writes one frame from several buffers, with the same results as `write`.
-   * @param pieces The address of an iovec array.
+   * @param pieces An iovec array.
    */
-  writev(pieces: number, count: number): number {
-    const bytes = libc.writev(this.fd, pieces, count);
+  writev(pieces: NativeMemory, count: number): number {
+    const bytes = pieces.writev(this.fd, count);
     return bytes < 0 ? failure() : bytes;
   }
 
@@ -216,7 +216,7 @@ function attach(fd: number, { name, hasOffloads, isMultiQueue = false }: TapOpti
   const tryAs = (queues: number): boolean => {
     const flags = queues | IFF_TAP | IFF_NO_PI | (hasOffloads === true ? IFF_VNET_HDR : 0);
     request.setShort(FLAGS_OFFSET, flags);
-    return libc.ioctl(fd, TUNSETIFF, request.address) >= 0;
+    return libc.ioctl(fd, TUNSETIFF, request.bytes) >= 0;
   };
   if (!tryAs(isMultiQueue ? IFF_MULTI_QUEUE : 0)) {
     // The kernel returns EINVAL if an existing device has a different multi-queue mode, which
@@ -238,7 +238,7 @@ function setQueue(name: string): void {
   const request = new NativeMemory(IFREQ_BYTES);
   request.setText(0, name);
   request.setInt(FLAGS_OFFSET, QUEUED_FRAMES);
-  libc.ioctl(fd, SIOCSIFTXQLEN, request.address);
+  libc.ioctl(fd, SIOCSIFTXQLEN, request.bytes);
   libc.close(fd);
 }
 

@@ -3,12 +3,9 @@
  * such a socket blocks for an RCU grace period of about 10 ms. Sockets are closed sequentially,
  * because only the first close has to wait. Source: nft_rcv_nl_event in the kernel.
  */
-import { declareCFunction } from '../libc.js';
+import { declareAsyncCFunction } from '../libc.js';
 
-interface AsyncClose {
-  async(fd: number, done: () => void): void;
-}
-const close = declareCFunction<AsyncClose>('int close(int)');
+const close = declareAsyncCFunction<[fd: number]>('int close(int)');
 
 /** File descriptors that are waiting to be closed. */
 const waiting: number[] = [];
@@ -23,5 +20,5 @@ export function closeInBackground(fd: number): void {
 function closeNext(): void {
   const fd = waiting.shift();
   isClosing = fd !== undefined;
-  if (fd !== undefined) close.async(fd, closeNext);
+  if (fd !== undefined) void close(fd).then(closeNext);
 }

@@ -4,8 +4,8 @@
  * the thread pool.
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
-import { checkSyscall, declareCFunction, Errno, errno, libc } from '../libc.js';
-import { getNativeAddress, NativeMemory } from '../native-memory.js';
+import { checkSyscall, declareAsyncCFunction, Errno, errno, libc, type Pointer } from '../libc.js';
+import { NativeMemory } from '../native-memory.js';
 import {
   SO_RCVBUF,
   SO_RCVBUFFORCE,
@@ -40,16 +40,9 @@ const SEND_BUFFER_BYTES = 8 * 1024 * 1024;
 const POLLIN = 1;
 const POLL_ENTRY_BYTES = 8;
 
-interface AsyncPoll {
-  async(
-    fds: number,
-    count: number,
-    timeoutMs: number,
-    done: (error: Error | null, ready: number) => void,
-  ): void;
-}
-
-const poll = declareCFunction<AsyncPoll>('int poll(uintptr_t, ulong, int)');
+const poll = declareAsyncCFunction<[fds: Pointer, count: number, timeoutMs: number]>(
+  'int poll(void*, ulong, int)',
+);
 
 /**
  * The result of `receive`: a datagram, `nothing` if none is queued, or `lost` if the socket buffer
@@ -82,7 +75,7 @@ export class NetlinkEventSocket {
     try {
       const address = new NativeMemory(SOCKADDR_NL_BYTES);
       address.setShort(0, AF_NETLINK);
-      checkSyscall(libc.bind(fd, address.address, SOCKADDR_NL_BYTES), 'bind', 'netfilter');
+      checkSyscall(libc.bind(fd, address.bytes, SOCKADDR_NL_BYTES), 'bind', 'netfilter');
       for (const group of groups)
         setIntSocketOption(fd, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group);
       if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)) {
@@ -102,8 +95,8 @@ export class NetlinkEventSocket {
   get portId(): number {
     const memory = new NativeMemory(SOCKADDR_NL_BYTES + 4);
     memory.setInt(SOCKADDR_NL_BYTES, SOCKADDR_NL_BYTES);
-    const length = memory.address + SOCKADDR_NL_BYTES;
-    checkSyscall(libc.getsockname(this.fd, memory.address, length), 'getsockname', 'netfilter');
+    const length = memory.bytes.subarray(SOCKADDR_NL_BYTES);
+    checkSyscall(libc.getsockname(this.fd, memory.bytes, length), 'getsockname', 'netfilter');
     return memory.view.getUint32(4, true);
   }
 
@@ -111,20 +104,13 @@ export class NetlinkEventSocket {
   send(bytes: Uint8Array): void {
     const kernel = new NativeMemory(SOCKADDR_NL_BYTES);
     kernel.setShort(0, AF_NETLINK);
-    const sent = libc.sendto(
-      this.fd,
-      getNativeAddress(bytes),
-      bytes.length,
-      0,
-      kernel.address,
-      SOCKADDR_NL_BYTES,
-    );
+    const sent = libc.sendto(this.fd, bytes, bytes.length, 0, kernel.bytes, SOCKADDR_NL_BYTES);
     checkSyscall(sent, 'sendto', 'netfilter');
   }
 
   /** Reads one datagram without blocking. The returned bytes are valid only until the next call. */
   receive(): NetlinkReceiveResult {
-    const bytes = libc.read(this.fd, this.#buffer.address, this.#buffer.bytes.length);
+    const bytes = libc.read(this.fd, this.#buffer.bytes, this.#buffer.bytes.length);
     if (bytes >= 0) return this.#buffer.bytes.subarray(0, bytes);
     const reason = errno();
     if (reason === Errno.EAGAIN || reason === Errno.EINTR) return 'nothing';
@@ -142,7 +128,7 @@ export class NetlinkEventSocket {
  * Resolves when one of the sockets is readable or the timeout expires. The wait runs on the thread
  * pool, so the sockets must stay open until it resolves.
  */
-export function waitReadable(
+export async function waitReadable(
   sockets: readonly NetlinkEventSocket[],
   timeoutMs: number,
 ): Promise<void> {
@@ -151,11 +137,5 @@ export function waitReadable(
     entries.setInt(slot * POLL_ENTRY_BYTES, fd);
     entries.setShort(slot * POLL_ENTRY_BYTES + 4, POLLIN);
   }
-  return new Promise((resolve) => {
-    // Reference the buffer in the callback, so that it is not garbage-collected during the call.
-    poll.async(entries.address, sockets.length, timeoutMs, () => {
-      void entries.bytes;
-      resolve();
-    });
-  });
+  await poll(entries.bytes, sockets.length, timeoutMs);
 }

@@ -6,14 +6,14 @@
 import { DecodeError } from '../../core/errors.js';
 import {
   checkSyscall,
-  declareCFunction,
+  declareAsyncCFunction,
   Errno,
   errno,
   errnoName,
   libc,
+  type Pointer,
   sysError,
 } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
 import { SOCK_CLOEXEC, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
 import { closeInBackground } from './background-close.js';
 import { NETLINK_NETFILTER } from './netlink-event-socket.js';
@@ -46,22 +46,11 @@ const MAX_ATTEMPTS = 5;
  * Receive buffer shared by all sockets of this thread. Each response is copied out before the next
  * read.
  */
-const received = new NativeMemory(RECEIVE_BYTES);
-/**
- * Send buffer shared by all netlink sockets of this thread. Sharing is safe because the kernel has
- * finished reading a request by the time `write` returns.
- */
-const sent = new NativeMemory(8192);
+const received = new Uint8Array(RECEIVE_BYTES);
 
-interface AsyncWrite {
-  async(
-    fd: number,
-    address: number,
-    bytes: number,
-    done: (error: unknown, written: number) => void,
-  ): void;
-}
-const write = declareCFunction<AsyncWrite>('intptr_t write(int, uintptr_t, size_t)');
+const write = declareAsyncCFunction<[fd: number, data: Pointer, bytes: number]>(
+  'intptr_t write(int, void*, size_t)',
+);
 
 export class Netlink {
   readonly #fd: number;
@@ -102,11 +91,8 @@ export class Netlink {
   #exchange(writer: NetlinkWriter, operation: string): NetlinkMessage[] {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
-    const message = bytes.length <= sent.bytes.length ? sent : new NativeMemory(bytes.length);
-    message.bytes.set(bytes);
-    const written = libc.write(this.#fd, message.address, bytes.length);
-    // Zero both copies of the request, because some requests contain secret keys.
-    message.bytes.fill(0, 0, bytes.length);
+    const written = libc.write(this.#fd, bytes, bytes.length);
+    // Zero the request, because some requests contain secret keys.
     bytes.fill(0);
     checkSyscall(written, 'netlink', operation);
     return this.#readResponses(operation);
@@ -120,17 +106,10 @@ export class Netlink {
   async requestAsync(writer: NetlinkWriter, operation: string): Promise<NetlinkMessage[]> {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
-    const message = new NativeMemory(bytes.length);
-    message.bytes.set(bytes);
-    const written = await new Promise((resolve) => {
-      // Reference the buffer in the callback, so that it is not garbage-collected during the call.
-      write.async(this.#fd, message.address, bytes.length, (_error, count) => {
-        resolve(count === message.bytes.length);
-      });
-    });
+    const written = await write(this.#fd, bytes, bytes.length);
     // Report a failed write as EIO. The real errno is not available here, because errno is
     // thread-local and the write ran on another thread.
-    if (written !== true) throw sysError('netlink', operation, Errno.EIO);
+    if (written !== bytes.length) throw sysError('netlink', operation, Errno.EIO);
     return checkResponses(this.#readResponses(operation), operation);
   }
 
@@ -153,12 +132,12 @@ export class Netlink {
   }
 
   #receive(operation: string): NetlinkMessage[] {
-    let bytes = libc.read(this.#fd, received.address, RECEIVE_BYTES);
+    let bytes = libc.read(this.#fd, received, RECEIVE_BYTES);
     while (bytes < 0 && errno() === Errno.EINTR) {
-      bytes = libc.read(this.#fd, received.address, RECEIVE_BYTES);
+      bytes = libc.read(this.#fd, received, RECEIVE_BYTES);
     }
     checkSyscall(bytes, 'netlink', operation);
-    return parseNetlinkMessages(Buffer.from(received.bytes.subarray(0, bytes)));
+    return parseNetlinkMessages(Buffer.from(received.subarray(0, bytes)));
   }
 }
 

@@ -42,13 +42,9 @@ export function getNetnsId(fd: number): number | null {
     memory.setShort(ATTRIBUTES_AT + 2, NETNSA_FD);
     memory.setInt(ATTRIBUTES_AT + 4, fd);
     // The kernel queues the response during the write, so the read never blocks.
-    checkSyscall(libc.write(socket, memory.address, REQUEST_BYTES), 'write', 'RTM_GETNSID');
+    checkSyscall(libc.write(socket, memory.bytes, REQUEST_BYTES), 'write', 'RTM_GETNSID');
     memory.bytes.fill(0);
-    const bytes = checkSyscall(
-      libc.read(socket, memory.address, REPLY_BYTES),
-      'read',
-      'RTM_GETNSID',
-    );
+    const bytes = checkSyscall(libc.read(socket, memory.bytes, REPLY_BYTES), 'read', 'RTM_GETNSID');
     return parseReply(memory, bytes);
   } finally {
     libc.close(socket);

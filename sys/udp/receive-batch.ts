@@ -9,7 +9,7 @@
  * Source: recvmmsg(2), udp(7).
  */
 import type { SocketAddress } from '../../core/socket-address.js';
-import { Errno, errno, libc } from '../libc.js';
+import { Errno, errno } from '../libc.js';
 import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
 import { MSG_DONTWAIT, SO_TIMESTAMP, SOL_SOCKET } from '../socket-options.js';
 import { SenderAddressCache } from './sender-address-cache.js';
@@ -103,7 +103,7 @@ export class ReceiveBatch {
    * negative errno on any other failure.
    */
   fetch(limit = this.#slotCount): number {
-    const count = libc.recvmmsg(this.#fd, this.#memory.address, limit, MSG_DONTWAIT, 0);
+    const count = this.#memory.recvmmsg(this.#fd, limit, MSG_DONTWAIT);
     if (count >= 0) return count;
     const error = errno() || Errno.EAGAIN;
     return error === Errno.EAGAIN || error === Errno.EINTR ? 0 : -error;
@@ -183,13 +183,13 @@ export class ReceiveBatch {
     const header = slot * HEADER_BYTES;
     const metadata = this.#metadataOffset + slot * METADATA_BYTES;
     const memory = this.#memory;
-    memory.setWord(metadata, this.#data.address + slot * RECEIVE_SLOT_BYTES);
+    memory.setPointer(metadata, this.#data, slot * RECEIVE_SLOT_BYTES);
     memory.setWord(metadata + 8, RECEIVE_SLOT_BYTES);
-    memory.setWord(header, memory.address + metadata + ADDRESS);
+    memory.setPointer(header, memory, metadata + ADDRESS);
     memory.setInt(header + 8, SOCKADDR_BYTES);
-    memory.setWord(header + 16, memory.address + metadata);
+    memory.setPointer(header + 16, memory, metadata);
     memory.setWord(header + 24, 1);
-    memory.setWord(header + 32, memory.address + metadata + CONTROL);
+    memory.setPointer(header + 32, memory, metadata + CONTROL);
     memory.setWord(header + 40, CONTROL_SPACE);
   }
 }

@@ -13,7 +13,7 @@
  * Source: sendmmsg(2), udp(7), ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO.
  */
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
-import { Errno, errno, libc } from '../libc.js';
+import { Errno, errno } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
 import { POLLOUT, PollSet } from '../poll.js';
 import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket-options.js';
@@ -69,6 +69,7 @@ export interface SendCounters {
 export class SendBatch {
   readonly counters: SendCounters = { datagrams: 0, messages: 0, failures: 0, groupRefusals: 0 };
   readonly #fd: number;
+  readonly #payloads: NativeMemory;
   readonly #maxMessages: number;
   readonly #memory: NativeMemory;
   readonly #metadataOffset: number;
@@ -80,9 +81,9 @@ export class SendBatch {
   readonly #iovecCounts: Int32Array;
   readonly #segmentBytes: Int32Array;
   readonly #totalBytes: Int32Array;
-  // The address and length of each payload fragment of the queued messages. Both arrays have
+  // The offset and length of each payload fragment of the queued messages. Both arrays have
   // MAX_SEGMENTS entries per message.
-  readonly #address: Float64Array;
+  readonly #offsets: Int32Array;
   readonly #bytes: Int32Array;
   #messageCount = 0;
   /** Whether the current flush has timed out waiting for buffer space, and must not wait again. */
@@ -95,12 +96,20 @@ export class SendBatch {
 
   /**
    * Creates a send queue.
+   * @param payloads The buffer in which the caller builds the datagrams.
    * @param limit Maximum number of queued messages.
    * @param grouping Whether to use UDP GSO.
    */
-  constructor(fd: number, limit: number, grouping = true, nowMs = () => performance.now()) {
+  constructor(
+    fd: number,
+    payloads: NativeMemory,
+    limit: number,
+    grouping = true,
+    nowMs = () => performance.now(),
+  ) {
     this.#nowMs = nowMs;
     this.#fd = fd;
+    this.#payloads = payloads;
     this.#maxMessages = limit;
     this.#isGsoEnabled = grouping;
     // Allocate more slots than `limit`. When GSO is disabled, one `add` call can queue up to
@@ -117,7 +126,7 @@ export class SendBatch {
     this.#iovecCounts = new Int32Array(slots);
     this.#segmentBytes = new Int32Array(slots);
     this.#totalBytes = new Int32Array(slots);
-    this.#address = new Float64Array(slots * MAX_SEGMENTS);
+    this.#offsets = new Int32Array(slots * MAX_SEGMENTS);
     this.#bytes = new Int32Array(slots * MAX_SEGMENTS);
     for (let slot = 0; slot < slots; slot++) this.#initSlot(slot);
   }
@@ -146,12 +155,12 @@ export class SendBatch {
    * Queues a payload for sending. A payload longer than `segmentBytes` is split into datagrams of
    * that size, and the last datagram may be shorter. One payload may contain at most MAX_SEGMENTS
    * datagrams. The queue must not be full, and the payload must stay unchanged until `flush`.
-   * @param address The native address of the payload.
+   * @param offset The position of the payload in the constructor's `payloads`.
    * @param path The underlay path. Datagrams are combined only if they use the same path object.
    * @param ecn The ECN codepoint of the IP header.
    */
   add(
-    address: number,
+    offset: number,
     bytes: number,
     segmentBytes: number,
     path: UnderlayPath,
@@ -169,11 +178,11 @@ export class SendBatch {
     const slot = grouping ? this.#findLastMessage(path, tag) : -1;
     const canAppend = slot >= 0 && this.#ecn[slot] === ecn;
     let at = canAppend ? this.#roomInMessage(slot, bytes, segmentBytes) : 0;
-    if (at > 0) this.#append(slot, address, at);
+    if (at > 0) this.#append(slot, offset, at);
     if (at > 0 && at === bytes) return;
     do {
       const end = grouping ? bytes : Math.min(bytes, at + segmentBytes);
-      this.#addMessage(address + at, end - at, segmentBytes, path, tag, ecn);
+      this.#addMessage(offset + at, end - at, segmentBytes, path, tag, ecn);
       at = end;
     } while (at < bytes);
   }
@@ -191,22 +200,22 @@ export class SendBatch {
     return -1;
   }
 
-  #append(slot: number, address: number, bytes: number): void {
+  #append(slot: number, offset: number, bytes: number): void {
     this.#totalBytes[slot] = (this.#totalBytes[slot] as number) + bytes;
     const next = slot * MAX_SEGMENTS + (this.#iovecCounts[slot] as number);
     const lastBytes = this.#bytes[next - 1] as number;
-    if (address === (this.#address[next - 1] as number) + lastBytes) {
+    if (offset === (this.#offsets[next - 1] as number) + lastBytes) {
       this.#bytes[next - 1] = lastBytes + bytes;
       return;
     }
-    this.#address[next] = address;
+    this.#offsets[next] = offset;
     this.#bytes[next] = bytes;
     this.#iovecCounts[slot] = (this.#iovecCounts[slot] as number) + 1;
   }
 
   /** Queues a new message. */
   #addMessage(
-    address: number,
+    offset: number,
     bytes: number,
     segmentBytes: number,
     path: UnderlayPath,
@@ -218,13 +227,13 @@ export class SendBatch {
     this.#tag[slot] = tag;
     this.#paths[slot] = path;
     this.#segmentBytes[slot] = Math.min(bytes, segmentBytes);
-    this.#setIovec(slot, address, bytes);
+    this.#setIovec(slot, offset, bytes);
   }
 
   /** Replaces the payload of a queued message with a single contiguous buffer. */
-  #setIovec(slot: number, address: number, bytes: number): void {
+  #setIovec(slot: number, offset: number, bytes: number): void {
     this.#iovecCounts[slot] = 1;
-    this.#address[slot * MAX_SEGMENTS] = address;
+    this.#offsets[slot * MAX_SEGMENTS] = offset;
     this.#bytes[slot * MAX_SEGMENTS] = this.#totalBytes[slot] = bytes;
   }
 
@@ -270,9 +279,9 @@ export class SendBatch {
   #initSlot(slot: number): void {
     const header = slot * HEADER_BYTES;
     const metadata = this.#metadataOffset + slot * METADATA_BYTES;
-    this.#memory.setWord(header, this.#memory.address + metadata);
-    this.#memory.setWord(header + 16, this.#memory.address + metadata + PIECES);
-    this.#memory.setWord(header + 32, this.#memory.address + metadata + CONTROL);
+    this.#memory.setPointer(header, this.#memory, metadata);
+    this.#memory.setPointer(header + 16, this.#memory, metadata + PIECES);
+    this.#memory.setPointer(header + 32, this.#memory, metadata + CONTROL);
   }
 
   #write(slot: number): void {
@@ -281,8 +290,9 @@ export class SendBatch {
     const pieces = this.#iovecCounts[slot] as number;
     for (let piece = 0; piece < pieces; piece++) {
       const at = slot * MAX_SEGMENTS + piece;
-      memory.setWord(metadata + PIECES + 16 * piece, this.#address[at] as number);
-      memory.setWord(metadata + PIECES + 16 * piece + 8, this.#bytes[at] as number);
+      const iovec = metadata + PIECES + 16 * piece;
+      memory.setPointer(iovec, this.#payloads, this.#offsets[at] as number);
+      memory.setWord(iovec + 8, this.#bytes[at] as number);
     }
     const { remote, source } = this.#paths[slot] as UnderlayPath;
     const addressBytes = memory.setSocketAddress(metadata, remote);
@@ -340,9 +350,9 @@ export class SendBatch {
    * sent. If not even the first message could be sent, returns a negative errno.
    */
   #send(slot: number, count: number): number {
-    const address = this.#memory.address + slot * HEADER_BYTES;
+    const offset = slot * HEADER_BYTES;
     for (let waited = false; ; ) {
-      const sent = libc.sendmmsg(this.#fd, address, count, SEND_FLAGS);
+      const sent = this.#memory.sendmmsg(this.#fd, offset, count, SEND_FLAGS);
       if (sent > 0) {
         this.counters.messages += sent;
         return sent;
@@ -370,7 +380,7 @@ export class SendBatch {
     this.#paths[slot] = this.#paths[group] as UnderlayPath;
     let refused = 0;
     for (let piece = 0; piece < (this.#iovecCounts[group] as number); piece++) {
-      const start = this.#address[group * MAX_SEGMENTS + piece] as number;
+      const start = this.#offsets[group * MAX_SEGMENTS + piece] as number;
       const end = start + (this.#bytes[group * MAX_SEGMENTS + piece] as number);
       for (let at = start; at < end; at += segment) {
         this.#setIovec(slot, at, Math.min(segment, end - at));

@@ -54,7 +54,7 @@ export function attachSocketFilter(
   // instructions.
   const argument = new NativeMemory(16);
   argument.setShort(0, instructions.length);
-  argument.setWord(8, program.address);
-  const result = libc.setsockopt(fd, SOL_SOCKET, option, argument.address, argument.bytes.length);
+  argument.setPointer(8, program);
+  const result = libc.setsockopt(fd, SOL_SOCKET, option, argument.bytes, argument.bytes.length);
   checkSyscall(result, 'setsockopt', `failed to attach a BPF filter with socket option ${option}`);
 }

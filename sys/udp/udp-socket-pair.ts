@@ -168,7 +168,7 @@ function openSocket(
 function bind(fd: number, to: SocketAddress): void {
   const address = new NativeMemory(SOCKADDR_BYTES);
   const length = address.setSocketAddress(0, to);
-  if (libc.bind(fd, address.address, length) === 0) return;
+  if (libc.bind(fd, address.bytes, length) === 0) return;
   const where = formatEndpoint(to);
   const error = sysError('bind', `UDP ${where}`);
   if (error.errno !== Errno.EADDRINUSE) throw error;
@@ -183,7 +183,7 @@ function localAddress(fd: number): SocketAddress {
   const memory = new NativeMemory(SOCKADDR_BYTES + 4);
   memory.setInt(SOCKADDR_BYTES, SOCKADDR_BYTES);
   checkSyscall(
-    libc.getsockname(fd, memory.address, memory.address + SOCKADDR_BYTES),
+    libc.getsockname(fd, memory.bytes, memory.bytes.subarray(SOCKADDR_BYTES)),
     'getsockname',
   );
   return memory.getSocketAddress(0);
@@ -201,13 +201,13 @@ function withRoute<T>(
     const address = new NativeMemory(SOCKADDR_BYTES);
     if (source !== null) {
       const length = address.setSocketAddress(0, source);
-      checkSyscall(libc.bind(fd, address.address, length), 'bind', 'route query');
+      checkSyscall(libc.bind(fd, address.bytes, length), 'bind', 'route query');
     } else if (remote.family === 6) {
       setIntSocketOption(fd, IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC);
     }
     setIntSocketOption(fd, level, mtuDiscover, PMTUDISC_DO);
     const length = address.setSocketAddress(0, remote);
-    checkSyscall(libc.connect(fd, address.address, length), 'connect', 'route query');
+    checkSyscall(libc.connect(fd, address.bytes, length), 'connect', 'route query');
     return query(fd);
   } finally {
     libc.close(fd);

@@ -8,7 +8,6 @@ import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
 import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from '../../fastdp/io/udp-port.js';
 import { OUTER_HEADER_BYTES } from '../../fastdp/packet/datagram-layout.js';
-import { mapGuardedMemory } from '../../sys/guarded-memory.js';
 import { declareCFunction, Errno, errnoName } from '../../sys/libc.js';
 import { NativeMemory } from '../../sys/native-memory.js';
 import { PollSet } from '../../sys/poll.js';
@@ -23,13 +22,13 @@ const CANARY = Buffer.alloc(64, 0xa5);
 const MSG_PEEK_TRUNC = 0x22;
 const DELIVERY_TIMEOUT_MS = 5000;
 
-const recv = declareCFunction<(fd: number, to: number, bytes: number, flags: number) => number>(
-  'intptr_t recv(int, uintptr_t, size_t, int)',
+const recv = declareCFunction<(fd: number, to: null, bytes: number, flags: number) => number>(
+  'intptr_t recv(int, void*, size_t, int)',
 );
 
 /** Provides one buffer at a time, which starts after a canary and ends at a guard page. */
 export class GuardedBuffer {
-  readonly whole = mapGuardedMemory(2 * RECEIVE_SLOT_BYTES);
+  readonly whole = NativeMemory.map(2 * RECEIVE_SLOT_BYTES);
   #canary: Uint8Array = CANARY;
 
   /** Returns the last `bytes` bytes, after checking the canary of the previous buffer. */
@@ -38,7 +37,7 @@ export class GuardedBuffer {
     const start = this.whole.bytes.length - bytes;
     this.#canary = this.whole.bytes.subarray(start - CANARY.length, start);
     this.#canary.set(CANARY);
-    return new NativeMemory(bytes, this.whole, start);
+    return this.whole.subarray(start, bytes);
   }
 
   copyOf(bytes: Uint8Array): NativeMemory {
@@ -58,7 +57,7 @@ export class GuardedPort implements DatagramPort {
   readonly #fullBatch = new ReceiveBatch(
     this.#sockets.plainFd,
     MESSAGES_PER_RECEIVE_CALL,
-    mapGuardedMemory(MESSAGES_PER_RECEIVE_CALL * RECEIVE_SLOT_BYTES),
+    NativeMemory.map(MESSAGES_PER_RECEIVE_CALL * RECEIVE_SLOT_BYTES),
   );
   readonly #failures: SendFailure[] = [];
   #reserved: Uint8Array = new Uint8Array(0);
@@ -105,7 +104,7 @@ export class GuardedPort implements DatagramPort {
    */
   nextBatch(isExactFit: boolean): ReceiveBatch | null {
     const fd = this.#sockets.plainFd;
-    const bytes = recv(fd, 0, 0, MSG_PEEK_TRUNC | MSG_DONTWAIT);
+    const bytes = recv(fd, null, 0, MSG_PEEK_TRUNC | MSG_DONTWAIT);
     if (bytes < 0) return null;
     return isExactFit ? new ReceiveBatch(fd, 1, this.#inbound.take(bytes)) : this.#fullBatch;
   }

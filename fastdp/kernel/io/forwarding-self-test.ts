@@ -84,7 +84,7 @@ function hasArrived(tap: Tap, frame: Uint8Array): boolean {
   const memory = new NativeMemory(2048);
   const poll = new PollSet([tap.fd]);
   for (let i = 0; i < MAX_FRAMES && poll.wait(ARRIVE_MS) > 0; i++) {
-    const bytes = tap.read(memory.address, memory.bytes.length);
+    const bytes = tap.read(memory, 0, memory.bytes.length);
     const received = memory.bytes.subarray(PUNT_HEADER_BYTES, Math.max(bytes, PUNT_HEADER_BYTES));
     // Skip other frames, such as the kernel's MLD reports for the new interfaces.
     if (Buffer.compare(received, frame) === 0) return true;

@@ -28,10 +28,13 @@ const IPPROTO_IPV6 = 41;
 const IPV6_MTU_DISCOVER = 23;
 /** IP_PMTUDISC_PROBE: never fragment, and ignore the cached path MTU. */
 const PMTUDISC_PROBE = 3;
+/** More than the UDP length field allows, so that the kernel reports an oversized heartbeat. */
+const BUFFER_BYTES = 1 << 17;
 
 export class VxlanSocket {
   readonly #vxlanPort: number;
   readonly #log: Logger;
+  readonly #datagram = new NativeMemory(BUFFER_BYTES);
   readonly #sockets = new Map<Family, { readonly fd: number; readonly batch: SendBatch }>();
 
   /**
@@ -43,7 +46,8 @@ export class VxlanSocket {
     this.#log = log;
     for (const family of [4, 6] as const) {
       const fd = openSocket(family);
-      if (fd !== null) this.#sockets.set(family, { fd, batch: new SendBatch(fd, 1) });
+      if (fd !== null)
+        this.#sockets.set(family, { fd, batch: new SendBatch(fd, this.#datagram, 1) });
     }
   }
 
@@ -58,12 +62,11 @@ export class VxlanSocket {
   ): void {
     const datagram = encodeHeartbeat(uid, vni, frameBytes);
     const { length } = datagram;
-    const memory = new NativeMemory(length);
-    memory.bytes.set(datagram);
+    this.#datagram.bytes.set(datagram);
     const batch = this.#sockets.get(ipFamily(remoteIp))?.batch;
     const remote = { ip: remoteIp, port: this.#vxlanPort };
     const way = createUnderlayPath(remote, localIp ?? ANY_ADDRESS[ipFamily(remoteIp)]);
-    batch?.add(memory.address, length, length, way, 0);
+    batch?.add(0, length, length, way, 0);
     batch?.flush((_, errorNumber) => {
       const fields = { frameBytes, code: errnoName(errorNumber) };
       this.#log.debug('failed to send VXLAN heartbeat', fields);

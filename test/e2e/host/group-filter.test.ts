@@ -50,14 +50,14 @@ class Fixture {
 
   write(frame: Uint8Array): void {
     this.#memory.bytes.set(frame);
-    assert.equal(this.#tap.write(this.#memory.address, frame.length), frame.length);
+    assert.equal(this.#tap.write(this.#memory.bytes.subarray(0, frame.length)), frame.length);
   }
 
   /** Drains the TAP device, and returns the marks of the frames read. */
   read(): Set<number | null> {
     const marks = new Set<number | null>();
     for (;;) {
-      const bytes = this.#tap.read(this.#memory.address, 2048);
+      const bytes = this.#tap.read(this.#memory, 0, 2048);
       if (bytes <= 0) return marks;
       marks.add(markOf(this.#memory.bytes.subarray(0, bytes)));
     }

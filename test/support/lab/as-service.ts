@@ -9,7 +9,6 @@ import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { declareCFunction } from '../../../sys/libc.js';
-import { getNativeAddress } from '../../../sys/native-memory.js';
 import { projectRoot } from '../vectors.js';
 
 const PRELOAD = new URL('load-filter.js', import.meta.url).href;
@@ -121,8 +120,8 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
     'int seccomp_syscall_resolve_name(const char*)',
   );
   const add = declareCFunction<
-    (filter: number, action: number, call: number, count: number, conditions: number) => number
-  >('int seccomp_rule_add_array(uintptr_t, uint32_t, int, uint, uintptr_t)');
+    (filter: number, action: number, call: number, count: number, conditions: Buffer) => number
+  >('int seccomp_rule_add_array(uintptr_t, uint32_t, int, uint, void*)');
   const write = declareCFunction<(filter: number, file: number) => number>(
     'int seccomp_export_bpf(uintptr_t, int)',
   );
@@ -143,7 +142,7 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
       bytes.writeUInt32LE(comparison, 4);
       bytes.writeBigUInt64LE(BigInt(a), 8);
       bytes.writeBigUInt64LE(BigInt(b), 16);
-      if (add(filter, action, number, condition === null ? 0 : 1, getNativeAddress(bytes)) !== 0) {
+      if (add(filter, action, number, condition === null ? 0 : 1, bytes) !== 0) {
         throw new Error(`failed to add a seccomp rule for ${call}`);
       }
     }

@@ -9,7 +9,7 @@
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { requestShortTimeSlice, setThreadNice } from '../../../sys/cpu-scheduling.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { getNativeAddress } from '../../../sys/native-memory.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { ImpairedDirection, type Impairments } from './impairments.js';
@@ -27,7 +27,7 @@ const directions = [
   { from: tapB, to: tapA, link: new ImpairedDirection(2 * Number(seed) + 1) },
 ];
 const buffer = Buffer.alloc(1 << 17);
-const bufferAddress = getNativeAddress(buffer);
+const memory = new NativeMemory(buffer);
 const poll = new PollSet([tapA.fd, tapB.fd]);
 let impairments: Impairments = {};
 let settingsDueMs = 0;
@@ -50,12 +50,12 @@ for (;;) {
   for (const [slot, { from, to, link }] of directions.entries()) {
     const nowMs = performance.now();
     for (let count = 0; count < BURST && poll.readyEvents(slot) !== 0; count++) {
-      const bytes = from.read(bufferAddress, buffer.length);
+      const bytes = from.read(memory, 0, buffer.length);
       if (bytes <= 0) break;
       link.send(buffer.subarray(0, bytes), impairments, nowMs);
     }
     for (let frame = link.receive(nowMs); frame !== null; frame = link.receive(nowMs)) {
-      to.write(getNativeAddress(frame), frame.length);
+      to.write(frame);
     }
   }
 }

@@ -8,7 +8,7 @@
 import { readFileSync } from 'node:fs';
 import { isMainThread } from 'node:worker_threads';
 import { checkSyscall, declareCFunction } from '../../../sys/libc.js';
-import { getNativeAddress } from '../../../sys/native-memory.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
 
 const SECCOMP_CALL = process.arch === 'arm64' ? 277 : 317;
 const SET_MODE_FILTER = 1;
@@ -16,18 +16,21 @@ const ALL_THREADS = 1;
 const INSTRUCTION_BYTES = 8;
 
 const syscall = declareCFunction<
-  (number: number, operation: number, flags: number, program: number) => number
->('intptr_t syscall(intptr_t, uintptr_t, uintptr_t, uintptr_t)');
+  (number: number, operation: number, flags: number, program: Uint8Array) => number
+>('intptr_t syscall(intptr_t, uintptr_t, uintptr_t, void*)');
 
 /**
  * Installs a compiled BPF filter. The process must have `no_new_privs` set or hold CAP_SYS_ADMIN.
  */
 export function loadFilter(code: Uint8Array): void {
-  const program = new DataView(new ArrayBuffer(16));
-  program.setUint16(0, code.length / INSTRUCTION_BYTES, true);
-  program.setBigUint64(8, BigInt(getNativeAddress(code)), true);
-  const address = getNativeAddress(new Uint8Array(program.buffer));
-  checkSyscall(syscall(SECCOMP_CALL, SET_MODE_FILTER, ALL_THREADS, address), 'seccomp', 'filter');
+  const program = new NativeMemory(16);
+  program.setShort(0, code.length / INSTRUCTION_BYTES);
+  program.setPointer(8, new NativeMemory(code));
+  checkSyscall(
+    syscall(SECCOMP_CALL, SET_MODE_FILTER, ALL_THREADS, program.bytes),
+    'seccomp',
+    'filter',
+  );
 }
 
 const path = new URL(import.meta.url).searchParams.get('path');

@@ -56,10 +56,14 @@ export function sendLargeFrames(
     setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
     memory.setShort(frameBytes, AF_PACKET);
     memory.setInt(frameBytes + 4, libc.ifNameToIndex(device));
-    checkSyscall(libc.bind(fd, memory.address + frameBytes, SOCKADDR_LL_BYTES), 'bind', device);
+    checkSyscall(
+      libc.bind(fd, memory.bytes.subarray(frameBytes), SOCKADDR_LL_BYTES),
+      'bind',
+      device,
+    );
     let sent = 0;
     for (let i = 0; i < count; i++) {
-      if (libc.write(fd, memory.address, frameBytes) === frameBytes) sent++;
+      if (libc.write(fd, memory.bytes, frameBytes) === frameBytes) sent++;
       else if (sent === 0) throw sysError('write', 'a large frame');
     }
     return sent;

@@ -58,7 +58,7 @@ export class SctpProbe {
   #receive(): void {
     for (const family of [4, 6] as const) {
       for (;;) {
-        const length = libc.read(this.#sockets[family], this.#memory.address, MAX_BYTES);
+        const length = libc.read(this.#sockets[family], this.#memory.bytes, MAX_BYTES);
         if (length < 0) break;
         const all = this.#memory.bytes.subarray(0, length);
         // Only IPv4 raw sockets include the IP header in received packets.
@@ -90,7 +90,7 @@ export class SctpProbe {
     this.#memory.bytes.set(bytes);
     const size = isIpv6(to) ? SOCKADDR_IN6_BYTES : SOCKADDR_IN_BYTES;
     const fd = this.#sockets[ipFamily(to)];
-    libc.sendto(fd, this.#memory.address, bytes.length, 0, target.address, size);
+    libc.sendto(fd, this.#memory.bytes, bytes.length, 0, target.bytes, size);
   }
 }
 

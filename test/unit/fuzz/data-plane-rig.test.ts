@@ -32,8 +32,8 @@ test('a native write one byte past a guarded buffer kills the process', () => {
     const script = `
       import { GuardedBuffer } from ${url('../../fuzz/guarded-ports.js')};
       import { declareCFunction } from ${url('../../../sys/libc.js')};
-      const memset = declareCFunction('uintptr_t memset(uintptr_t, int, size_t)');
-      memset(new GuardedBuffer().take(101).address, 1, ${bytes});`;
+      const memset = declareCFunction('uintptr_t memset(void*, int, size_t)');
+      memset(new GuardedBuffer().take(101).bytes, 1, ${bytes});`;
     const node = [process.execPath, '--input-type=module', '-e', script];
     const { status, signal } = spawnSync('sh', ['-c', 'ulimit -c 0; exec "$@"', 'sh', ...node]);
     return signal ?? status;

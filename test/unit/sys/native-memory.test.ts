@@ -1,13 +1,35 @@
-/** Tests native memory buffers that have a stable address. */
+/** Tests the buffers that are handed to C code. buffer-lifetimes.test.ts tests their users. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
+import { closeSync, openSync, readFileSync } from 'node:fs';
 import { test } from 'node:test';
-import { errnoName } from '../../../sys/libc.js';
-import { getNativeAddress, mmap, munmap, NativeMemory } from '../../../sys/native-memory.js';
+import { setImmediate } from 'node:timers/promises';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
+import { errno, errnoName, libc } from '../../../sys/libc.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
+import { waitFor } from '../../support/wait.js';
 
-test('a Memory buffer has a stable address and stores words in native byte order', () => {
+const EFAULT = 14;
+
+setFlagsFromString('--expose-gc');
+const gc: () => void = runInNewContext('gc');
+
+/** Collects garbage in a new task, because a WeakRef retains its target until the task ends. */
+async function collectGarbage(): Promise<void> {
+  await setImmediate();
+  gc();
+}
+
+/** Points the first word of `holder` at a new buffer, and returns a weak reference to it. */
+function pointAtNewBuffer(holder: NativeMemory): WeakRef<ArrayBufferLike> {
+  const target = new NativeMemory(8);
+  holder.setPointer(0, target);
+  return new WeakRef(target.bytes.buffer);
+}
+
+test('a buffer stores words in native byte order', () => {
   const memory = new NativeMemory(24);
-  assert.equal(getNativeAddress(memory.bytes.subarray(8)), memory.address + 8);
   memory.setWord(0, 2 ** 52 + 5);
   assert.equal(memory.view.getBigUint64(0, true), 2n ** 52n + 5n);
   memory.setText(8, 'weave');
@@ -21,23 +43,43 @@ test('the test host runs little-endian Linux', () => {
   assert.equal(spawnSync('uname').stdout.toString().trim(), 'Linux');
 });
 
-test('Memory.low allocates below 2^31 even if its preferred address is already mapped', () => {
-  const NOTHING = 0;
-  const PRIVATE_ANONYMOUS = 0x22;
-  const bytes = 2 ** 28;
-  const taken = mmap(2 ** 30, bytes, NOTHING, PRIVATE_ANONYMOUS, -1, 0);
-  assert.ok(NativeMemory.allocateBelow2GiB(2 ** 24).address < 2 ** 31);
-  munmap(taken, bytes);
+test('the compiler rejects a buffer address in a variable or as an argument', () => {
+  const memory = new NativeMemory(8);
+  // @ts-expect-error A buffer has no address that could be stored.
+  assert.equal(memory.address, undefined);
+  // @ts-expect-error A number is not a pointer.
+  assert.equal(libc.write(-1, 4096, 0), -1);
+  // @ts-expect-error A number is not a target.
+  assert.throws(() => memory.setPointer(0, 4096), TypeError);
+  // @ts-expect-error A JavaScript function cannot pose as machine code to receive the address.
+  memory.execute((address: bigint) => address, 0);
 });
 
-test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
-  const memories = Array.from({ length: 5 }, (_, i) =>
-    NativeMemory.allocateBelow2GiB(100_000 * (i + 1)),
+test('a pointer keeps its target alive while any part of its own buffer is referenced', async () => {
+  const { part, target } = ((holder) => ({
+    part: holder.bytes.subarray(8),
+    target: pointAtNewBuffer(holder),
+  }))(new NativeMemory(16));
+  await collectGarbage();
+  assert.notEqual(target.deref(), undefined);
+  assert.equal(part.length, 8);
+});
+
+test('a target is released when its pointer is overwritten or collected', async () => {
+  const holder = new NativeMemory(8);
+  const targets = [new NativeMemory(8), holder, holder].map(pointAtNewBuffer);
+  await collectGarbage();
+  assert.deepEqual(
+    targets.map((target) => target.deref() !== undefined),
+    [false, false, true],
   );
+  assert.notEqual(holder.view.getBigUint64(0), 0n);
+});
+
+test('mapped buffers are zeroed and do not overlap', () => {
+  const memories = Array.from({ length: 5 }, (_, i) => NativeMemory.map(100_000 * (i + 1)));
   for (const [index, memory] of memories.entries()) {
     assert.equal(memory.bytes.length, 100_000 * (index + 1));
-    assert.ok(memory.address + memory.bytes.length < 2 ** 31);
-    assert.equal(memory.address, getNativeAddress(memory.bytes));
     assert.ok(memory.bytes.every((byte) => byte === 0));
     memory.bytes.fill(index + 1);
   }
@@ -46,9 +88,22 @@ test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
   }
 });
 
-test('Memory.low falls back to a high address if the buffer does not fit below 2^31', () => {
-  const large = NativeMemory.allocateBelow2GiB(2 ** 30 + 2 ** 29);
-  assert.equal(large.bytes.length, 2 ** 30 + 2 ** 29);
-  large.bytes[large.bytes.length - 1] = 7;
-  assert.equal(large.view.getUint8(large.bytes.length - 1), 7);
+test('the kernel cannot write just before or after a mapped buffer', (t) => {
+  const fd = openSync('/dev/zero', 'r');
+  t.after(() => closeSync(fd));
+  const memory = NativeMemory.map(65536);
+  const readAt = (offset: number): number => (memory.read(fd, offset, 1) < 0 ? errno() : 0);
+  assert.deepEqual([-1, 0, 65535, 65536].map(readAt), [EFAULT, 0, 0, EFAULT]);
+});
+
+test('a mapped buffer is unmapped once it is garbage', async () => {
+  const GIB = 2 ** 30;
+  const mappedBytes = (): number =>
+    1024 * Number(/^VmSize:\s*(\d+)/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1]);
+  NativeMemory.map(GIB);
+  const before = mappedBytes();
+  await waitFor('the buffer to be unmapped', 30_000, async () => {
+    await collectGarbage();
+    return mappedBytes() < before - GIB / 2;
+  });
 });

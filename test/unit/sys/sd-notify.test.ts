@@ -18,9 +18,9 @@ function listen(t: TestContext, name: string): () => string {
   const address = new NativeMemory(110);
   address.setShort(0, AF_UNIX);
   address.setText(3, name.slice(1));
-  assert.equal(libc.bind(fd, address.address, 2 + name.length), 0);
+  assert.equal(libc.bind(fd, address.bytes, 2 + name.length), 0);
   const memory = new NativeMemory(100);
-  return () => memory.getText(0, Math.max(0, libc.read(fd, memory.address, 100)));
+  return () => memory.getText(0, Math.max(0, libc.read(fd, memory.bytes, 100)));
 }
 
 test('sdNotify sends to an abstract socket and fails if nothing is listening', (t) => {

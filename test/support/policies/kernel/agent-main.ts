@@ -14,7 +14,7 @@ import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../../../core/ip.js';
 import { libc } from '../../../../sys/libc.js';
-import { getNativeAddress, NativeMemory } from '../../../../sys/native-memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import {
   AF_PACKET,
   SO_RCVBUFFORCE,
@@ -57,11 +57,11 @@ function openDevice(): number {
   address.setShort(0, AF_PACKET);
   address.view.setUint16(2, ETH_P_ALL);
   address.setInt(4, index);
-  if (libc.bind(opened, address.address, SOCKADDR_LL_BYTES) < 0) throw new Error('bind failed');
+  if (libc.bind(opened, address.bytes, SOCKADDR_LL_BYTES) < 0) throw new Error('bind failed');
   const membership = new NativeMemory(16);
   membership.setInt(0, index);
   membership.setShort(4, PACKET_MR_PROMISC);
-  libc.setsockopt(opened, SOL_PACKET, PACKET_ADD_MEMBERSHIP, membership.address, 16);
+  libc.setsockopt(opened, SOL_PACKET, PACKET_ADD_MEMBERSHIP, membership.bytes, 16);
   trySetIntSocketOption(opened, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES);
   return opened;
 }
@@ -69,7 +69,7 @@ function openDevice(): number {
 function receive(): void {
   if (fd < 0) return;
   for (;;) {
-    const bytes = libc.read(fd, buffer.address, MAX_FRAME_BYTES);
+    const bytes = libc.read(fd, buffer.bytes, MAX_FRAME_BYTES);
     if (bytes < 0) return;
     const mark = markOf(buffer.bytes.subarray(0, bytes));
     if (mark !== null && !own.has(mark)) seen.add(mark);
@@ -80,7 +80,7 @@ function receive(): void {
 function sendFrame(frame: Uint8Array): boolean {
   const mark = markOf(frame);
   if (mark !== null) own.add(mark);
-  return libc.write(fd, getNativeAddress(frame), frame.length) >= 0;
+  return libc.write(fd, frame, frame.length) >= 0;
 }
 
 async function sendDatagrams(to: string, port: number, marks: readonly number[]): Promise<number> {

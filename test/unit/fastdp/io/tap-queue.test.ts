@@ -30,8 +30,8 @@ function readNative(address: number, bytes: number): Buffer {
 }
 
 /** Returns the bytes that an iovec array points to, without the first `skippedBytes`. */
-function readIovecs(address: number, count: number, skippedBytes: number): Uint8Array {
-  const iovecs = readNative(address, 16 * count);
+function readIovecs(memory: NativeMemory, count: number, skippedBytes: number): Uint8Array {
+  const iovecs = Buffer.from(memory.bytes);
   const word = (at: number): number => Number(iovecs.readBigUInt64LE(at));
   const pieces = Array.from({ length: count }, (_, i) =>
     readNative(word(16 * i), word(16 * i + 8)),
@@ -57,9 +57,9 @@ function outbound({ counters, memory, waiting, forwarded }: Traffic): Direction 
     fd: 3,
     vnetHeaderBytes: 0,
     writev: () => false,
-    read: (address) => {
+    read: (target, offset) => {
       const frame = waiting.shift()?.frame ?? new Uint8Array(0);
-      memory.bytes.set(frame, address - memory.address);
+      target.bytes.set(frame, offset);
       return frame.length;
     },
   };
@@ -83,7 +83,7 @@ function inbound({ counters, memory, waiting, forwarded }: Traffic): Direction {
     fd: 3,
     vnetHeaderBytes: VNET_HEADER_BYTES,
     read: () => 0,
-    writev: (address, count) => forwarded.push(readIovecs(address, count, VNET_HEADER_BYTES)) > 0,
+    writev: (iovecs, count) => forwarded.push(readIovecs(iovecs, count, VNET_HEADER_BYTES)) > 0,
   };
   const writer = new TapWriter(device, memory, new OffloadStateTracker(), counters);
   const { queue } = writer;

@@ -156,7 +156,7 @@ function readFrames({ tap }: Pick<Side, 'tap'>): Uint8Array[] {
   const memory = new NativeMemory(65536);
   const frames: Uint8Array[] = [];
   for (;;) {
-    const bytes = tap.read(memory.address, memory.bytes.length);
+    const bytes = tap.read(memory, 0, memory.bytes.length);
     if (bytes <= 0) return frames;
     frames.push(memory.bytes.slice(0, bytes));
   }
@@ -335,7 +335,7 @@ test('frames that the router writes to the TAP device reach the bridge', (t) => 
   memory.bytes.set(frame);
   b.addresses.setAddress(a.mac, SHORT_A);
   const before = a.tables.traffic(SHORT_B).framesReceived;
-  b.tap.write(memory.address, frame.length);
+  b.tap.write(memory.bytes.subarray(0, frame.length));
   assert.equal(
     a.tables.traffic(SHORT_B).framesReceived,
     before + 1,
@@ -408,7 +408,7 @@ test('the kernel passes a crafted GSO frame with tiny segments to the router ins
     memory.setShort(VnetHeaderOffset.checksumStart, 34);
     memory.setShort(VnetHeaderOffset.checksumOffset, 16);
     memory.bytes.set(frame, VNET_HEADER_BYTES);
-    assert.equal(attacker.write(memory.address, memory.bytes.length), memory.bytes.length);
+    assert.equal(attacker.write(memory.bytes), memory.bytes.length);
     return a.tables.traffic(SHORT_B).framesSent;
   };
   assert.ok(send(600) > 0);
@@ -430,7 +430,7 @@ test('the TAP device works as a normal bridge port after the kernel data path is
       side.host.ip('link', 'set', 'vethwe-tap', 'master', 'weave');
     }
     const before = received();
-    for (let i = 0; i < 20; i++) side.tap.write(frame.address, 60);
+    for (let i = 0; i < 20; i++) side.tap.write(frame.bytes.subarray(0, 60));
     assert.ok(received() >= before + 20, `the kernel forwards: ${isForwarding}`);
   }
 });

@@ -55,14 +55,14 @@ function countingProgram(t: TestContext): { map: BpfMap; program: BpfProgram } {
 
 /** Starts a timer that sends SIGALRM to this process periodically. */
 function startAlarms(t: TestContext, intervalMicros: number): void {
-  const setitimer = declareCFunction<(which: number, value: number, old: number) => number>(
-    'int setitimer(int, uintptr_t, uintptr_t)',
+  const setitimer = declareCFunction<(which: number, value: Uint8Array, old: null) => number>(
+    'int setitimer(int, void*, void*)',
   );
   const set = (micros: number): void => {
     const value = new NativeMemory(32);
     value.setWord(8, micros);
     value.setWord(24, micros);
-    assert.equal(setitimer(0, value.address, 0), 0);
+    assert.equal(setitimer(0, value.bytes, null), 0);
   };
   const ignore = (): void => {};
   process.on('SIGALRM', ignore);

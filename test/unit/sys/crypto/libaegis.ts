@@ -24,12 +24,16 @@ export function openAegis(
   }) as [NativeMemory, NativeMemory, NativeMemory, NativeMemory];
   const textBytes = sealed.length - TAG_BYTES;
   const calls = new NativeCallBatch();
-  [
-    ...[open, text.address, text.address, textBytes, text.address + textBytes, TAG_BYTES],
-    ...[aadAt.address, aad.length, nonceAt.address, keyAt.address],
-  ].forEach((value, word) => {
-    calls.setCallWord(0, word, value);
-  });
+  calls.setCallWord(0, 0, open);
+  calls.setCallPointer(0, 1, text, 0);
+  calls.setCallPointer(0, 2, text, 0);
+  calls.setCallWord(0, 3, textBytes);
+  calls.setCallPointer(0, 4, text, textBytes);
+  calls.setCallWord(0, 5, TAG_BYTES);
+  calls.setCallPointer(0, 6, aadAt, 0);
+  calls.setCallWord(0, 7, aad.length);
+  calls.setCallPointer(0, 8, nonceAt, 0);
+  calls.setCallPointer(0, 9, keyAt, 0);
   calls.run(1);
   return calls.result(0) === 0 ? text.bytes.subarray(0, textBytes) : null;
 }

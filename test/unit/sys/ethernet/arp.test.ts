@@ -40,7 +40,7 @@ test('a gratuitous ARP packet reaches the other end of a veth pair', (t) => {
   }
   assert.equal(arrived.wait(0), 1);
   const memory = new NativeMemory(100);
-  assert.ok(libc.read(listener, memory.address, 100) >= 42);
+  assert.ok(libc.read(listener, memory.bytes, 100) >= 42);
   assert.equal(memory.view.getUint32(28), parseIpv4('10.8.0.7'));
   assert.equal(memory.view.getUint32(38), parseIpv4('10.8.0.7'));
   assert.throws(() => withNetns(left.path, () => sendGratuitousArp('nope', 1)), {

@@ -38,7 +38,7 @@ function readFrame(
 ): number | null {
   const poll = new PollSet([tap.fd]);
   while (poll.wait(FRAME_LIMIT_MS) > 0) {
-    const bytes = tap.read(memory.address, memory.bytes.length);
+    const bytes = tap.read(memory, 0, memory.bytes.length);
     if (bytes >= 14 && matches(memory)) return bytes;
   }
   return null;
@@ -88,7 +88,7 @@ async function pingLost(
   bytes.copyWithin(32, 22, 32);
   bytes.set(mac, 22);
   bytes.set(asked, 28);
-  assert.equal(tap.write(memory.address, arp), arp);
+  assert.equal(tap.write(memory.bytes.subarray(0, arp)), arp);
   const echo = readFrame(tap, memory, isEcho);
   assert.ok(echo !== null, 'an echo request arrived');
   bytes.copyWithin(0, 6, 12);
@@ -102,7 +102,7 @@ async function pingLost(
   // 0x0800.
   const sum = view.getUint16(36) + 0x0800;
   view.setUint16(36, (sum & 0xffff) + (sum >> 16));
-  assert.equal(tap.write(memory.address, echo), echo);
+  assert.equal(tap.write(memory.bytes.subarray(0, echo)), echo);
   return (await exit) !== 0;
 }
 
@@ -112,14 +112,14 @@ test('a TAP device returns EAGAIN when empty, EIO when down and EBADFD when dele
   const tap = openIn(host, 'wtap');
   t.after(() => tap.close());
   const memory = new NativeMemory(2048);
-  assert.equal(tap.read(memory.address, 2048), -Errno.EAGAIN);
-  assert.equal(tap.write(memory.address, 60), -Errno.EIO);
+  assert.equal(tap.read(memory, 0, 2048), -Errno.EAGAIN);
+  assert.equal(tap.write(memory.bytes.subarray(0, 60)), -Errno.EIO);
   host.ip('link', 'set', 'wtap', 'up');
-  assert.equal(tap.write(memory.address, 60), 60);
-  assert.equal(tap.write(memory.address, 13), -Errno.EINVAL);
+  assert.equal(tap.write(memory.bytes.subarray(0, 60)), 60);
+  assert.equal(tap.write(memory.bytes.subarray(0, 13)), -Errno.EINVAL);
   host.ip('link', 'del', 'wtap');
-  assert.equal(tap.read(memory.address, 2048), -Errno.EBADFD);
-  assert.equal(tap.write(memory.address, 60), -Errno.EBADFD);
+  assert.equal(tap.read(memory, 0, 2048), -Errno.EBADFD);
+  assert.equal(tap.write(memory.bytes.subarray(0, 60)), -Errno.EBADFD);
 });
 
 test('a persistent TAP device is reused, but a busy device or a non-TAP device is rejected', (t) => {
@@ -156,7 +156,7 @@ test('a TAP device queues a burst of frames without loss', (t) => {
   });
   const memory = new NativeMemory(2048);
   let read = 0;
-  while (tap.read(memory.address, 2048) === frame.length) read += 1;
+  while (tap.read(memory, 0, 2048) === frame.length) read += 1;
   assert.equal(read, burst);
 });
 

@@ -38,7 +38,7 @@ test("the kernel sends a gratuitous ARP for an interface's address when asked to
     if (arrived.wait(WAIT_MS) === 1) break;
   }
   const memory = new NativeMemory(100);
-  assert.ok(libc.read(listener, memory.address, 100) >= 42);
+  assert.ok(libc.read(listener, memory.bytes, 100) >= 42);
   const macBytes = Buffer.from(memory.bytes.subarray(22, 28)).toString('hex');
   assert.equal(macBytes, link.mac.replaceAll(':', ''));
   assert.equal(memory.view.getUint32(28), parseIpv4('10.8.0.1'));

@@ -86,10 +86,10 @@ for (const family of FAMILIES) {
       t.after(() => [a, b].map((pair) => pair.close()));
       const sizes = [1400, 1400, 1400, 200, 1400, 1, 60000, 65507, 33, 33, 33, 33];
       const { memory, offsets } = filled(sizes);
-      const batch = new SendBatch(a.plainFd, 16);
+      const batch = new SendBatch(a.plainFd, memory, 16);
       const toB = way(LOOPBACK[family], b.port, LOOPBACK[family]);
       for (const [index, size] of sizes.entries()) {
-        batch.add(memory.address + (offsets[index] as number), size, size, toB, 7);
+        batch.add(offsets[index] as number, size, size, toB, 7);
       }
       assert.ok(
         batch.messageCount < sizes.length,
@@ -129,11 +129,11 @@ for (const grouping of [true, false]) {
     const sizes = [50, ...Array<number>(63).fill(900), 300];
     const { memory, offsets } = filled(sizes);
     const groupBytes = 63 * 900 + 300;
-    const batch = new SendBatch(a.plainFd, 2, grouping);
+    const batch = new SendBatch(a.plainFd, memory, 2, grouping);
     const toB = way(LOOPBACK[4], b.port);
-    batch.add(memory.address, 50, 50, toB, 1);
+    batch.add(0, 50, 50, toB, 1);
     assert.equal(batch.isFull, false);
-    batch.add(memory.address + (offsets[1] as number), groupBytes, 900, toB, 1);
+    batch.add(offsets[1] as number, groupBytes, 900, toB, 1);
     assert.equal(batch.messageCount, grouping ? 2 : 65, 'the batch fits with or without GSO');
     assert.ok(batch.isFull);
     batch.flush(none);
@@ -177,8 +177,8 @@ test('IPv4 and IPv6 sockets can be bound to the same port independently', (t) =>
   const ipv6 = open(6, ipv4.port);
   t.after(() => [ipv4, ipv6].map((pair) => pair.close()));
   const { memory } = filled([100]);
-  const batch = new SendBatch(ipv4.plainFd, 4);
-  batch.add(memory.address, 100, 100, way(LOOPBACK[4], ipv4.port), 1);
+  const batch = new SendBatch(ipv4.plainFd, memory, 4);
+  batch.add(0, 100, 100, way(LOOPBACK[4], ipv4.port), 1);
   batch.flush(none);
   assert.equal(receive(ipv4, 1)[0]?.from.ip, LOOPBACK[4]);
 });
@@ -188,11 +188,11 @@ test('UDP GSO can be disabled for one connection without affecting others', (t) 
   const b = UdpSocketPair.open({ port: 0 });
   t.after(() => [a, b].map((pair) => pair.close()));
   const memory = new NativeMemory(4 * 100);
-  const batch = new SendBatch(a.plainFd, 16);
+  const batch = new SendBatch(a.plainFd, memory, 16);
   const toB = way(LOOPBACK[4], b.port);
   const messages = (tag: number): number => {
     const before = batch.counters.messages;
-    batch.add(memory.address, 400, 100, toB, tag);
+    batch.add(0, 400, 100, toB, tag);
     batch.flush(none);
     assert.equal(receive(b, 4).length, 4);
     return batch.counters.messages - before;
@@ -212,11 +212,11 @@ for (const family of FAMILIES) {
     t.after(() => [a, b, c].map((pair) => pair.close()));
     const sizes = [700, 700, 700, 700, 700, 700, 90, 700, 700, 700];
     const { memory, offsets } = filled(sizes);
-    const batch = new SendBatch(a.plainFd, 8);
+    const batch = new SendBatch(a.plainFd, memory, 8);
     const ways = [b, c].map(({ port }) => way(LOOPBACK[family], port));
     for (const [index, size] of sizes.entries()) {
       const to = ways[index % 2] as UnderlayPath;
-      batch.add(memory.address + (offsets[index] as number), size, size, to, 1);
+      batch.add(offsets[index] as number, size, size, to, 1);
     }
     // The short datagram ends its GSO batch, so a third message is needed.
     assert.equal(batch.messageCount, 3);
@@ -241,10 +241,10 @@ for (const family of FAMILIES) {
     const a = withNetns(left.path, () => open(family, 6783));
     t.after(() => a.close());
     const { memory, offsets } = filled([1400, 1400, 1400, 1400]);
-    const df = new SendBatch(a.dfFd, 8);
+    const df = new SendBatch(a.dfFd, memory, 8);
     const toB = way(there, 6783);
     for (const [index, offset] of offsets.entries()) {
-      df.add(memory.address + offset, 1400, 1400, toB, index % 2);
+      df.add(offset, 1400, 1400, toB, index % 2);
     }
     assert.equal(df.messageCount, 2);
     const failed: number[] = [];
@@ -275,10 +275,10 @@ for (const family of FAMILIES) {
     const sizes = [1400, fits, fits + 1, 1500, 1500, 700];
     const { memory, offsets } = filled(sizes);
     const failures: [number, number][] = [];
-    const df = new SendBatch(a.dfFd, 8);
+    const df = new SendBatch(a.dfFd, memory, 8);
     for (const [index, size] of sizes.entries()) {
       const tag = index >= 3 ? 99 : index;
-      df.add(memory.address + (offsets[index] as number), size, size, toB, tag);
+      df.add(offsets[index] as number, size, size, toB, tag);
     }
     df.flush((tag, error) => failures.push([tag, error]));
     assert.deepEqual(
@@ -291,10 +291,10 @@ for (const family of FAMILIES) {
       [0, 2, 99, 99].map((tag) => [tag, tooBig]),
     );
 
-    const plain = new SendBatch(a.plainFd, 8);
+    const plain = new SendBatch(a.plainFd, memory, 8);
     const fromOther = way(there, 6783, source);
     for (const [index, size] of sizes.entries()) {
-      plain.add(memory.address + (offsets[index] as number), size, size, fromOther, index);
+      plain.add(offsets[index] as number, size, size, fromOther, index);
     }
     plain.flush(none);
     const got = receive(b, 6);
@@ -312,9 +312,9 @@ for (const family of FAMILIES) {
     t.after(() => a.close());
     const { memory } = filled([100]);
     const nowhere = parseIp(family === 4 ? '192.0.2.1' : '2001:db8::1');
-    const batch = new SendBatch(a.plainFd, 4);
-    batch.add(memory.address, 100, 100, way(nowhere, 6783), 5);
-    batch.add(memory.address, 100, 100, way(LOOPBACK[family], 6783), 6);
+    const batch = new SendBatch(a.plainFd, memory, 4);
+    batch.add(0, 100, 100, way(nowhere, 6783), 5);
+    batch.add(0, 100, 100, way(LOOPBACK[family], 6783), 6);
     const failures: number[][] = [];
     batch.flush((tag, error) => failures.push([tag, error]));
     assert.deepEqual(failures, [[5, Errno.ENETUNREACH]]);
@@ -363,15 +363,15 @@ test('if UDP GSO keeps failing for one destination, it is disabled for that dest
   const b = UdpSocketPair.open({ port: 0 });
   t.after(() => [a, b].map((pair) => pair.close()));
   let nowMs = 1000;
-  const batch = new SendBatch(a.dfFd, 8, true, () => nowMs);
   const { memory } = filled([500, 500]);
+  const batch = new SendBatch(a.dfFd, memory, 8, true, () => nowMs);
   const failing = way(LOOPBACK[4], b.port);
   const other = way(parseIp('127.0.0.9'), b.port);
   /** Sends two datagrams and returns the number of messages that were needed. */
   const send = (to: UnderlayPath): number => {
     const before = batch.counters.messages;
-    batch.add(memory.address, 500, 500, to, 1);
-    batch.add(memory.address + 500, 500, 500, to, 1);
+    batch.add(0, 500, 500, to, 1);
+    batch.add(500, 500, 500, to, 1);
     batch.flush(none);
     assert.equal(receive(b, 2).length, 2);
     return batch.counters.messages - before;
@@ -414,11 +414,11 @@ test('a flush waits only once for a send buffer that does not drain', (t) => {
   const pair = withNetns(left.path, () => UdpSocketPair.open({ port: 0, bufferBytes: 4096 }));
   t.after(() => pair.close());
   const wait = t.mock.method(PollSet.prototype, 'wait');
-  const batch = new SendBatch(pair.dfFd, 8);
   const memory = new NativeMemory(10_000);
+  const batch = new SendBatch(pair.dfFd, memory, 8);
   const path = way(ENDS[4][1], 6783);
   for (const flushes of [1, 2]) {
-    for (let tag = 0; tag < 4; tag++) batch.add(memory.address, 10_000, 1000, path, tag);
+    for (let tag = 0; tag < 4; tag++) batch.add(0, 10_000, 1000, path, tag);
     const errors = new Set<number>();
     batch.flush((_, error) => errors.add(error));
     assert.deepEqual([...errors], [Errno.EAGAIN]);
