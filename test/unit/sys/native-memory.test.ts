@@ -6,8 +6,10 @@ import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { errno, errnoName, libc } from '../../../sys/libc.js';
-import { NativeMemory } from '../../../sys/native-memory.js';
+import { EventFd } from '../../../sys/eventfd.js';
+import { declareAsyncCFunction, errno, errnoName, libc } from '../../../sys/libc.js';
+import { type MachineCode, NativeMemory } from '../../../sys/native-memory.js';
+import { POLLIN } from '../../../sys/poll.js';
 import { waitFor } from '../../support/wait.js';
 
 const EFAULT = 14;
@@ -21,12 +23,15 @@ async function collectGarbage(): Promise<void> {
   gc();
 }
 
-/** Points the first word of `holder` at a new buffer, and returns a weak reference to it. */
-function pointAtNewBuffer(holder: NativeMemory): WeakRef<ArrayBufferLike> {
-  const target = new NativeMemory(8);
-  holder.setPointer(0, target);
-  return new WeakRef(target.bytes.buffer);
+/** Passes a new buffer to `use`, and returns a weak reference to it. */
+function lendNewBuffer(use: (memory: NativeMemory) => void): WeakRef<ArrayBufferLike> {
+  const memory = new NativeMemory(8);
+  use(memory);
+  return new WeakRef(memory.bytes.buffer);
 }
+
+const pointAtNewBuffer = (holder: NativeMemory): WeakRef<ArrayBufferLike> =>
+  lendNewBuffer((target) => holder.setPointer(0, target));
 
 test('a buffer stores words in native byte order', () => {
   const memory = new NativeMemory(24);
@@ -74,6 +79,40 @@ test('a target is released when its pointer is overwritten or collected', async 
     [false, false, true],
   );
   assert.notEqual(holder.view.getBigUint64(0), 0n);
+});
+
+test('each call of the packet path retains its buffer', async () => {
+  const calls: ((memory: NativeMemory) => void)[] = [
+    (memory) => memory.read(-1, 0, 0),
+    (memory) => memory.writev(-1, 0),
+    (memory) => memory.sendmmsg(-1, 0, 0, 0),
+    (memory) => memory.recvmmsg(-1, 0, 0),
+    (memory) => memory.epollWait(-1, 1, 0),
+    (memory) => memory.execute((() => {}) as unknown as MachineCode, 0),
+  ];
+  for (const call of calls) {
+    const buffer = lendNewBuffer(call);
+    await collectGarbage();
+    assert.notEqual(buffer.deref(), undefined, `${call}`);
+  }
+});
+
+test('a call on the thread pool retains its arguments until it returns', async (t) => {
+  const wakeup = EventFd.create();
+  t.after(() => wakeup.close());
+  const poll = declareAsyncCFunction<[Uint8Array, number, number]>('int poll(void*, ulong, int)');
+  let ready = Promise.resolve(0);
+  const buffer = lendNewBuffer((memory) => {
+    memory.setInt(0, wakeup.fd);
+    memory.setShort(4, POLLIN);
+    ready = poll(memory.bytes, 1, -1);
+  });
+  await collectGarbage();
+  const wasRetained = buffer.deref() !== undefined;
+  wakeup.signal();
+  assert.deepEqual([wasRetained, await ready], [true, 1]);
+  await collectGarbage();
+  assert.equal(buffer.deref(), undefined);
 });
 
 test('mapped buffers are zeroed and do not overlap', () => {
