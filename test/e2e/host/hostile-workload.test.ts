@@ -112,7 +112,7 @@ function serviceSocket(lab: Lab, netns: string): number {
   const local = new NativeMemory(SOCKADDR_BYTES);
   local.setShort(0, AF_INET6);
   local.view.setUint16(2, SERVICE_PORT);
-  checkSyscall(libc.bind(fd, local.address, SOCKADDR_BYTES), 'bind', 'UDP');
+  checkSyscall(libc.bind(fd, local.bytes, SOCKADDR_BYTES), 'bind', 'UDP');
   return fd;
 }
 
