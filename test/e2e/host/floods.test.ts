@@ -17,10 +17,13 @@ import { Socket } from 'node:net';
 import { join } from 'node:path';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
 import { parseIp } from '../../../core/ip.js';
+import { parseMac } from '../../../core/mac.js';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
+import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
+import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { openInetSocket } from '../../../sys/inet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
-import { DhcpMessageType } from '../../../workloads/vms/dhcp-message.js';
+import { DhcpMessageType, parseDhcp } from '../../../workloads/vms/dhcp-message.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -46,8 +49,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+import { FINE_INTERVAL_MS, underLoad, waitFor } from '../../support/wait.js';
 
 const GATEWAY = '10.36.0.1';
 /** The underlay addresses of h1, of h2, and of an outsider that shares h2's interface. */
@@ -67,6 +69,7 @@ interface Stage {
   readonly vm: VirtualMachine;
   /** A VM that has a lease and is switched off. */
   readonly stoppedVm: VirtualMachine;
+  readonly otherVm: VirtualMachine;
 }
 
 const count = (length: number): number[] => Array.from({ length }, (_, index) => index);
@@ -86,6 +89,22 @@ function startUpstreamResolver(lab: Lab, h2: Host): void {
     const answers = [{ type: 'A', name: 'www.example', data: '192.0.2.80' } as const];
     socket.send(encode({ ...decode(message), type: 'response', answers }), port, address);
   });
+}
+
+/** Sends a DHCPDISCOVER once a second, until the VM receives an offer. */
+async function waitForDhcpOffer(vm: VirtualMachine): Promise<void> {
+  const socket = withNetns(pathOf(vm), () => new DhcpSocket('eth0'));
+  const discover = dhcpRequest({ type: DhcpMessageType.discover, mac: vm.mac });
+  let sendAtMs = 0;
+  const hasOffer = (): boolean => {
+    if (performance.now() >= sendAtMs) {
+      sendAtMs = performance.now() + 1000;
+      withNetns(pathOf(vm), () => sendFrame('eth0', discover));
+    }
+    const messages = socket.receive().map(parseDhcp);
+    return messages.some(({ isReply, clientMac }) => isReply && clientMac === parseMac(vm.mac));
+  };
+  await waitFor('a DHCP offer', 5000, hasOffer, FINE_INTERVAL_MS).finally(() => socket.close());
 }
 
 async function prepare(lab: Lab): Promise<Stage> {
@@ -121,19 +140,15 @@ async function prepare(lab: Lab): Promise<Stage> {
     const path = `/name/weave:extern/10.37.${index >> 8}.${index & 255}`;
     assert.equal((await h1.api('PUT', path, 'fqdn=many.weave.local', form)).status, 204);
   }
-  const [vm, stoppedVm] = [new VirtualMachine(h1, 'vm', 1), new VirtualMachine(h1, 'stopped', 2)];
-  for (const machine of [vm, stoppedVm]) {
-    const sockets = new NamespaceSockets(lab, machine.netns, [], 'eth0');
-    await waitFor('a DHCP lease', 20_000, async () => {
-      sockets.sendFrame(dhcpRequest({ type: DhcpMessageType.discover, mac: machine.mac }));
-      return (await h1.weaveOk('ps')).includes(machine.mac);
-    });
-  }
+  const vm = new VirtualMachine(h1, 'vm', 1);
+  const stoppedVm = new VirtualMachine(h1, 'stopped', 2);
+  const otherVm = new VirtualMachine(h1, 'other', 3);
+  await Promise.all([vm, stoppedVm, otherVm].map(waitForDhcpOffer));
   stoppedVm.switchOff();
   lab.ip(h1.netns, ['link set tap1 mtu 1500']);
   lab.ip(vm.netns, ['link set eth0 mtu 1500']);
   await waitFor('a reply from h1', 20_000, () => remoteAttacker.reaches(GATEWAY));
-  return { h1, h2, attacker, remoteAttacker, bystander, vm, stoppedVm };
+  return { h1, h2, attacker, remoteAttacker, bystander, vm, stoppedVm, otherVm };
 }
 
 /** Sends one query, without retrying, and asserts that it is answered with an address. */
@@ -259,9 +274,15 @@ function udpFrames(from: { netns: string }, device: string, to: string, bytes: n
   };
 }
 
-const dhcpFrames = (from: { netns: string }, device: string, mac: string): Attack => ({
+const dhcpFrames = (
+  { otherVm }: Stage,
+  from: { netns: string },
+  device: string,
+  mac: string,
+): Attack => ({
   from,
   flood: { kind: 'frames', device, frames: [dhcpRequest({ type: DhcpMessageType.discover, mac })] },
+  check: () => waitForDhcpOffer(otherVm),
 });
 
 const SPOOFED = count(20_000).map((index) => `10.36.${100 + (index >> 8)}.${index & 255}`);
@@ -296,9 +317,9 @@ const ATTACKS: Readonly<Record<string, (stage: Stage) => Attack>> = {
   'DNS over TCP, with idle connections': ({ attacker }) =>
     dnsStreams(attacker, Buffer.alloc(0), { connections: 400, sources: ALIASES }),
   'DNS over TCP, with aborted connections': ({ attacker }) => dnsStreams(attacker, 'reset'),
-  'DHCP, from a VM': ({ vm }) => dhcpFrames(vm, 'eth0', vm.mac),
-  'DHCP, in the name of a stopped VM': ({ attacker, stoppedVm }) =>
-    dhcpFrames(attacker, 'ethwe', stoppedVm.mac),
+  'DHCP, from a VM': (stage) => dhcpFrames(stage, stage.vm, 'eth0', stage.vm.mac),
+  'DHCP, in the name of a stopped VM': (stage) =>
+    dhcpFrames(stage, stage.attacker, 'ethwe', stage.stoppedVm.mac),
   'oversized packets from a VM': ({ vm }) => udpFrames(vm, 'eth0', '10.36.6.7', 1450),
   'IGMP reports': igmpReports,
   'ARP requests from new addresses, from a VM': ({ vm }) => arpFrames(vm, 'eth0'),

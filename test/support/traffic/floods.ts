@@ -68,10 +68,13 @@ export async function assertWithstandsFlood(
   const startedMs = performance.now();
   const startedCpuMs = readMainThreadCpuMs(host);
   let longestHoldMs = 0;
+  let longestWaitMs = 0;
   const probe = async (): Promise<void> => {
     for (; agent.running(); await holdFor(PROBE_INTERVAL_MS)) {
       const cpuMs = readMainThreadCpuMs(host);
+      const askedMs = performance.now();
       await host.api('GET', '/livez').catch(() => {});
+      longestWaitMs = Math.max(longestWaitMs, performance.now() - askedMs);
       longestHoldMs = Math.max(longestHoldMs, readMainThreadCpuMs(host) - cpuMs);
     }
   };
@@ -88,7 +91,8 @@ export async function assertWithstandsFlood(
     agent.kill('SIGKILL');
     await probing;
     writeFileSync(agent.logPath, '');
-    t.diagnostic(`main thread busy ${percent}%, longest hold ${Math.round(longestHoldMs)} ms`);
+    const [waitMs, holdMs] = [longestWaitMs, longestHoldMs].map(Math.round);
+    t.diagnostic(`main thread ${percent}% busy; API waited ${waitMs} ms, for ${holdMs} ms of CPU`);
   }
   assert.ok(longestHoldMs < MAX_HOLD_MS, `the main thread was held for ${longestHoldMs} ms`);
 }
