@@ -26,7 +26,10 @@ export function parseComposeProject(labels: Labels): string | null {
   return `${readable.slice(0, 48) || 'project'}-${checksum(name)}`;
 }
 
-/** Returns null if Compose did not create the container. */
+/**
+ * Returns null if Compose did not create the container. To decide a container's identity, pass only
+ * labels that did not come from its image (workloads/registry/container-inspector.ts).
+ */
 export function parseComposeReplica(labels: Labels): ComposeReplica | null {
   const project = parseComposeProject(labels);
   const service = labels['com.docker.compose.service'];

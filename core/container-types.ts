@@ -81,5 +81,6 @@ export interface ContainerInfo {
   readonly name: string;
   readonly hostname: string;
   readonly domainname: string;
+  /** The labels that the container was started with, without those of its image. */
   readonly labels: Readonly<Record<string, string>>;
 }

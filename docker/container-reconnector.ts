@@ -22,7 +22,7 @@ export interface PendingContainerReconnect {
 export interface ContainerReconnectorDeps {
   readonly engines: Pick<
     DockerEngineClient,
-    'responsiveSockets' | 'resolveContainerId' | 'network' | 'connect' | 'disconnect' | 'aliases'
+    'responsiveSockets' | 'container' | 'network' | 'connect' | 'disconnect' | 'aliases'
   >;
   readonly env: Env;
   /** Persists the pending reconnections, and resolves when they are on disk. */
@@ -87,7 +87,7 @@ export class ContainerReconnector {
       if (!present.includes(reconnection.engine) || this.#reconnectsInProgress.has(reconnection))
         continue;
       const isGone =
-        (await engines.resolveContainerId(reconnection.engine, reconnection.container.id)) === null;
+        (await engines.container(reconnection.engine, reconnection.container.id)) === null;
       if (isGone) await this.#finish(reconnection);
       else await this.#connect(reconnection).catch(() => {});
     }

@@ -339,7 +339,7 @@ export class DockerService implements WorkloadListener {
     if (endpoint == null || container == null) return null;
     const { network } = endpoint;
     for (const socket of await this.#engines.responsiveSockets()) {
-      if ((await this.#engines.resolveContainerId(socket, container.id)) === null) continue;
+      if ((await this.#engines.container(socket, container.id)) === null) continue;
       const aliases = (await this.#engines.aliases(socket, container.id)).get(network) ?? [];
       // Free the old address while the container is disconnected. Otherwise, the container would
       // get the same address when it reconnects.

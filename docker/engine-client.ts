@@ -9,6 +9,11 @@ import { type ComposeReplica, parseComposeReplica } from '../core/compose-labels
 import { errorText, WeaveError } from '../core/errors.js';
 import { waitAtMost } from '../core/io/wait-at-most.js';
 import { sendContainerEngineRequest } from '../workloads/registry/container-engine-api.js';
+import {
+  hasComposeProof,
+  inspectContainer,
+  readOwnLabels,
+} from '../workloads/registry/container-inspector.js';
 import { isContainerEngineAvailable } from '../workloads/registry/engine-availability.js';
 
 /** How long an engine must leave a ping unanswered to count as silent. */
@@ -56,6 +61,7 @@ const listing = z.array(
   z.object({
     Id: z.string(),
     Names: strings,
+    ImageID: z.string().default(''),
     State: z.string().default(''),
     Labels: z.record(z.string(), z.string()).nullish(),
     HostConfig: z.object({ NetworkMode: z.string().default('') }).nullish(),
@@ -92,7 +98,6 @@ const creation = z.object({
   }),
 });
 const inspection = z.object({
-  Config: z.object({ Labels: z.record(z.string(), z.string()).nullish() }).nullish(),
   NetworkSettings: z.object({
     Networks: z
       .record(
@@ -331,16 +336,6 @@ export class DockerEngineClient {
   }
 
   /**
-   * Resolves a container name or ID prefix to the full ID. Returns null if there is no such
-   * container.
-   */
-  async resolveContainerId(socket: string, container: string): Promise<string | null> {
-    const response = await get(socket, `/containers/${encodeURIComponent(container)}/json`);
-    const id = Object(response).Id;
-    return typeof id === 'string' ? id : null;
-  }
-
-  /**
    * Disconnects all containers from a network and then deletes it.
    * @throws {WeaveError} `container-engine-failed`
    */
@@ -372,10 +367,9 @@ export class DockerEngineClient {
     return found;
   }
 
-  /** Returns a container's labels. A container that does not exist has none. */
+  /** Returns the labels that a container was started with, or none if it does not exist. */
   async labels(socket: string, container: string): Promise<Readonly<Record<string, string>>> {
-    const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
-    return response.data?.Config?.Labels ?? {};
+    return (await inspectContainer([socket], container))?.labels ?? {};
   }
 
   /** Returns a container's network aliases, keyed by network ID. */
@@ -391,15 +385,16 @@ export class DockerEngineClient {
   /** Lists all containers, newest first. The engine answers even if some of them are locked. */
   async listContainers(socket: string): Promise<ListedContainer[]> {
     const all = listing.parse(await get(socket, '/containers/json?all=true'));
-    return all.map(({ Id, Names, State, Labels, HostConfig }) => ({
+    const listed = all.map(async ({ Id, Names, ImageID, State, Labels, HostConfig }) => ({
       id: Id,
       // The other names, such as /web/db, belong to links.
       name: Names?.find((name) => name.lastIndexOf('/') === 0)?.slice(1) ?? '',
       engine: socket,
       state: State,
       networkMode: HostConfig?.NetworkMode ?? '',
-      replica: parseComposeReplica(Labels ?? {}) ?? undefined,
+      replica: (await readReplica(socket, ImageID, Labels ?? {})) ?? undefined,
     }));
+    return await Promise.all(listed);
   }
 
   /** Waits while the engine has locked a container, as it does to start or connect it. */
@@ -427,6 +422,13 @@ export class DockerEngineClient {
     await ping;
     return this.#pings.get(socket) === ping;
   }
+}
+
+/** Returns a container's place in its project. It inspects the image only if that is necessary. */
+async function readReplica(socket: string, imageId: string, labels: Record<string, string>) {
+  const claimed = parseComposeReplica(labels);
+  if (claimed === null || hasComposeProof(labels, imageId)) return claimed;
+  return parseComposeReplica(await readOwnLabels(socket, imageId, labels));
 }
 
 function parse(text: string): unknown {

@@ -276,7 +276,7 @@ export class RouterInstance {
       vms,
       nickname,
       hasLostNames: (id: string, port: string) =>
-        workloads.hasLostSettings(id) || (docker?.hasLostLease(port, id) ?? false),
+        workloads.hasUnknownNames(id) || (docker?.hasLostLease(port, id) ?? false),
     };
     const { isGatewayFor, listOffers, listRoutedNetworks } = lanGateway;
     const networks = {

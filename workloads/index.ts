@@ -121,6 +121,7 @@ interface WorkloadParts {
   readonly vms: VmService | null;
   readonly names: NameService | null;
   readonly containers: ContainerDirectory;
+  readonly localContainers: LocalContainerTracker;
   /** Resolves when the DNS server is listening. The caller must await it. */
   readonly dnsListening: Promise<void>;
 }
@@ -134,8 +135,8 @@ interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
 }
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
-  /** Returns whether a workload is attached, but missing from the saved state. */
-  hasLostSettings(id: string): boolean;
+  /** Returns whether a workload is missing from the saved state, or has an ambiguous label. */
+  hasUnknownNames(id: string): boolean;
   /**
    * Starts the periodic tasks: checking the workloads' gateways, detecting bridge loops, answering
    * oversized packets from VMs, and updating the IPAM and DNS warnings.
@@ -210,7 +211,8 @@ export async function startWorkloads(
   };
   return {
     ...parts,
-    hasLostSettings: (id) => listLostSettings().includes(id),
+    hasUnknownNames: (id) =>
+      listLostSettings().includes(id) || parts.localContainers.isAmbiguous(id),
     routes: [
       ...createWorkloadApiRoutes(parts),
       createVmCheckRoute(async () =>
@@ -317,7 +319,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 
-  const services = { connector, interfaceManager, ipam, vms, names, containers };
+  const services = { connector, interfaceManager, ipam, vms, names, containers, localContainers };
   const attachments = new AttachService(config, { ...shared, ...services });
   return { ...services, workloads, workloadStore, attachments, arpProber, dnsListening };
 }
@@ -337,7 +339,7 @@ async function startAddresses(
 
 /** Starts publishing this host's containers, and collecting those of the other hosts. */
 function startContainerDirectory(
-  { engineSockets }: WorkloadsConfig,
+  { engineSockets, dns }: WorkloadsConfig,
   deps: WorkloadsDeps &
     Pick<WorkloadParts, 'workloads' | 'workloadStore'> & { hasNames(id: string): boolean },
 ): { containers: ContainerDirectory; localContainers: LocalContainerTracker } {
@@ -351,6 +353,7 @@ function startContainerDirectory(
   const localContainers = new LocalContainerTracker({
     ...deps,
     directory: containers,
+    nameLabel: dns?.naming.label ?? null,
     inspect: (id) => inspectContainer(engineSockets, id),
   });
   deps.workloads.subscribe(localContainers);

@@ -55,7 +55,7 @@ export interface BridgePort extends AllowRuleIdentity {
   readonly kind: 'workload' | 'new' | 'foreign';
   /** Whether several VM NICs are behind the port. */
   readonly isShared?: boolean;
-  /** Whether the workload's saved names were lost, so that it may be the target of any rule. */
+  /** Whether the workload's names were lost or refused, so that it may be any rule's target. */
   readonly hasLostNames?: boolean;
 }
 

@@ -77,7 +77,7 @@ export interface LocalIdentitySources {
   readonly containerEvents: Pick<WorkloadRegistryRunner, 'subscribe'>;
   readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
-  /** Returns whether the saved names of the workload on a bridge port were lost. */
+  /** Returns whether the names of the workload on a bridge port were lost or refused. */
   readonly hasLostNames: (id: string, port: string) => boolean;
 }
 

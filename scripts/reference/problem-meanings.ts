@@ -208,6 +208,8 @@ export const PROBLEM_MEANINGS: Readonly<Record<string, Readonly<Record<string, s
     'container-dns-failed': 'A container cannot resolve the names of containers on other hosts.',
     'container-not-set-up':
       "A container has no DNS names and cannot resolve short names. See the router's log, and restart it.",
+    'container-label-ambiguous':
+      'A label that would name a container may come from its image, so it is ignored and access rules may block the container.',
     'compose-service-split':
       'A Compose service with a volume runs on several hosts, so its name may resolve to containers with different data.',
     'legacy-router-restarts':

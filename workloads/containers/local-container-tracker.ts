@@ -15,7 +15,6 @@ import type { InspectedContainer } from '../registry/container-inspector.js';
 import type { WorkloadListener, WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
 import type { ContainerDirectory } from './container-directory.js';
-import type { ContainerSummary } from './container-summary.js';
 
 /** The time that an engine needs, after a container's stop timeout, to kill it and report that. */
 const KILL_MS = 5_000;
@@ -41,15 +40,19 @@ export interface LocalContainerTrackerDeps {
   readonly workloadStore: Pick<WorkloadStore, 'registerProvider' | 'markDirty'> & {
     readonly loaded: Pick<WorkloadStore['loaded'], 'containers'>;
   };
+  /** The label that `--hostname-from-label` names, or null. */
+  readonly nameLabel: string | null;
   readonly hasNames: (id: string) => boolean;
   /** Inspects a container, or returns null if no running engine knows it. */
   readonly inspect: (id: string) => Promise<InspectedContainer | null>;
 }
 
+type LocalSummary = WorkloadStore['loaded']['containers'][number];
+
 export class LocalContainerTracker implements WorkloadListener {
   readonly #deps: LocalContainerTrackerDeps;
   /** The summaries by container ID. The size is limited by the number of attached containers. */
-  readonly #summaries = new Map<string, Omit<ContainerSummary, 'cidrs'>>();
+  readonly #summaries = new Map<string, LocalSummary>();
   /** The IPv4 addresses by container ID, as of the last scan of the bridge's ports. */
   #cidrs = new Map<string, string[]>();
   #nextScanMs = 0;
@@ -103,6 +106,14 @@ export class LocalContainerTracker implements WorkloadListener {
     }
   }
 
+  /**
+   * Returns whether a container lacks a name that its user may have intended. It may then be the
+   * target of a rule that does not select it.
+   */
+  isAmbiguous(id: string): boolean {
+    return this.#summaries.get(id)?.ambiguousLabel !== undefined;
+  }
+
   handleContainer(event: ContainerEvent): void {
     const { id } = event;
     if (this.#summaries.has(id) || this.#upToDate.has(id)) void this.refresh(id, event);
@@ -136,6 +147,7 @@ export class LocalContainerTracker implements WorkloadListener {
     if (this.#summaries.size > 0 && env.clock.nowMs() >= this.#nextScanMs)
       await this.#scanAddresses();
     env.health.set('Compose services', this.#findSplitServices());
+    env.health.set('container labels', [...this.#summaries.values()].flatMap(describeAmbiguity));
   }
 
   /**
@@ -181,7 +193,10 @@ export class LocalContainerTracker implements WorkloadListener {
       if (signal === stopSignal)
         this.#stoppingUntilMs.set(id, this.#deps.env.clock.nowMs() + stopTimeoutMs + KILL_MS);
       const health = this.#stoppingUntilMs.has(id) ? 'stopping' : container.health;
-      const summary = { id, name, replica: parseComposeReplica(labels), health };
+      // The names are not registered again if an unreadable image becomes readable.
+      const ambiguousLabel =
+        this.#summaries.get(id)?.ambiguousLabel ?? this.#findAmbiguousLabel(container);
+      const summary = { id, name, replica: parseComposeReplica(labels), health, ambiguousLabel };
       if (JSON.stringify(summary) === JSON.stringify(this.#summaries.get(id))) return;
       this.#summaries.set(id, summary);
       this.#saveAndPublish();
@@ -191,6 +206,13 @@ export class LocalContainerTracker implements WorkloadListener {
     const state = this.#deps.workloads.containerState(id);
     if ((state === 'stopped' || state === 'gone') && this.#summaries.delete(id))
       this.#saveAndPublish();
+  }
+
+  #findAmbiguousLabel({ labels, claimedLabels }: InspectedContainer): string | undefined {
+    const { nameLabel } = this.#deps;
+    if (parseComposeReplica(claimedLabels) && !parseComposeReplica(labels))
+      return 'com.docker.compose.project';
+    return nameLabel && claimedLabels[nameLabel] && !labels[nameLabel] ? nameLabel : undefined;
   }
 
   #remove(id: string): void {
@@ -210,4 +232,14 @@ export class LocalContainerTracker implements WorkloadListener {
       [...this.#summaries].map(([id, each]) => ({ ...each, cidrs: this.#cidrs.get(id) ?? [] })),
     );
   }
+}
+
+function describeAmbiguity({ name, ambiguousLabel }: LocalSummary): Problem | [] {
+  if (ambiguousLabel === undefined) return [];
+  return createWarning(
+    'container-label-ambiguous',
+    `Docker/${name}`,
+    `ignoring the label ${ambiguousLabel} of container ${name}, because it may come from the image; if the network has access rules, the container accepts no connections unless a rule selects it`,
+    `recreate it with '--label=${ambiguousLabel}=' to drop the label; to use the label, set it yourself and use an image that does not have it`,
+  );
 }

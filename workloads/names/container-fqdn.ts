@@ -33,7 +33,7 @@ export function deriveContainerFqdn(
   if (usesQualifiedHostname(container, naming)) {
     return validName(domainname === '' ? hostname : `${hostname}.${domainname}`);
   }
-  const base = label ?? (isCustom(hostname) ? hostname : name);
+  const base = label || (isCustom(hostname) ? hostname : name);
   const host = replaceAllGoStyle(base, naming.match, naming.replacement);
   if (host === '' || host.length + domain.length > MAX_CHARS) return null;
   return validName(`${host}.${domain}`);
@@ -44,7 +44,7 @@ export function usesQualifiedHostname(
   { hostname, domainname, labels }: ContainerInfo,
   naming: ContainerNamingRules,
 ): boolean {
-  const hasLabel = naming.label !== null && labels[naming.label] !== undefined;
+  const hasLabel = naming.label !== null && Boolean(labels[naming.label]);
   return !hasLabel && isCustom(hostname) && (domainname !== '' || hostname.includes('.'));
 }
 

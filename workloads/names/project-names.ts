@@ -33,7 +33,7 @@ export function deriveGlobalFqdns(
   domain: string,
 ): string[] {
   const { name, labels } = container;
-  const hasLabel = naming.label !== null && labels[naming.label] !== undefined;
+  const hasLabel = naming.label !== null && Boolean(labels[naming.label]);
   const isChosen = hasLabel || usesQualifiedHostname(container, naming);
   // With a dot, the name would be in another project.
   const isGenerated =

@@ -7,6 +7,7 @@ import type {
 import { RequestError } from '../../core/errors.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
 import { getContainerEngineJson } from './container-engine-api.js';
+import { inspectContainer } from './container-inspector.js';
 import { isContainerEngineAvailable } from './engine-availability.js';
 
 /**
@@ -21,14 +22,10 @@ export function createContainerEngines(
   return {
     description: sockets.length === 0 ? 'no engine configured' : `asked: ${sockets.join(', ')}`,
     async findRunning(id): Promise<RunningContainer | null> {
-      for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
-        const response = await getContainerEngineJson(
-          socketPath,
-          `/containers/${encodeURIComponent(id)}/json`,
-        );
-        if (response !== null) return runningContainer(response, id);
-      }
-      return null;
+      const container = await inspectContainer(sockets, id);
+      if (container === null) return null;
+      if (container.pid > 0) return { pid: container.pid, id: container.id };
+      throw new RequestError('container-not-running', `Container ${id} is not running`);
     },
     async listNames(): Promise<ReadonlyMap<string, string>> {
       const pods = await podNames().catch(() => []);
@@ -74,13 +71,4 @@ function namesOf(list: readonly ListedContainer[]): [string, string][] {
       ? [[id, toSafeWord(String(containerName).replace(/^\//, ''), 255)]]
       : [];
   });
-}
-
-function runningContainer(response: unknown, requestedId: string): RunningContainer {
-  const { Id: id, State: state } = response as { Id?: unknown; State?: { Pid?: unknown } };
-  const pid = state?.Pid;
-  if (typeof pid === 'number' && Number.isInteger(pid) && pid > 0) {
-    return { pid, id: typeof id === 'string' ? id : requestedId };
-  }
-  throw new RequestError('container-not-running', `Container ${requestedId} is not running`);
 }

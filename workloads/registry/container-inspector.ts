@@ -1,6 +1,6 @@
 /**
  * Queries container engines for the properties that determine a container's DNS names and health.
- * Source: Docker Engine API, "Inspect a container".
+ * Source: Docker Engine API, "Inspect a container", "Inspect an image".
  */
 import { constants } from 'node:os';
 import * as z from 'zod';
@@ -10,11 +10,20 @@ import { isContainerEngineAvailable } from './engine-availability.js';
 
 const DEFAULT_STOP_TIMEOUT_SECONDS = 10;
 
+/** The labels that Compose or podman-compose puts on containers, but not on its images. */
+const COMPOSE_EVIDENCE = /\.compose\.(image|config-hash|container-number|oneoff)$/;
+/** The labels with which Compose places a container in its project. They replace the image's. */
+const COMPOSE_IDENTITY = /^com\.docker\.compose\.(project|service|container-number|oneoff)$/;
+
+type Labels = ContainerInfo['labels'];
+
 const inspection = z.object({
   Id: z.string(),
   Name: z.string().default(''),
+  Image: z.string().default(''),
   State: z.object({
     Running: z.boolean().default(false),
+    Pid: z.number().int().catch(0),
     Paused: z.boolean().default(false),
     // Without a health check, Docker omits the object and Podman leaves the status empty.
     Health: z
@@ -41,8 +50,13 @@ const inspection = z.object({
     )
     .catch([]),
 });
+const image = z.object({ Config: inspection.shape.Config.pick({ Labels: true }) });
 
 export interface InspectedContainer extends ContainerInfo {
+  /** All labels, including those that may come from the image and so are not in `labels`. */
+  readonly claimedLabels: Labels;
+  /** The PID of the main process, or 0 if the container is not running. */
+  readonly pid: number;
   readonly health: ContainerHealth;
   /** The number of the signal that `docker stop` sends, or null if it is not a standard signal. */
   readonly stopSignal: number | null;
@@ -70,10 +84,11 @@ export async function inspectContainer(
     );
     const parsed = inspection.safeParse(response);
     if (!parsed.success) continue;
-    const { Id, Name, State, Config, Mounts } = parsed.data;
+    const { Id, Name, Image, State, Config, Mounts } = parsed.data;
     return {
       id: Id,
       isRunning: State.Running,
+      pid: State.Pid,
       health: State.Paused ? 'paused' : (State.Health?.Status ?? 'none'),
       stopSignal: parseSignal(Config.StopSignal || 'SIGTERM'),
       stopTimeoutMs: Config.StopTimeout * 1000,
@@ -87,10 +102,41 @@ export async function inspectContainer(
       name: Name.replace(/^\//, ''),
       hostname: Config.Hostname,
       domainname: Config.Domainname,
-      labels: Config.Labels ?? {},
+      labels: await readOwnLabels(socketPath, Image, Config.Labels ?? {}),
+      claimedLabels: Config.Labels ?? {},
     };
   }
   return null;
+}
+
+/**
+ * Returns true if a container's labels prove that Compose created it, whatever its image says.
+ * Compose records the image's ID in a label, and an image cannot contain its own hash.
+ */
+export const hasComposeProof = (labels: Labels, imageId: string): boolean =>
+  labels['com.docker.compose.image'] === imageId;
+
+/**
+ * Returns the labels that a container was started with. An engine merges them with the image's and
+ * does not record their origin. A label that has the same value in the image is therefore left out,
+ * as is every label if the image cannot be read. A container that Compose created keeps its project
+ * and service regardless, because the images that Compose builds have those labels too.
+ * @param imageId The image's ID. Its name may have moved to another image since.
+ */
+export async function readOwnLabels(socket: string, imageId: string, all: Labels): Promise<Labels> {
+  const entries = Object.entries(all);
+  // Podman reports an empty ID for a container that runs a directory instead of an image.
+  if (entries.length === 0 || imageId === 'sha256:') return all;
+  const path = `/images/${encodeURIComponent(imageId)}/json`;
+  const { data } = image.safeParse(await getContainerEngineJson(socket, path).catch(() => null));
+  const isOwn = (key: string): boolean =>
+    data !== undefined && data.Config.Labels?.[key] !== all[key];
+  const isFromCompose =
+    hasComposeProof(all, imageId) ||
+    entries.some(([key]) => COMPOSE_EVIDENCE.test(key) && isOwn(key));
+  return Object.fromEntries(
+    entries.filter(([key]) => isOwn(key) || (isFromCompose && COMPOSE_IDENTITY.test(key))),
+  );
 }
 
 /** Parses a signal such as `SIGQUIT`, `quit` or `3`. */

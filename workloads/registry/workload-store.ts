@@ -61,7 +61,7 @@ const name = z.object({
   /** Whether the router derived the name from a container. */
   isAutomatic: z.optional(z.boolean()),
 });
-/** The schema of `ContainerSummary`, without the addresses. */
+/** The schema of a local container's `ContainerSummary`, without the addresses. */
 const container = z.object({
   id: z.string().refine(isContainerId),
   name: z.string(),
@@ -69,6 +69,8 @@ const container = z.object({
     .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
     .nullable(),
   health: z.enum(CONTAINER_HEALTH_STATES),
+  /** A label that would name the container, but is ignored because its image may have set it. */
+  ambiguousLabel: z.optional(z.string()),
 });
 const content = z.object({
   /** The peer name under which the DNS names were registered. */

@@ -392,7 +392,7 @@ test("attaching a container through the container engine's API requires the cont
   const server = createServer((request, response) => {
     const id = /^\/containers\/([^/]+)\/json$/.exec(request.url ?? '')?.[1] ?? '';
     response.statusCode = id in pids ? 200 : 404;
-    response.end(JSON.stringify({ State: { Pid: pids[id] } }));
+    response.end(JSON.stringify({ Id: id, State: { Pid: pids[id] }, Config: {} }));
   });
   await new Promise<void>((resolve) => server.listen(join(dir, 'engine.sock'), resolve));
   t.after(() => server.close());

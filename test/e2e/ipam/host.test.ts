@@ -217,7 +217,7 @@ async function fakeEngine(t: TestContext, lab: Lab, running: Map<string, number>
     } else {
       const [id, pid] = [...running].find(([known]) => known.startsWith(name)) ?? [];
       response.statusCode = id === undefined ? 404 : 200;
-      response.end(JSON.stringify({ Id: id, State: { Pid: pid } }));
+      response.end(JSON.stringify({ Id: id, State: { Pid: pid }, Config: {} }));
     }
   });
   await new Promise<void>((resolve) => server.listen(path, resolve));

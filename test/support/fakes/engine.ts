@@ -3,6 +3,9 @@
  */
 import { createServer, type Server, type ServerResponse } from 'node:http';
 
+/** The ID of the only image. */
+export const FAKE_IMAGE_ID = `sha256:${'f'.repeat(64)}`;
+
 export interface FakeContainer {
   readonly id: string;
   readonly name: string;
@@ -19,6 +22,8 @@ export interface FakeContainer {
 
 export class FakeEngine {
   readonly containers: FakeContainer[] = [];
+  /** The labels of the image. Unlike a real engine, this one does not add them to containers. */
+  imageLabels: Readonly<Record<string, string>> = {};
   /** If set, every request fails with this HTTP status. */
   failure: number | null = null;
   readonly #server: Server;
@@ -86,6 +91,10 @@ export class FakeEngine {
       response.end(JSON.stringify(listed));
       return;
     }
+    if (decodeURIComponent(url) === `/images/${FAKE_IMAGE_ID}/json`) {
+      response.end(JSON.stringify({ Config: { Labels: this.imageLabels } }));
+      return;
+    }
     const asked = /^\/containers\/([^/]+)\/json/.exec(url)?.[1] ?? '';
     const found = this.containers.find(({ id, name }) => name === asked || id.startsWith(asked));
     if (asked === '' || found === undefined) {
@@ -97,6 +106,7 @@ export class FakeEngine {
       JSON.stringify({
         Id: id,
         Name: `/${name}`,
+        Image: FAKE_IMAGE_ID,
         State: { Running: pid > 0, Pid: pid, Health: found.health && { Status: found.health } },
         Config: { Hostname: hostname, Domainname: domainname, Labels: labels },
       }),

@@ -38,7 +38,7 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
     save: async () => state.saved.push(reconnections.list().length),
     engines: {
       responsiveSockets: async () => state.sockets,
-      resolveContainerId: async (_socket, id) => (state.exists ? id : null),
+      container: async () => (state.exists ? ({} as never) : null),
       network: async () => (state.hasNetwork ? ({} as never) : null),
       aliases: async () => new Map(state.isConnected ? [[WEB.network, []]] : []),
       disconnect: async () => {

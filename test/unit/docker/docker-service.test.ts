@@ -147,7 +147,8 @@ async function renumberStopping(t: TestContext, pings: number) {
     if (path === '/networks/net')
       return { Id: 'net', Name: 'weave', Driver: 'weavemesh', IPAM: {} };
     const Networks = posted.size > 0 ? {} : { weave: { NetworkID: 'net', Aliases: ['www'] } };
-    return { Id: 'web', NetworkSettings: { Networks } };
+    const settings = { State: { Running: true }, Config: {}, HostConfig: {} };
+    return { Id: 'web', ...settings, NetworkSettings: { Networks } };
   });
   const leaseOf = (id: string, address: string): StoredLease => ({
     cidr: `${address}/16`,

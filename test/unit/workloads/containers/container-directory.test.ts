@@ -217,7 +217,16 @@ function createTracker(directory = createHost(H1).directory) {
   const id = idOf(1);
   const host = { nowMs: 0, isAttached: true, hasNames: false, isFailing: false };
   const container = {
-    ...{ id, name: 'app', hostname: '', domainname: '', labels: {}, isRunning: true },
+    ...{
+      id,
+      name: 'app',
+      hostname: '',
+      domainname: '',
+      labels: {},
+      claimedLabels: {},
+      pid: 1,
+      isRunning: true,
+    },
     ...{ health: 'healthy' as ContainerHealth, stopSignal: SIGTERM, stopTimeoutMs: 30_000 },
     hasWritableVolume: false as boolean,
   } satisfies InspectedContainer;
@@ -247,6 +256,7 @@ function createTracker(directory = createHost(H1).directory) {
       },
     },
     workloadStore: { loaded: { containers: [] }, registerProvider: () => {}, markDirty: () => {} },
+    nameLabel: null,
     hasNames: () => host.hasNames,
     inspect: async () => {
       if (host.isFailing) throw new Error('no response');
