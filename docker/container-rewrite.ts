@@ -41,14 +41,9 @@ const VARIABLE = 'WEAVE_CIDR=';
  * Returns whether a container creation request is for a container that should be attached.
  * @throws {WeaveError} If WEAVE_CIDR is invalid.
  */
-export function shouldAttach(
-  body: JsonObject,
-  isDefault: boolean,
-  image: JsonObject = {},
-): boolean {
+export function shouldAttach(body: JsonObject, isDefault: boolean): boolean {
   const mode = asString(asObject(body['HostConfig'])['NetworkMode']);
-  const env = [...asStringList(image['Env']), ...asStringList(body['Env'])];
-  const args = parseWeaveCidrVariable(env, mode, isDefault);
+  const args = parseWeaveCidrVariable(asStringList(body['Env']), mode, isDefault);
   if (args !== null) parseAddressArguments(args);
   return args !== null;
 }
@@ -77,8 +72,12 @@ export function rewriteContainerCreate(
     const text = `cannot mount ${taken} because the API proxy uses /w; choose another path, or use --net=weave`;
     throw new RequestError('mount-point-reserved', text);
   }
+  // Docker would add the image's WEAVE_CIDR, with which the image could choose its addresses. An
+  // empty value prevents that, and the request's own value takes precedence because it comes last.
+  const mustOverride = asStringList(image['Env']).some((line) => line.startsWith(VARIABLE));
   return {
     ...body,
+    ...(mustOverride && { Env: [VARIABLE, ...asStringList(body['Env'])] }),
     ...deriveHostname(body, name, rules),
     Entrypoint: isWrapped ? entryPoint : [WAIT_ENTRY_POINT, ...entryPoint],
     Cmd: command,

@@ -146,7 +146,7 @@ export class DockerProxyService {
       imageName === '' ? {} : await this.#deps.engines.imageConfig(this.#engineSocket, imageName);
     // Clients recognise this status and message, and pull the image.
     if (image === null) throw new RequestError('no-image', `No such image: ${imageName}`, 404);
-    if (!shouldAttach(body, isDefault, image)) return body;
+    if (!shouldAttach(body, isDefault)) return body;
     await this.#installWaitProgram();
     return rewriteContainerCreate(body, name, image, this.#rewriteOptions(true));
   }

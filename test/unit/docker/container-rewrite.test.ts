@@ -80,7 +80,6 @@ test('WEAVE_CIDR and the network mode decide whether the Docker proxy attaches a
   assert.equal(shouldAttach({ Env: null }, false), false);
   assert.equal(shouldAttach({ Env: ['WEAVE_CIDR='] }, false), true);
   assert.equal(shouldAttach({ Env: ['WEAVE_CIDR=none'] }, true), false);
-  assert.equal(shouldAttach({}, true, { Env: ['WEAVE_CIDR=none'] }), false);
   assert.throws(() => shouldAttach({ Env: ['WEAVE_CIDR=10.2.1.5'] }, true), /invalid CIDR address/);
 });
 
