@@ -110,7 +110,8 @@ export class BridgePortTracker {
       const portVms = vms.filter(({ port }) => port === index);
       const addresses = portVms.flatMap((vm) => vm.addresses);
       const labels = portVms.flatMap((vm) => vm.labels);
-      return { index, kind: 'foreign', addresses, labels, isShared: portVms.length > 1 };
+      const isShared = portVms.length > 1;
+      return { index, kind: 'foreign', addresses, labels, isVm: true, isShared };
     });
     return { ports: [...workloads, ...others], vms };
   }
@@ -137,6 +138,7 @@ export class BridgePortTracker {
     return vms.map(({ mac, cidrs }) => ({
       port: this.#nicPorts.get(mac),
       labels: vmLabelsOf(mac),
+      isVm: true,
       addresses: cidrs
         .map((cidr) => parseCidr(cidr).address)
         .filter((address) => !taken.has(address)),

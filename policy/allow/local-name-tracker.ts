@@ -269,12 +269,15 @@ export class LocalNameTracker {
       const previous = this.#labelByVm.get(id) ?? inherited ?? null;
       const addsRules = targetsOf(requested, id).some((target) => !otherTargets.includes(target));
       const mustKeep = hasRules(previous) || (otherTargets.length > 0 && addsRules);
-      const label = (mustKeep ? previous : null) ?? requested;
+      // A protected VM that has had no name so far gets none that could add rules.
+      const label = mustKeep ? previous : requested;
       if (label !== null && (hasRules(label) || otherTargets.length > 0))
         this.#labelByVm.set(id, label);
       else this.#labelByVm.delete(id);
       const listed = namesOf(id, context);
       this.#addUnlistedNames(this.vmLabelsOf(id), listed, addresses, evaluator);
+      if (label === null && requested !== null)
+        this.warnings.push({ code: 'outranked', name: requested, address: addresses[0] });
       if (label === null || requested === null) continue;
       const common = { name: label, address: addresses[0] };
       if (label !== requested) {
@@ -305,7 +308,7 @@ export class LocalNameTracker {
     }
   }
 
-  /** Warns about the names from other hosts that would have widened access to a local target. */
+  /** Warns about names from other hosts or VMs that would have widened access to a local target. */
   #reportOutrankedNames(
     { host, workloads, vms }: LocalNameHolders,
     { evaluator, publishers }: LocalNamesContext,
@@ -318,7 +321,7 @@ export class LocalNameTracker {
     for (const identity of [
       { ...host, labels: this.hostLabels },
       ...workloads.map((workload) => ({ ...workload, labels: this.formerNamesOf(workload) })),
-      ...vms.map((vm) => ({ ...vm, labels: this.vmLabelsOf(vm.id) })),
+      ...vms.map((vm) => ({ ...vm, labels: this.vmLabelsOf(vm.id), isVm: true })),
       ...lanTargets,
     ]) {
       for (const name of evaluator.match(identity).ignored)

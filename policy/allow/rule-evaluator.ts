@@ -35,6 +35,8 @@ export interface AllowRuleIdentity {
    * itself, and any previous names whose rules still apply.
    */
   readonly labels: readonly string[];
+  /** Whether a VM chose the labels, which then apply only if no subnet or given name matches. */
+  readonly isVm?: boolean;
 }
 
 export interface DnsNameLookup {
@@ -52,6 +54,11 @@ export interface DnsNameLookup {
  * targets match a workload, VM or host, only those with the lowest rank apply.
  */
 export const OWN_NAME_RANK = 0;
+/**
+ * What is added to the rank of a name that a VM has chosen. Other ranks are integers, so that name
+ * yields to a subnet or a name from its own host, but not to a name from another host.
+ */
+const GUEST_NAME_PENALTY = 0.5;
 /** The rank of a DNS record that never selects a target. */
 export const UNTRUSTED_NAME_RANK = Number.POSITIVE_INFINITY;
 
@@ -208,9 +215,11 @@ export class RuleEvaluator {
   }
 
   /** Returns the targets that match an identity, split by whether they have the lowest rank. */
-  match({ addresses, labels }: AllowRuleIdentity): { applied: Set<string>; ignored: Set<string> } {
+  match({ addresses, labels, isVm }: AllowRuleIdentity) {
     const all = [
-      ...labels.flatMap((label) => this.#matchesNamed(label)),
+      ...labels
+        .flatMap((label) => this.#matchesNamed(label))
+        .map(({ target, rank }) => ({ target, rank: rank + (isVm ? GUEST_NAME_PENALTY : 0) })),
       ...addresses.flatMap((address) => this.namedAddresses.get(address) ?? []),
       ...this.#subnetTargets
         .filter(({ network }) => addresses.some((address) => cidrContains(network, address)))
@@ -368,6 +377,7 @@ export class RuleEvaluator {
     return {
       addresses: [address, ...this.addressesOf(siblings)],
       labels: selfAssigned.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain)),
+      isVm: selfAssigned.length > 0,
     };
   }
 
