@@ -20,6 +20,9 @@ const MAX_PREFIX_CHARS = 50;
 export const longSuffixOf = (id: string): string =>
   id.slice(VM_OWNER_ID_PREFIX.length).replaceAll(':', '');
 
+const isGivenName = (entry: DnsNameEntry, hostname: string): boolean =>
+  entry.hostname.toLowerCase() === hostname && !entry.containerId.startsWith(VM_OWNER_ID_PREFIX);
+
 export class VmDnsNameRegistrar {
   readonly #names: DnsNameRegistry;
   readonly #pinnedLabelOf: (id: string) => string | null;
@@ -145,11 +148,16 @@ export class VmDnsNameRegistrar {
             hasPriority: ({ containerId }) =>
               !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
           });
+    // A name that a host has deleted stays taken while its tombstone lasts, because the workload
+    // that had it may only be restarting.
+    const wasGiven = (hostname: string): boolean =>
+      hostname !== `${previous}.${domain}` &&
+      [...table.all()].some((entry) => isGivenName(entry, hostname));
     // Check the suffixed names for conflicts too. A VM controls both its hostname and its MAC
     // address, so it could make them collide with an existing name.
     const isFree = (hostname: string): boolean =>
       !isReservedForHost(this.#names, hostname) &&
-      (hostname === present || entriesOf(hostname).every(isOwn));
+      (hostname === present || (entriesOf(hostname).every(isOwn) && !wasGiven(hostname)));
     const plain = `${label}.${domain}`;
     if (mayDropSuffix && name !== plain && isFree(plain)) return plain;
     return [name, longName].find(isFree) ?? null;
