@@ -299,7 +299,7 @@ export interface NetnsManager {
   findProcess(pid: number): string | null;
   /** Returns the `ip netns` name of a namespace, or null if it has none. */
   nameOf(inode: number): string | null;
-  /** Returns the full ID of the container that a process runs in, or null if there is none. */
+  /** Returns the full ID of a process's container, or null if it has none or that is ambiguous. */
   containerOf(pid: number): string | null;
   /**
    * Returns the namespace's ID (nsid) as seen from the host, or null if no ID is assigned. The ID

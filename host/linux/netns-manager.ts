@@ -59,10 +59,11 @@ export function createNetnsManager({ procPath, hostNetnsPath }: NetnsManagerOpti
     },
     nameOf: (inode) => nameOf(namedDirs, inode),
     containerOf: (pid) => {
-      const id = containerOf(`${procPath}/${pid}/cgroup`);
-      // Return null if the process is in the router's own container, because that container is not
-      // a workload.
-      return id === containerOf(`${procPath}/self/cgroup`) ? null : id;
+      // The router's own container, and any around it, are not workloads.
+      const own = listContainerIds(`${procPath}/self/cgroup`);
+      const ids = listContainerIds(`${procPath}/${pid}/cgroup`).filter((id) => !own.includes(id));
+      // A second ID is a nested container, or a cgroup that a container named after another one.
+      return ids.length === 1 ? (ids[0] as string) : null;
     },
     idOf: (netns) => runInsideNetns(host, () => idOf(netns)),
     list: () => listNetns(namedDirs, procPath),
@@ -187,20 +188,12 @@ function nameOf(dirs: readonly string[], inode: number): string | null {
   return null;
 }
 
-/**
- * Returns the container ID found in a process's cgroup path, or null if the process is not in a
- * container. Source: cgroups(7).
- */
-function containerOf(cgroupFile: string): string | null {
+/** Returns the container IDs in a process's cgroup paths. Source: cgroups(7). */
+function listContainerIds(cgroupFile: string): string[] {
   try {
-    // With nested containers, the last ID in the path belongs to the innermost container.
-    return (
-      readFileSync(cgroupFile, 'utf8')
-        .match(/[0-9a-f]{64}/g)
-        ?.at(-1) ?? null
-    );
+    return [...new Set(readFileSync(cgroupFile, 'utf8').match(/[0-9a-f]{64}/g))];
   } catch {
-    return null;
+    return [];
   }
 }
 
