@@ -1,6 +1,6 @@
 /**
  * Charges the clients of an HTTP server for the CPU time that their input takes. Otherwise, Node.js
- * parses up to 2 MB from each connection before it does anything else, which can be 50,000 requests.
+ * parses up to 2 MB from each connection before it does anything else, or about 50,000 requests.
  */
 import type { Server } from 'node:http';
 import type { Socket } from 'node:net';

@@ -1,4 +1,4 @@
-/** Tests that the fair queue shares the thread by cost. The clock advances only by simulated work. */
+/** Tests that the fair queue shares the thread by cost. Only simulated work advances the clock. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
