@@ -16,14 +16,11 @@ const SLICE_MS = 5;
  * would pay for a stall of the whole process.
  */
 const MAX_CHARGE_MS = 50;
-const MAX_SOURCES = 1024;
-const MAX_WAITING_PER_SOURCE = 1024;
-/** While this many requests are waiting in total, each source may have only RESERVED_PER_SOURCE. */
-const MAX_WAITING = 4096;
-const RESERVED_PER_SOURCE = 8;
+/** Beyond this many waiting requests, the source with the most loses its oldest one. */
+const MAX_WAITING = 2048;
 
 interface Flow {
-  readonly waiting: ((isAdmitted: true) => void)[];
+  readonly waiting: ((isAdmitted: boolean) => void)[];
   /** The CPU time that the source may still use in this round. It is negative after an overrun. */
   creditMs: number;
 }
@@ -34,18 +31,24 @@ export class FairQueue {
   #waitingCount = 0;
 
   /**
-   * Resolves to true when it is the source's turn, or immediately to false if too many requests are
-   * waiting. The source is charged for all that the caller then does until it waits for I/O.
+   * Resolves to true when it is the source's turn, or to false if the request is dropped because too
+   * many are waiting. The source is charged for all that the caller then does until it waits for I/O.
    */
   waitForTurn(source: string): Promise<boolean> {
     const flow = this.#flows.get(source) ?? { waiting: [], creditMs: 0 };
-    const limit = this.#waitingCount < MAX_WAITING ? MAX_WAITING_PER_SOURCE : RESERVED_PER_SOURCE;
-    const hasRoom = this.#flows.has(source) || this.#flows.size < MAX_SOURCES;
-    if (!hasRoom || flow.waiting.length >= limit) return Promise.resolve(false);
     if (this.#flows.size === 0) setImmediate(() => this.#runSlice());
     this.#flows.set(source, flow);
-    this.#waitingCount++;
-    return new Promise((resolve) => flow.waiting.push(resolve));
+    const turn = new Promise<boolean>((resolve) => flow.waiting.push(resolve));
+    if (++this.#waitingCount > MAX_WAITING) this.#dropFromLongest(flow);
+    return turn;
+  }
+
+  #dropFromLongest(newest: Flow): void {
+    let longest = newest;
+    for (const flow of this.#flows.values())
+      if (flow.waiting.length > longest.waiting.length) longest = flow;
+    this.#waitingCount--;
+    longest.waiting.shift()?.(false);
   }
 
   async #runSlice(): Promise<void> {

@@ -9,7 +9,6 @@
  */
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
-import { listBusiestSourceEntries } from '../../core/busiest-source.js';
 import type { Clock } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
@@ -22,15 +21,11 @@ import {
   type Rcode,
 } from '../parse-query.js';
 import type { UpstreamResolvers } from '../upstream-resolvers.js';
+import { PendingDnsQueries } from './pending-queries.js';
 import { type DnsTransport, findDnsQuestionEnd, queryUpstream } from './query-upstream.js';
 
-/**
- * Maximum number of forwarded queries in flight. Beyond it, the oldest query of the client with the
- * most fails.
- */
+/** Maximum number of forwarded queries in flight. */
 const MAX_PENDING = 1024;
-/** A client's further queries are refused. This also ends an undetected forwarding loop. */
-const MAX_PENDING_PER_CLIENT = 256;
 /** How long to wait for a resolver before also querying the next one. */
 const HEDGE_DELAY_MS = 1000;
 const DNS_PORT = 53;
@@ -59,16 +54,15 @@ export interface DnsClientInfo {
 export class DnsForwarder {
   readonly #options: DnsForwarderOptions;
   readonly #deps: DnsForwarderDeps;
-  /**
-   * Maps the abort controller of each pending query to the address of the client that sent it. The
-   * map holds at most MAX_PENDING entries.
-   */
-  readonly #clientByPendingQuery = new Map<AbortController, string>();
+  readonly #pending: PendingDnsQueries;
   readonly #closing = new AbortController();
 
   constructor(options: DnsForwarderOptions, deps: DnsForwarderDeps) {
     this.#options = options;
     this.#deps = deps;
+    this.#pending = new PendingDnsQueries(MAX_PENDING, () =>
+      deps.counters.countUpstreamFailure('overload'),
+    );
     // Every pending loop probe adds a listener.
     setMaxListeners(0, this.#closing.signal);
   }
@@ -78,28 +72,13 @@ export class DnsForwarder {
    * client. If there is no response, returns the DNS error code to send instead.
    */
   async forward(query: Buffer, forwarded: DnsClientInfo): Promise<Buffer | Rcode> {
-    const { counters } = this.#deps;
-    const clientQueries = [...this.#clientByPendingQuery.values()].filter(
-      (client) => client === forwarded.address,
-    );
-    if (clientQueries.length >= MAX_PENDING_PER_CLIENT || this.#closing.signal.aborted) {
-      counters.countUpstreamFailure('overload');
-      return 'REFUSED';
-    }
-    if (this.#clientByPendingQuery.size >= MAX_PENDING) {
-      counters.countUpstreamFailure('overload');
-      listBusiestSourceEntries(this.#clientByPendingQuery)[0]?.abort();
-    }
-    counters.countForwarded();
-    const abort = new AbortController();
-    this.#clientByPendingQuery.set(abort, forwarded.address);
-    try {
-      const answer = await this.#queryResolvers(query, forwarded, abort.signal);
+    if (this.#closing.signal.aborted) return 'REFUSED';
+    const result = await this.#pending.run(forwarded.address, async (signal) => {
+      this.#deps.counters.countForwarded();
+      const answer = await this.#queryResolvers(query, forwarded, signal);
       return answer === null ? 'SERVFAIL' : fitToClient(answer, query, forwarded);
-    } finally {
-      this.#clientByPendingQuery.delete(abort);
-      abort.abort();
-    }
+    });
+    return result ?? 'REFUSED';
   }
 
   /**
@@ -118,7 +97,7 @@ export class DnsForwarder {
   /** Aborts all pending queries and loop probes. */
   close(): void {
     this.#closing.abort();
-    for (const abort of this.#clientByPendingQuery.keys()) abort.abort();
+    this.#pending.abort();
   }
 
   #sendUpstreamQuery(query: Buffer, address: string, transport: DnsTransport, signal: AbortSignal) {

@@ -7,6 +7,7 @@ import type { Clock } from '../../core/clock.js';
 import { isSingleLabel } from '../../core/domain-name.js';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
 import type { DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
+import type { PendingDnsQueries } from '../../dns/io/pending-queries.js';
 import { type DnsTransport, queryUpstream } from '../../dns/io/query-upstream.js';
 import { listenForDnsOverTcp } from '../../dns/io/tcp-listener.js';
 import { type DnsSocketListener, listenForDnsOverUdp } from '../../dns/io/udp-listener.js';
@@ -26,8 +27,11 @@ export interface ContainerResolverDeps {
   readonly expectsNames: () => boolean;
   /** Whether the container is also on a Docker network that is not part of the overlay. */
   readonly hasOtherNetworks: () => Promise<boolean>;
-  /** The number of unanswered queries from all containers, which all resolvers share. */
-  readonly allPending: { count: number };
+  /**
+   * The unanswered queries of all containers. A query that can be answered immediately is never
+   * limited, so a dead upstream server cannot block it.
+   */
+  readonly pending: PendingDnsQueries;
   readonly clock: Clock;
 }
 
@@ -42,9 +46,6 @@ const FORWARD_TIMEOUT_MS = 10_000;
 const LOCAL_TIMEOUT_MS = 200;
 /** The TTL of Docker's own records, which tells them from those of an upstream server. */
 const DOCKER_TTL_SECONDS = 600;
-/** Limits on unanswered queries, each of which can hold a socket. */
-const MAX_PENDING = 256;
-const MAX_PENDING_OF_ALL = 2048;
 
 /** The size of the data in A and AAAA records, by record type. */
 const ADDRESS_BYTES: Readonly<Record<number, number>> = { 1: 4, 28: 16 };
@@ -55,15 +56,15 @@ export class ContainerResolver {
   readonly #netns: NetnsHandle;
   readonly #deps: ContainerResolverDeps;
   readonly #listeners: DnsSocketListener[] = [];
-  /** The queries to Docker's resolver. There are at most MAX_PENDING. */
-  readonly #forwarded = new Set<AbortController>();
-  #pendingCount = 0;
+  /** The name under which the container's queries are limited. */
+  readonly #client: string;
   #isClosed = false;
 
   /** @param netns The container's namespace, which the caller must keep open until `close`. */
   constructor(netns: NetnsHandle, deps: ContainerResolverDeps) {
     this.#netns = netns;
     this.#deps = deps;
+    this.#client = `container ${netns.inode}`;
   }
 
   /**
@@ -100,13 +101,13 @@ export class ContainerResolver {
 
   async close(): Promise<void> {
     this.#isClosed = true;
-    for (const query of this.#forwarded) query.abort();
+    this.#deps.pending.abort(this.#client);
     await Promise.all(this.#listeners.splice(0).map((listener) => listener.close()));
   }
 
   async #serve(message: Buffer, transport: DnsTransport, reply: Reply): Promise<void> {
     const { zone, server } = this.#deps;
-    const client = { address: `container ${this.#netns.inode}`, transport, reply };
+    const client = { address: this.#client, transport, reply };
     if (!(await server.admitQuery(message, client))) return;
     const parsed = parseDnsQuery(message);
     const name = parsed.kind === 'query' ? parsed.query.name : null;
@@ -119,23 +120,6 @@ export class ContainerResolver {
     }
     const forward = () => this.#forward(name ?? '', message, transport);
     await server.handleQuery(message, { ...client, container: { zone, forward } });
-  }
-
-  /**
-   * Runs a step for which a query must wait, or returns null if too many are waiting. A query that
-   * can be answered immediately is never limited, so a dead upstream server cannot block it.
-   */
-  async #whilePending<T>(wait: () => Promise<T>): Promise<T | null> {
-    const { allPending } = this.#deps;
-    if (this.#pendingCount >= MAX_PENDING || allPending.count >= MAX_PENDING_OF_ALL) return null;
-    this.#pendingCount++;
-    allPending.count++;
-    try {
-      return await wait();
-    } finally {
-      this.#pendingCount--;
-      allPending.count--;
-    }
   }
 
   /**
@@ -153,8 +137,8 @@ export class ContainerResolver {
       return zone.isOverlayName(name) && !zone.has(name) && expectsNames();
     };
     if (!mustWait()) return;
-    await this.#whilePending(async () => {
-      while (!this.#isClosed && mustWait()) await delay(HOLD_POLL_MS);
+    await this.#deps.pending.run(this.#client, async (signal) => {
+      while (!this.#isClosed && !signal.aborted && mustWait()) await delay(HOLD_POLL_MS);
     });
   }
 
@@ -168,20 +152,16 @@ export class ContainerResolver {
     message: Buffer,
     transport: DnsTransport,
   ): Promise<Buffer | null> {
-    const { zone, hasOtherNetworks } = this.#deps;
+    const { zone, pending, hasOtherNetworks } = this.#deps;
     const mayConflict = zone.client.project === null && isSingleLabel(name) && zone.has(name);
-    if (!mayConflict || !(await this.#whilePending(hasOtherNetworks))) return null;
-    const answer = await this.#whilePending(() =>
-      this.#askDocker(message, transport, LOCAL_TIMEOUT_MS),
-    );
+    if (!mayConflict || !(await pending.run(this.#client, hasOtherNetworks))) return null;
+    const answer = await this.#askDocker(message, transport, LOCAL_TIMEOUT_MS);
     const addresses = answer === null ? [] : listAddresses(answer, DOCKER_TTL_SECONDS);
     return addresses.some((address) => !zone.isOverlayAddress(address)) ? answer : null;
   }
 
   async #forward(name: string, message: Buffer, transport: DnsTransport): Promise<Buffer | Rcode> {
-    const answer = await this.#whilePending(() =>
-      this.#askDocker(message, transport, FORWARD_TIMEOUT_MS),
-    );
+    const answer = await this.#askDocker(message, transport, FORWARD_TIMEOUT_MS);
     if (answer === null) return 'SERVFAIL';
     const { zone } = this.#deps;
     const isForeign = listAddresses(answer).some((address) => zone.isOutsideProject(name, address));
@@ -195,27 +175,14 @@ export class ContainerResolver {
     timeoutMs: number,
   ): Promise<Buffer | null> {
     if (this.#isClosed) return null;
-    const query = new AbortController();
-    this.#forwarded.add(query);
-    try {
-      const remote = transport === 'tcp' ? DOCKER_RESOLVER : undefined;
-      const open = (): number => openInetSocket(transport, FORWARDING_SOURCE, remote);
+    const remote = transport === 'tcp' ? DOCKER_RESOLVER : undefined;
+    const open = (): number => openInetSocket(transport, FORWARDING_SOURCE, remote);
+    const { ip: address, port } = DOCKER_RESOLVER;
+    const ask = async (signal: AbortSignal): Promise<Buffer> => {
       const socketFd = runInsideNetns(this.#netns, open);
-      const { ip: address, port } = DOCKER_RESOLVER;
-      const { signal } = query;
-      return await queryUpstream(message, {
-        address,
-        port,
-        transport,
-        timeoutMs,
-        signal,
-        socketFd,
-      });
-    } catch {
-      return null;
-    } finally {
-      this.#forwarded.delete(query);
-    }
+      return queryUpstream(message, { address, port, transport, timeoutMs, signal, socketFd });
+    };
+    return await this.#deps.pending.run(this.#client, ask).catch(() => null);
   }
 }
 

@@ -9,6 +9,7 @@ import { errorCode, errorText } from '../../core/errors.js';
 import type { Cidr, Ip } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { createFault } from '../../core/problem.js';
+import { PendingDnsQueries } from '../../dns/io/pending-queries.js';
 import type { NetnsHandle, NetnsManager } from '../../host/linux/host-deps.js';
 import type { NameService } from '../../workloads/names/name-service.js';
 import type { DockerLease, DockerLeases, LeaseOwnerContainer } from '../leases.js';
@@ -71,12 +72,14 @@ const HAND_OVER_MS = 60_000;
 /** How long a container may remain unidentified before that is reported. */
 const MAX_SET_UP_MS = 120_000;
 const OTHER_NETWORKS_CACHE_MS = 5000;
+/** Maximum number of unanswered queries from all containers. */
+const MAX_PENDING_QUERIES = 2048;
 
 export class ResolverManager {
   readonly #deps: ResolverManagerDeps;
   /** The sandboxes by path. There is at most one for each lease. */
   readonly #sandboxes = new Map<string, Sandbox>();
-  readonly #allPending = { count: 0 };
+  readonly #pending = new PendingDnsQueries(MAX_PENDING_QUERIES);
   #poll: NodeJS.Timeout | undefined;
   #state: 'new' | 'running' | 'handing-over' | 'stopped' = 'new';
 
@@ -247,7 +250,7 @@ export class ResolverManager {
           !this.#deps.hasRemoteNames() ||
           [...this.#sandboxes.values()].some((other) => this.#isStarting(other)),
         hasOtherNetworks: () => this.#hasOtherNetworks(sandbox),
-        allPending: this.#allPending,
+        pending: this.#pending,
         clock: env.clock,
       });
       const giveUp = (error: unknown): void => {

@@ -16,8 +16,9 @@ const dropOver = (set: string, perSecond: number, burst: number): string =>
 
 /** @param addressType The nftables type of the family's addresses, such as `ipv4_addr`. */
 export const buildDnsRateLimitSets = (addressType: string): NftSets => ({
-  'dns-clients': dynamicSet(`ether_addr . ${addressType}`, '1s'),
-  'dns-addresses': dynamicSet('ether_addr', '10s'),
+  'dns-clients': dynamicSet(`ether_addr . ${addressType}`, '10s'),
+  'dns-new-clients': dynamicSet('ether_addr', '10s'),
+  'dns-other-clients': dynamicSet('ether_addr', '10s'),
   'dns-datagrams': dynamicSet('ether_addr', '10s'),
   'dns-connections': dynamicSet('ether_addr', '10s'),
 });
@@ -26,8 +27,12 @@ export const buildDnsRateLimitSets = (addressType: string): NftSets => ({
 export const buildDnsRateLimitChain = (ip: string): NftChains => ({
   dns: {
     rules: [
-      `ether saddr . ${ip} saddr != @dns-clients ${dropOver('dns-addresses', 32, 32)}`,
-      `add @dns-clients { ether saddr . ${ip} saddr }`,
+      // Only a few addresses of each workload, about ten at a time, get the full rate. The
+      // others share a low one, which is enough for the machines behind a gateway.
+      `ether saddr . ${ip} saddr != @dns-clients ` +
+        'update @dns-new-clients { ether saddr limit rate 1/second burst 4 packets } ' +
+        `add @dns-clients { ether saddr . ${ip} saddr }`,
+      `ether saddr . ${ip} saddr != @dns-clients ${dropOver('dns-other-clients', 150, 300)}`,
       // A few large datagrams would fill the receive buffer. No real query is fragmented.
       'meta l4proto 17 meta length > 1500 counter drop',
       `meta l4proto 17 ${dropOver('dns-datagrams', 10_000, 2000)}`,

@@ -15,6 +15,7 @@ import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { Socket } from 'node:net';
 import { join } from 'node:path';
+import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
 import { parseIp } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
@@ -46,10 +47,11 @@ import {
   ethernet,
   ipBytes,
   ipv4,
+  macBytes,
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { FINE_INTERVAL_MS, underLoad, waitFor } from '../../support/wait.js';
+import { FINE_INTERVAL_MS, holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const GATEWAY = '10.36.0.1';
 /** The underlay addresses of h1, of h2, and of an outsider that shares h2's interface. */
@@ -152,7 +154,11 @@ async function prepare(lab: Lab): Promise<Stage> {
 }
 
 /** Sends one query, without retrying, and asserts that it is answered with an address. */
-async function assertResolves(client: Workload, name: string, transport: DnsTransport) {
+async function assertResolves(
+  client: Pick<Workload, 'netns' | 'address'>,
+  name: string,
+  transport: DnsTransport,
+) {
   const server = { ip: parseIp(GATEWAY), port: 53 };
   const local = { ip: parseIp(client.address), port: 0 };
   const socketFd = withNetns(pathOf(client), () =>
@@ -274,23 +280,25 @@ function udpFrames(from: { netns: string }, device: string, to: string, bytes: n
   };
 }
 
-const dhcpFrames = (
-  { otherVm }: Stage,
-  from: { netns: string },
-  device: string,
-  mac: string,
-): Attack => ({
-  from,
-  flood: { kind: 'frames', device, frames: [dhcpRequest({ type: DhcpMessageType.discover, mac })] },
-  check: () => waitForDhcpOffer(otherVm),
-});
+/** Sends requests to the bridge's MAC address, which avoids the limit on broadcasts. */
+function dhcpFrames(stage: Stage, from: { netns: string }, device: string, mac: string): Attack {
+  const frame = dhcpRequest({ type: DhcpMessageType.discover, mac });
+  frame.set(macBytes(macOf(stage.h1, 'weave')));
+  const check = () => waitForDhcpOffer(stage.otherVm);
+  return { from, flood: { kind: 'frames', device, frames: [frame] }, check };
+}
 
-const SPOOFED = count(20_000).map((index) => `10.36.${100 + (index >> 8)}.${index & 255}`);
+const UNUSED = count(20_000).map((index) => `10.36.${100 + (index >> 8)}.${index & 255}`);
+/**
+ * The router replies to these addresses, so each takes an entry in the kernel's neighbour table. All
+ * namespaces share that table, and a router in a namespace cannot raise its limit of 1,024.
+ */
+const SPOOFED = UNUSED.slice(0, 150);
 
 function arpFrames(from: { netns: string }, device: string): Attack {
-  const frames = SPOOFED.map((address) => {
+  const frames = UNUSED.map((address) => {
     const macs = { from: `02:00:${ipBytes(address).toString('hex')}`, to: BROADCAST };
-    const fields = { operation: 1, macs, ips: { from: address, to: GATEWAY } };
+    const fields = { operation: 1, macs, ips: { from: address, to: '10.36.6.7' } };
     return ethernet(macs, EtherType.arp, arp(fields, Buffer.alloc(0)));
   });
   return { from, flood: { kind: 'frames', device, frames } };
@@ -309,11 +317,11 @@ const ATTACKS: Readonly<Record<string, (stage: Stage) => Attack>> = {
   'DNS over UDP, from spoofed addresses': (stage) =>
     dnsFrames(stage, stage.attacker, MANY, SPOOFED),
   'DNS over UDP, for a name that the upstream resolver ignores': (stage) =>
-    dnsFrames(stage, stage.attacker, 'slow.example', ALIASES),
+    dnsFrames(stage, stage.attacker, 'slow.example', SPOOFED),
   'DNS over TCP, with compression pointers': ({ attacker }) =>
     dnsStreams(attacker, pipelineDnsQuery(buildPointerQuery())),
   'DNS over TCP, for a name with many replicas': ({ attacker }) =>
-    dnsStreams(attacker, pipelineDnsQuery(query(MANY)), { sources: ALIASES }),
+    dnsStreams(attacker, pipelineDnsQuery(query(MANY))),
   'DNS over TCP, with idle connections': ({ attacker }) =>
     dnsStreams(attacker, Buffer.alloc(0), { connections: 400, sources: ALIASES }),
   'DNS over TCP, with aborted connections': ({ attacker }) => dnsStreams(attacker, 'reset'),
@@ -360,25 +368,35 @@ const ATTACKS: Readonly<Record<string, (stage: Stage) => Attack>> = {
   },
 };
 
-e2eWithSharedFixture(
-  'no flood holds the main thread or starves other clients',
-  prepare,
-  Object.fromEntries(
-    Object.entries(ATTACKS).map(([title, plan]) => [
-      title,
-      async (stage, _lab, t) => {
-        const { h1, bystander } = stage;
-        const { from, flood, check } = plan(stage);
-        await assertWithstandsFlood(t, h1, { netnsPath: pathOf(from), flood }, () =>
-          Promise.all([
-            assertResolves(bystander, 'db.weave.local', 'udp'),
-            assertResolves(bystander, 'db.weave.local', 'tcp'),
-            assertResolves(bystander, 'www.example', 'udp'),
-            h1.weave('status').then(({ stdout }) => assert.match(stdout, /Service: router/)),
-            check?.(),
-          ]),
-        );
-      },
-    ]),
-  ),
-);
+async function assertServesManyClients({ bystander }: Stage, lab: Lab): Promise<void> {
+  const { netns } = bystander;
+  const addresses = count(100).map((index) => `10.36.10.${index + 1}`);
+  lab.ip(
+    netns,
+    addresses.map((address) => `address add ${address}/16 dev ethwe`),
+  );
+  for (let round = 0; round < 3; round++) {
+    const ask = (address: string) => assertResolves({ netns, address }, 'db.weave.local', 'udp');
+    await Promise.all([...addresses.map(ask), holdFor(1000)]);
+  }
+}
+
+const withstands =
+  (plan: (stage: Stage) => Attack) => async (stage: Stage, _lab: Lab, t: TestContext) => {
+    const { h1, bystander } = stage;
+    const { from, flood, check } = plan(stage);
+    await assertWithstandsFlood(t, h1, { netnsPath: pathOf(from), flood }, () =>
+      Promise.all([
+        assertResolves(bystander, 'db.weave.local', 'udp'),
+        assertResolves(bystander, 'db.weave.local', 'tcp'),
+        ...count(10).map(() => assertResolves(bystander, 'www.example', 'udp')),
+        h1.weave('status').then(({ stdout }) => assert.match(stdout, /Service: router/)),
+        check?.(),
+      ]),
+    );
+  };
+
+e2eWithSharedFixture('no flood holds the main thread or starves other clients', prepare, {
+  ...Object.fromEntries(Object.entries(ATTACKS).map(([title, plan]) => [title, withstands(plan)])),
+  'a hundred clients behind one MAC address are not mistaken for a flood': assertServesManyClients,
+});

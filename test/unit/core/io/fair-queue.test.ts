@@ -1,7 +1,6 @@
 /** Tests that the fair queue shares the thread by cost. Only simulated work advances the clock. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { setImmediate } from 'node:timers/promises';
 import { FairQueue } from '../../../../core/io/fair-queue.js';
 
 function createRig(t: TestContext) {
@@ -50,13 +49,10 @@ test('a source does not pay for a stall of the whole process', async (t) => {
   assert.ok((next as number) < 60_100, `${next}`);
 });
 
-test('the backlog is limited, and full queues leave room for a new source', async (t) => {
-  const { request, requests } = createRig(t);
-  const floods = Array.from({ length: 20 }, (_, index) => requests(2000, `flood ${index}`, 0));
-  assert.notEqual(await request('new', 0), null);
-  const served = (await Promise.all(floods)).map((all) => all.filter((at) => at !== null).length);
-  assert.deepEqual(served, [...Array(4).fill(1024), ...Array(16).fill(8)]);
-  await setImmediate();
-  const spoofed = await Promise.all(Array.from({ length: 5000 }, (_, i) => request(`${i}`, 0)));
-  assert.equal(spoofed.filter((at) => at !== null).length, 1024);
+test('the backlog is limited, and only the sources with the most requests lose any', async (t) => {
+  const { requests } = createRig(t);
+  const counts = [50, 5000, 5000, 50];
+  const results = await Promise.all(counts.map((count, index) => requests(count, `${index}`, 0)));
+  const served = results.map((all) => all.filter((atMs) => atMs !== null).length);
+  assert.deepEqual(served, [50, 974, 974, 50]);
 });
