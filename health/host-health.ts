@@ -65,8 +65,14 @@ const MIN_PROBES = 10;
  */
 const SLOW_MS = 300;
 
+/** Creating a collator loads Unicode data, so it waits until the first comparison. */
+let collator: Intl.Collator | undefined;
+
 /** Compares names in natural order, so that `node-9` sorts before `node-10`. */
-export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
+export function compareNames(a: string, b: string): number {
+  collator ??= new Intl.Collator('en', { numeric: true });
+  return collator.compare(a, b);
+}
 
 /** The states in which a remote host cannot exchange traffic with this host. */
 export const ABSENT_STATES: readonly HostState[] = [

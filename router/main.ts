@@ -1,4 +1,3 @@
-#!/usr/bin/env node
 /**
  * The entry point of the `weaver` daemon. It reads the options, starts the router and stops it on a
  * signal.

@@ -1,88 +1,115 @@
 /**
  * The second build step. It creates one bundle for the router and another for its worker thread.
  * Bundling saves 20 MB of memory and a third of the startup CPU time. It also bundles the CLI,
- * the CNI plugin, and the dashboard for browsers.
+ * the CNI plugin, and the dashboard for browsers, and writes the V8 code caches.
  *
  * The bundler reads the TypeScript sources rather than the compiled files. The compiled entry
  * points in `dist/` are not safe to use as input, because the previous build may have overwritten
  * them with bundles.
  */
-import { copyFileSync } from 'node:fs';
+import { copyFileSync, readFileSync } from 'node:fs';
+import { isBuiltin } from 'node:module';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { build, type Plugin } from 'esbuild';
+import { type BuildOptions, build, type Plugin } from 'esbuild';
+import { CACHED_BUNDLES, writeCodeCaches } from '../deploy/package/executables.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);
 
 /**
- * Code that defines `require` at the top of each bundle. Bundled CommonJS libraries call `require`,
- * which is not available in ES modules.
+ * The packages that stay outside the bundles, because they load native code from their own
+ * directories, or because most routers never use them.
  */
-const REQUIRE =
-  "import { createRequire as requireOfBundle } from 'node:module';" +
-  'const require = requireOfBundle(import.meta.url);';
+const EXTERNAL_PACKAGES = ['koffi', 'sodium-native', 'lossless-json'];
 
 /**
- * Loads Node's HTTP modules and the protobuf library with `require`, when the code that uses them
- * first runs. esbuild would move their `import` statements to the top of the bundle, which loads
- * them at startup. It would also evaluate all lazy exports of the HTTP modules, which on Node 24
- * include the whole fetch and WebSocket client.
+ * Loads Node's modules, the external packages and the protobuf library with `require`, when the
+ * code that uses them first runs. esbuild would move their `import` statements to the top of the
+ * bundle, which loads them at startup. It would also evaluate all lazy exports of the HTTP modules,
+ * which on Node 24 include the whole fetch and WebSocket client.
  */
 const requireOnFirstUse: Plugin = {
   name: 'require-on-first-use',
   setup(bundler) {
-    bundler.onResolve({ filter: /^node:http[s2]?$/ }, ({ path, kind }) =>
-      kind === 'import-statement' ? { path, namespace: 'required' } : null,
-    );
+    bundler.onResolve({ filter: /./, namespace: 'required' }, () => ({ external: true }));
     bundler.onResolve({ filter: /^@bufbuild\/protobuf(\/codegenv2)?$/ }, () => ({
       path: './protobuf.cjs',
       namespace: 'required',
     }));
-    bundler.onResolve({ filter: /./, namespace: 'required' }, () => ({ external: true }));
+    bundler.onResolve({ filter: /^[^./]/ }, ({ path }) =>
+      isBuiltin(path) || EXTERNAL_PACKAGES.includes(path) ? { path, namespace: 'required' } : null,
+    );
     bundler.onLoad({ filter: /./, namespace: 'required' }, ({ path }) => ({
       contents: `module.exports = require('${path}');`,
     }));
   },
 };
 
-/**
- * Entry points, keyed by output path in `dist/`. The router expects its worker script in its own
- * directory.
- */
-const PROGRAMS = {
-  'router/main.js': 'router/main.ts',
-  'router/data-plane.worker.js': 'fastdp/io/data-plane.worker.ts',
+const bundleYargs: Plugin = {
+  name: 'bundle-yargs',
+  setup(bundler) {
+    // yargs measures its help texts with this package. Ours are ASCII, and the package builds
+    // Unicode tables when it loads, which takes longer than most commands.
+    const contents = 'export default (text) => text.length;';
+    bundler.onLoad({ filter: /\/string-width\/index\.js$/ }, () => ({ contents }));
+    // yargs looks for files relative to its own directory, or else in the working directory.
+    bundler.onLoad({ filter: /\/yargs\/lib\/platform-shims\/esm\.mjs$/ }, ({ path }) => {
+      const url = "new URL('../../node_modules/yargs/lib/platform-shims/esm.mjs', import.meta.url)";
+      return { contents: readFileSync(path, 'utf8').replaceAll('import.meta.url', url) };
+    });
+  },
 };
 
-for (const [outfile, entry] of Object.entries(PROGRAMS)) {
+const FOR_NODE = {
+  bundle: true,
+  platform: 'node',
+  format: 'esm',
+  target: 'node20',
+  // V8 keeps the source in memory, and one non-ASCII character in a comment doubles its size.
+  // Strip comments and indentation, but keep names and short lines for readable stack traces.
+  minifyWhitespace: true,
+  legalComments: 'none',
+  lineLimit: 200,
+  logLevel: 'warning',
+} as const satisfies BuildOptions;
+
+// Each of these bundles is one function, which core/io/code-cache.ts calls. Unlike a module, a
+// function can have a code cache on Node 20.
+for (const { path, source, lazySources } of CACHED_BUNDLES) {
+  const warmUp = lazySources.map((lazy) => `if (isWarmUp) await import('./${lazy}');`).join('');
   await build({
-    entryPoints: [join(root, entry)],
-    outfile: join(dist, outfile),
-    bundle: true,
-    platform: 'node',
-    format: 'esm',
-    target: 'node20',
-    banner: { js: REQUIRE },
-    plugins: [requireOnFirstUse],
-    // V8 keeps the source in memory, and one non-ASCII character in a comment doubles its size.
-    // Strip comments and indentation, but keep names and short lines for readable stack traces.
-    minifyWhitespace: true,
-    lineLimit: 200,
-    // Leave these packages out of the bundle, because they load native code, WebAssembly or other
-    // files from their own directories, or because most routers never use them.
-    external: [
-      'koffi',
-      'sodium-native',
-      'libsodium-wrappers',
-      'pino',
-      'yaml',
-      'lossless-json',
-      're2js',
-    ],
-    logLevel: 'warning',
+    ...FOR_NODE,
+    stdin: { contents: `import './${source}'; ${warmUp}`, resolveDir: root },
+    outfile: join(dist, path),
+    banner: { js: '(async function (require, bundleUrl, isWarmUp) { "use strict";' },
+    footer: { js: '})' },
+    define: { 'import.meta.url': 'bundleUrl', 'import.meta.resolve': 'require.resolve' },
+    plugins: [requireOnFirstUse, bundleYargs],
   });
 }
+writeCodeCaches(process.execPath, dist);
+
+// The programs that start those bundles.
+await build({
+  ...FOR_NODE,
+  entryPoints: { 'router/main': 'router/weaver.ts', 'cli/weave': 'cli/weave.ts' },
+  absWorkingDir: root,
+  outdir: dist,
+});
+
+// The router expects its worker script in its own directory.
+await build({
+  ...FOR_NODE,
+  entryPoints: [join(root, 'fastdp/io/data-plane.worker.ts')],
+  outdir: join(dist, 'router'),
+  // The data plane needs this package only if the host has no native libsodium.
+  external: ['libsodium-wrappers'],
+  banner: {
+    js: "import { createRequire as requireOfBundle } from 'node:module'; const require = requireOfBundle(import.meta.url);",
+  },
+  plugins: [requireOnFirstUse],
+});
 
 // Every Kubernetes node loads the protobuf library. As a bundle of its own, it needs less memory
 // than as separate modules, and costs other hosts nothing.
@@ -98,22 +125,6 @@ await build({
   target: 'node20',
   minifyWhitespace: true,
   lineLimit: 200,
-  logLevel: 'warning',
-});
-
-// Bundle the CLI, which otherwise spends most of its time loading modules. Code that only
-// `weave join` needs goes into separate chunks.
-await build({
-  entryPoints: [join(root, 'cli/main.ts')],
-  outdir: join(dist, 'cli'),
-  chunkNames: 'chunk-[hash]',
-  bundle: true,
-  splitting: true,
-  platform: 'node',
-  format: 'esm',
-  target: 'node20',
-  // yargs looks for files relative to its own directory.
-  external: ['libsodium-wrappers', 'yargs'],
   logLevel: 'warning',
 });
 
@@ -148,8 +159,13 @@ copyFileSync(
 // that the bundler has left out would count as covered.
 if (process.env['NODE_V8_COVERAGE'] !== undefined) {
   await build({
-    entryPoints: ['router/main.ts', 'cli/main.ts'].map((file) => join(root, file)),
+    entryPoints: [
+      { in: 'router/main.ts', out: 'router/main' },
+      { in: 'cli/main.ts', out: 'cli/weave' },
+    ],
+    absWorkingDir: root,
     outdir: dist,
+    banner: { js: '#!/usr/bin/env node' },
     format: 'esm',
     sourcemap: true,
     logLevel: 'warning',

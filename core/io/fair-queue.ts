@@ -31,8 +31,9 @@ export class FairQueue {
   #waitingCount = 0;
 
   /**
-   * Resolves to true when it is the source's turn, or to false if the request is dropped because too
-   * many are waiting. The source is charged for all that the caller then does until it waits for I/O.
+   * Resolves to true when it is the source's turn, or to false if the request is dropped because
+   * too many are waiting. The source is charged for all that the caller does until it next waits
+   * for I/O.
    */
   waitForTurn(source: string): Promise<boolean> {
     const flow = this.#flows.get(source) ?? { waiting: [], creditMs: 0 };

@@ -11,7 +11,7 @@ import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { assertWaitProgramBuilt, copyRuntimeFiles } from './build-node-programs.js';
 import { stripNativeCode } from './elf-files.js';
-import { NODE_VERSION } from './executables.js';
+import { NODE_VERSION, writeCodeCaches } from './executables.js';
 import { fetchPackage } from './fetch-npm-package.js';
 import { writeSbomAndLicences } from './sbom-and-licences.js';
 
@@ -28,4 +28,5 @@ mkdirSync(out, { recursive: true });
 copyFileSync(join(node, 'bin/node'), join(out, 'node'));
 copyRuntimeFiles(root, out, architecture);
 stripNativeCode(out, architecture);
+writeCodeCaches(join(out, 'node'), join(out, 'dist'));
 writeSbomAndLicences(root, out, architecture, node);

@@ -19,12 +19,12 @@ import {
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.js';
-import { type Architecture, NODE_PROGRAMS, NODE_VERSION } from './executables.js';
+import { type Architecture, NODE_PROGRAMS, NODE_VERSION, writeCodeCaches } from './executables.js';
 import { fetchPackage } from './fetch-npm-package.js';
 import { writeSbomAndLicences } from './sbom-and-licences.js';
 
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
-const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.map$|^\./;
+const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.(map|cache)$|^\./;
 /**
  * Patterns for the files in an npm package that are not needed at runtime. The patterns are matched
  * against paths relative to the package directory.
@@ -157,6 +157,7 @@ export function buildNodePrograms(
   }
   disableScripts(lib);
   stripNativeCode(lib, architecture);
+  if (architecture === arch()) writeCodeCaches(join(lib, 'node'), join(lib, 'dist'));
   writeSbomAndLicences(root, directory, architecture, node);
   for (const { name, entry } of NODE_PROGRAMS) {
     writeFileSync(join(directory, name), launcherScript(entry), { mode: 0o755 });

@@ -1,4 +1,7 @@
 /** The programs that `npm run package` builds. Paths are relative to `dist/`. */
+import { spawnSync } from 'node:child_process';
+import { join } from 'node:path';
+import { resolvePackageFile } from '../../core/io/package-file.js';
 
 export type Architecture = 'x64' | 'arm64';
 
@@ -15,3 +18,37 @@ export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: st
   // `weave setup` installs this CNI plugin on hosts without Kubernetes.
   { name: 'weave-net', entry: 'cni/plugin/weave-net.cjs' },
 ];
+
+/**
+ * The bundles that have V8 code caches. A cache is filled by a harmless run with the arguments
+ * `warmUp`, which also loads the modules in `lazySources`.
+ */
+export const CACHED_BUNDLES = [
+  {
+    path: 'router/weaver.bundle.js',
+    source: 'router/main.ts',
+    warmUp: ['--check-config'],
+    lazySources: [
+      'router/router.ts',
+      'router/http/server.ts',
+      'router/report/http-routes.ts',
+      'workloads/names/name-service.ts',
+    ],
+  },
+  {
+    path: 'cli/weave.bundle.js',
+    source: 'cli/main.ts',
+    warmUp: ['--socket=/dev/null', 'status'],
+    lazySources: [],
+  },
+];
+
+/**
+ * Replaces the code caches in the directory `dist` with ones for the Node binary `node`. A failure
+ * is ignored, because it only makes the programs start more slowly.
+ */
+export function writeCodeCaches(node: string, dist: string): void {
+  const script = resolvePackageFile(import.meta.url, 'dist/scripts/write-code-cache.js');
+  for (const { path, warmUp } of CACHED_BUNDLES)
+    spawnSync(node, [script, join(dist, path), ...warmUp], { env: {}, stdio: 'ignore' });
+}

@@ -10,6 +10,9 @@ import { limitMallocArenas, releaseFreeMallocPages } from '../../sys/malloc-tuni
  * The V8 flags, which apply to all threads. V8 reads these flags during each garbage collection.
  * Size limits such as `--max-semi-space-size` would have no effect here, because V8 reads them only
  * when it creates a heap.
+ *
+ * Changing a flag invalidates the code cache of Node's own modules, which costs about 60 ms at
+ * startup. Setting the flags a second later would avoid that, but costs 16 MB on Node 24.
  */
 const V8_FLAGS = [
   // Stop the young generation from growing. On Node 24, a burst of handshakes would otherwise

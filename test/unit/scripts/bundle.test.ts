@@ -1,11 +1,14 @@
-/** Checks the properties of the router's bundles that keep its memory use low. */
+/** Checks the properties of the bundles that keep memory use and startup time low. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { Script } from 'node:vm';
+import { getCodeCachePath } from '../../../core/io/code-cache.js';
+import { CACHED_BUNDLES } from '../../../deploy/package/executables.js';
 import { projectRoot } from '../../support/vectors.js';
 
-for (const name of ['main.js', 'data-plane.worker.js']) {
+for (const name of ['weaver.bundle.js', 'data-plane.worker.js']) {
   const source = readFileSync(join(projectRoot, 'dist/router', name), 'utf8');
 
   test(`${name} contains only ASCII, so that V8 stores one byte per character`, () => {
@@ -20,5 +23,15 @@ for (const name of ['main.js', 'data-plane.worker.js']) {
     // esbuild labels each lazily evaluated module with its path.
     const pattern = /(node_modules\/|(from|import)\s*")(@bufbuild|lossless-json|re2js)/;
     assert.equal(pattern.exec(source)?.[0], undefined);
+  });
+}
+
+for (const bundle of CACHED_BUNDLES) {
+  test(`${bundle.path} is ASCII, and the build has written a code cache that V8 accepts`, () => {
+    const path = join(projectRoot, 'dist', bundle.path);
+    const source = readFileSync(path, 'latin1');
+    assert.equal(/\P{ASCII}.{0,80}/u.exec(source)?.[0], undefined);
+    const cachedData = readFileSync(getCodeCachePath(path)).subarray(4);
+    assert.equal(new Script(source, { cachedData }).cachedDataRejected, false);
   });
 }
