@@ -1,8 +1,6 @@
 /**
  * Checks that digest comparison makes routers converge after lost updates, including in meshes with
  * legacy peers.
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,8 +1,6 @@
 /**
  * Tests connection admission in a simulated mesh: passwords, ciphers, protocol versions,
  * self-connections, overlays and trusted subnets.
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

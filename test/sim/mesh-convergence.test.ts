@@ -1,8 +1,6 @@
 /**
  * Checks that simulated routers converge on the same topology after joins, crashes, restarts and
  * partitions.
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

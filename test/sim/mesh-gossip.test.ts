@@ -1,8 +1,6 @@
 /**
  * Tests gossip between simulated routers: channels, surrogate channels, broadcasts, unicasts and
  * errors.
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

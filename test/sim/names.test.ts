@@ -1,8 +1,6 @@
 /**
  * Checks that DNS names converge in simulated meshes despite partitions, restarts and slow
  * connections.
- *
- * @suite short
  */
 
 import assert from 'node:assert/strict';

@@ -4,8 +4,6 @@
  *
  *   [h1] ── [h2] ── [h3]         no connection between h1 and h3
  *
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

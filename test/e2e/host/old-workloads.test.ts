@@ -186,6 +186,8 @@ const EVENTS: Readonly<Record<string, (fixture: Fixture) => Promise<unknown>>> =
     await waitFor('the bridge to be recreated', 20_000, async () => {
       return (await lab.exec(host.netns, ['ip', 'route', 'show', 'dev', 'weave'])).stdout !== '';
     });
+    // The DNS server may have closed its sockets, and reopens them within two seconds.
+    await waitFor('the DNS server', 5000, async () => (await host.weave('dns-args')).code === 0);
   },
   'the workloads set their links down and up': async (fixture) => {
     for (const sample of fixture.old.values()) {

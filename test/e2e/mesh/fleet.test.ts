@@ -63,10 +63,12 @@ function losePower({ host, workload }: Worker, switchNetns: string): void {
 
 async function measure(admin: Host): Promise<string> {
   const files = listStateFiles(join(admin.folder, 'db'));
+  // A temporary file may have been renamed since it was listed.
+  const sizeOf = (path: string) => statSync(path, { throwIfNoEntry: false })?.size;
   return JSON.stringify({
     ringEntries: (await admin.report()).IPAM?.Entries?.length,
     residentMiB: Math.round(admin.residentBytes() / 2 ** 20),
-    fileBytes: Object.fromEntries(files.map((path) => [basename(path), statSync(path).size])),
+    fileBytes: Object.fromEntries(files.map((path) => [basename(path), sizeOf(path)])),
   });
 }
 

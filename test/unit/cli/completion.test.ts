@@ -1,6 +1,7 @@
 /**
  * Tests the shell completion scripts. Shells that are not installed are skipped.
  *
+ * @suite full
  * @tools fish zsh
  */
 import assert from 'node:assert/strict';

@@ -2,6 +2,8 @@
  * Tests `weave ping` and `weave trace` in a mesh where host2 relays traffic to host3:
  *
  *   host1 (local) ── host2 ── host3
+ *
+ * @suite full
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Tests the data plane over paths with a small or changing MTU, packet loss or a total outage. */
+/**
+ * Tests the data plane over paths with a small or changing MTU, packet loss or a total outage.
+ *
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';

@@ -1,4 +1,8 @@
-/** Tests how much address space hosts receive, and what they report when they can get no more. */
+/**
+ * Tests how much address space hosts receive, and what they report when they can get no more.
+ *
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';

@@ -2,6 +2,8 @@
  * Checks that no buffer is freed while C code or the kernel can still use its address. Each
  * scenario runs optimised code, collects garbage before every C call, and checks the call's effect.
  * glibc overwrites freed memory, so a call that uses a freed buffer has the wrong effect.
+ *
+ * @suite full
  */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';

@@ -1,6 +1,7 @@
 /**
  * Tests the offload self-test, first with simulated packet exchanges and then against real kernels.
  *
+ * @suite full
  * @tools user-mode-linux
  */
 import assert from 'node:assert/strict';

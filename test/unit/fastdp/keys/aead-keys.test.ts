@@ -1,5 +1,7 @@
 /**
  * Tests AEAD send and receive keys: key rotation, replays, forgeries and wiping of key material.
+ *
+ * @suite full
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Tests RTT and packet loss measurement between data planes on a simulated underlay. */
+/**
+ * Tests RTT and packet loss measurement between data planes on a simulated underlay.
+ *
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';

@@ -1,4 +1,8 @@
-/** Tests the limits of the membership state, and the work and memory that a peer can cause. */
+/**
+ * Tests the limits of the membership state, and the work and memory that a peer can cause.
+ *
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
