@@ -126,6 +126,8 @@ export function build() {
   const files = sources();
   const given = process.env.WEAVE_BUILD_VERSION;
   const version = deriveBuildVersion(projectRoot, [...files, ...SETTINGS], given);
+  // The build runs the programs to fill their code caches, and they fail without a version.
+  if (!existsSync(join(dist, 'version'))) saveVersion(version);
   if (!compile(files)) return false;
   saveVersion(version);
   buildWaitPrograms();
@@ -139,6 +141,7 @@ function saveVersion(version) {
   if (existsSync(file) && readFileSync(file, 'utf8') === `${version}\n`) return;
   // After `sudo npm start`, other users can replace the file, but cannot write to it.
   rmSync(file, { force: true });
+  mkdirSync(dist, { recursive: true });
   writeFileSync(file, `${version}\n`);
 }
 

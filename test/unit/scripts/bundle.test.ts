@@ -35,3 +35,9 @@ for (const bundle of CACHED_BUNDLES) {
     assert.equal(new Script(source, { cachedData }).cachedDataRejected, false);
   });
 }
+
+test("the router's code cache includes the modules that are loaded on demand", () => {
+  const path = getCodeCachePath(join(projectRoot, 'dist/router/weaver.bundle.js'));
+  // V8 stores the name of this method of the DNS server once it has compiled the class.
+  assert.ok(readFileSync(path).includes('#probeForLoops'), 'the warm-up run ended early');
+});
