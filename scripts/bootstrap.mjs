@@ -79,6 +79,7 @@ async function installTestTools(args) {
     if (error instanceof UsageError) return;
     throw error;
   }
+  if (options.mode === 'status') return;
   const names = declaredTools(selectFiles(options));
   const needsAegis = names.includes('aegis');
   const small = { ...NETWORK_TOOLS, ...requiredPackages(names, 'small') };
@@ -86,10 +87,9 @@ async function installTestTools(args) {
     ...requiredPackages(names, 'large'),
     ...(needsAegis && PACKAGE_TOOLS),
     ...(names.includes('cross-compiler') && CROSS_TOOLS),
-    // Some tools come in packages that also contain a system service. Install those only if systemd
-    // is not running, because systemd would start the services and some of them change the
-    // firewall.
-    ...(!existsSync('/run/systemd/system') && requiredPackages(names, 'service')),
+    // Some tools come in packages that also contain a system service. Install those only if nothing
+    // will start the services, because some of them change the firewall.
+    ...(!startsNewServices() && requiredPackages(names, 'service')),
   };
   const hasConsent = options.yes || !['', '0', 'false'].includes(process.env.CI ?? '');
   const withLarge = options.allTools && (hasConsent || (await confirmInstall(large)));
@@ -99,6 +99,13 @@ async function installTestTools(args) {
   // The C compiler may have just been installed.
   buildWaitPrograms();
   if (withLarge && needsAegis) buildAegis();
+}
+
+/** Reports whether systemd would start a service when its package is installed. */
+function startsNewServices() {
+  if (!existsSync('/run/systemd/system')) return false;
+  // See invoke-rc.d(8). The status 101 means that the action is forbidden.
+  return spawnSync('/usr/sbin/policy-rc.d', ['firewalld', 'start']).status !== 101;
 }
 
 /**
@@ -188,25 +195,28 @@ const TEST_HELP = `npm test [-- OPTION...]
   Without root it uses a user namespace. Tests that cannot run here are skipped with the reason.
 npm run test:all [-- OPTION...]
   Also runs the slow tests. It lists the large packages that they need and asks before installing.
+npm run verify [-- GROUP... | --only TEXT | --status]
+  Runs the files of every group that have no current result in test/verification.jsonl, and records
+  their results. It takes hours, but can be interrupted. --status only prints what is missing.
 npm test -- [GROUP...] [--only TEXT] [OPTION...]
   Runs all files of these groups whose path contains TEXT, and installs only their tools. GROUP is
-  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster or boot.
+  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster, boot, chaos or
+  fuzz.
 
 Options:
-  --short, --rest      Run only the files that are in the short suite, or only those that are not.
+  --ci                 Run the suite of .ci/run, and fail if a test is skipped unexpectedly.
   --all-tools          Also install the large tools that a few tests of the short suite need.
   --yes                Install large tools without asking. Setting CI has the same effect.
-  --verbose            Print every test, and the time that each file took.
+  --verbose            Print every test.
   --thorough           Run random searches at full length.
-  --minutes N          Start no file after N minutes, and list the files that were left out.
   --in-kernel          Use the kernel path in end-to-end tests that work on either path.
   --underlay 4|6|both  Choose the address families of the hosts in end-to-end tests.
 
 test/README.md has the details.`;
 
 const RELEASE_HELP = `npm run release [-- OPTION...]
-  Tests, builds and signs all release artefacts in dist-release/. Set IMAGE_REPOSITORY to the
-  name under which the image will be published. --skip-tests leaves out the tests, and --unsigned
+  Builds and signs all release artefacts in dist-release/, if \`npm run verify\` has a complete
+  record. Set IMAGE_REPOSITORY to the name under which the image will be published. --unsigned
   allows a release while the project has no signing key.
   docs/development/releasing.md has the details.`;
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * `npm run release`: tests, builds and signs all release artefacts in `dist-release/`.
+ * `npm run release`: builds and signs all release artefacts in `dist-release/`, for verified code.
  * .github/workflows/release.yml runs it and publishes them; see docs/development/releasing.md.
  */
 import { spawnSync } from 'node:child_process';
@@ -33,7 +33,6 @@ const root = dirname(dist);
 const out = join(root, 'dist-release');
 const { values } = parseProgramOptions({
   options: {
-    'skip-tests': { type: 'boolean', default: false },
     unsigned: { type: 'boolean', default: false },
   },
 });
@@ -59,7 +58,6 @@ function run(command: string, isShown = true): string {
 }
 
 function release(): void {
-  // Check the prerequisites first, because the tests take a long time.
   for (const [command, source] of Object.entries(TOOLS)) {
     if (spawnSync('sh', ['-c', command]).status !== 0) throw new Error(`install ${source} first`);
   }
@@ -77,7 +75,7 @@ function release(): void {
   const imageRepository = process.env['IMAGE_REPOSITORY'] ?? '';
   const manifest = buildReleaseManifest(root, imageRepository);
 
-  if (!values['skip-tests']) run('npm run test:all -- --yes && npm run check');
+  run('npm run verify -- --status && npm run check');
 
   rmSync(out, { recursive: true, force: true });
   const built = join(out, 'built');

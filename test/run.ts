@@ -1,179 +1,209 @@
 #!/usr/bin/env node
 /**
- * Runs test files concurrently, shows progress and failure output, and prints a summary. `npm test
- * -- --help` lists the arguments.
- *
- * Each failed file is run again on its own at the end. A test that passes only on the second
- * attempt is flaky and is reported as UNSTEADY. The usual cause is a timeout that is too short for
- * a busy machine.
+ * Selects test files, runs them concurrently with Node's test runner, and prints a summary. `npm
+ * test -- --help` lists the arguments.
  */
-import { availableParallelism } from 'node:os';
-import { readPackageVersion } from '../core/io/package-file.js';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { availableParallelism, tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { EXPECTED_SKIPS, FLAKY_TESTS } from './runner/exceptions.js';
 import { isolation } from './runner/isolation.js';
 import {
   compiledTestPath,
-  planTestRun,
+  planJobs,
   selectFiles,
-  shufflePlan,
-  type TestPlan,
+  splitIntoStages,
+  type TestJob,
 } from './runner/plan.js';
-import { Progress } from './runner/progress.js';
+import { WATCH_READS_VARIABLE } from './runner/preload-protocol.js';
+import { RECORD_PATH, VerificationRecord } from './runner/record.js';
 import { parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
-import { type FileResult, runTestFile } from './runner/test-file.js';
+import { sharedProcessSource } from './runner/shared-process.js';
+import { type FileResult, prepareTestProcesses, runTestFile } from './runner/test-file.js';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.js';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.js';
+import { projectRoot } from './support/vectors.js';
 
-/**
- * The maximum number of failed files to retry. More failures than this are unlikely to be caused by
- * load.
- */
-const RETRY_LIMIT = 8;
-const SLOWEST_SHOWN = 10;
-
-const SUITE_NAMES = { short: 'the short suite', rest: 'the slow tests', all: 'tests' };
+const SUITE_NAMES = { short: 'the short suite', ci: 'the CI suite', release: 'tests' };
 const ISOLATION_NOTES = {
   root: '',
   'user-namespace': ', in a user namespace',
   none: ', without network namespaces (they need the ip tool, and root or user namespaces)',
 };
+/** Variables that make a test check less, or something else, than the record would claim. */
+const NARROWING_VARIABLES = [
+  /^(SIM|IPAM)_|^(UPDATE_GOLDEN|CONFORMANCE_TESTS|PODMAN_CONTAINERS|WRONG_SETTINGS)$/,
+  /^WEAVE_(LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
+];
+/** The maximum number of missing files that the summary of the record names. */
+const MISSING_SHOWN = 20;
 
 const results = new Map<string, FileResult>();
+/** The titles of the flaky tests that failed on their first attempt. */
+const retried = new Set<string>();
 
-function describeFile(name: string, { seconds, cpuSeconds, output }: FileResult): string {
-  return `\n${name}  ${seconds.toFixed(1)} s, ${cpuSeconds.toFixed(1)} s of CPU time\n${output.trimEnd()}`;
+const hasUnexpectedSkip = ({ skipped }: FileResult): boolean =>
+  skipped.some((reason) => !EXPECTED_SKIPS.includes(reason));
+const countFiles = (count: number): string => `${count} ${count === 1 ? 'file' : 'files'}`;
+
+/** Runs a job, and runs it once more if only tests that are marked as flaky failed. */
+async function runJob({ name, files }: TestJob): Promise<FileResult> {
+  const folder = mkdtempSync(join(tmpdir(), 'wt-'));
+  const shared = join(folder, 'shared.test.mjs');
+  writeFileSync(shared, sharedProcessSource(files.map(compiledTestPath)));
+  const path = files.length === 1 ? compiledTestPath(name) : shared;
+  try {
+    const first = await runTestFile(path);
+    const isFlaky = first.failed.length > 0 && first.failed.every((test) => FLAKY_TESTS.has(test));
+    if (!isFlaky) return first;
+    console.log(`${first.output}\nRetrying ${name}, because only flaky tests failed.`);
+    for (const test of first.failed) retried.add(test);
+    const second = await runTestFile(path);
+    return second.skipped.length > first.skipped.length ? first : second;
+  } finally {
+    rmSync(folder, { recursive: true });
+  }
 }
 
 /**
- * Runs two files per CPU: one CPU-bound file and one end-to-end file. End-to-end files spend half
- * their time waiting, so more of them run once the CPU-bound files have finished.
+ * Runs two jobs per CPU: one that computes and one that has hosts. The latter spend half their time
+ * waiting, so more of them run once the others have finished. A cluster uses little CPU, so one
+ * always runs alongside.
  */
-async function runPlan(
-  { computing, hosts, clusters }: TestPlan,
-  { verbose, maxMinutes }: RunOptions,
+async function runConcurrently(
+  jobs: readonly TestJob[],
+  run: (job: TestJob) => Promise<void>,
 ): Promise<void> {
-  const deadlineMs = performance.now() + 60_000 * (maxMinutes ?? Number.POSITIVE_INFINITY);
-  const progress = new Progress(computing.length + hosts.length + clusters.length);
-  const runFile = async (name: string): Promise<void> => {
-    progress.started(name);
-    const result = await runTestFile(compiledTestPath(name));
-    results.set(name, result);
-    progress.finished(name, result);
-    if (verbose || result.failed.length > 0) progress.print(describeFile(name, result));
+  const queueOf = (kind: TestJob['kind']) => jobs.filter((job) => job.kind === kind);
+  const [computing, hosts, clusters] = [queueOf('computing'), queueOf('hosts'), queueOf('cluster')];
+  const work = async (...queues: TestJob[][]): Promise<void> => {
+    const next = () => queues.find((queue) => queue.length > 0)?.shift();
+    for (let job = next(); job !== undefined; job = next()) await run(job);
   };
-  const toCompute = [...computing];
-  const withHosts = [...hosts];
-  const withCluster = [...clusters];
-  const work = async (...queues: string[][]): Promise<void> => {
-    const next = () =>
-      performance.now() < deadlineMs
-        ? queues.find((queue) => queue.length > 0)?.shift()
-        : undefined;
-    for (let name = next(); name !== undefined; name = next()) await runFile(name);
-  };
-  const perCpu = (...queues: string[][]) =>
+  const perCpu = (...queues: TestJob[][]) =>
     Array.from({ length: availableParallelism() }, () => work(...queues));
-  const cpuWorkers = perCpu(toCompute);
+  const cpuWorkers = perCpu(computing);
   const helpers = [...cpuWorkers, Promise.race(cpuWorkers)];
   await Promise.all([
-    work(withCluster),
-    ...perCpu(withHosts, toCompute),
-    ...helpers.map((done) => done.then(() => work(withHosts, withCluster))),
+    work(clusters),
+    ...perCpu(hosts, computing),
+    ...helpers.map((done) => done.then(() => work(hosts, clusters))),
   ]);
-  progress.stop();
+  await work(queueOf('alone'));
 }
 
-/**
- * Runs the failed files again and returns the tests that passed only on the second attempt. A test
- * that is skipped on the second attempt still counts as failed.
- */
-async function retryFailed(): Promise<string[]> {
-  const failed = [...results].filter(([, result]) => result.failed.length > 0);
-  if (failed.length === 0 || failed.length > RETRY_LIMIT) return [];
-  console.log(
-    `\nRunning the failed files again, one at a time: ${failed.map(([name]) => name).join(', ')}`,
-  );
-  const unsteady: string[] = [];
-  for (const [name, first] of failed) {
-    const again = await runTestFile(compiledTestPath(name));
-    results.set(name, again);
-    console.log(`${name} ${again.failed.length > 0 ? 'failed again' : 'did not fail again'}`);
-    const hasNewFailure = again.failed.some((test) => !first.failed.includes(test));
-    if (hasNewFailure) console.log(describeFile(name, again));
-    if (again.skipped.some((test) => first.failed.includes(test.name))) {
-      results.set(name, first);
-      continue;
+async function runFiles(
+  files: readonly string[],
+  { verbose }: RunOptions,
+  record: VerificationRecord | null,
+): Promise<void> {
+  // A recorded result must not depend on the other files in a process.
+  const stages = splitIntoStages(files).map((stage) => planJobs(stage, { share: record === null }));
+  let finishedFiles = 0;
+  const run = async (job: TestJob): Promise<void> => {
+    const result = await runJob(job);
+    results.set(job.name, result);
+    finishedFiles += job.files.length;
+    const hasFailed = result.failed.length > 0;
+    if (verbose || hasFailed) console.log(`\n${result.output.trimEnd()}`);
+    const times = `${result.seconds.toFixed(1)} s, ${result.cpuSeconds.toFixed(1)} s of CPU time`;
+    console.log(
+      `${finishedFiles}/${files.length} ${hasFailed ? 'FAIL' : 'ok'} ${job.name} (${times})`,
+    );
+    const isConclusive = hasFailed || !hasUnexpectedSkip(result);
+    if (isConclusive && record?.save(job.name, result) === false) {
+      console.log(`${job.name} is not recorded, because a file that it depends on has changed.`);
     }
-    const passedNow = first.failed.filter((test) => !again.failed.includes(test));
-    unsteady.push(...passedNow.map((test) => `${name}: ${test}`));
-  }
-  return unsteady;
+  };
+  for (const jobs of stages) await runConcurrently(jobs, run);
 }
 
-function printSlowest(): void {
-  const slowest = [...results].sort(([, a], [, b]) => b.seconds - a.seconds);
-  console.log('\nSlowest files, in seconds of wall time and of CPU time:');
-  for (const [name, result] of slowest.slice(0, SLOWEST_SHOWN)) {
-    const wall = result.seconds.toFixed(1);
-    const cpu = result.cpuSeconds.toFixed(1);
-    console.log(`${wall.padStart(7)} ${cpu.padStart(7)}  ${name}`);
-  }
-}
-
-/** Prints the skipped tests by reason, the failures and the totals. Returns the exit code. */
-function summarise(unsteady: readonly string[], seconds: number): number {
-  const all = [...results];
-  const passed = all.reduce((sum, [, result]) => sum + result.passed, 0);
-  const cpuSeconds = all.reduce((sum, [, result]) => sum + result.cpuSeconds, 0);
-  const failed = all.flatMap(([name, result]) => result.failed.map((test) => `${name}: ${test}`));
-  const reasons = all.flatMap(([, result]) => result.skipped.map(({ reason }) => reason));
+/** Prints the skipped, flaky and failed tests, and the totals. Returns whether the run passed. */
+function summarise({ mode }: RunOptions): boolean {
+  const all = [...results.values()];
+  const passed = all.reduce((sum, result) => sum + result.passed, 0);
+  const cpuSeconds = all.reduce((sum, result) => sum + result.cpuSeconds, 0);
+  const skipped = all.flatMap((result) => result.skipped);
+  const failed = [...results].flatMap(([name, { failed }]) => failed.map((t) => `${name}: ${t}`));
+  const refused = [...results].filter(([, result]) => mode !== 'test' && hasUnexpectedSkip(result));
   console.log();
-  for (const reason of new Set(reasons.toSorted())) {
-    console.log(`SKIPPED ${reasons.filter((other) => other === reason).length}: ${reason}`);
+  for (const reason of new Set(skipped.toSorted())) {
+    console.log(`SKIPPED ${skipped.filter((other) => other === reason).length}: ${reason}`);
   }
-  for (const test of unsteady) console.log(`UNSTEADY ${test}: passed on the second attempt`);
+  for (const [test, cause] of FLAKY_TESTS) {
+    if (mode !== 'ci' && !retried.has(test)) continue;
+    console.log(`FLAKY (${retried.has(test) ? 'retried' : 'not retried'}) ${test}: ${cause}`);
+  }
   for (const test of failed) console.log(`FAILED ${test}`);
+  for (const [name, result] of refused) {
+    const reason = result.skipped.find((other) => !EXPECTED_SKIPS.includes(other));
+    console.log(
+      `INCOMPLETE ${name}: test/runner/exceptions.ts does not allow the skip "${reason}"`,
+    );
+  }
   console.log(
-    `${passed + failed.length + reasons.length} tests: ${passed} passed, ${failed.length} failed, ` +
-      `${reasons.length} skipped, ${unsteady.length} unsteady, ` +
-      `in ${seconds.toFixed(0)} s (${cpuSeconds.toFixed(0)} s of CPU time)`,
+    `${passed + failed.length + skipped.length} tests: ${passed} passed, ${failed.length} failed, ` +
+      `${skipped.length} skipped, ${retried.size} retried, ` +
+      `in ${process.uptime().toFixed(0)} s (${cpuSeconds.toFixed(0)} s of CPU time)`,
   );
-  return failed.length > 0 ? 1 : 0;
+  return failed.length === 0 && refused.length === 0;
 }
 
-async function runAll(options: RunOptions): Promise<void> {
-  const { groups, only, suite, verbose } = options;
-  const startedMs = performance.now();
+/** Prints what the record says about the files. Returns whether all of them have passed. */
+function summariseRecord(files: readonly string[]): boolean {
+  const record = new VerificationRecord(projectRoot);
+  const entries = files.map((name) => record.find(name));
+  const missing = files.filter((_, index) => entries[index] === null);
+  const failed = entries
+    .filter((entry) => entry !== null)
+    .filter(({ failed }) => failed.length > 0);
+  for (const name of missing.slice(0, MISSING_SHOWN)) console.log(`MISSING ${name}`);
+  for (const { name, version, failed: tests } of failed) {
+    console.log(`FAILED ${name}, in ${version}: ${tests.join('; ')}`);
+  }
+  const passed = files.length - missing.length - failed.length;
+  console.log(
+    `${RECORD_PATH}: of ${countFiles(files.length)}, ${passed} passed, ${failed.length} failed ` +
+      `and ${missing.length} must still run.`,
+  );
+  return passed === files.length;
+}
+
+/** Runs the selected tests. Returns whether they passed. */
+async function main(options: RunOptions): Promise<boolean> {
+  const { groups, only, suite, mode } = options;
+  const selected = selectFiles(options);
+  if (selected.length === 0) {
+    throw new UsageError(`no test file of ${groups.join(', ')} has "${only}" in its path`);
+  }
+  if (mode === 'status') return summariseRecord(selected);
+  const record = mode === 'verify' ? new VerificationRecord(projectRoot) : null;
+  const files = selected.filter((name) => !record?.find(name));
+  if (record !== null) {
+    for (const name of Object.keys(process.env)) {
+      if (NARROWING_VARIABLES.some((pattern) => pattern.test(name))) delete process.env[name];
+    }
+    process.env[WATCH_READS_VARIABLE] = '1';
+    console.log(
+      `The record has results for ${selected.length - files.length} of ${countFiles(selected.length)}.`,
+    );
+  }
   if (options.thorough) process.env[THOROUGH_VARIABLE] = '1';
   if (options.inKernel) process.env[IN_KERNEL_VARIABLE] = '1';
   process.env[UNDERLAY_VARIABLE] = options.underlay;
   // An ordinary user's PATH lacks the directories of nft and sysctl.
   process.env['PATH'] += ':/usr/sbin:/sbin';
-  const files = selectFiles(options);
-  if (files.length === 0) {
-    console.error(`no test file of ${groups.join(', ')} has "${only}" in its path`);
-    process.exitCode = 1;
-    return;
-  }
-  const count = `${files.length} ${files.length === 1 ? 'file' : 'files'}`;
-  console.log(`Running ${SUITE_NAMES[suite]}: ${count}${ISOLATION_NOTES[isolation().kind]}.`);
-  const plan = planTestRun(files);
-  await runPlan(
-    options.maxMinutes === null ? plan : shufflePlan(plan, readPackageVersion(import.meta.url)),
-    options,
-  );
-  const unsteady = await retryFailed();
-  if (verbose) printSlowest();
-  process.exitCode = summarise(unsteady, (performance.now() - startedMs) / 1000);
-  const notRun = files.filter((name) => !results.has(name));
-  if (notRun.length > 0) {
-    const reason = `this machine could not start them within ${options.maxMinutes} minutes`;
-    console.log(`NOT RUN ${notRun.length} of ${count}, because ${reason}: ${notRun.join(', ')}`);
-  }
+  const note = ISOLATION_NOTES[isolation().kind];
+  console.log(`Running ${SUITE_NAMES[suite]}: ${countFiles(files.length)}${note}.`);
+  prepareTestProcesses();
+  await runFiles(files, options, record);
+  const hasPassed = summarise(options);
   if (suite === 'short') console.log('`npm run test:all` also runs the slow tests.');
+  return record === null ? hasPassed : summariseRecord(selected);
 }
 
 try {
-  await runAll(parseRunOptions(process.argv.slice(2)));
+  process.exitCode = (await main(parseRunOptions(process.argv.slice(2)))) ? 0 : 1;
 } catch (error) {
   if (!(error instanceof UsageError)) throw error;
   console.error(`${error.message}; see 'npm test -- --help'`);

@@ -5,12 +5,13 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -35,6 +36,10 @@ jobs:
           for profile in /etc/apparmor.d/*{dhclient,tcpdump}; do
             sudo apparmor_parser --remove "$profile" || echo "::warning::could not unload $profile"
           done
+      # CI fails if a test is skipped, so the tests must be able to install everything that they need.
+      - name: Keep newly installed services from starting
+        run: printf '#!/bin/sh\nexit 101\n' | sudo install --mode=755 /dev/stdin /usr/sbin/policy-rc.d
+      - uses: mamba-org/setup-micromamba@v2
       # Some tests drop privileges, and could not read a checkout in the runner's home directory.
       - name: Copy the checkout to a directory that root owns
         run: sudo cp -R --preserve=mode "$GITHUB_WORKSPACE" /srv/weave-net

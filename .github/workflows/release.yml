@@ -37,35 +37,9 @@ jobs:
   # The tests install many packages and run as root, so they share no machine with the signing key.
   test:
     needs: prepare
-    runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    uses: ./.github/workflows/ci.yml
     permissions:
       contents: read
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          # The upgrade test builds the previous release from its tag.
-          fetch-depth: 0
-          persist-credentials: false
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 24
-          package-manager-cache: false
-      # Ubuntu's AppArmor profiles keep these two programs from using the tests' temporary files.
-      - name: Install dhclient and tcpdump without their AppArmor profiles
-        run: |
-          sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends isc-dhcp-client tcpdump
-          for profile in /etc/apparmor.d/*{dhclient,tcpdump}; do
-            sudo apparmor_parser --remove "$profile" || echo "::warning::could not unload $profile"
-          done
-      # Some tests drop privileges, and could not read a checkout in the runner's home directory.
-      - name: Copy the checkout to a directory that root owns
-        run: sudo cp -R --preserve=mode "$GITHUB_WORKSPACE" /srv/weave-net
-      # .ci/run is not enough, because it leaves out files when it runs short of time.
-      - name: Run all tests and linters as root
-        working-directory: /srv/weave-net
-        run: sudo env "PATH=$PATH" CI=true sh -c 'npm run test:all -- --yes && npm run check'
 
   build:
     needs: prepare
@@ -104,7 +78,7 @@ jobs:
         env:
           IMAGE_REPOSITORY: ${{ needs.prepare.outputs.image }}
           UNSIGNED: ${{ steps.key.outputs.unsigned }}
-        run: npm run release -- --skip-tests ${UNSIGNED:+--unsigned}
+        run: npm run release -- ${UNSIGNED:+--unsigned}
       - uses: actions/upload-artifact@v4
         with:
           name: release

@@ -26,6 +26,11 @@ export class PeriodicTask {
     timer ??= setInterval(tick, TICK_MS).unref();
   }
 
+  /** Stops every task of this thread, for tests that share a process. */
+  static stopAll(): void {
+    for (const task of tasks) task.stop();
+  }
+
   stop(): void {
     tasks.delete(this);
     if (tasks.size > 0 || timer === null) return;

@@ -55,10 +55,9 @@ const changes = new Map<string, (spec: PodSpec) => void>();
 const values = new Map<string, readonly string[]>();
 for (const name of chosen) {
   const setting = settingOf(name);
-  if (typeof setting === 'string')
-    test(`rolling out an invalid ${name} setting does not disrupt the cluster`, (t) =>
-      t.skip(setting));
-  else if (!setting.rolls) rollsOut(name, setting);
+  // A string is the reason why the setting has no invalid value to roll out.
+  if (typeof setting === 'string') continue;
+  if (!setting.rolls) rollsOut(name, setting);
   else if (setting.change) changes.set(name, setting.change);
   else values.set(name, setting.values ?? []);
 }

@@ -1,7 +1,6 @@
 /**
  * Reads what a test file declares in its header comment: the tools that it uses (`@tools dig
- * socat`) and whether `npm test` runs it (`@suite short`) or only `npm run test:all` does (`@suite
- * full`).
+ * socat`) and the smallest suite that runs it (`@suite short`).
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -11,14 +10,21 @@ import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.js';
 /** The directory of the compiled tests. */
 export const COMPILED_TESTS = dirname(dirname(fileURLToPath(import.meta.url)));
 
+/** The suites, each of which includes those before it: `npm test`, `.ci/run` and all files. */
+export const SUITES = ['short', 'ci', 'release'] as const;
+export type Suite = (typeof SUITES)[number];
+
 export interface Declarations {
   /** The declared tools, as keys of `TOOLS`. */
   readonly tools: readonly string[];
-  readonly isShort: boolean;
+  readonly suite: Suite;
 }
 
-/** Files in these groups are usually slow, so they have to opt in to the short suite. */
-const SLOW_GROUPS = /^(sim|e2e|cluster|interop|boot)\//;
+/** Returns the suite of a file that declares none. */
+function defaultSuite(name: string): Suite {
+  if (/^(sim|e2e)\//.test(name)) return 'ci';
+  return /^(cluster|interop|boot|chaos|fuzz)\//.test(name) ? 'release' : 'short';
+}
 
 /**
  * Parses the header comment of a test file. `name` is the file's name, such as `unit/core/text`.
@@ -35,11 +41,12 @@ export function parseDeclarations(name: string, source: string): Declarations {
   if (unknown !== undefined) {
     throw new Error(`${name} declares the unknown tool "${unknown}"; see test/runner/tools.ts`);
   }
-  const suite = valuesOf('suite').join(' ') || (SLOW_GROUPS.test(name) ? 'full' : 'short');
-  if (suite !== 'short' && suite !== 'full') {
-    throw new Error(`${name} declares the unknown suite "${suite}"; use short or full`);
+  const declared = valuesOf('suite').join(' ') || defaultSuite(name);
+  const suite = SUITES.find((known) => known === declared);
+  if (suite === undefined) {
+    throw new Error(`${name} declares the unknown suite "${declared}"; use ${SUITES.join(', ')}`);
   }
-  return { tools, isShort: suite === 'short' };
+  return { tools, suite };
 }
 
 /**

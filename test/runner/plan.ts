@@ -1,9 +1,9 @@
 /** Selects the test files to run and decides their order. */
-import { createHash } from 'node:crypto';
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { COMPILED_TESTS, readDeclarations } from './declarations.js';
-import type { RunOptions } from './run-options.js';
+import { COMPILED_TESTS, readDeclarations, SUITES } from './declarations.js';
+import { ImportGraph } from './imports.js';
+import { DEFAULT_GROUPS, OTHER_GROUPS, type RunOptions } from './run-options.js';
 
 /**
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait
@@ -37,27 +37,30 @@ const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/ipam/host',
 ];
 
-export interface TestPlan {
-  /** CPU-bound files. One runs per CPU. */
-  readonly computing: readonly string[];
+/** The maximum number of files in one process. More would leave a CPU idle at the end of a run. */
+const FILES_PER_PROCESS = 25;
+
+/** Matches the files that test settings of a whole process, such as V8's flags and its priority. */
+const CHANGES_PROCESS = /^unit\/(sys|router\/process)\//;
+
+/** One test process. */
+export interface TestJob {
+  readonly name: string;
+  readonly files: readonly string[];
   /**
-   * Files that start routers in network namespaces. They mostly wait, so more can run concurrently.
+   * `computing` jobs are CPU-bound, `hosts` jobs start routers in network namespaces, `cluster`
+   * jobs start Kubernetes, and `alone` jobs keep every CPU busy.
    */
-  readonly hosts: readonly string[];
-  /**
-   * Files that start a Kubernetes cluster. They use little CPU, so one always runs alongside the
-   * others.
-   */
-  readonly clusters: readonly string[];
+  readonly kind: 'computing' | 'hosts' | 'cluster' | 'alone';
 }
 
 type Selection = Pick<RunOptions, 'groups' | 'only' | 'suite'>;
 
-/** Returns the names of the selected files. Each file is in exactly one of `short` and `rest`. */
+/** Returns the names of the selected files. */
 export function selectFiles({ groups, only, suite }: Selection): string[] {
   return [...new Set(groups.flatMap(listTestFiles))]
     .filter((name) => `${name}.test.js`.includes(only))
-    .filter((name) => suite === 'all' || readDeclarations(name).isShort === (suite === 'short'));
+    .filter((name) => SUITES.indexOf(readDeclarations(name).suite) <= SUITES.indexOf(suite));
 }
 
 /** Returns the tools that the files declare. */
@@ -65,33 +68,52 @@ export function declaredTools(files: readonly string[]): string[] {
   return [...new Set(files.flatMap((name) => readDeclarations(name).tools))].sort();
 }
 
-/** Sorts files into the queues from which they run. */
-export function planTestRun(chosen: readonly string[]): TestPlan {
-  const rank = (name: string): number =>
-    SLOWEST_TEST_FILES.includes(name) ? SLOWEST_TEST_FILES.indexOf(name) : 1e3;
-  return {
-    computing: chosen.filter((name) => !hasHosts(name) && !hasCluster(name)),
-    hosts: chosen.filter(hasHosts).sort((a, b) => rank(a) - rank(b)),
-    clusters: chosen.filter(hasCluster),
-  };
+/**
+ * Splits files into stages that run one after another: the default groups, and then each other
+ * group, because two of those would overload a machine.
+ */
+export function splitIntoStages(files: readonly string[]): string[][] {
+  const stageOf = (name: string): string =>
+    DEFAULT_GROUPS.includes(name)
+      ? ''
+      : (OTHER_GROUPS.find((group) => name.startsWith(`${group}/`)) ?? '');
+  return ['', ...OTHER_GROUPS].map((stage) => files.filter((name) => stageOf(name) === stage));
 }
 
 /**
- * Reorders a plan for a run that may not have time for every file. Each seed, such as the version
- * of a build, leaves out different files.
+ * Assigns files to processes, and returns those in the order in which they should start.
+ * @param share Whether short unit test files that need nothing from the machine share processes.
  */
-export function shufflePlan(plan: TestPlan, seed: string): TestPlan {
-  const key = (name: string): string =>
-    createHash('sha256')
-      .update(seed + name)
-      .digest('hex');
-  const shuffle = (names: readonly string[]): string[] =>
-    names.toSorted((a, b) => (key(a) < key(b) ? -1 : 1));
-  return { ...plan, computing: shuffle(plan.computing), hosts: shuffle(plan.hosts) };
+export function planJobs(files: readonly string[], { share }: { share: boolean }): TestJob[] {
+  const graph = new ImportGraph();
+  const requirements = join(COMPILED_TESTS, 'support/requirements.js');
+  const canShare = (name: string): boolean =>
+    name.startsWith('unit/') &&
+    !CHANGES_PROCESS.test(name) &&
+    readDeclarations(name).suite === 'short' &&
+    !graph.closure(compiledTestPath(name)).includes(requirements);
+  const sharing = share ? files.filter(canShare) : [];
+  const rank = (name: string): number =>
+    SLOWEST_TEST_FILES.includes(name)
+      ? SLOWEST_TEST_FILES.indexOf(name)
+      : SLOWEST_TEST_FILES.length;
+  const batches = files
+    .filter((name) => !sharing.includes(name))
+    .sort((a, b) => rank(a) - rank(b))
+    .map((name) => [name]);
+  while (sharing.length > 0) batches.push(sharing.splice(0, FILES_PER_PROCESS));
+  return batches.map((batch) => {
+    const [first = ''] = batch;
+    const name = batch.length === 1 ? first : `${first} and ${batch.length - 1} more`;
+    return { name, files: batch, kind: kindOf(first) };
+  });
 }
 
-const hasHosts = (name: string): boolean => /^(e2e|interop|boot)\//.test(name);
-const hasCluster = (name: string): boolean => name.startsWith('cluster/');
+function kindOf(name: string): TestJob['kind'] {
+  if (/^(e2e|interop|boot)\//.test(name)) return 'hosts';
+  if (/^(chaos|fuzz)\//.test(name)) return 'alone';
+  return name.startsWith('cluster/') ? 'cluster' : 'computing';
+}
 
 /** Returns the sorted names of a group's test files, such as `unit/core/text`. */
 function listTestFiles(group: string): string[] {

@@ -1,20 +1,32 @@
-/** Parses the arguments of `npm test` and `npm run test:all`. */
+/** Parses the arguments of `npm test`, `npm run test:all` and `npm run verify`. */
+import { parseArgs } from 'node:util';
+import { errorText } from '../../core/errors.js';
 import { UNDERLAYS } from '../support/lab/underlay.js';
+import type { Suite } from './declarations.js';
 
 /** The test groups that run by default. */
-const DEFAULT_GROUPS = ['structure', 'unit', 'sim', 'e2e', 'cluster/life'] as const;
+export const DEFAULT_GROUPS: readonly string[] = [
+  'structure',
+  'unit',
+  'sim',
+  'e2e',
+  'cluster/life',
+];
 /** Groups that run only on request, because they are very slow or need additional software. */
-const OTHER_GROUPS = ['interop', 'cluster', 'boot'] as const;
+export const OTHER_GROUPS: readonly string[] = ['interop', 'cluster', 'boot', 'chaos', 'fuzz'];
 export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
-
-/** `rest` is every file that is not in the short suite. */
-type Suite = 'short' | 'rest' | 'all';
 
 export interface RunOptions {
   readonly groups: readonly string[];
   /** Text that a file's path must contain. An empty string selects all files. */
   readonly only: string;
+  /** The largest suite to run. Each suite includes the smaller ones. */
   readonly suite: Suite;
+  /**
+   * `ci` fails on unexpected skips. `verify` does too, and runs only the files that the record
+   * lacks. `status` only checks the record.
+   */
+  readonly mode: 'test' | 'ci' | 'verify' | 'status';
   /** Whether large tools are installed as well as small ones. */
   readonly allTools: boolean;
   /** Whether the user has already agreed to installing large tools. */
@@ -25,57 +37,54 @@ export interface RunOptions {
   readonly inKernel: boolean;
   /** Address families of the hosts in end-to-end tests: `4`, `6` or `both`. */
   readonly underlay: string;
-  /** The time after which no more files are started, or null if all files must run. */
-  readonly maxMinutes: number | null;
 }
 
 export class UsageError extends Error {}
 
-const SWITCHES = ['--all-tools', '--yes', '--verbose', '--thorough', '--in-kernel'];
+const SWITCH = { type: 'boolean', default: false } as const;
+const OPTIONS = {
+  ...{ all: SWITCH, ci: SWITCH, verify: SWITCH, status: SWITCH, 'all-tools': SWITCH, yes: SWITCH },
+  ...{ verbose: SWITCH, thorough: SWITCH, 'in-kernel': SWITCH },
+  only: { type: 'string', default: '' },
+  underlay: { type: 'string', default: '4' },
+} as const;
+
+function parse(args: string[]) {
+  try {
+    return parseArgs({ args, options: OPTIONS, allowPositionals: true });
+  } catch (error) {
+    throw new UsageError(errorText(error).split(/\.\s/)[0]);
+  }
+}
 
 /**
  * Parses the test runner's command-line arguments.
  * @throws {UsageError} If an argument is invalid.
  */
-export function parseRunOptions(argv: readonly string[]): RunOptions {
-  const groups: string[] = [];
-  const switches = new Set<string>();
-  let only = '';
-  let underlay = '4';
-  let maxMinutes: number | null = null;
-  let suite: Suite | undefined;
-  for (let at = 0; at < argv.length; at++) {
-    const argument = argv[at] as string;
-    if (SWITCHES.includes(argument)) switches.add(argument);
-    else if (/^--(short|rest|all)$/.test(argument)) suite = argument.slice(2) as Suite;
-    else if (argument === '--only') {
-      only = argv[++at] ?? '';
-      if (only === '') throw new UsageError('--only needs a part of the path of a test file');
-    } else if (argument === '--underlay') {
-      underlay = argv[++at] ?? '';
-      if (!UNDERLAYS.includes(underlay)) {
-        throw new UsageError(`--underlay must be one of ${UNDERLAYS.join(', ')}`);
-      }
-    } else if (argument === '--minutes') {
-      maxMinutes = Number(argv[++at]);
-      if (!(maxMinutes > 0)) throw new UsageError('--minutes needs a positive number');
-    } else if (GROUPS.includes(argument)) groups.push(argument);
-    else {
-      const expected = `${GROUPS.join(', ')} or an option`;
-      throw new UsageError(`unknown argument "${argument}": expected ${expected}`);
-    }
+export function parseRunOptions(args: string[]): RunOptions {
+  const { values, positionals: groups } = parse(args);
+  const { only, underlay, verbose, thorough, yes, 'in-kernel': inKernel } = values;
+  const unknown = groups.find((group) => !GROUPS.includes(group));
+  if (unknown !== undefined) {
+    throw new UsageError(
+      `unknown argument "${unknown}": expected ${GROUPS.join(', ')} or an option`,
+    );
   }
-  suite ??= groups.length > 0 || only !== '' ? 'all' : 'short';
+  if (!UNDERLAYS.includes(underlay)) {
+    throw new UsageError(`--underlay must be one of ${UNDERLAYS.join(', ')}`);
+  }
+  const mode = (['status', 'verify', 'ci'] as const).find((name) => values[name]) ?? 'test';
+  const usesRecord = mode === 'verify' || mode === 'status';
+  if (usesRecord && (thorough || inKernel || underlay !== '4')) {
+    throw new UsageError(
+      'the record is only for runs without --thorough, --in-kernel or --underlay',
+    );
+  }
+  const isEverything = values.all || usesRecord || groups.length > 0 || only !== '';
+  const suite = mode === 'ci' ? 'ci' : isEverything ? 'release' : 'short';
   return {
-    groups: groups.length > 0 ? groups : DEFAULT_GROUPS,
-    only,
-    suite,
-    allTools: suite !== 'short' || switches.has('--all-tools'),
-    yes: switches.has('--yes'),
-    verbose: switches.has('--verbose'),
-    thorough: switches.has('--thorough'),
-    inKernel: switches.has('--in-kernel'),
-    underlay,
-    maxMinutes,
+    groups: groups.length > 0 ? groups : usesRecord ? GROUPS : DEFAULT_GROUPS,
+    allTools: suite !== 'short' || values['all-tools'],
+    ...{ only, suite, mode, yes, verbose, thorough, inKernel, underlay },
   };
 }

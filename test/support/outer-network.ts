@@ -9,15 +9,21 @@ const NETWORK_VARIABLE = 'WEAVE_TEST_OUTER_NETWORK';
 const CERTIFICATES_VARIABLE = 'WEAVE_TEST_OUTER_CA_CERTS';
 
 /**
- * Returns the environment in which the runner starts a test file. `NODE_EXTRA_CA_CERTS` is set
- * aside for downloads only, because it adds 0.25 s of CPU time to every Node 20 start and tests
- * start hundreds of processes.
+ * Keeps `NODE_EXTRA_CA_CERTS` for downloads only, because it adds 0.25 s of CPU time to every Node
+ * 20 start and tests start hundreds of processes.
+ */
+export function setCertificatesAside(): void {
+  const certificates = process.env['NODE_EXTRA_CA_CERTS'];
+  if (certificates !== undefined) process.env[CERTIFICATES_VARIABLE] = certificates;
+  delete process.env['NODE_EXTRA_CA_CERTS'];
+}
+
+/**
+ * Returns the environment in which an isolated test file starts.
  * @param network File descriptor of the machine's network namespace, which the test file inherits.
  */
 export function withOuterNetwork(env: NodeJS.ProcessEnv, network: number): NodeJS.ProcessEnv {
-  const { NODE_EXTRA_CA_CERTS: certificates, ...rest } = env;
-  const kept = certificates === undefined ? {} : { [CERTIFICATES_VARIABLE]: certificates };
-  return { ...rest, ...kept, [NETWORK_VARIABLE]: String(network) };
+  return { ...env, [NETWORK_VARIABLE]: String(network) };
 }
 
 /** Wraps a command so that it runs in the test machine's network namespace. */

@@ -10,6 +10,7 @@ import type { Family } from '../../core/ip.js';
 import { BpfMap } from '../../sys/bpf/bpf.js';
 import { loadAegisBackend } from '../../sys/crypto/aegis.js';
 import { assertDeclared } from '../runner/declarations.js';
+import '../runner/isolate.js';
 import { NETWORK_TOOLS } from '../runner/tools.js';
 
 type Skippable = Pick<TestContext, 'skip'>;

@@ -3,7 +3,7 @@
  * updates and least privilege.
  *
  * @tools kubectl kubernetes
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

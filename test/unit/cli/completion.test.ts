@@ -1,7 +1,7 @@
 /**
  * Tests the shell completion scripts. Shells that are not installed are skipped.
  *
- * @suite full
+ * @suite ci
  * @tools fish zsh
  */
 import assert from 'node:assert/strict';

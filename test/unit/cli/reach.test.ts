@@ -3,7 +3,7 @@
  *
  *   host1 (local) ── host2 ── host3
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

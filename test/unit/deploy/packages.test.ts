@@ -2,7 +2,7 @@
  * Tests the Debian and RPM packages, using small placeholder files instead of the real binaries.
  *
  * @tools rpm
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';

@@ -3,7 +3,7 @@
  * `promtool` on the rules if it is installed.
  *
  * @tools prometheus
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';

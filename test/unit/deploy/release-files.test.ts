@@ -2,7 +2,7 @@
  * Tests release verification, both by hand and through apt and dnf.
  *
  * @tools apt-ftparchive createrepo_c dnf gpg rpm
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import {

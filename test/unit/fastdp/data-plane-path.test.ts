@@ -1,7 +1,7 @@
 /**
  * Tests the data plane over paths with a small or changing MTU, packet loss or a total outage.
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

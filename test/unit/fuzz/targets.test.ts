@@ -2,7 +2,7 @@
  * Runs every fuzz target briefly, first on its seeds and then on mutated inputs. `npm run fuzz`
  * runs a million inputs.
  *
- * @suite full
+ * @suite ci
  * @tools aegis
  */
 import { test } from 'node:test';

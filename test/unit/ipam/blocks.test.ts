@@ -1,7 +1,7 @@
 /**
  * Tests how much address space hosts receive, and what they report when they can get no more.
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

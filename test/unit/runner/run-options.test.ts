@@ -10,20 +10,19 @@ test('npm test accepts groups, --only and --thorough in any order', () => {
   assert.deepEqual(parseRunOptions(['--only', 'gob', 'unit', '--thorough', 'sim']), {
     groups: ['unit', 'sim'],
     only: 'gob',
-    suite: 'all',
+    suite: 'release',
+    mode: 'test',
     allTools: true,
     yes: false,
     verbose: false,
     thorough: true,
     inKernel: false,
     underlay: '4',
-    maxMinutes: null,
   });
   assert.ok(parseRunOptions([]).groups.includes('e2e'));
   assert.ok(!parseRunOptions([]).groups.includes('interop'));
   assert.equal(parseRunOptions(['--underlay', '6', 'e2e']).underlay, '6');
-  assert.equal(parseRunOptions(['--minutes', '40']).maxMinutes, 40);
-  assert.throws(() => parseRunOptions(['--minutes', 'e2e']), UsageError);
+  assert.throws(() => parseRunOptions(['--verify', '--in-kernel']), UsageError);
   assert.throws(() => parseRunOptions(['--only']), UsageError);
   assert.throws(() => parseRunOptions(['--underlay', 'e2e']), UsageError);
 });
@@ -35,8 +34,8 @@ test('npm test runs only the short suite unless tests are selected explicitly', 
   };
   assert.deepEqual(scopeOf(), ['short', false]);
   assert.deepEqual(scopeOf('--all-tools'), ['short', true]);
-  assert.deepEqual(scopeOf('--only', 'docker'), ['all', true]);
-  assert.deepEqual(scopeOf('--all', '--rest'), ['rest', true]);
+  assert.deepEqual(scopeOf('--only', 'docker'), ['release', true]);
+  assert.deepEqual(scopeOf('--ci'), ['ci', true]);
 });
 
 for (const words of [['nonsense'], ['--hepl'], ['unit', '--only', 'no-file-has-this-name']]) {

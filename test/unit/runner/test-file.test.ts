@@ -1,24 +1,75 @@
-/** Tests that `npm test` passes its options on to the test files. */
+/** Runs small test files through the runner, to check that no kind of failure looks like a pass. */
 import assert from 'node:assert/strict';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readlinkSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { test } from 'node:test';
-import { runTestFile } from '../../runner/test-file.js';
-import { THOROUGH_VARIABLE } from '../../support/thoroughness.js';
+import { after, test } from 'node:test';
+import { sharedProcessSource } from '../../runner/shared-process.js';
+import type { FileResult } from '../../runner/test-file.js';
+import { requireRoot } from '../../support/requirements.js';
+import { run, runOk } from '../../support/shell.js';
 
-test('test files see environment variables that the runner sets after startup', async (t) => {
-  const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
-  t.after(() => rmSync(folder, { recursive: true }));
-  const before = process.env[THOROUGH_VARIABLE];
-  process.env[THOROUGH_VARIABLE] = 'yes';
-  t.after(() => {
-    if (before === undefined) delete process.env[THOROUGH_VARIABLE];
-    else process.env[THOROUGH_VARIABLE] = before;
+const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
+after(() => rmSync(folder, { recursive: true }));
+/** Starts Node as a user would, outside any test run. */
+const NODE = ['env', '-u', 'NODE_TEST_CONTEXT', '-u', 'WEAVE_TEST_ISOLATED', process.execPath];
+const moduleUrl = (path: string): string => new URL(path, import.meta.url).href;
+
+let fileCount = 0;
+function writeTestFile(source: string): string {
+  fileCount += 1;
+  const path = join(folder, `${fileCount}.test.mjs`);
+  writeFileSync(path, `import { test } from 'node:test';\n${source}`);
+  return path;
+}
+
+async function resultOf(source: string): Promise<FileResult> {
+  const script = join(folder, 'runner.mjs');
+  writeFileSync(
+    script,
+    `import * as runner from '${moduleUrl('../../runner/test-file.js')}';
+    runner.prepareTestProcesses();
+    console.log(JSON.stringify(await runner.runTestFile(process.argv[2])));`,
+  );
+  return JSON.parse(await runOk([...NODE, script, writeTestFile(source)])) as FileResult;
+}
+
+test('a result counts passed, failed and skipped tests, but not the parent of a failed test', async () => {
+  const { passed, failed, skipped, output } = await resultOf(`test('a', () => {});
+    test('b', (t) => t.skip('needs luck'));
+    test('c', (t) => t.test('d', () => { throw new Error('the cause'); }));`);
+  assert.deepEqual([passed, failed, skipped], [1, ['d'], ['needs luck']]);
+  assert.match(output, /the cause/);
+});
+
+for (const [what, source] of Object.entries({
+  'has no tests': '',
+  'is killed': `test('a', () => {}); setTimeout(() => process.kill(process.pid, 9), 200);`,
+  'throws after its last test': `test('a', () => void setTimeout(() => { throw 1; }, 200));`,
+})) {
+  test(`a file that ${what} fails`, async () => {
+    assert.equal((await resultOf(source)).failed.length, 1);
   });
-  const file = join(folder, 'some.test.mjs');
-  const body = `if (process.env.${THOROUGH_VARIABLE} !== 'yes') throw new Error('not told')`;
-  writeFileSync(file, `import { test } from 'node:test';\ntest('told', () => { ${body}; });\n`);
-  const { failed, passed, output } = await runTestFile(file);
-  assert.deepEqual([passed, failed], [1, []], output);
+}
+
+test('files that share a process have separate hooks, and fail if they leave it changed', async () => {
+  const files = [
+    `test.beforeEach(() => { globalThis.count = (globalThis.count ?? 0) + 1; }); test('a', () => {});`,
+    `test('b', () => { process.env.LEAKED = '1'; });`,
+    `throw new Error('cannot be loaded');`,
+    `test('c', () => { if (globalThis.count !== 1) throw new Error('the hook leaked'); });`,
+  ].map(writeTestFile);
+  const { passed, failed } = await resultOf(sharedProcessSource(files));
+  assert.deepEqual([passed, failed], [3, [files[1], files[2]]]);
+});
+
+test('plain node --test runs a file that needs privileges in its own namespaces', async (t) => {
+  if (!requireRoot(t)) return;
+  const file = writeTestFile(`import { readlinkSync } from 'node:fs';
+    import '${moduleUrl('../../support/requirements.js')}';
+    test('a', (t) => t.diagnostic(readlinkSync('/proc/self/ns/net')));`);
+  const { code, stdout } = await run([...NODE, '--test', file]);
+  assert.equal(code, 0, stdout);
+  assert.match(stdout, /net:\[\d+\]/);
+  assert.ok(!stdout.includes(readlinkSync('/proc/self/ns/net')));
 });

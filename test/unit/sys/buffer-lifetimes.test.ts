@@ -3,7 +3,7 @@
  * scenario runs optimised code, collects garbage before every C call, and checks the call's effect.
  * glibc overwrites freed memory, so a call that uses a freed buffer has the wrong effect.
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';

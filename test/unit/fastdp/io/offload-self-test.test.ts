@@ -1,7 +1,7 @@
 /**
  * Tests the offload self-test, first with simulated packet exchanges and then against real kernels.
  *
- * @suite full
+ * @suite ci
  * @tools user-mode-linux
  */
 import assert from 'node:assert/strict';

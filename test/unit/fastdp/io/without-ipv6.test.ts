@@ -2,7 +2,7 @@
  * Tests the data plane in user-mode Linux on a host with IPv6 disabled (`ipv6.disable=1`).
  *
  * @tools user-mode-linux
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

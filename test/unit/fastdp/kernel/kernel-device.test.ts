@@ -6,7 +6,7 @@
  *                        │       or fd00::1 ══ fd00::2       │
  *                        │ TAP                               │ TAP
  *
- * @suite full
+ * @suite ci
  * @tools socat
  */
 import assert from 'node:assert/strict';

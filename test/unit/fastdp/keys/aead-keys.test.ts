@@ -1,7 +1,7 @@
 /**
  * Tests AEAD send and receive keys: key rotation, replays, forgeries and wiping of key material.
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

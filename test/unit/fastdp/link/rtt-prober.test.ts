@@ -1,7 +1,7 @@
 /**
  * Tests RTT and packet loss measurement between data planes on a simulated underlay.
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -23,7 +23,11 @@ test('runProgram tolerates a child that ignores its input but fails if the child
   await assert.rejects(of('sh', ['-c', 'kill -9 $$']), /killed by SIGKILL/);
 });
 
-test('the error for a missing command names the package to install', async () => {
+test('the error for a missing command names the package to install', async (t) => {
+  const path = process.env['PATH'];
+  t.after(() => {
+    process.env['PATH'] = path;
+  });
   // An unreadable directory in the user's PATH would turn ENOENT into EACCES.
   process.env['PATH'] = '/usr/bin';
   await assert.rejects(of('no-such-program', []), (error: { code: string; message: string }) => {

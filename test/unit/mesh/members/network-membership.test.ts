@@ -1,7 +1,7 @@
 /**
  * Tests the limits of the membership state, and the work and memory that a peer can cause.
  *
- * @suite full
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

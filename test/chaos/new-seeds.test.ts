@@ -1,0 +1,25 @@
+/**
+ * Runs the chaos test on new seeds for `npm run verify`. See README.md in this directory.
+ *
+ * @tools busybox dnsmasq iptables socat
+ */
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
+
+const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
+const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
+
+test('thirty minutes of chaos on new seeds find no violation', (t) => {
+  if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
+  if (!TOOLS.every((tool) => requireTool(t, tool))) return;
+  const args = [CHAOS, '--minutes', '30', '--reduce-minutes', '5'];
+  const { status, stdout } = spawnSync(process.execPath, args, {
+    encoding: 'utf8',
+    maxBuffer: 1e8,
+  });
+  assert.equal(status, 0, stdout);
+  t.diagnostic(stdout);
+});

@@ -1,0 +1,15 @@
+/** Lists the tests that may be retried or skipped in CI and by `npm run verify`. */
+
+/**
+ * Maps the title of each test that is known to fail intermittently to the suspected cause. No other
+ * test is ever retried. An entry is an open bug, so keep at most five.
+ */
+export const FLAKY_TESTS: ReadonlyMap<string, string> = new Map([]);
+
+/** The reasons for a skip that a fully equipped machine cannot remove. */
+export const EXPECTED_SKIPS: readonly string[] = [
+  'needs a release before this commit: a tag v3.X.Y or v3.X.Y-rc.N (git fetch --tags)',
+  'needs --thorough',
+  'needs configurable scheduler time slices (Linux 6.12)',
+  'this kernel has no scheduler autogroups',
+];

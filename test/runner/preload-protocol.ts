@@ -1,0 +1,14 @@
+/** Defines how the runner loads `isolate.ts` into a test process, and how that module replies. */
+
+/** The Node option that loads `isolate.ts`. */
+export const PRELOAD_OPTION = `--import=${new URL('./isolate.js', import.meta.url)}`;
+/** Environment variable that makes a test process report the project files that it reads. */
+export const WATCH_READS_VARIABLE = 'WEAVE_TEST_WATCH_READS';
+
+/** Matches a line of stderr that `sendToRunner` wrote, and captures its kind and value. */
+export const RUNNER_MESSAGE = /weave-test:(cpu|read) (.*)/;
+
+/** Reports the CPU time in seconds, or a path that the test has read. */
+export function sendToRunner(kind: 'cpu' | 'read', value: string): void {
+  process.stderr.write(`weave-test:${kind} ${value}\n`);
+}

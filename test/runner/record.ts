@@ -1,0 +1,137 @@
+/**
+ * Keeps the record of `npm run verify`: the last result of each test file, with a hash of the files
+ * that it depends on. A result counts only while that hash is unchanged.
+ */
+
+import { execFileSync } from 'node:child_process';
+import { createHash } from 'node:crypto';
+import { existsSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs';
+import { join, relative } from 'node:path';
+import { ImportGraph } from './imports.js';
+import type { FileResult } from './test-file.js';
+
+/** The path of the record in the project. It has one `RecordEntry` per line. */
+export const RECORD_PATH = 'test/verification.jsonl';
+
+interface RecordEntry {
+  readonly name: string;
+  readonly hash: string;
+  /** The version of the build that ran the file, which names its commit. */
+  readonly version: string;
+  readonly passed: number;
+  readonly failed: readonly string[];
+  readonly skipped: readonly string[];
+  /** The files and directories that the test read, beyond its static dependencies. */
+  readonly reads: readonly string[];
+}
+
+/** Matches code that can reach files other than through its imports. */
+const USES_FILES = /['"]node:(fs|fs\/promises|child_process|worker_threads|module)['"]|\bimport\(/;
+/** Matches a string that ends with the file name of a module, such as an agent that is started. */
+const MODULE_NAME = /(?<!from )['"`][^'"`\n]*?([\w.-]+)\.js['"`]/g;
+const BUILD_SETTINGS = ['package.json', 'package-lock.json', 'tsconfig.json'];
+
+const isTestCode = (file: string): boolean => /^(test|bench)\/.*\.ts$/.test(file);
+const isIn = (file: string, path: string): boolean =>
+  path === '.' || file === path || file.startsWith(`${path}/`);
+/** Converts a path in the build output to the path of its source. */
+const toSource = (path: string): string =>
+  /^dist\//.test(path) ? path.slice('dist/'.length).replace(/\.js$/, '.ts') : path;
+
+export class VerificationRecord {
+  readonly #root: string;
+  readonly #graph = new ImportGraph();
+  /** The content hash and modification time of every project file when the run began. */
+  readonly #files = new Map<string, { readonly hash: string; readonly changedMs: number }>();
+  readonly #entries = new Map<string, RecordEntry>();
+  readonly #modulesByName = new Map<string, string[]>();
+
+  /** @param root A built git checkout. */
+  constructor(root: string) {
+    this.#root = root;
+    const listArguments = ['ls-files', '-z', '--cached', '--others', '--exclude-standard'];
+    const listed = execFileSync('git', listArguments, { cwd: root, encoding: 'utf8' }).split('\0');
+    for (const file of listed.sort()) {
+      const stat = statSync(join(root, file), { throwIfNoEntry: false });
+      if (!stat?.isFile() || file.startsWith(RECORD_PATH)) continue;
+      const hash = createHash('sha256').update(readFileSync(join(root, file)));
+      this.#files.set(file, { hash: hash.digest('hex'), changedMs: stat.mtimeMs });
+      const compiled = join(root, 'dist', file.replace(/\.ts$/, '.js'));
+      if (!isTestCode(file) || !existsSync(compiled)) continue;
+      const name = file.slice(file.lastIndexOf('/') + 1, -'.ts'.length);
+      this.#modulesByName.set(name, [...(this.#modulesByName.get(name) ?? []), compiled]);
+    }
+    const path = join(root, RECORD_PATH);
+    const lines = existsSync(path) ? readFileSync(path, 'utf8').split('\n') : [];
+    for (const line of lines.filter((line) => line !== '')) {
+      const entry = JSON.parse(line) as RecordEntry;
+      this.#entries.set(entry.name, entry);
+    }
+  }
+
+  /** Returns the result of a test file, such as `unit/core/text`, unless it is out of date. */
+  find(name: string): RecordEntry | null {
+    const entry = this.#entries.get(name);
+    if (entry === undefined) return null;
+    return entry.hash === this.#hash(this.#dependencies(name, entry.reads)) ? entry : null;
+  }
+
+  /** Saves a result. Returns false, and saves nothing, if a dependency changed during the run. */
+  save(name: string, { passed, failed, skipped, reads: allReads }: FileResult): boolean {
+    const known = new Set(this.#dependencies(name, []));
+    const unknown = [...this.#files.keys()].filter((file) => !known.has(file));
+    const paths = [...new Set(allReads.map(toSource))].sort();
+    const reads = paths
+      .filter((path) => !paths.some((other) => other !== path && isIn(path, other)))
+      .filter((path) => unknown.some((file) => isIn(file, path)));
+    const dependencies = this.#dependencies(name, reads);
+    const hasChanged = (file: string): boolean =>
+      statSync(join(this.#root, file), { throwIfNoEntry: false })?.mtimeMs !==
+      this.#files.get(file)?.changedMs;
+    if (dependencies.some(hasChanged)) return false;
+    const hash = this.#hash(dependencies);
+    const version = readFileSync(join(this.#root, 'dist/version'), 'utf8').trim();
+    this.#entries.set(name, { name, hash, version, passed, failed, skipped, reads });
+    const lines = [...this.#entries.keys()]
+      .filter((other) => this.#files.has(`test/${other}.test.ts`))
+      .sort()
+      .map((other) => `${JSON.stringify(this.#entries.get(other))}\n`);
+    const path = join(this.#root, RECORD_PATH);
+    writeFileSync(`${path}.new`, lines.join(''));
+    renameSync(`${path}.new`, path);
+    return true;
+  }
+
+  /**
+   * Lists the files that can affect a test's result: the modules that it imports, the test programs
+   * that those name, and the paths that it read. If any of those modules can open files or start
+   * programs, the list also has everything else except documents and the code of other tests.
+   */
+  #dependencies(name: string, reads: readonly string[]): string[] {
+    const entry = join(this.#root, 'dist/test', `${name}.test.js`);
+    const modules = this.#graph.closure(entry, (path) => this.#namedModules(path));
+    const sources = new Set(modules.map((path) => toSource(relative(this.#root, path))));
+    const usesFiles = modules.some((path) => USES_FILES.test(this.#graph.module(path).code));
+    const mayBeUsed = (file: string): boolean =>
+      usesFiles && !isTestCode(file) && !/\.md$|^bench\/results\/|^\.(ci|github)\//.test(file);
+    return [...this.#files.keys()].filter(
+      (file) =>
+        sources.has(file) ||
+        BUILD_SETTINGS.includes(file) ||
+        mayBeUsed(file) ||
+        reads.some((path) => isIn(file, path)),
+    );
+  }
+
+  /** Returns the test and benchmark modules whose file name occurs in a string of a test module. */
+  #namedModules(path: string): string[] {
+    if (!isTestCode(toSource(relative(this.#root, path)))) return [];
+    const names = [...this.#graph.module(path).code.matchAll(MODULE_NAME)];
+    return names.flatMap(([, name = '']) => this.#modulesByName.get(name) ?? []);
+  }
+
+  #hash(files: readonly string[]): string {
+    const lines = files.map((file) => `${file} ${this.#files.get(file)?.hash}\n`);
+    return createHash('sha256').update(lines.join('')).digest('hex').slice(0, 32);
+  }
+}
