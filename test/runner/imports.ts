@@ -30,11 +30,14 @@ export class ImportGraph {
   }
 
   /**
-   * Returns a module and all modules that it imports, directly or indirectly.
+   * Returns the given modules and all modules that they import, directly or indirectly.
    * @param alsoLoads Returns further modules that a module loads.
    */
-  closure(entry: string, alsoLoads: (path: string) => readonly string[] = () => []): string[] {
-    const found = new Set([entry]);
+  closure(
+    entries: readonly string[],
+    alsoLoads: (path: string) => readonly string[] = () => [],
+  ): string[] {
+    const found = new Set(entries);
     for (const path of found) {
       for (const next of [...this.module(path).imports, ...alsoLoads(path)]) found.add(next);
     }

@@ -91,7 +91,7 @@ export function planJobs(files: readonly string[], { share }: { share: boolean }
     name.startsWith('unit/') &&
     !CHANGES_PROCESS.test(name) &&
     readDeclarations(name).suite === 'short' &&
-    !graph.closure(compiledTestPath(name)).includes(requirements);
+    !graph.closure([compiledTestPath(name)]).includes(requirements);
   const sharing = share ? files.filter(canShare) : [];
   const rank = (name: string): number =>
     SLOWEST_TEST_FILES.includes(name)

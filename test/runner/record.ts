@@ -109,7 +109,13 @@ export class VerificationRecord {
    */
   #dependencies(name: string, reads: readonly string[]): string[] {
     const entry = join(this.#root, 'dist/test', `${name}.test.js`);
-    const modules = this.#graph.closure(entry, (path) => this.#namedModules(path));
+    // A test that lists a directory of test code may go on to import what it finds.
+    const listed = reads.flatMap((path) =>
+      [...this.#modulesByName.values()]
+        .flat()
+        .filter((module) => isIn(toSource(relative(this.#root, module)), path)),
+    );
+    const modules = this.#graph.closure([entry, ...listed], (path) => this.#namedModules(path));
     const sources = new Set(modules.map((path) => toSource(relative(this.#root, path))));
     const usesFiles = modules.some((path) => USES_FILES.test(this.#graph.module(path).code));
     const mayBeUsed = (file: string): boolean =>
