@@ -58,6 +58,7 @@ function run(command: string, isShown = true): string {
 }
 
 function release(): void {
+  run('npm run verify -- --status && npm run check');
   for (const [command, source] of Object.entries(TOOLS)) {
     if (spawnSync('sh', ['-c', command]).status !== 0) throw new Error(`install ${source} first`);
   }
@@ -74,8 +75,6 @@ function release(): void {
   const notes = extractReleaseNotes(changelog, version, { isSigned: key !== null });
   const imageRepository = process.env['IMAGE_REPOSITORY'] ?? '';
   const manifest = buildReleaseManifest(root, imageRepository);
-
-  run('npm run verify -- --status && npm run check');
 
   rmSync(out, { recursive: true, force: true });
   const built = join(out, 'built');

@@ -3,6 +3,7 @@
  * Selects test files, runs them concurrently with Node's test runner, and prints a summary. `npm
  * test -- --help` lists the arguments.
  */
+import { execFileSync } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -33,36 +34,40 @@ const ISOLATION_NOTES = {
 /** Variables that make a test check less, or something else, than the record would claim. */
 const NARROWING_VARIABLES = [
   /^(SIM|IPAM)_|^(UPDATE_GOLDEN|CONFORMANCE_TESTS|PODMAN_CONTAINERS|WRONG_SETTINGS)$/,
+  /^(DEBIAN_RELEASE|KUBERNETES_VERSION|WEAVE_TEST_DOCKER)$/,
   /^WEAVE_(LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
 ];
 /** The maximum number of missing files that the summary of the record names. */
 const MISSING_SHOWN = 20;
 
 const results = new Map<string, FileResult>();
-/** The titles of the flaky tests that failed on their first attempt. */
-const retried = new Set<string>();
+/** The directory of the generated files that run several test files in one process. */
+const sharedEntries = mkdtempSync(join(tmpdir(), 'wt-'));
+process.on('exit', () => rmSync(sharedEntries, { recursive: true }));
 
 const hasUnexpectedSkip = ({ skipped }: FileResult): boolean =>
   skipped.some((reason) => !EXPECTED_SKIPS.includes(reason));
 const countFiles = (count: number): string => `${count} ${count === 1 ? 'file' : 'files'}`;
 
+/** Returns the path of the test file that runs a job. */
+function entryFileOf({ name, files }: TestJob): string {
+  if (files.length === 1) return compiledTestPath(name);
+  const path = join(sharedEntries, `${name.replace(/\W/g, '-')}.test.mjs`);
+  writeFileSync(path, sharedProcessSource(files.map(compiledTestPath)));
+  return path;
+}
+
 /** Runs a job, and runs it once more if only tests that are marked as flaky failed. */
-async function runJob({ name, files }: TestJob): Promise<FileResult> {
-  const folder = mkdtempSync(join(tmpdir(), 'wt-'));
-  const shared = join(folder, 'shared.test.mjs');
-  writeFileSync(shared, sharedProcessSource(files.map(compiledTestPath)));
-  const path = files.length === 1 ? compiledTestPath(name) : shared;
-  try {
-    const first = await runTestFile(path);
-    const isFlaky = first.failed.length > 0 && first.failed.every((test) => FLAKY_TESTS.has(test));
-    if (!isFlaky) return first;
-    console.log(`${first.output}\nRetrying ${name}, because only flaky tests failed.`);
-    for (const test of first.failed) retried.add(test);
-    const second = await runTestFile(path);
-    return second.skipped.length > first.skipped.length ? first : second;
-  } finally {
-    rmSync(folder, { recursive: true });
-  }
+async function runJob(job: TestJob): Promise<FileResult> {
+  const first = await runTestFile(entryFileOf(job));
+  const isFlaky = first.failed.length > 0 && first.failed.every((test) => FLAKY_TESTS.has(test));
+  if (!isFlaky) return first;
+  console.log(`${first.output}\nRetrying ${job.name}, because only flaky tests failed.`);
+  const second = await runTestFile(entryFileOf(job));
+  return {
+    ...(second.skipped.length > first.skipped.length ? first : second),
+    retried: first.failed,
+  };
 }
 
 /**
@@ -106,14 +111,13 @@ async function runFiles(
     finishedFiles += job.files.length;
     const hasFailed = result.failed.length > 0;
     if (verbose || hasFailed) console.log(`\n${result.output.trimEnd()}`);
+    const verdict = hasFailed ? 'FAIL' : result.skipped.length > 0 ? 'ok, with skips,' : 'ok';
     const times = `${result.seconds.toFixed(1)} s, ${result.cpuSeconds.toFixed(1)} s of CPU time`;
-    console.log(
-      `${finishedFiles}/${files.length} ${hasFailed ? 'FAIL' : 'ok'} ${job.name} (${times})`,
-    );
+    console.log(`${finishedFiles}/${files.length} ${verdict} ${job.name} (${times})`);
     const isConclusive = hasFailed || !hasUnexpectedSkip(result);
-    if (isConclusive && record?.save(job.name, result) === false) {
-      console.log(`${job.name} is not recorded, because a file that it depends on has changed.`);
-    }
+    const changed = isConclusive ? (record?.save(job.name, result) ?? null) : null;
+    if (changed !== null)
+      console.log(`${job.name} is not recorded, because ${changed} has changed.`);
   };
   for (const jobs of stages) await runConcurrently(jobs, run);
 }
@@ -125,6 +129,7 @@ function summarise({ mode }: RunOptions): boolean {
   const cpuSeconds = all.reduce((sum, result) => sum + result.cpuSeconds, 0);
   const skipped = all.flatMap((result) => result.skipped);
   const failed = [...results].flatMap(([name, { failed }]) => failed.map((t) => `${name}: ${t}`));
+  const retried = new Set(all.flatMap((result) => result.retried));
   const refused = [...results].filter(([, result]) => mode !== 'test' && hasUnexpectedSkip(result));
   console.log();
   for (const reason of new Set(skipped.toSorted())) {
@@ -157,6 +162,10 @@ function summariseRecord(files: readonly string[]): boolean {
   const failed = entries
     .filter((entry) => entry !== null)
     .filter(({ failed }) => failed.length > 0);
+  for (const { name, skipped, retried } of entries.filter((entry) => entry !== null)) {
+    for (const reason of new Set(skipped)) console.log(`SKIPPED in ${name}: ${reason}`);
+    for (const test of retried) console.log(`RETRIED in ${name}: ${test}`);
+  }
   for (const name of missing.slice(0, MISSING_SHOWN)) console.log(`MISSING ${name}`);
   for (const { name, version, failed: tests } of failed) {
     console.log(`FAILED ${name}, in ${version}: ${tests.join('; ')}`);
@@ -178,6 +187,8 @@ async function main(options: RunOptions): Promise<boolean> {
   }
   if (mode === 'status') return summariseRecord(selected);
   const record = mode === 'verify' ? new VerificationRecord(projectRoot) : null;
+  // The record has hashed the sources, which may have changed since the build began.
+  if (record !== null) execFileSync(process.execPath, [join(projectRoot, 'scripts/build.mjs')]);
   const files = selected.filter((name) => !record?.find(name));
   if (record !== null) {
     for (const name of Object.keys(process.env)) {

@@ -232,7 +232,7 @@ async function checkCluster(t: TestContext, families: readonly Family[]): Promis
     await checkConnections(fixture);
     await checkPolicies(fixture);
     if (coredns === null) {
-      t.diagnostic('without names, which need the program coredns');
+      t.skip('requires coredns');
       return;
     }
     await installDns(fixture.cluster, { program: coredns, folder: lab.folder });

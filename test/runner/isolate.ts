@@ -10,11 +10,14 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setCertificatesAside, withOuterNetwork } from '../support/outer-network.js';
 import { isolation } from './isolation.js';
-import { PRELOAD_OPTION, sendToRunner, WATCH_READS_VARIABLE } from './preload-protocol.js';
+import {
+  ISOLATED_VARIABLE,
+  PRELOAD_OPTION,
+  sendToRunner,
+  WATCH_READS_VARIABLE,
+} from './preload-protocol.js';
 import { watchReads } from './watch-reads.js';
 
-/** Environment variable that is set inside the namespaces. */
-const ISOLATED_VARIABLE = 'WEAVE_TEST_ISOLATED';
 /** USER_HZ, which is 100 on every Linux platform that Node supports. */
 const CLOCK_TICKS_PER_SECOND = 100;
 
@@ -36,7 +39,7 @@ async function restartInNamespaces(): Promise<never> {
   // An ordinary user's PATH lacks the directories of nft and sysctl.
   env['PATH'] += ':/usr/sbin:/sbin';
   setCertificatesAside();
-  const preload = env[WATCH_READS_VARIABLE] === undefined ? [] : [PRELOAD_OPTION];
+  const preload = hasRunner ? [PRELOAD_OPTION] : [];
   const node = [execPath, ...execArgv, ...preload, ...argv.slice(1)];
   const [program = '', ...args] = [...isolation().prefix, ...node];
   const folder = mkdtempSync(join(tmpdir(), 'wt-'));
@@ -56,5 +59,11 @@ async function restartInNamespaces(): Promise<never> {
 // Benchmarks and the agents of tests share the support code, but set up their own namespaces.
 if (/\.test\.m?js$/.test(process.argv[1] ?? '')) {
   if (process.env[ISOLATED_VARIABLE] === undefined) await restartInNamespaces();
-  if (process.env[WATCH_READS_VARIABLE] !== undefined) watchReads();
+  if (process.execArgv.includes(PRELOAD_OPTION)) {
+    // Node reports neither a `process.exit(0)` between tests, nor a crash after a failed test.
+    process.once('beforeExit', () => sendToRunner('end'));
+    // Forked processes must not inherit the preload either.
+    process.execArgv = process.execArgv.filter((option) => option !== PRELOAD_OPTION);
+    if (process.env[WATCH_READS_VARIABLE] !== undefined) watchReads();
+  }
 }

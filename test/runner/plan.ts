@@ -59,7 +59,7 @@ type Selection = Pick<RunOptions, 'groups' | 'only' | 'suite'>;
 /** Returns the names of the selected files. */
 export function selectFiles({ groups, only, suite }: Selection): string[] {
   return [...new Set(groups.flatMap(listTestFiles))]
-    .filter((name) => `${name}.test.js`.includes(only))
+    .filter((name) => `test/${name}.test.ts`.includes(only.replace(/\.js$/, '.ts')))
     .filter((name) => SUITES.indexOf(readDeclarations(name).suite) <= SUITES.indexOf(suite));
 }
 

@@ -8,6 +8,7 @@ import { createHash } from 'node:crypto';
 import { existsSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs';
 import { join, relative } from 'node:path';
 import { ImportGraph } from './imports.js';
+import { UsageError } from './run-options.js';
 import type { FileResult } from './test-file.js';
 
 /** The path of the record in the project. It has one `RecordEntry` per line. */
@@ -18,9 +19,12 @@ interface RecordEntry {
   readonly hash: string;
   /** The version of the build that ran the file, which names its commit. */
   readonly version: string;
+  readonly nodeVersion: string;
   readonly passed: number;
   readonly failed: readonly string[];
   readonly skipped: readonly string[];
+  /** The flaky tests that failed on the first attempt. */
+  readonly retried: readonly string[];
   /** The files and directories that the test read, beyond its static dependencies. */
   readonly reads: readonly string[];
 }
@@ -49,12 +53,16 @@ export class VerificationRecord {
   /** @param root A built git checkout. */
   constructor(root: string) {
     this.#root = root;
-    const listArguments = ['ls-files', '-z', '--cached', '--others', '--exclude-standard'];
-    const listed = execFileSync('git', listArguments, { cwd: root, encoding: 'utf8' }).split('\0');
+    const list = (...args: string[]): string[] =>
+      execFileSync('git', ['ls-files', '-z', ...args], { cwd: root, encoding: 'utf8' }).split('\0');
+    // Other untracked files, such as logs, are not part of the build.
+    const listed = [...list(), ...list('--others', '--exclude-standard', '*.ts', '*.tsx', '*.mjs')];
     for (const file of listed.sort()) {
       const stat = statSync(join(root, file), { throwIfNoEntry: false });
       if (!stat?.isFile() || file.startsWith(RECORD_PATH)) continue;
-      const hash = createHash('sha256').update(readFileSync(join(root, file)));
+      const hash = createHash('sha256')
+        .update(`${stat.mode & 0o100} `)
+        .update(readFileSync(join(root, file)));
       this.#files.set(file, { hash: hash.digest('hex'), changedMs: stat.mtimeMs });
       const compiled = join(root, 'dist', file.replace(/\.ts$/, '.js'));
       if (!isTestCode(file) || !existsSync(compiled)) continue;
@@ -64,6 +72,8 @@ export class VerificationRecord {
     const path = join(root, RECORD_PATH);
     const lines = existsSync(path) ? readFileSync(path, 'utf8').split('\n') : [];
     for (const line of lines.filter((line) => line !== '')) {
+      if (!line.startsWith('{'))
+        throw new UsageError(`${RECORD_PATH} has the invalid line "${line}"`);
       const entry = JSON.parse(line) as RecordEntry;
       this.#entries.set(entry.name, entry);
     }
@@ -76,8 +86,11 @@ export class VerificationRecord {
     return entry.hash === this.#hash(this.#dependencies(name, entry.reads)) ? entry : null;
   }
 
-  /** Saves a result. Returns false, and saves nothing, if a dependency changed during the run. */
-  save(name: string, { passed, failed, skipped, reads: allReads }: FileResult): boolean {
+  /** Saves a result and returns null, or returns a dependency that has changed during the run. */
+  save(
+    name: string,
+    { passed, failed, skipped, retried, reads: allReads }: FileResult,
+  ): string | null {
     const known = new Set(this.#dependencies(name, []));
     const unknown = [...this.#files.keys()].filter((file) => !known.has(file));
     const paths = [...new Set(allReads.map(toSource))].sort();
@@ -88,10 +101,21 @@ export class VerificationRecord {
     const hasChanged = (file: string): boolean =>
       statSync(join(this.#root, file), { throwIfNoEntry: false })?.mtimeMs !==
       this.#files.get(file)?.changedMs;
-    if (dependencies.some(hasChanged)) return false;
+    const changed = dependencies.find(hasChanged);
+    if (changed !== undefined) return changed;
     const hash = this.#hash(dependencies);
     const version = readFileSync(join(this.#root, 'dist/version'), 'utf8').trim();
-    this.#entries.set(name, { name, hash, version, passed, failed, skipped, reads });
+    this.#entries.set(name, {
+      name,
+      hash,
+      version,
+      nodeVersion: process.version,
+      passed,
+      failed,
+      skipped,
+      retried,
+      reads,
+    });
     const lines = [...this.#entries.keys()]
       .filter((other) => this.#files.has(`test/${other}.test.ts`))
       .sort()
@@ -99,7 +123,7 @@ export class VerificationRecord {
     const path = join(this.#root, RECORD_PATH);
     writeFileSync(`${path}.new`, lines.join(''));
     renameSync(`${path}.new`, path);
-    return true;
+    return null;
   }
 
   /**

@@ -5,7 +5,7 @@ import { run } from 'node:test';
 import { spec, type TestEvent } from 'node:test/reporters';
 import { setCertificatesAside } from '../support/outer-network.js';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
-import { PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
+import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
 
 export interface FileResult {
   seconds: number;
@@ -16,6 +16,8 @@ export interface FileResult {
   readonly failed: string[];
   /** The reason for each skipped test. */
   readonly skipped: string[];
+  /** The titles of the flaky tests that failed in an earlier attempt. */
+  readonly retried: string[];
   /** The project paths that the test process read, if it was asked to watch them. */
   readonly reads: string[];
   /** The output of Node's `spec` reporter. */
@@ -30,11 +32,15 @@ function minutesFor(file: string): number {
   return /\/test\/(boot|chaos)\//.test(file) ? 45 : 20;
 }
 
+/** Matches one of the totals that Node prints at the end of a run. */
+const TOTAL = /^(tests|suites|pass|fail|cancelled|skipped|todo|duration_ms) [\d.]+$/;
+
 const running = new Set<AbortController>();
 
 /** Makes every test process isolate itself, and stop if this process exits. Call it once. */
 export function prepareTestProcesses(): void {
   setCertificatesAside();
+  delete process.env[ISOLATED_VARIABLE];
   process.env['NODE_OPTIONS'] = `${process.env['NODE_OPTIONS'] ?? ''} ${PRELOAD_OPTION}`;
   // Every call of `run` adds listeners to the process.
   process.setMaxListeners(0);
@@ -50,22 +56,24 @@ export async function runTestFile(file: string): Promise<FileResult> {
   const startedMs = performance.now();
   const result: FileResult = {
     ...{ seconds: 0, cpuSeconds: 0, passed: 0 },
-    ...{ failed: [], skipped: [], reads: [], output: '' },
+    ...{ failed: [], skipped: [], retried: [], reads: [], output: '' },
   };
   const controller = new AbortController();
   const minutes = minutesFor(file);
-  const deadline = setTimeout(() => {
-    result.failed.push(`${file} did not end within ${minutes} minutes`);
-    controller.abort();
-  }, minutes * 60_000);
+  const deadline = setTimeout(() => controller.abort(), minutes * 60_000);
   running.add(controller);
   const shown: TestEvent[] = [];
+  let hasEnded = false;
   for await (const event of run({ files: [file], signal: controller.signal })) {
+    hasEnded ||=
+      event.type === 'test:stderr' && RUNNER_MESSAGE.exec(event.data.message)?.[1] === 'end';
     if (tally(result, event, file)) shown.push(event);
   }
   running.delete(controller);
   clearTimeout(deadline);
-  if (result.passed + result.failed.length + result.skipped.length === 0) {
+  if (controller.signal.aborted) result.failed.push(`${file} took over ${minutes} minutes`);
+  else if (!hasEnded) result.failed.push(`${file} exited before its end`);
+  else if (result.passed + result.failed.length + result.skipped.length === 0) {
     result.failed.push(`${file} reported no tests`);
   }
   result.seconds = (performance.now() - startedMs) / 1000;
@@ -86,11 +94,11 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     const isParent = Reflect.get(details.error, 'failureType') === 'subtestsFailed';
     if (!isParent || result.failed.length === 0) result.failed.push(name);
   } else if (event.type === 'test:pass') {
-    const { name, skip, details } = event.data;
+    const { name, details } = event.data;
+    const skip = event.data.skip ?? event.data.todo;
     if (skip !== undefined) result.skipped.push(skip === true ? 'no reason given' : `${skip}`);
     // Node reports a file without tests as one test that passed.
     else if (details.type !== 'suite' && name !== file) result.passed += 1;
   }
-  // The diagnostics that belong to no file are the totals.
-  return event.type !== 'test:diagnostic' || event.data.file !== undefined;
+  return event.type !== 'test:diagnostic' || !TOTAL.test(event.data.message);
 }

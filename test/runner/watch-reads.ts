@@ -7,33 +7,49 @@ import { sendToRunner, WATCH_READS_VARIABLE } from './preload-protocol.js';
 
 type PathFunction = (path: unknown, ...rest: unknown[]) => unknown;
 
+interface WatchOptions {
+  /** Whether the functions read the contents of a directory, rather than only look it up. */
+  readonly withDirectories: boolean;
+}
+
 const PROJECT_ROOT = fileURLToPath(new URL('../../..', import.meta.url));
 const reported = new Set<string>();
 
-function report(path: unknown): void {
+const { existsSync, statSync } = fs;
+const isFile = (path: string): boolean => existsSync(path) && statSync(path).isFile();
+
+function report(path: unknown, { withDirectories }: WatchOptions): void {
   const name = path instanceof URL ? fileURLToPath(path) : path;
   if (typeof name !== 'string' || reported.has(name)) return;
   const inProject = relative(PROJECT_ROOT, name);
   if (/^(\.\.|node_modules)(\/|$)/.test(inProject)) return;
+  if (!withDirectories && !isFile(name)) return;
   reported.add(name);
   sendToRunner('read', inProject || '.');
 }
 
-function watch(module: object, names: readonly string[]): void {
+function watch(module: object, names: readonly string[], options: WatchOptions): void {
   for (const name of names) {
     const original = Reflect.get(module, name) as PathFunction;
     const watched: PathFunction = (path, ...rest) => {
-      report(path);
+      report(path, options);
       return original(path, ...rest);
     };
-    Reflect.set(module, name, watched);
+    Reflect.set(module, name, Object.assign(watched, original));
   }
 }
 
 /** Starts watching this thread. Reads by child processes are not seen. */
 export function watchReads(): void {
   delete process.env[WATCH_READS_VARIABLE];
-  watch(fs, ['readFileSync', 'readdirSync', 'copyFileSync', 'cpSync', 'createReadStream']);
-  watch(fs.promises, ['readFile', 'readdir', 'copyFile', 'cp']);
+  const lookUps = ['access', 'copyFile', 'lstat', 'open', 'readFile', 'stat'];
+  for (const [names, withDirectories] of [
+    [lookUps, false],
+    [['cp', 'readdir'], true],
+  ] as const) {
+    watch(fs, [...names, ...names.map((name) => `${name}Sync`)], { withDirectories });
+    watch(fs.promises, names, { withDirectories });
+  }
+  watch(fs, ['existsSync', 'createReadStream'], { withDirectories: false });
   syncBuiltinESMExports();
 }

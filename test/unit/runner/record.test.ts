@@ -31,7 +31,7 @@ const READS: Record<string, string[]> = {
 };
 const PASSED: FileResult = {
   ...{ seconds: 1, cpuSeconds: 1, passed: 1 },
-  ...{ failed: [], skipped: [], reads: [], output: '' },
+  ...{ failed: [], skipped: [], retried: [], reads: [], output: '' },
 };
 
 function createProject(t: TestContext) {
@@ -50,6 +50,7 @@ function createProject(t: TestContext) {
   }
   change('.gitignore', 'dist/');
   runSync(['git', 'init', '--quiet', root]);
+  runSync(['git', '-C', root, 'add', '.']);
   return { root, change };
 }
 
@@ -60,6 +61,7 @@ test('a change voids the results of exactly the tests that can depend on it', (t
     const before = new VerificationRecord(root);
     for (const [name, reads] of Object.entries(READS)) before.save(name, { ...PASSED, reads });
     change(file);
+    if (!file.endsWith('.out')) runSync(['git', '-C', root, 'add', '.']);
     const after = new VerificationRecord(root);
     return Object.keys(READS)
       .filter((name) => after.find(name) === null)
@@ -77,6 +79,7 @@ test('a change voids the results of exactly the tests that can depend on it', (t
     'router/main.ts': 'spawns guide links',
     'core/text.ts': 'pure spawns guide links',
     'package-lock.json': 'pure spawns guide links',
+    'untracked.out': '',
   };
   const actual = Object.keys(expected).map((file) => [file, voidedBy(file)]);
   assert.deepEqual(Object.fromEntries(actual), expected);
@@ -97,6 +100,6 @@ test('a result is not recorded if a dependency changed while the test ran', (t) 
   const { root } = createProject(t);
   const record = new VerificationRecord(root);
   utimesSync(join(root, 'core/text.ts'), 1, 1);
-  assert.equal(record.save('pure', PASSED), false);
+  assert.equal(record.save('pure', PASSED), 'core/text.ts');
   assert.equal(new VerificationRecord(root).find('pure'), null);
 });

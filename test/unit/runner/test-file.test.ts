@@ -37,18 +37,20 @@ async function resultOf(source: string): Promise<FileResult> {
 test('a result counts passed, failed and skipped tests, but not the parent of a failed test', async () => {
   const { passed, failed, skipped, output } = await resultOf(`test('a', () => {});
     test('b', (t) => t.skip('needs luck'));
+    test.todo('e');
     test('c', (t) => t.test('d', () => { throw new Error('the cause'); }));`);
-  assert.deepEqual([passed, failed, skipped], [1, ['d'], ['needs luck']]);
+  assert.deepEqual([passed, failed, skipped], [1, ['d'], ['needs luck', 'no reason given']]);
   assert.match(output, /the cause/);
 });
 
 for (const [what, source] of Object.entries({
   'has no tests': '',
+  'exits between tests': `await test('a', () => {}); setTimeout(() => process.exit(0), 200);`,
   'is killed': `test('a', () => {}); setTimeout(() => process.kill(process.pid, 9), 200);`,
   'throws after its last test': `test('a', () => void setTimeout(() => { throw 1; }, 200));`,
 })) {
   test(`a file that ${what} fails`, async () => {
-    assert.equal((await resultOf(source)).failed.length, 1);
+    assert.notDeepEqual((await resultOf(source)).failed, []);
   });
 }
 

@@ -1,7 +1,7 @@
 /**
  * Tests the versions that builds get, and how semver, dpkg and rpm order them.
  *
- * @tools git
+ * @tools git rpm
  */
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
@@ -10,7 +10,6 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { findProgram } from '../../../core/io/find-program.js';
 import { isSafeWord } from '../../../core/untrusted-text.js';
 import { toPackageManagerVersion } from '../../../deploy/package/package-contents.js';
 import { findPreviousReleaseTag } from '../../support/lab/previous-release.js';
@@ -95,7 +94,7 @@ test('each change gives a higher version, and only a clean tagged commit is the 
     const next = toPackageManagerVersion(version());
     const { status } = spawnSync('dpkg', ['--compare-versions', previous, 'lt', next]);
     assert.equal(status, 0, `${previous} < ${next}`);
-    if (findProgram('rpm') !== null) {
+    if (requireTool(t, 'rpm')) {
       const compare = `%{lua:print(rpm.vercmp("${previous}", "${next}"))}`;
       assert.equal(execFileSync('rpm', ['--eval', compare], { encoding: 'utf8' }), '-1\n');
     }
