@@ -106,9 +106,9 @@ const named = (name: string): Pick<Sample, 'netns' | 'name' | 'resolvers'> => ({
 
 const KINDS: Readonly<Record<string, (fixture: Fixture) => Promise<Sample>>> = {
   'a network namespace': (fixture) => fixture.attach(),
-  'with a name': async (fixture) => {
-    const hasDns = (await fixture.host.weaveOk('dns-args')) !== '';
-    return await fixture.attach(...(hasDns ? ['--name', `named${fixture.label()}`] : []));
+  'with a name': (fixture) => {
+    const hasDns = fixture.options['names']?.includes('--no-dns') !== true;
+    return fixture.attach(...(hasDns ? ['--name', `named${fixture.label()}`] : []));
   },
   'with an address of its own': (fixture) => {
     return fixture.attach(`10.36.200.${fixture.label().slice(1)}/16`);
@@ -186,8 +186,6 @@ const EVENTS: Readonly<Record<string, (fixture: Fixture) => Promise<unknown>>> =
     await waitFor('the bridge to be recreated', 20_000, async () => {
       return (await lab.exec(host.netns, ['ip', 'route', 'show', 'dev', 'weave'])).stdout !== '';
     });
-    // The DNS server may have closed its sockets, and reopens them within two seconds.
-    await waitFor('the DNS server', 5000, async () => (await host.weave('dns-args')).code === 0);
   },
   'the workloads set their links down and up': async (fixture) => {
     for (const sample of fixture.old.values()) {
