@@ -191,6 +191,8 @@ resolverTest(
     );
     assert.deepEqual([...answers], [remote]);
 
+    // A new router answers DNS queries before it opens the API that `weave stop` uses.
+    await waitFor("the new router's API", SOON_MS, () => h1.report());
     await h1.weaveOk('stop');
     assert.deepEqual(await lookUp(shell, 'db'), [local]);
 
