@@ -24,7 +24,9 @@ export const stop = defineChangeCommand({
   describe: 'stop the router; workloads keep their interfaces',
   resultFields: [],
   async handler({ context }) {
-    const router = await findRunningRouter(context);
+    const find = () => findRunningRouter(context);
+    // A router that is starting or taking over does not respond yet, so wait for its launch.
+    const router = (await find()) ?? (await context.host.withLaunchLock(find));
     if (router === null) {
       context.printNote('Weave is not running (ignore on Kubernetes).');
     } else {

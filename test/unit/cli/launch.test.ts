@@ -323,6 +323,17 @@ test('weave stop does not kill a process that is not a Weave router, even if the
   assert.deepEqual(host.killed, []);
 });
 
+test('weave stop waits for a router that is being launched, and stops it', async (t) => {
+  const { control, host, weave, startRouter } = await fixture(t, false);
+  setRouterPid(control, 42);
+  host.withLaunchLock = async (work) => {
+    await startRouter();
+    return await work();
+  };
+  assert.deepEqual(await weave(['stop']), { code: 0, stdout: '', stderr: '' });
+  assert.deepEqual(control.calls, ['stop']);
+});
+
 test('weave stop succeeds when no router is running', async (t) => {
   const { weave } = await fixture(t, false);
   const stderr = 'Weave is not running (ignore on Kubernetes).\n';
