@@ -54,8 +54,8 @@ export interface VmServiceDeps {
 }
 
 /**
- * How long to send ARP probes for a VM that has disappeared from the bridge, in case it has
- * migrated to another host.
+ * How long after a possible migration the previous host sends ARP probes for the VM, and the new
+ * host looks for the VM's DNS record.
  */
 const MIGRATION_WINDOW_MS = 30_000;
 /**
@@ -290,6 +290,7 @@ export class VmService {
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
     this.#reportRefusedPorts(ports);
+    this.#inheritLabels();
     this.#restoreLabels();
     for (const vm of this.#registry.list()) {
       const isNew = this.#registry.uptimeMsOf(vm.id, clock.wallMs()) < NAME_HANDOVER_MS;
@@ -300,6 +301,19 @@ export class VmService {
     if (state !== this.#storedState) this.#deps.workloadStore.markDirty();
     this.#storedState = state;
     await this.#detectMigrations();
+  }
+
+  /**
+   * Gives each VM that has just migrated here the name that it had on its previous host. The lookup
+   * is repeated, because that host's DNS record can arrive later than the VM.
+   */
+  #inheritLabels(): void {
+    const { names, env } = this.#deps;
+    for (const { id, label, usesDhcp } of this.#registry.list()) {
+      const isNew = this.#registry.uptimeMsOf(id, env.clock.wallMs()) < MIGRATION_WINDOW_MS;
+      if (isNew && label === null && !usesDhcp)
+        this.#registry.updateEntry(id, { label: names?.labelOf(id) ?? null });
+    }
   }
 
   /**
@@ -361,15 +375,9 @@ export class VmService {
   #perform(action: VmAction): void {
     const { ipam, names } = this.#deps;
     switch (action.type) {
-      case 'hold': {
-        const { id, address } = action;
-        ipam.adopt(id, this.cidrOf(address));
-        // Reuse the VM's existing name, in case it has migrated from another host.
-        if (this.#registry.labelOf(id) === null) {
-          this.#registry.updateEntry(id, { label: names?.labelOf(id) ?? null });
-        }
+      case 'hold':
+        ipam.adopt(action.id, this.cidrOf(action.address));
         return;
-      }
       case 'contest':
         ipam.recordUnmanaged(action);
         return;

@@ -120,6 +120,33 @@ e2e(
   },
 );
 
+e2e(
+  'a migrated VM keeps its name if its DNS record reaches the new host after the VM does',
+  [],
+  async (lab) => {
+    const [h1, h2] = (await start(lab, 2)) as [Host, Host];
+    // A migrated VM already has an address, and sends no DHCP request that would reveal its name.
+    const address = '10.36.0.50';
+    const machine = new VirtualMachine(h2, 'vm', 1);
+    lab.ip(machine.netns, [`address add ${address}/24 dev eth0`]);
+    await waitFor('the VM on its new host', 10_000, async () => {
+      await machine.exec('ping', '-c', '1', '-W', '1', '10.36.0.1');
+      // A VM without a name is listed under its MAC address.
+      return (await h2.weaveOk('ps')).includes(`${machine.mac} ${machine.mac} ${address}/24`);
+    });
+    // Publish the record as the previous host would, if it were slower than the new one.
+    const form = { 'Content-Type': 'application/x-www-form-urlencoded' };
+    const path = `/name/mac:${machine.mac}/${address}`;
+    assert.equal((await h1.api('PUT', path, 'fqdn=web1.weave.local', form)).status, 204);
+    await waitFor("the new host's DNS record for the VM", 5_000, async () =>
+      (await h2.report()).DNS?.Entries?.some(
+        ({ Hostname, Origin, Tombstone }) =>
+          Hostname === 'web1.weave.local.' && Origin === h2.name && Tombstone === 0,
+      ),
+    );
+  },
+);
+
 /** Returns the UDP payload of an offer that pretends to answer a router's probe. */
 function forgeOffer(): Buffer {
   const probe = parseDhcp(buildDhcpServerProbe(DHCP_PROBE_MAC, 1));
