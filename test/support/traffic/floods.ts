@@ -1,12 +1,14 @@
 /** Floods a router's listeners, and measures what that does to its main thread. */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
+import { connect } from 'node:net';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { serialize } from 'node:v8';
 import type { Host } from '../lab/host.js';
-import { holdFor, waitFor } from '../wait.js';
+import { generousTimeoutMs, holdFor, waitFor } from '../wait.js';
 
 const AGENT = fileURLToPath(new URL('./flood-agent.js', import.meta.url));
 
@@ -42,11 +44,40 @@ const MAX_HOLD_MS = 1000;
 /** How long a flood lasts at least. It outlasts every burst allowance. */
 const FLOOD_MS = 2000;
 const PROBE_INTERVAL_MS = 20;
+const SAMPLE_INTERVAL_MS = 5;
 
 /** Reads the main thread's CPU time. Source: the kernel's sched-stats.rst. */
 function readMainThreadCpuMs({ router }: Host): number {
   const text = readFileSync(`/proc/${router?.pid}/task/${router?.pid}/schedstat`, 'utf8');
   return Number.parseInt(text, 10) / 1e6;
+}
+
+/**
+ * Sends a trivial API request, and returns the CPU time that the main thread spends before it
+ * responds. A flooded router stays busy while this process is stalled, so the result includes only
+ * the time in which the request is known to have been both sent and unanswered.
+ */
+async function measureHoldMs(host: Host): Promise<number> {
+  const socket = connect(host.socketPath);
+  let isPending = true;
+  const finish = (): void => {
+    isPending = false;
+    socket.destroy();
+  };
+  socket.on('data', finish).on('error', finish).on('close', finish);
+  await new Promise((sent) => socket.write('GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n', sent));
+  const sentCpuMs = readMainThreadCpuMs(host);
+  const deadlineMs = performance.now() + generousTimeoutMs(10 * MAX_HOLD_MS);
+  let holdMs = 0;
+  while (isPending && performance.now() < deadlineMs) {
+    await holdFor(SAMPLE_INTERVAL_MS);
+    const cpuMs = readMainThreadCpuMs(host);
+    // The event loop reads the socket between a timer and the next immediate.
+    await setImmediate();
+    if (isPending) holdMs = cpuMs - sentCpuMs;
+  }
+  socket.destroy();
+  return holdMs;
 }
 
 /**
@@ -71,11 +102,9 @@ export async function assertWithstandsFlood(
   let longestWaitMs = 0;
   const probe = async (): Promise<void> => {
     for (; agent.running(); await holdFor(PROBE_INTERVAL_MS)) {
-      const cpuMs = readMainThreadCpuMs(host);
       const askedMs = performance.now();
-      await host.api('GET', '/livez').catch(() => {});
+      longestHoldMs = Math.max(longestHoldMs, await measureHoldMs(host));
       longestWaitMs = Math.max(longestWaitMs, performance.now() - askedMs);
-      longestHoldMs = Math.max(longestHoldMs, readMainThreadCpuMs(host) - cpuMs);
     }
   };
   const probing = probe();
