@@ -26,8 +26,19 @@ export interface RunningSettings extends RouterSettings {
   readonly hasSuccessor: boolean;
 }
 
+/** What `weave launch` has to print, dial and save for a command line. */
+export interface LaunchPlan {
+  readonly warnings: readonly string[];
+  /** The warnings about overridden settings, which only apply if `configFile` is not saved. */
+  readonly overrideWarnings: readonly string[];
+  /** The peers from the arguments. The CLI cannot distinguish a peer from an option's value. */
+  readonly givenPeers: readonly string[];
+  /** The configuration file with the arguments and variables merged in. */
+  readonly configFile: { readonly path: string; readonly text: string };
+}
+
 /** The output of `weaver --print-identity`. */
-export interface RequestedSettings extends RouterSettings {
+export interface RequestedSettings extends RouterSettings, LaunchPlan {
   /** The options that are set by an argument, a variable or the configuration file. */
   readonly givenOptions: readonly string[];
   /** The peers from the arguments or the configuration file. */

@@ -4,7 +4,7 @@ import { flag, list } from './argument-types.js';
 import { type CommandContext, commandName, defineCommand } from './command-interface.js';
 import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
 import { COMMAND_GROUPS, COMMON_COMMANDS, findCommand } from './command-list.js';
-import { launch, parseLaunchRequest } from './commands/launch.js';
+import { launch } from './commands/launch.js';
 import { describeCommand, describeOptions, describeSelectedCommand } from './describe-command.js';
 
 export const help = defineCommand({
@@ -39,8 +39,7 @@ export async function printHelp(words: readonly string[], context: CommandContex
   // yargs leaves out the summary if the command has its own usage line.
   const hasSummary = text.replaceAll(/\s+/g, ' ').includes(summary);
   stdout(`Usage: ${hasSummary ? text : text.replace('\n', `\n\n${summary}\n`)}\n`);
-  if (command === launch)
-    stdout(`\n${host.checkLaunchOptions(parseLaunchRequest(['--help'], context)).stdout}`);
+  if (command === launch) stdout(`\n${host.readRouterHelp()}`);
 }
 
 const describeGroups = () =>

@@ -4,7 +4,7 @@
  */
 
 import type { JoinTokenReply, NetworkWideOptions } from '../api/join/join-endpoints.js';
-import type { RequestedSettings } from '../api/settings-endpoint.js';
+import type { LaunchPlan, RequestedSettings } from '../api/settings-endpoint.js';
 import type { ContainerHostsFile } from '../core/etc-hosts/container-entries.js';
 import type { Family } from '../core/ip.js';
 import type { ConnectionError } from '../health/connection-problems.js';
@@ -75,14 +75,11 @@ export interface HostActions {
    * that says what is missing and how to fix it.
    */
   unmetRequirement(): string | null;
-  /** Validates the launch options by running `weaver --check-config`, and returns its output. */
-  checkLaunchOptions(request: LaunchRequest): {
-    readonly exitCode: number;
-    readonly stdout: string;
-    readonly stderr: string;
-  };
+  /** Returns the output of `weaver --help`. */
+  readRouterHelp(): string;
   /**
-   * Describes the router that a launch would start. This host is not changed.
+   * Validates the options, and describes the router that a launch would start. This host is not
+   * changed.
    * @throws {CliCommandError} If an option is invalid.
    */
   describeLaunch(request: LaunchRequest): RequestedSettings;
@@ -90,7 +87,10 @@ export interface HostActions {
    * Makes the settings of a router that keeps running apply at its next start too, and enables or
    * disables the start at boot. The notes say what could not be saved.
    */
-  saveLaunchSettings(request: LaunchRequest): {
+  saveLaunchSettings(
+    request: LaunchRequest,
+    plan: LaunchPlan,
+  ): {
     readonly changed: boolean;
     readonly notes: readonly string[];
   };
@@ -106,7 +106,7 @@ export interface HostActions {
    * Starts the router in the background.
    * @throws {CliCommandError} If it could not be started.
    */
-  launch(request: LaunchRequest): LaunchedRouter;
+  launch(request: LaunchRequest, plan: LaunchPlan): LaunchedRouter;
   /**
    * Removes the settings that `weave launch` saved in the config file. The password file is kept
    * for the next launch. Returns whether there were any settings, and the path of the password

@@ -2,16 +2,13 @@
  * The entry point of the `weaver` daemon. It reads the options, starts the router and stops it on a
  * signal.
  */
-import { existsSync, mkdirSync, realpathSync } from 'node:fs';
 import { hostname } from 'node:os';
-import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/default-addresses-and-paths.js';
 import { hasStoredMembership, readPendingJoin } from '../api/join/io/pending-join.js';
-import type { RequestedSettings } from '../api/settings-endpoint.js';
+import type { LaunchPlan, RequestedSettings } from '../api/settings-endpoint.js';
 import { systemClock } from '../core/clock.js';
-import { errorCode, errorText, WeaveError } from '../core/errors.js';
+import { errorCode, WeaveError } from '../core/errors.js';
 import { HealthTracker } from '../core/health-tracker.js';
-import { editFile } from '../core/io/edit-file.js';
 import { readPackageVersion } from '../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../core/io/router-requirements.js';
 import { Scheduler } from '../core/io/scheduler.js';
@@ -233,7 +230,7 @@ async function findPeerName({ config }: LoadedConfig): Promise<PeerName> {
 }
 
 /** Describes the router that this configuration would start. Nothing is modified. */
-async function describeRequest(loaded: LoadedConfig): Promise<RequestedSettings> {
+async function describeRequest(loaded: LoadedConfig, plan: LaunchPlan): Promise<RequestedSettings> {
   const { config, password, passwordFile, givenOptions } = loaded;
   const { dbPrefix, nickname, peers } = config;
   const name = await findPeerName(loaded);
@@ -243,6 +240,7 @@ async function describeRequest(loaded: LoadedConfig): Promise<RequestedSettings>
   const env = { ...base, health, scheduler: new Scheduler(health) };
   const store = new MembershipStore({ dbPrefix, password, passwordFile }, env);
   return {
+    ...plan,
     ...store.describe(store.peekMembers(name)),
     options: describeOptions(loaded.options),
     givenOptions,
@@ -252,20 +250,6 @@ async function describeRequest(loaded: LoadedConfig): Promise<RequestedSettings>
     nickname,
     dbPrefix,
   };
-}
-
-function saveConfig(path: string, text: string): void {
-  const before = readLocalFile(path);
-  // Skip the write if nothing changed, because the file may be read-only.
-  if (before.ok && before.text === text) return;
-  try {
-    mkdirSync(dirname(path), { recursive: true });
-    // If the path is a symlink, edit its target instead of replacing the link.
-    editFile(existsSync(path) ? realpathSync(path) : path, () => text, { createIfMissing: true });
-  } catch (error) {
-    writeToStandardError(`cannot write ${path}: ${errorText(error)}\n`, 'error');
-    process.exitCode = 1;
-  }
 }
 
 function bridgeMac(bridge: string): string | null {
@@ -307,10 +291,10 @@ async function main(): Promise<void> {
       process.stdout.write(`${formatPeerName(await findPeerName(request.loaded))}\n`);
       return;
     case 'print-identity':
-      process.stdout.write(`${JSON.stringify(await describeRequest(request.loaded))}\n`);
+      process.stdout.write(
+        `${JSON.stringify(await describeRequest(request.loaded, request.plan))}\n`,
+      );
       return;
-    case 'save-config':
-      return saveConfig(request.path, request.text);
     case 'run':
       return run(request.loaded);
   }

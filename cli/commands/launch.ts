@@ -6,7 +6,12 @@
  */
 
 import { DEFAULT_LOG_PATH } from '../../api/default-addresses-and-paths.js';
-import { type RunningSettings, SETTINGS_ENDPOINT } from '../../api/settings-endpoint.js';
+import {
+  type LaunchPlan,
+  type RequestedSettings,
+  type RunningSettings,
+  SETTINGS_ENDPOINT,
+} from '../../api/settings-endpoint.js';
 import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { normalizeTargetAddress } from '../../core/peer-target-address.js';
 import { list, optional } from '../argument-types.js';
@@ -225,16 +230,16 @@ export async function launchRouter(
   }
   const isCheckOnly = args.includes('--check-config');
   if (!isCheckOnly) checkHostRequirements(context);
-  const check = host.checkLaunchOptions(request);
-  if (check.exitCode !== 0) throw new CliCommandError(check.exitCode, check.stderr.trimEnd());
-  if (check.stderr !== '') context.printNote(check.stderr.trimEnd());
+  const requested = host.describeLaunch(request);
+  for (const text of [...requested.overrideWarnings, ...requested.warnings])
+    context.printNote(`warning: ${text}`);
   if (isCheckOnly) return null;
-  const peers = (check.stdout.match(/(?<=^peer: ).+/gm) ?? []).map(normalizeTargetAddress);
+  const peers = requested.givenPeers.map(normalizeTargetAddress);
   const isRunning = await context.router.isRunning();
   if (isRunning && !args.includes('--take-over'))
-    return await updateRouter(request, peers, context);
+    return await updateRouter(request, requested, peers, context);
   const timeoutMs = isRunning ? TAKE_OVER_TIMEOUT_MS : START_TIMEOUT_MS;
-  const launched = startRouter(request, context);
+  const launched = startRouter(request, requested, context);
   const router = await finishLaunch(launched, request, peers, timeoutMs, context);
   return { router, action: isRunning ? 'restarted' : 'started' };
 }
@@ -254,17 +259,18 @@ async function isStaleRouter({ router }: CommandContext): Promise<boolean> {
 /** Applies a launch request to the running router, and replaces the router only if it must. */
 async function updateRouter(
   given: LaunchRequest,
+  requested: RequestedSettings,
   peers: readonly string[],
   context: CommandContext,
 ): Promise<LaunchOutcome> {
   const { host, printNote } = context;
   const running = await fetchRunningSettings(context);
-  const requested = host.describeLaunch(given);
   const settings = [...listSettingsToApply(requested, running)];
   const { caKeys } = running.standing;
   const isOutdated = given.password !== null && requested.passwordCaKey !== caKeys[0];
   if (isOutdated) printNote('Warning: ignoring the given password, because it has been rotated.');
   const request = isOutdated ? { ...given, password: null } : given;
+  const plan = isOutdated ? host.describeLaunch(request) : requested;
   const before = await findRouter(context);
   if (before === null)
     throw new CliCommandError(EXIT_CODES.failed, 'the router stopped; try again');
@@ -273,7 +279,7 @@ async function updateRouter(
     settings.push('log-file');
   const isStale = await isStaleRouter(context);
   if (settings.length === 0 && !isStale) {
-    const saved = host.saveLaunchSettings(request);
+    const saved = host.saveLaunchSettings(request, plan);
     for (const text of saved.notes) printNote(text);
     if (saved.changed) printNote('Saved the settings for the next start.');
     // Keep the peers from `weave connect` unless the request is new.
@@ -290,10 +296,8 @@ async function updateRouter(
     printNote(
       `This host keeps the name ${before.nickname} until you run 'weave rename' on an admin.`,
     );
-  const launched = startRouter(
-    { ...request, options: ['--take-over', ...request.options] },
-    context,
-  );
+  const options = ['--take-over', ...request.options];
+  const launched = startRouter({ ...request, options }, plan, context);
   if (launched.pid === null) {
     const isApplied = async (now: RunningSettings) =>
       listSettingsToApply(requested, now).length === 0 &&
@@ -333,8 +337,12 @@ async function connectGivenPeers(
   return true;
 }
 
-function startRouter(request: LaunchRequest, { host, printNote }: CommandContext): LaunchedRouter {
-  const launched = host.launch(request);
+function startRouter(
+  request: LaunchRequest,
+  plan: LaunchPlan,
+  { host, printNote }: CommandContext,
+): LaunchedRouter {
+  const launched = host.launch(request, plan);
   for (const text of launched.notes ?? []) printNote(text);
   return launched;
 }
@@ -424,6 +432,8 @@ export function parseLaunchRequest(
   for (let i = 0; i < args.length; i++) {
     const arg = args[i] as string;
     const match = /^--?(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
+    if (arg === '--version')
+      throw new CliCommandError(EXIT_CODES.badInput, "--version: use 'weave version'");
     if (arg === '--no-restart') {
       startsAtBoot = false;
     } else if (match === null) {

@@ -66,16 +66,16 @@ export function createHostActions(): HostActions {
       ),
     findLeftovers: findLeftoverResources,
     unmetRequirement: findUnmetRouterRequirement,
-    checkLaunchOptions,
+    readRouterHelp: () => runWeaver(['--help'], {}).stdout,
     describeLaunch: (request) => describeLaunch(withAbsolutePaths(request)),
-    saveLaunchSettings: (request) => saveLaunchSettings(withAbsolutePaths(request), WEAVER),
+    saveLaunchSettings: (request, plan) => saveLaunchSettings(withAbsolutePaths(request), plan),
     isLoggingTo,
     withLaunchLock: (work) =>
       withLaunchLock(() => {
         waitForStartingService();
         return work();
       }),
-    launch: (request) => saveSettingsAndStartRouter(withAbsolutePaths(request), WEAVER),
+    launch: (request, plan) => saveSettingsAndStartRouter(withAbsolutePaths(request), plan, WEAVER),
     removeLaunchSettings,
     isProcessAlive,
     isRouterProcess,
@@ -136,24 +136,16 @@ const withAbsolutePaths = (request: LaunchRequest): LaunchRequest => ({
   options: makePathOptionsAbsolute(request.options, process.cwd()),
 });
 
-function checkLaunchOptions(request: LaunchRequest): ReturnType<HostActions['checkLaunchOptions']> {
-  // Pass --save-config if the options will be saved to the config file. Otherwise the check would
-  // wrongly warn that the options override the config file.
-  return runWeaver(
-    usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
-    request,
-  );
-}
+/** Runs the router executable (`weaver`) synchronously and captures its output. */
+const runWeaver = (args: readonly string[], env: NodeJS.ProcessEnv) =>
+  spawnSync(process.execPath, [WEAVER, ...args], { encoding: 'utf8', env });
 
 function configErrors(): string | null {
   if (!existsSync(DEFAULT_CONFIG_PATH)) return null;
   // The check also reads the password file.
   if (process.getuid?.() !== 0) throw new Error('reading the configuration requires root');
   // The variables of this shell do not apply at boot, and could hide or cause errors.
-  const { status, stderr } = spawnSync(process.execPath, [WEAVER, '--check-config'], {
-    encoding: 'utf8',
-    env: {},
-  });
+  const { status, stderr } = runWeaver(['--check-config'], {});
   if (status === 0) return null;
   if (status !== EXIT_CODES.badInput) throw new Error("'weaver --check-config' failed to run");
   return stderr
@@ -163,25 +155,12 @@ function configErrors(): string | null {
 }
 
 function describeLaunch(request: LaunchRequest): RequestedSettings {
-  const { exitCode, stdout, stderr } = runWeaver(['--print-identity'], request);
-  if (exitCode !== 0) throw new CliCommandError(exitCode, stderr.trimEnd());
-  return JSON.parse(stdout) as RequestedSettings;
-}
-
-/**
- * Runs the router executable (`weaver`) synchronously and captures its output.
- * @param modeOptions Options that make `weaver` print a result and exit, such as `--check-config`.
- */
-function runWeaver(
-  modeOptions: readonly string[],
-  request: LaunchRequest,
-): ReturnType<HostActions['checkLaunchOptions']> {
-  const result = spawnSync(process.execPath, [WEAVER, ...modeOptions, ...request.options], {
-    encoding: 'utf8',
-    env: buildDaemonEnvironment(request),
-  });
-  if (result.error !== undefined) return { exitCode: 1, stdout: '', stderr: result.error.message };
-  return { exitCode: result.status ?? 1, stdout: result.stdout, stderr: result.stderr };
+  // With --check-config, the router reports all errors, and does not record them as a failed start.
+  const args = ['--check-config', '--print-identity', ...request.options];
+  const { status, stdout, stderr, error } = runWeaver(args, buildDaemonEnvironment(request));
+  if (status !== 0) throw new CliCommandError(status ?? 1, error?.message ?? stderr.trimEnd());
+  const requested = JSON.parse(stdout) as RequestedSettings;
+  return usesHostConfigFile(request) ? { ...requested, overrideWarnings: [] } : requested;
 }
 
 /**

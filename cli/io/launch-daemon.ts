@@ -10,13 +10,16 @@ import {
   existsSync,
   fchmodSync,
   fstatSync,
+  mkdirSync,
   openSync,
   readFileSync,
   readSync,
+  realpathSync,
   rmSync,
   statSync,
   writeFileSync,
 } from 'node:fs';
+import { dirname } from 'node:path';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_LOG_PATH,
@@ -27,6 +30,9 @@ import {
   readServiceUnit,
   SERVICE_UNIT as UNIT,
 } from '../../api/io/service-unit.js';
+import type { LaunchPlan } from '../../api/settings-endpoint.js';
+import { errorText } from '../../core/errors.js';
+import { editFile } from '../../core/io/edit-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { HostActions, LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
@@ -72,10 +78,9 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     // Tighten the permissions in case the file already existed, but leave /dev/null usable.
     if (fstatSync(log).isFile()) fchmodSync(log, 0o600);
   } catch (error) {
-    const text = error instanceof Error ? error.message : String(error);
     throw new CliCommandError(
       EXIT_CODES.badInput,
-      `--log-file: cannot open the log file for writing: ${text}`,
+      `--log-file: cannot open the log file for writing: ${errorText(error)}`,
     );
   }
   const logStart = fstatSync(log).size;
@@ -121,6 +126,7 @@ function readLogTail(fd: number, start: number): string {
  */
 export function saveSettingsAndStartRouter(
   request: LaunchRequest,
+  plan: LaunchPlan,
   program: string,
 ): LaunchedRouter {
   const isService = serviceIsInstalled();
@@ -142,7 +148,7 @@ export function saveSettingsAndStartRouter(
   const restore = snapshotFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
   const notes: string[] = [];
   try {
-    save(request, program);
+    save(request, plan);
   } catch (error) {
     restore();
     if (!(error instanceof CliCommandError)) throw error;
@@ -180,7 +186,7 @@ export function saveSettingsAndStartRouter(
 /** Implements `HostActions.saveLaunchSettings`. Paths in the request must be absolute. */
 export function saveLaunchSettings(
   request: LaunchRequest,
-  program: string,
+  plan: LaunchPlan,
 ): ReturnType<HostActions['saveLaunchSettings']> {
   if (!usesHostConfigFile(request)) return { changed: false, notes: [] };
   const isService = serviceIsInstalled();
@@ -192,7 +198,7 @@ export function saveLaunchSettings(
   const before = readState();
   const notes: string[] = [];
   try {
-    save(request, program);
+    save(request, plan);
   } catch (error) {
     if (!(error instanceof CliCommandError)) throw error;
     notes.push(`Warning: the settings could not be saved for the next start: ${error.message}`);
@@ -244,18 +250,18 @@ const readSettings = (): string | null => readIfExists(DEFAULT_CONFIG_PATH);
  * Saves the options and environment settings to the config file, and the password to its own file.
  * @throws {CliCommandError} If they cannot be saved.
  */
-function save({ options, password }: LaunchRequest, program: string): void {
-  const args = ['--save-config', ...options];
-  if (password !== null) {
-    const isSaved = readIfExists(DEFAULT_PASSWORD_PATH)?.replace(/\n$/, '') === password;
-    if (!isSaved) savePassword(password, DEFAULT_PASSWORD_PATH);
-    args.splice(1, 0, `--password-file=${DEFAULT_PASSWORD_PATH}`);
+function save({ password }: LaunchRequest, { configFile: { path, text } }: LaunchPlan): void {
+  if (password !== null && readIfExists(DEFAULT_PASSWORD_PATH)?.replace(/\n$/, '') !== password)
+    savePassword(password, DEFAULT_PASSWORD_PATH);
+  try {
+    // Skip the write if nothing changed, because the file may be read-only.
+    if (readIfExists(path) === text) return;
+    mkdirSync(dirname(path), { recursive: true });
+    // If the path is a symlink, edit its target instead of replacing the link.
+    editFile(existsSync(path) ? realpathSync(path) : path, () => text, { createIfMissing: true });
+  } catch (error) {
+    throw new CliCommandError(EXIT_CODES.failed, `cannot write ${path}: ${errorText(error)}`);
   }
-  const { WEAVE_PASSWORD: _given, ...env } = process.env;
-  const result = spawnSync(process.execPath, [program, ...args], { encoding: 'utf8', env });
-  if (result.status === 0) return;
-  const text = (result.error?.message ?? result.stderr).trim();
-  throw new CliCommandError(EXIT_CODES.failed, text);
 }
 
 function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {

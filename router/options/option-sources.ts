@@ -89,7 +89,6 @@ export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
     'not allowed in the configuration file; store the password in a separate file and set password-file',
   config: 'this option is only allowed on the command line',
   'check-config': 'this option is only allowed on the command line',
-  'save-config': 'this option is only allowed on the command line',
   'print-identity': 'this option is only allowed on the command line',
   'print-peer-name': 'this option is only allowed on the command line',
   'take-over': 'this option is only allowed on the command line',

@@ -140,7 +140,6 @@ const general = {
   'print-identity': flagOption(
     'print the identity, the settings and the membership as JSON, then exit',
   ),
-  'save-config': flagOption('save the given options to the configuration file, then exit'),
   'take-over': flagOption('replace the router running on this host with minimal interruption'),
 };
 

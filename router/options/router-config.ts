@@ -5,6 +5,7 @@
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
+import type { LaunchPlan } from '../../api/settings-endpoint.js';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
 import { formatHelpTable } from '../../core/help-table.js';
@@ -205,13 +206,11 @@ export interface ConfigInput {
 
 /**
  * What the `weaver` process should do, according to its options: run the router, print the peer
- * name, save the configuration, or print a message and exit.
+ * name, describe a launch, or print a message and exit.
  */
 export type StartupAction =
-  | { readonly kind: 'run'; readonly loaded: LoadedConfig }
-  | { readonly kind: 'print-peer-name' | 'print-identity'; readonly loaded: LoadedConfig }
-  /** A request to write `text` to the configuration file at `path`. */
-  | { readonly kind: 'save-config'; readonly path: string; readonly text: string }
+  | { readonly kind: 'run' | 'print-peer-name'; readonly loaded: LoadedConfig }
+  | { readonly kind: 'print-identity'; readonly loaded: LoadedConfig; readonly plan: LaunchPlan }
   | {
       readonly kind: 'exit';
       readonly code: number;
@@ -244,17 +243,16 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
     const lines = errors.map((error) => `${error.message}\n`).join('');
     return exit(BAD_INPUT_EXIT_CODE, '', lines);
   }
-  if (asked('check-config')) {
-    // With --save-config, the command-line options are written to the configuration file, so don't
-    // warn that they override it.
-    const overrideWarnings = asked('save-config') ? [] : loaded.overrideWarnings;
-    const warnings = [...overrideWarnings, ...loaded.warnings];
-    // `weave launch` reads these lines, because it cannot distinguish a peer from an option's value.
-    const peers = typed.peers.map((peer) => `peer: ${peer}\n`).join('');
-    return exit(0, `ok\n${peers}`, warnings.map((warning) => `warning: ${warning}\n`).join(''));
+  if (asked('print-identity')) {
+    const { warnings, overrideWarnings } = loaded;
+    const configFile = buildConfigFile(input, argv);
+    const plan = { warnings, overrideWarnings, givenPeers: typed.peers, configFile };
+    return { kind: 'print-identity', loaded, plan };
   }
-  if (asked('save-config')) return saveRequest(input, argv);
-  if (asked('print-identity')) return { kind: 'print-identity', loaded };
+  if (asked('check-config')) {
+    const warnings = [...loaded.overrideWarnings, ...loaded.warnings];
+    return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
+  }
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
 }
 
@@ -266,19 +264,14 @@ export function isPasswordConfigured(input: ConfigInput): boolean {
   return passwordSource(file.settings, env, argv, input) !== null;
 }
 
-function saveRequest(input: ConfigInput, argv: OptionValuesAndPeers): StartupAction {
-  const settings = [...readEnvironmentSettings(input.env), ...argv.settings];
-  const secret = settings.find(({ option, value }) => option === 'password' && value !== '');
-  if (secret !== undefined) {
-    const text = 'passwords cannot be saved in the configuration file; use --password-file';
-    return exit(BAD_INPUT_EXIT_CODE, '', `${secret.field}: ${text}\n`);
-  }
+/** Returns the configuration file with the given settings merged in. It never has a password. */
+function buildConfigFile(input: ConfigInput, argv: OptionValuesAndPeers): LaunchPlan['configFile'] {
+  // `weave launch` passes a password in the environment, and stores it in the default password file.
+  const stored = input.env['WEAVE_PASSWORD'] ? { WEAVE_PASSWORD_FILE: DEFAULT_PASSWORD_PATH } : {};
+  const settings = [...readEnvironmentSettings({ ...input.env, ...stored }), ...argv.settings];
   const { path, reading } = findConfigFile(input, settings);
-  const text = mergeSettingsIntoYaml(reading.ok ? reading.text : '', {
-    settings,
-    peers: argv.peers,
-  });
-  return { kind: 'save-config', path, text };
+  const text = mergeSettingsIntoYaml(reading.ok ? reading.text : '', { ...argv, settings });
+  return { path, text };
 }
 
 function exit(code: number, stdout: string, stderr: string): StartupAction {

@@ -1,6 +1,6 @@
 /**
- * Implements `weaver --save-config`, which `weave launch` uses to save its options for the next
- * start. Existing comments and other settings in the configuration file are preserved.
+ * Merges the options of `weave launch` into the text of the configuration file, which the CLI then
+ * saves for the next start. Existing comments and other settings are preserved.
  */
 import { createRequire } from 'node:module';
 import type { OptionValueWithSource } from '../../core/option-spec.js';
@@ -49,10 +49,10 @@ export function mergeSettingsIntoYaml(
     const isTransient = option === 'resume' || option in COMMAND_LINE_ONLY_OPTIONS;
     if (!isTransient) set(option, plain(value));
   }
-  // The only `password` value that gets here is the empty one (`--password=`), which disables
-  // encryption. The configuration file does not allow a `password` key, so save an empty
-  // `password-file` instead, which has the same effect.
-  if (settings.some(({ option }) => option === 'password')) set('password-file', '');
+  // The configuration file does not allow a `password` key. An empty `password-file` disables
+  // encryption, as `--password=` does.
+  if (settings.some(({ option, value }) => option === 'password' && value === ''))
+    set('password-file', '');
   if (peers.length > 0) set('peers', [...peers]);
   return isSame ? yamlText : document.toString({ lineWidth: 0, flowCollectionPadding: false });
 }

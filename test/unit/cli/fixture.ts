@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type { RequestedSettings } from '../../../api/settings-endpoint.js';
+import { CliCommandError, EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
 import type {
   AcceptedJoin,
   HostActions,
@@ -35,7 +36,8 @@ export class FakeHost implements HostActions {
   isCliOnPath = true;
   readonly version = '3.0.0';
   launches: LaunchRequest[] = [];
-  check = { exitCode: 0, stderr: '' };
+  /** An argument that `describeLaunch` refuses. */
+  invalidArgument = '';
   launched: LaunchedRouter = { pid: 42, logTailIfExited: () => null };
   /** Called on every sleep, so that a test can change state while the command waits. */
   onSleep: () => void | Promise<void> = () => {};
@@ -67,13 +69,17 @@ export class FakeHost implements HostActions {
     return this.unmet;
   }
 
-  checkLaunchOptions() {
-    return { stdout: '', ...this.check };
+  readRouterHelp() {
+    return '';
   }
 
-  /** What `describeLaunch` returns, whatever the request. */
+  /** What `describeLaunch` returns for any valid request. */
   requested: RequestedSettings = {
     ...PLAIN_SETTINGS,
+    warnings: [],
+    overrideWarnings: [],
+    givenPeers: [],
+    configFile: { path: '/etc/weave/weave.yaml', text: '' },
     givenOptions: [],
     peers: [],
     name: '82:00:00:00:00:01',
@@ -82,7 +88,9 @@ export class FakeHost implements HostActions {
     dbPrefix: '/var/lib/weave/weave',
   };
 
-  describeLaunch() {
+  describeLaunch({ options }: LaunchRequest) {
+    if (options.includes(this.invalidArgument))
+      throw new CliCommandError(EXIT_CODES.badInput, `${this.invalidArgument}: invalid`);
     return this.requested;
   }
 

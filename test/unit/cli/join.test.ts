@@ -105,7 +105,7 @@ test("weave join stores the password and launches a router with the network's op
 test('weave join reads the token from standard input, a file or an argument', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.tokens = { stdin: 'weave-S', '/f': 'weave-F' };
-  host.check = { exitCode: 1, stderr: '' };
+  host.invalidArgument = 'h';
   const mtu = '--mtu=1400';
   for (const words of [[], [mtu], ['--token-file', '/f', mtu], ['--token-file=/f'], ['weave-A']]) {
     await weave(['join', 'h', ...words]);
@@ -118,7 +118,7 @@ test('if the router fails to start, weave join says that it can be repeated with
   const advice = /run the same command again, which does not need a new token\.$/m;
   host.launched = { pid: 42, logTailIfExited: () => ({ log: 'the port is in use' }) };
   assert.match((await weave(['join', 'h', 'weave-T'])).stderr, advice);
-  host.check = { exitCode: 2, stderr: 'wrong range' };
+  host.invalidArgument = 'h';
   assert.match((await weave(['join', 'h', 'weave-T'])).stderr, advice);
 });
 
@@ -174,7 +174,7 @@ test('a token is held only by a member of its network that has its role', () => 
 
 test('a reinstalled host is not advised to revoke the token of its former entry', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.check = { exitCode: 1, stderr: '' };
+  host.invalidArgument = 'h';
   host.joinReply = { role: 'worker', newName: '82:00:00:00:00:09', options: {} };
   const { stderr } = await weave(['join', 'h', `weave-${'A'.repeat(54)}`]);
   assert.match(stderr, /ephemeral entry expires automatically.*--keep-token HOST' for a worker/);
@@ -182,7 +182,7 @@ test('a reinstalled host is not advised to revoke the token of its former entry'
 
 test('weave join does not override options given by the user', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.check = { exitCode: 1, stderr: 'checked' };
+  host.invalidArgument = 'h';
   await weave(['join', 'h', 'weave-T', '--password-file', '/p', '--ipalloc-range', '10.9.0.0/16']);
   assert.deepEqual(host.saved, ['admin in /p']);
   assert.deepEqual(host.launches, []);

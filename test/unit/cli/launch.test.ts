@@ -44,7 +44,7 @@ test('weave launch starts the router and waits for it to respond', async (t) => 
 test('weave launch waits for a router that restarts itself after its first response', async (t) => {
   const { control, host, weave, startRouter, stopRouter } = await fixture(t, false);
   setRouterPid(control, 42);
-  host.checkLaunchOptions = () => ({ exitCode: 0, stdout: 'peer: 192.0.2.2\n', stderr: '' });
+  host.requested = { ...host.requested, givenPeers: ['192.0.2.2'] };
   const onSleep = t.mock.fn(startRouter);
   host.onSleep = onSleep;
   t.mock.method(control.reporter, 'report').mock.mockImplementationOnce(async () => {
@@ -258,13 +258,13 @@ test('weave launch does not mistake another program on the API port for a router
 
 test('weave launch fails on invalid options, without root, or if the router exits during startup', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.check = { exitCode: 2, stderr: '--port: expected a number\n' };
+  host.invalidArgument = '--port=x';
   assert.deepEqual(await weave(['launch', '--port=x']), {
     code: 2,
     stdout: '',
-    stderr: '--port: expected a number\n',
+    stderr: '--port=x: invalid\n',
   });
-  host.check = { exitCode: 0, stderr: '' };
+  assert.equal((await weave(['launch', '--version'])).code, 2);
   host.isRoot = false;
   assert.match((await weave(['launch'])).stderr, /must be run as 'root'/);
   assert.deepEqual(host.launches, []);

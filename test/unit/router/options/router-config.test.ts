@@ -191,7 +191,7 @@ test('a Kubernetes node uses its stored membership only if the cluster supplies 
 test('an option that selects an action accepts every spelling of true and false', () => {
   for (const value of ['1', 't', 'TRUE']) {
     assert.equal(start([`--check-config=${value}`]).kind, 'exit', value);
-    assert.equal(start([`--save-config=${value}`]).kind, 'save-config', value);
+    assert.equal(start([`--print-identity=${value}`]).kind, 'print-identity', value);
   }
   assert.equal(start(['--check-config', '--check-config=0']).kind, 'run');
 });

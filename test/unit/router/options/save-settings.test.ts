@@ -1,4 +1,4 @@
-/** Tests that `--save-config` updates the config file while preserving its comments and layout. */
+/** Tests that `weave launch` updates the config file while preserving its comments and layout. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseConfigFileSettings } from '../../../../router/options/option-sources.js';
@@ -13,7 +13,7 @@ trusted-subnets:
 
 function save(text: string | null, argv: readonly string[], env: Record<string, string> = {}) {
   const request = parseStartupAction({
-    argv: ['--save-config', ...argv],
+    argv: ['--print-identity', ...argv],
     env,
     hostName: 'host1',
     version: '3',
@@ -24,10 +24,10 @@ function save(text: string | null, argv: readonly string[], env: Record<string, 
       return { ok: true, text, mode: 0o644 };
     },
   });
-  return request.kind === 'save-config' ? request.text : JSON.stringify(request);
+  return request.kind === 'print-identity' ? request.plan.configFile.text : JSON.stringify(request);
 }
 
-test('--save-config preserves comments and unchanged settings', () => {
+test('saving the settings preserves comments and unchanged settings', () => {
   const argv = ['--password-file=/etc/weave/password', '--mtu', '1300', '--take-over', '192.0.2.1'];
   assert.equal(
     save(FILE, argv, { WEAVE_NO_FASTDP: '1' }),
@@ -37,7 +37,7 @@ test('--save-config preserves comments and unchanged settings', () => {
   assert.equal(save(FILE, []), FILE);
 });
 
-test('--save-config quotes values so that they are read back unchanged', () => {
+test('saving the settings quotes values so that they are read back unchanged', () => {
   const given = {
     nickname: 'my "host" # \\ 1e5',
     'hostname-match': '^aws-(.*)$',
@@ -53,12 +53,12 @@ test('--save-config quotes values so that they are read back unchanged', () => {
   assert.deepEqual(Object.fromEntries(settings.map(({ option, value }) => [option, value])), given);
 });
 
-test('--save-config refuses to save a password or an invalid option', () => {
+test('saving the settings never includes a password or an invalid option', () => {
   assert.match(save(null, ['--password=']), /^password-file: ""/);
   assert.match(save(null, ['--mtu=1']), /--mtu: expected/);
-  const refused = save(null, ['--password=secret-of-ours-77']);
-  assert.match(refused, /--password: passwords cannot be saved/);
-  assert.doesNotMatch(refused, /secret-of-ours/);
+  assert.doesNotMatch(save(null, ['--password=secret-of-ours-77']), /password|secret/);
+  const env = { WEAVE_PASSWORD: 'secret-of-ours-77', WEAVE_PASSWORD_FILE: '/other' };
+  assert.equal(save(null, [], env), 'password-file: /etc/weave/password # set by weave launch\n');
 });
 
 test('--check-config reports which source overrides a setting in the config file', () => {
@@ -81,10 +81,9 @@ test('--check-config reports which source overrides a setting in the config file
     /peers in \S+ has no effect because the peers on the command line override it/,
   );
   assert.doesNotMatch(check(['--mtu=1400', 'a']), /no effect/);
-  assert.doesNotMatch(check(['--save-config', '--mtu=1300', 'b']), /no effect/);
 });
 
-test('--save-config fills in a file that has only a document marker and comments', () => {
+test('saving the settings fills in a file that has only a document marker and comments', () => {
   for (const text of ['---\n', '# ours\n---\n', '---\n# ours\n', '# ours\n']) {
     const saved = save(text, ['--mtu=1300']);
     assert.match(saved, /^mtu: 1300 /m);
@@ -92,11 +91,11 @@ test('--save-config fills in a file that has only a document marker and comments
   }
 });
 
-test('--save-config keeps the precedence of --password over --password-file', () => {
+test('saving the settings keeps the precedence of --password over --password-file', () => {
   const argv = ['--password=', '--password-file=/etc/weave/password'];
   assert.match(save(null, argv), /^password-file: ""/);
 });
 
-test('--save-config does not save an option that the config file refuses', () => {
+test('saving the settings does not save an option that the config file refuses', () => {
   assert.doesNotMatch(save(null, ['--kubernetes=false', '--mtu=1300']), /kubernetes/);
 });
