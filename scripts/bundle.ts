@@ -1,7 +1,7 @@
 /**
  * The second build step. It creates one bundle for the router and another for its worker thread.
  * Bundling saves 20 MB of memory and a third of the startup CPU time. It also bundles the CLI,
- * the CNI plugin, and the dashboard for browsers, and writes the V8 code caches.
+ * the cleanup program, the CNI plugin and the dashboard, and writes the V8 code caches.
  *
  * The bundler reads the TypeScript sources rather than the compiled files. The compiled entry
  * points in `dist/` are not safe to use as input, because the previous build may have overwritten
@@ -98,10 +98,13 @@ await build({
   outdir: dist,
 });
 
-// The router expects its worker script in its own directory.
+// The router expects its worker script in its own directory. The cleanup program uses a small part
+// of several features, whose modules would take longer to load than it takes to run.
 await build({
   ...FOR_NODE,
-  entryPoints: [join(root, 'fastdp/io/data-plane.worker.ts')],
+  entryPoints: ['fastdp/io/data-plane.worker.ts', 'router/clean-up-main.ts'],
+  entryNames: '[name]',
+  absWorkingDir: root,
   outdir: join(dist, 'router'),
   // The data plane needs this package only if the host has no native libsodium.
   external: ['libsodium-wrappers'],
@@ -161,6 +164,7 @@ if (process.env['NODE_V8_COVERAGE'] !== undefined) {
   await build({
     entryPoints: [
       { in: 'router/main.ts', out: 'router/main' },
+      { in: 'router/clean-up-main.ts', out: 'router/clean-up-main' },
       { in: 'cli/main.ts', out: 'cli/weave' },
     ],
     absWorkingDir: root,
