@@ -2,7 +2,7 @@
  * Starts routers in the same sandbox that systemd applies in production. Capabilities, system
  * calls, address families and namespaces are restricted as in `deploy/weave.service`, and the root
  * file system is read-only except for the state directory.
- * Source: systemd.exec(5), seccomp_rule_add(3), linux/sched.h.
+ * Source: systemd.exec(5), seccomp(2), seccomp_rule_add(3), linux/sched.h.
  */
 import { spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
@@ -10,8 +10,6 @@ import { constants } from 'node:os';
 import { join } from 'node:path';
 import { declareCFunction } from '../../../sys/libc.js';
 import { projectRoot } from '../vectors.js';
-
-const PRELOAD = new URL('load-filter.js', import.meta.url).href;
 
 const ALLOW = 0x7fff_0000;
 const refuse = (errno: number): number => 0x0005_0000 | errno;
@@ -88,6 +86,18 @@ function conditions(call: string): readonly (Condition | null)[] {
  */
 const READ_ONLY = 'mount --rbind "$0" "$0" && mount -o remount,bind,ro / && cd "$PWD" && exec "$@"';
 
+const SECCOMP_CALL = process.arch === 'arm64' ? 277 : 317;
+/**
+ * A Perl program that installs the seccomp filter from a file, and executes a command. `setpriv`
+ * can do this only since util-linux 2.40, and a Node preload slows a router's start and adds
+ * 8 MB to its memory.
+ */
+const LOAD_FILTER = [
+  'open my $file, "<:raw", shift or die $!; my $code = do { local $/; <$file> };',
+  'my $program = pack "S x6 P", length($code) / 8, $code;',
+  `syscall(${SECCOMP_CALL}, 1, 0, $program) == 0 or die "seccomp: $!"; exec @ARGV or die $!`,
+].join(' ');
+
 /**
  * Returns a command prefix that runs a Node script in the service's sandbox.
  * @param folder The only writable directory on the root file system.
@@ -98,11 +108,11 @@ export function asService(folder: string, unsupported: readonly string[] = []): 
   const set = ['-all', ...capabilities].join(',').toLowerCase();
   const filter = join(folder, `service${unsupported.join('')}.bpf`);
   if (!existsSync(filter)) writeFilter(filter, unsupported);
-  const limits = existsSync(filter) ? [`--import=${PRELOAD}?path=${filter}`] : [];
   return [
     ...['unshare', '--mount', '--propagation=slave', 'sh', '-c', READ_ONLY, folder],
     ...['setpriv', `--bounding-set=${set}`, '--inh-caps=-all', '--no-new-privs'],
-    ...[process.execPath, ...limits],
+    ...(existsSync(filter) ? ['env', 'PERL_BADLANG=0', 'perl', '-e', LOAD_FILTER, filter] : []),
+    process.execPath,
   ];
 }
 

@@ -2,7 +2,7 @@
  * A lab host: a network namespace with an underlay address and a router process. Provides access to
  * the router's CLI and API, and injects underlay faults.
  */
-import { mkdirSync, readFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { request } from 'node:http';
 import { dirname, join } from 'node:path';
 import { text as readText } from 'node:stream/consumers';
@@ -181,6 +181,8 @@ export class Host {
     const answers = async (): Promise<boolean> => {
       // Stop polling if the router has exited. Throwing here would only cause a retry.
       if (!router.running()) return true;
+      // A failed request costs much more CPU time than this check.
+      if (!existsSync(this.socketPath)) return false;
       return (await this.api('GET', '/status')).status === 200;
     };
     await waitFor(what, START_DEADLINE_MS, answers, FINE_INTERVAL_MS);

@@ -1,12 +1,7 @@
 /**
  * Installs a seccomp filter on all current and future threads of this process.
- *
- *   node --import 'file:///…/load-filter.js?path=FILTER' program
- *
  * Source: seccomp(2), "The sock_fprog structure".
  */
-import { readFileSync } from 'node:fs';
-import { isMainThread } from 'node:worker_threads';
 import { checkSyscall, declareCFunction } from '../../../sys/libc.js';
 import { NativeMemory } from '../../../sys/native-memory.js';
 
@@ -32,8 +27,3 @@ export function loadFilter(code: Uint8Array): void {
     'filter',
   );
 }
-
-const path = new URL(import.meta.url).searchParams.get('path');
-// A replacement router inherits the filter, which forbids installing another one.
-const isFiltered = (): boolean => /^Seccomp:\t2/m.test(readFileSync('/proc/self/status', 'utf8'));
-if (path !== null && isMainThread && !isFiltered()) loadFilter(new Uint8Array(readFileSync(path)));
