@@ -6,6 +6,7 @@
  *                  └─ node-2: likewise
  *
  *
+ * @suite ci
  * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

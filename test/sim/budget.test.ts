@@ -1,6 +1,8 @@
 /**
  * Checks that control traffic per host stays within a budget. `npm run bench -- scale` gives more
  * detail for larger meshes.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -2,6 +2,8 @@
  * Tests the allocator's guarantees under fault injection: no address has two owners, no address is
  * leaked, and every allocation that can succeed does. Set `SIM_SEED` to repeat a run, or
  * `IPAM_SIM_SEEDS` to change the number of seeds.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Runs random membership histories against the real code (see world/membership-history.ts). It then
  * plants bugs in a copy of the compiled code, one at a time, to show that the checker finds them.
+ *
+ * @suite release
  */
 import assert, { AssertionError } from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Tests peer name collisions caused by cloned disks, restored backups, restarts and partitions. One
  * host must keep the name, and the existing owner must not be disrupted.
+ *
+ * @suite release
  */
 
 import assert from 'node:assert/strict';

@@ -1,6 +1,8 @@
 /**
  * Tests `weave remove` in simulated meshes. The removed host must be disconnected within seconds
  * and must not be able to rejoin.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -4,6 +4,7 @@
  *
  *   c1, c2 (--net=spread) ── dockerd ── plugin with the router, in the host's network
  *
+ * @suite release
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

@@ -3,6 +3,7 @@
  *
  *   docker, python3-docker ── proxy ── dockerd ── events ── [h1] router
  *
+ * @suite release
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

@@ -4,6 +4,7 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *                  [h3]                      a relay, in some of the tests
  *
+ * @suite release
  * @tools dig socat
  */
 import assert from 'node:assert/strict';

@@ -5,6 +5,7 @@
  *   web ── [h1] ── home: resolver ── [internet] ─┬─ [h2] exit node
  *                                     servers    └─ [h3] second exit node, over IPv6
  *
+ * @suite release
  * @tools dig dnsmasq tcpdump
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,7 @@
  * its package lists are empty, /tmp is mounted noexec, TMPDIR is private and gpg is unusable.
  *
  * @tools apt-ftparchive createrepo_c curl dnf gpg rpm
- * @suite ci
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { spawn, spawnSync } from 'node:child_process';
