@@ -8,8 +8,11 @@
  * @tools prometheus
  */
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { readFileSync, writeFileSync } from 'node:fs';
+import { get, type IncomingMessage } from 'node:http';
 import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
@@ -18,14 +21,13 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PolicyRouters } from '../../support/policies/kernel/routers.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
-const TOOLS = ['prometheus', 'promtool'];
+const TOOLS = ['prometheus'];
 const DEADLINE_MS = 90_000;
-/**
- * Matches the scrape interval. Polling faster would waste CPU, because each query spawns a process.
- */
+/** Matches the scrape interval. */
 const INTERVAL_MS = 1_000;
 const RULES = readFileSync(
   join(projectRoot, 'deploy/kubernetes/chart/monitoring/alerts.yaml'),
@@ -33,6 +35,10 @@ const RULES = readFileSync(
 );
 /** Alerts that have fired. */
 const firedAlerts: string[] = [];
+
+interface QueryResponse {
+  readonly data: { readonly result: { metric: object; value: [time: number, value: string] }[] };
+}
 
 type Faults = Readonly<Record<string, () => Promise<unknown>>>;
 
@@ -62,11 +68,18 @@ async function watch(lab: Lab, netns: string, targets: readonly string[]) {
     `--storage.tsdb.path=${file('data')}`,
   ];
   lab.start(netns, ['prometheus', ...options], { label: 'prometheus' });
+  const sockets = new NamespaceSockets(lab, netns);
+  /** Returns one line for each series of the result, in the form `LABELS => VALUE`. */
   const query = async (expression: string): Promise<string> => {
-    const argv = ['promtool', 'query', 'instant', 'http://127.0.0.1:9090', expression];
-    const { code, stdout, stderr } = await lab.exec(netns, argv);
-    assert.equal(code, 0, stderr);
-    return stdout.trim();
+    const request = get({
+      path: `/api/v1/query?query=${encodeURIComponent(expression)}`,
+      createConnection: () => sockets.connect('127.0.0.1', 9090),
+    });
+    const [response] = (await once(request, 'response')) as [IncomingMessage];
+    const body = await text(response);
+    assert.equal(response.statusCode, 200, body);
+    const { result } = (JSON.parse(body) as QueryResponse).data;
+    return result.map(({ metric, value }) => `${JSON.stringify(metric)} => ${value[1]}`).join('\n');
   };
   /** Returns the firing alerts with this name. An empty `target` matches any instance. */
   const firing = (name: string, target = '', more = ''): Promise<string> => {
@@ -75,8 +88,9 @@ async function watch(lab: Lab, netns: string, targets: readonly string[]) {
   };
   const until = (what: string, isSo: () => Promise<boolean>): Promise<unknown> =>
     waitFor(what, DEADLINE_MS, isSo, INTERVAL_MS);
-  await until('scrapes of all targets', async () =>
-    (await query('count(count_over_time(up[1m]) > 3)')).startsWith(`{} => ${targets.length} `),
+  await until(
+    'scrapes of all targets',
+    async () => (await query('count(count_over_time(up[1m]) > 3)')) === `{} => ${targets.length}`,
   );
   return {
     firing,
