@@ -34,6 +34,11 @@ e2e(
     const argv = [...HOST, 'sh', '-c', script];
     const { code, stdout, stderr } = await run(argv, { timeoutMs: 120_000 });
     assert.equal(code, 0, stderr);
+    assert.doesNotMatch(
+      stderr,
+      /no effect/,
+      'an option replaces a saved setting without a warning',
+    );
     assert.match(stdout, /^port: 7000\n(.*\n)*mtu: 1300 # set by weave launch$/m);
     assert.match(
       stderr,
