@@ -1,10 +1,11 @@
 /**
  * Runs on every machine of the chaos test, where it sends and answers probes. It reads one JSON
- * request per line from stdin, and writes one JSON response per line to stdout.
+ * request per line from stdin, and writes one JSON response per line to stdout. On a host, it also
+ * runs the `weave` commands of the checks.
  *
  *    node agent.js ID [LISTEN_ADDRESS]
  */
-import { execFileSync } from 'node:child_process';
+import { execFile, execFileSync } from 'node:child_process';
 import { createSocket, type Socket } from 'node:dgram';
 import { Resolver } from 'node:dns/promises';
 import { readFileSync } from 'node:fs';
@@ -99,7 +100,7 @@ function sendProbe({ protocol, address, localAddress, timeoutMs }: Probe): Promi
     // The first datagram in each direction may only discover the path MTU.
     const socket = openUdpSocket(localAddress).on('message', (data) => finish(data.toString()));
     const send = (): void => socket.send(payload, UDP_PORT, address, ignore);
-    const retries = setInterval(send, UDP_RETRY_MS);
+    const retries = setInterval(send, Math.min(UDP_RETRY_MS, timeoutMs / 4));
     close = () => {
       clearInterval(retries);
       socket.close();
@@ -129,6 +130,16 @@ const HANDLERS = {
     };
   },
   probe: sendProbe,
+  /** Returns whether an ARP request for an address is answered. */
+  arp(request: { device: string; address: string; timeoutMs: number }): Promise<boolean> {
+    const seconds = `${Math.ceil(request.timeoutMs / 1000)}`;
+    const args = ['arping', '-f', '-w', seconds, '-I', request.device, request.address];
+    return new Promise((resolve) => execFile('busybox', args, (error) => resolve(error === null)));
+  },
+  async weave({ args, isTerminal }: { args: readonly string[]; isTerminal: boolean }) {
+    const { runWeave } = await import('./resident-cli.js');
+    return await runWeave(args, isTerminal);
+  },
   /** Returns the IPv4 addresses of a name, or an error code such as `ESERVFAIL`. */
   async resolve(query: { name: string; resolvConf: string; timeoutMs: number }) {
     const server = /^nameserver (\S+)/m.exec(readFileOrEmpty(query.resolvConf))?.[1];

@@ -40,13 +40,13 @@ function parseReports(output: string, pattern: RegExp): Report[] {
 }
 
 async function runDoctor(sandbox: Sandbox, host: Host) {
-  const { output } = await sandbox.run(`on ${host.id} weave doctor`);
+  const { output } = await sandbox.query(host.id, 'doctor');
   const reports = parseReports(output, /^(?:FAULT|warning|UNKNOWN) +(.*)(?:\n +-> (.*))?/gm);
   return { output, reports };
 }
 
 async function runStatus(sandbox: Sandbox, host: Host) {
-  const { output } = await sandbox.run(`on_terminal ${host.id} weave status`);
+  const { output } = await sandbox.query(host.id, 'status', { isTerminal: true });
   if (output.startsWith('OK:')) return { output, reports: [] };
   // The problems are the paragraph between the table of hosts and the settings.
   const paragraph = output.split('\n\n').slice(2, -2).join('\n');
@@ -134,10 +134,11 @@ function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: R
   const to = random.pick(endpoints);
   const expected = expectTraffic(model, from, to, 'tcp', seen.forwarders);
   if (expected === null || expected.result === 'unspecified') return [];
-  const command = `on ${from.host.id} weave trace ${addressOf(from, seen)} ${addressOf(to, seen)} 80`;
+  const args = `trace ${addressOf(from, seen)} ${addressOf(to, seen)} 80`;
+  const command = `on ${from.host.id} weave ${args}`;
   return [
     async () => {
-      const { code, output } = await sandbox.run(command);
+      const { code, output } = await sandbox.query(from.host.id, args);
       const detail = `the connection is ${expected.result}, but it exits with ${code}\n${output}`;
       return (code === 0) === (expected.result === 'open')
         ? []
@@ -152,10 +153,11 @@ function checkTraceToDownHost(sandbox: Sandbox, model: Model, random: Random): C
   if (down.length === 0 || runningMembers(model).length === 0) return [];
   const from = random.pick(runningMembers(model));
   const to = random.pick(down);
-  const command = `on ${from.id} weave trace ${from.name} ${to.name}`;
+  const args = `trace ${from.name} ${to.name}`;
+  const command = `on ${from.id} weave ${args}`;
   return [
     async () => {
-      const { code, output } = await sandbox.run(command);
+      const { code, output } = await sandbox.query(from.id, args);
       return code !== 0 && /unreachable|no route|no reply|stopped/.test(output)
         ? []
         : [violation('trace-denies-host', command, output)];
@@ -172,10 +174,11 @@ function checkSweep(sandbox: Sandbox, model: Model, random: Random): Check[] {
   const mtu = Math.min(from.mtu, to.mtu);
   const isDirect = from !== to && !isCut(model, from, to) && !(from.isBehindNat && to.isBehindNat);
   if (!isDirect || mtu === 1500) return [];
-  const command = `on ${from.id} weave ping --sweep ${to.name}`;
+  const args = `ping --sweep ${to.name}`;
+  const command = `on ${from.id} weave ${args}`;
   return [
     async () => {
-      const { output } = await sandbox.run(command);
+      const { output } = await sandbox.query(from.id, args);
       const size = Number(/\d{3,}/.exec(output.split('\n').at(-1) ?? '')?.[0]);
       const largest = mtu - OVERHEAD_BYTES;
       return size >= largest - 16
@@ -188,7 +191,7 @@ function checkSweep(sandbox: Sandbox, model: Model, random: Random): Check[] {
 /** Checks that `weave ps` lists each running workload's address, and no deleted namespace. */
 function checkWorkloadList(sandbox: Sandbox, model: Model, host: Host, seen: Observation): Check {
   return async () => {
-    const { output } = await sandbox.run(`on ${host.id} weave ps`);
+    const { output } = await sandbox.query(host.id, 'ps');
     const workloads = workloadsOn(model, host);
     const isComplete = workloads
       .filter((workload) => workload.isRunning)

@@ -284,6 +284,36 @@ export function expectTraffic(
   );
 }
 
+/** Returns the machines at which traffic from or to an endpoint enters or leaves the overlay. */
+function listOverlayEdges(model: Model, endpoint: Endpoint, other: Endpoint): OverlayEndpoint[] {
+  const withIds = (ids: readonly (string | null)[]): OverlayEndpoint[] =>
+    listOverlayEndpoints(model).filter(({ id }) => ids.includes(id));
+  switch (endpoint.kind) {
+    case 'outsider':
+      return withIds([endpoint.host.id]);
+    case 'printer':
+      return withIds(approvedRoutes(model, endpoint.lan).map(({ gateway }) => gateway));
+    case 'internet':
+      return withIds(
+        listOverlayEdges(model, other, endpoint).map(({ host }) => host.exit ?? host.id),
+      );
+    default:
+      return [endpoint];
+  }
+}
+
+/**
+ * Returns the parts of the overlay that a connection would cross, and that should be up. The rest
+ * of its path consists of the lab's own links, which the router cannot break.
+ */
+export function listWorkingHops(model: Model, from: Endpoint, to: Endpoint) {
+  return listOverlayEdges(model, from, to)
+    .flatMap((entry) => listOverlayEdges(model, to, from).map((exit) => [entry, exit] as const))
+    .filter(([entry, exit]) => entry.id !== exit.id)
+    .filter((hop) => hop.every((end) => isMember(end.host) && !isCutOff(model, end)))
+    .filter(([entry, exit]) => expectLink(model, entry.host, exit.host).result === 'open');
+}
+
 /** Returns the limit that leaves the answer for a name unspecified, if there is one. */
 export function findNameLimit(model: Model, name: string): Limit | null {
   const isReserved = model.workloads.some(

@@ -30,7 +30,7 @@ export function checkAllocations(sandbox: Sandbox, model: Model): Check {
   return async () => {
     const hosts = members(model);
     const outputs = await Promise.all(
-      hosts.map(async ({ id }) => (await sandbox.run(`on ${id} weave status ipam`)).output),
+      hosts.map(async ({ id }) => (await sandbox.query(id, 'status ipam')).output),
     );
     const active = outputs.reduce((sum, text) => sum + Number(/(\d+) active/.exec(text)?.[1]), 0);
     const inUse = hosts.length + hosts.flatMap((host) => workloadsOn(model, host)).length;

@@ -27,13 +27,29 @@ export interface Scenario {
   readonly steps: readonly StepReference[];
 }
 
-/** Operations that others depend on, which are therefore chosen more often. */
+/** Operations that others depend on, which therefore also build a scenario up. */
+const BUILDER_WEIGHTS: Readonly<Record<string, number>> = {
+  ...{ attach: 1, join: 2, allow: 2, 'create-vm': 3 },
+  ...{ 'join-with-token': 3, 'join-with-revoked-token': 6, 'revoke-token': 1 },
+  ...{ expire: 3, 'join-again': 12 },
+  ...{ 'offer-lan': 2, 'approve-route': 8, 'offer-exit': 2, 'use-exit': 4 },
+};
+
+/**
+ * How much more often than others an operation is chosen when it is possible. Operations that are
+ * seldom possible need a high weight; a unit test finds them.
+ */
 const WEIGHTS: Readonly<Record<string, number>> = {
-  ...{ attach: 2, join: 2, allow: 3, 'create-vm': 3 },
-  ...{ 'join-with-token': 2, 'join-with-revoked-token': 6, 'revoke-token': 1 },
-  ...{ expire: 1, 'join-again': 3 },
-  ...{ 'offer-lan': 4, 'approve-route': 8, 'offer-exit': 2, 'use-exit': 6 },
-  ...Object.fromEntries(Object.keys(REPAIRS).map((name) => [name, 2])),
+  ...{ 'isolate-admin': 14, 'scale-down': 4, 'join-before-admin': 3 },
+  ...{ 'connect-and-forget': 4, promote: 4, remove: 3, reset: 3, reinstall: 3, rename: 2 },
+  ...{ misuse: 3, 'rotate-password': 2, 'lose-other-hosts': 3 },
+  ...Object.fromEntries(Object.keys(FEATURES.WORKLOADS).map((name) => [name, 2])),
+  ...{ 'detach-vm': 10, 'stop-vm': 3, 'start-vm': 2, 'recreate-vm': 2 },
+  ...{ 'withdraw-exit': 5, 'use-no-exit': 5, 'withdraw-lan': 3, 'revoke-route': 3 },
+  ...{ 'accept-or-decline': 2, 'break-lan-port': 2, 'remove-rule': 2, 'rule-file': 2 },
+  ...Object.fromEntries(Object.keys(REPAIRS).map((name) => [name, 3])),
+  'remove-dead-hosts': 6,
+  ...BUILDER_WEIGHTS,
 };
 
 const TOKEN_JOINS = ['join-with-token', 'join-before-admin'];
@@ -55,7 +71,7 @@ function chooseOperations(random: Random, groups: readonly object[], share: numb
   return groups
     .filter((group) => group === first || random.chance(share))
     .flatMap(Object.keys)
-    .filter((name) => name in WEIGHTS || random.chance(0.6));
+    .filter((name) => name in BUILDER_WEIGHTS || random.chance(name in WEIGHTS ? 0.8 : 0.6));
 }
 
 const weighted = (names: readonly string[]): string[] =>
@@ -86,7 +102,7 @@ export function generateScenario(seed: number, length: number): Scenario {
   for (let count = 1; count < environment.initialMembers; count++) addStep(joins);
   for (let count = 0; count < 2; count++) addStep(['attach']);
   const faults = chooseOperations(random, Object.values(FAULTS), 0.3);
-  const builders = weighted(features.filter((name) => name in WEIGHTS));
+  const builders = weighted(features.filter((name) => name in BUILDER_WEIGHTS));
   for (let count = 0; count < BUILD_UP_STEPS; count++) addStep(builders);
   const operations = weighted([...features, ...faults, ...faults, ...Object.keys(REPAIRS)]);
   while (steps.length < length && addStep(operations));

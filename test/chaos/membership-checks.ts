@@ -23,7 +23,7 @@ interface Report {
 
 function checkMembers(sandbox: Sandbox, model: Model, admin: Host): Check {
   return async () => {
-    const { code, output } = await sandbox.run(`on ${admin.id} weave report`);
+    const { code, output } = await sandbox.query(admin.id, 'report');
     if (code !== 0) return [violation('no-report', admin.id, output)];
     const { Members, Ipam } = (JSON.parse(output) as Report).WeaveNet;
     const listed = Members.Hosts.filter(({ HasLeft }) => !HasLeft);
@@ -47,7 +47,7 @@ function checkTokens(sandbox: Sandbox, model: Model, admin: Host): Check[] {
   const tokens = model.tokens.filter(({ issuer }) => issuer === admin.id);
   if (tokens.length === 0 || !isWhole(model)) return [];
   const check: Check = async () => {
-    const { output } = await sandbox.run(`on ${admin.id} weave join-token list`);
+    const { output } = await sandbox.query(admin.id, 'join-token list');
     const isCorrect = async ({ id, isValid }: (typeof tokens)[number]): Promise<boolean> => {
       const issued = JSON.parse((await sandbox.run(`cat $LAB/${id}.json`)).output) as {
         id: string;

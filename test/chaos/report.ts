@@ -21,16 +21,24 @@ export function formatFailure(seed: number, { steps, commands, violations }: Run
   ].join('\n');
 }
 
-/** Counts the steps, and the pairs of different operations that occurred in the same scenario. */
-export function formatCoverage(runs: readonly (readonly StepReference[])[]): string {
+/**
+ * Counts the steps, and the pairs of different operations that occurred in the same scenario.
+ * @param elapsedMs The time that all runs took together, including their setup.
+ */
+export function formatCoverage(
+  runs: readonly (readonly StepReference[])[],
+  elapsedMs: number,
+): string {
   const used = runs.map((steps) => [...new Set(steps.map(({ operation }) => operation))]);
   const pairs = new Set(
     used.flatMap((names) => names.flatMap((a) => names.flatMap((b) => (a < b ? `${a} ${b}` : [])))),
   );
   const count = Object.keys(OPERATIONS).length;
   const possible = (count * (count - 1)) / 2;
+  const steps = runs.flat().length;
+  const rate = Math.round((steps * 3_600_000) / elapsedMs);
   return (
-    `${runs.length} scenarios, ${runs.flat().length} steps, ` +
+    `${runs.length} scenarios, ${steps} steps (${rate} per hour), ` +
     `${new Set(used.flat()).size} of ${count} operations, ` +
     `${pairs.size} of ${possible} pairs of operations (${Math.round((100 * pairs.size) / possible)}%)`
   );

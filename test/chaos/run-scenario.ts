@@ -1,5 +1,4 @@
 /** Runs a scenario on real routers, and checks the network against the model after each step. */
-import { setTimeout as delay } from 'node:timers/promises';
 import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.js';
 import { listSetupCommands } from './environment.js';
 import { checkAllocations, checkIdleCpu, checkLeftovers } from './final-checks.js';
@@ -8,7 +7,9 @@ import { listMembershipChecks } from './membership-checks.js';
 import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
 import { foundNetwork, listReturnRoutes, repeatCommandOf, type Step } from './operations.js';
 import { createRandom } from './random.js';
+import { recoveryLimitMs, type Timer, timersOf } from './recovery.js';
 import { Sandbox } from './sandbox.js';
+import { type Setback, type Stage, settle } from './settle.js';
 import {
   checkAddresses,
   listNameChecks,
@@ -18,16 +19,8 @@ import {
   startBeacons,
   stopBeacons,
 } from './traffic-checks.js';
-import { type Check, type Violation, violation } from './violation.js';
+import { type Violation, violation } from './violation.js';
 
-/**
- * How long a check may keep failing after a step. The slowest documented recoveries are a gateway's
- * survey of its LAN, the return from an avoided link and the release of an address, at about half a
- * minute each.
- */
-const SETTLE_MS = 75_000;
-const SLOW_MS = 15_000;
-const RETRY_INTERVAL_MS = 500;
 const STACK_TRACE = /^\s+at .*\.js:\d+/m;
 
 export interface RunOptions {
@@ -37,8 +30,8 @@ export interface RunOptions {
   readonly shouldStop?: () => boolean;
   /** Matches known violations, as `KIND: SUBJECT: DETAIL`, which then don't end the scenario. */
   readonly ignore?: RegExp | undefined;
-  /** @param slowest The last violation that took long to disappear, if there was one. */
-  readonly onStep?: (step: StepReference, elapsedMs: number, slowest?: Violation) => void;
+  /** @param setback The last failure before the network settled, if there was one. */
+  readonly onStep?: (step: StepReference, elapsedMs: number, setback: Setback | null) => void;
   /** Called while the hosts still exist, so that they can be inspected. */
   readonly onViolation?: (sandbox: Sandbox, failure: RunResult) => void;
 }
@@ -67,7 +60,6 @@ class ScenarioRun {
   readonly #scenario: Scenario;
   readonly #options: RunOptions;
   readonly #model: Model;
-  #slowest: Violation | undefined;
   #seen: Observation = { ipv4: new Map(), ipv6: new Map(), forwarders: new Set() };
 
   constructor(sandbox: Sandbox, scenario: Scenario, options: RunOptions) {
@@ -83,7 +75,7 @@ class ScenarioRun {
     for (const command of [...listSetupCommands(model.environment), ...listReturnRoutes(model)]) {
       await this.#execute(command);
     }
-    await this.#runStep(foundNetwork(model), model);
+    await this.#runStep(foundNetwork(model), model, timersOf('launch'));
     for (const reference of this.#scenario.steps) {
       const startedMs = performance.now();
       if (shouldStop?.()) return;
@@ -94,9 +86,9 @@ class ScenarioRun {
       gossip(next);
       this.steps.push(reference);
       this.commands.push(`# ${reference.operation} ${reference.title}`);
-      await this.#runStep(step, next, reference.isRepeated ? repeatCommandOf(step) : null);
-      onStep?.(reference, performance.now() - startedMs, this.#slowest);
-      this.#slowest = undefined;
+      const repeat = reference.isRepeated ? repeatCommandOf(step) : null;
+      const setback = await this.#runStep(step, next, timersOf(reference.operation), repeat);
+      onStep?.(reference, performance.now() - startedMs, setback);
     }
     if (isWhole(model)) await this.#finish();
   }
@@ -110,19 +102,15 @@ class ScenarioRun {
     if (reported.length > 0) throw new ViolationsFound(reported);
   }
 
-  /** Repeats the checks that fail, until all have passed or the network has had time to settle. */
-  async #settle(checks: readonly Check[]): Promise<void> {
-    const startedMs = performance.now();
-    for (let failing = checks; failing.length > 0; ) {
-      const waitedMs = performance.now() - startedMs;
-      const results = await Promise.all(failing.map((check) => check()));
-      if (waitedMs > SETTLE_MS) this.#assertNone(results.flat());
-      if (waitedMs > SLOW_MS) this.#slowest = results.flat()[0] ?? this.#slowest;
-      failing = failing.filter((_, index) =>
-        results[index]?.some((violation) => this.#isReported(violation)),
-      );
-      if (failing.length > 0) await delay(RETRY_INTERVAL_MS + waitedMs / 6);
-    }
+  /** Waits until all checks hold together, for as long as the timers explain. */
+  async #settle(timers: readonly Timer[], ...stages: Stage[]): Promise<Setback | null> {
+    const isReported = (found: Violation): boolean => this.#isReported(found);
+    const setback = await settle(stages, () => recoveryLimitMs(timers), isReported);
+    if (!setback?.isFinal) return setback;
+    const when = `after ${Math.round(setback.atMs / 1000)} s, with the timers [${timers}]`;
+    throw new ViolationsFound(
+      setback.violations.map((found) => ({ ...found, subject: `${found.subject}, ${when}` })),
+    );
   }
 
   /** Runs a command, and returns whether it succeeded. */
@@ -149,9 +137,15 @@ class ScenarioRun {
 
   /**
    * @param next The state of the model if the step succeeds.
+   * @param timers The timers that the network may wait for before it has settled.
    * @param repeat A command to run both before and after the network has settled.
    */
-  async #runStep(step: Step, next: Model, repeat: string | null = null): Promise<void> {
+  async #runStep(
+    step: Step,
+    next: Model,
+    timers: readonly Timer[],
+    repeat: string | null = null,
+  ): Promise<Setback | null> {
     const sandbox = this.#sandbox;
     const model = this.#model;
     const before = structuredClone(model);
@@ -167,46 +161,57 @@ class ScenarioRun {
     }
     try {
       if (repeat !== null) await this.#repeat(repeat);
-      await this.#check(before);
+      const setback = await this.#settle(timers, ...this.#listStages(before));
       if (repeat !== null) await this.#repeat(repeat);
+      return setback;
     } finally {
       this.#assertNone(await stopBeacons(sandbox, [before, model]));
     }
   }
 
-  async #check(before: Model): Promise<void> {
+  /** Returns one round of checks. Diagnosis is last, because its probes could speed a recovery up. */
+  #listStages(before: Model): Stage[] {
     const sandbox = this.#sandbox;
     const model = this.#model;
-    await this.#settle([
-      async () => {
-        this.#seen = await observe(sandbox, model);
-        return checkAddresses(model, this.#seen);
-      },
-    ]);
-    const seen = this.#seen;
-    await this.#settle([
-      ...listTrafficChecks(sandbox, model, seen),
-      ...listNameChecks(sandbox, model, seen),
-    ]);
-    const random = createRandom(this.#scenario.seed + this.steps.length);
     const justReset = model.hosts.filter(
       ({ role }, index) => role === null && before.hosts[index]?.role !== null,
     );
-    await this.#settle([
-      ...listDiagnosisChecks(sandbox, [before, model], seen, random),
-      ...listMembershipChecks(sandbox, model, random),
-      ...justReset.map((host) => checkLeftovers(sandbox, host)),
-    ]);
+    return [
+      () => [
+        async () => {
+          this.#seen = await observe(sandbox, model);
+          return checkAddresses(model, this.#seen);
+        },
+      ],
+      () => [
+        ...listTrafficChecks(sandbox, model, this.#seen).open,
+        ...listNameChecks(sandbox, model, this.#seen),
+      ],
+      () => listTrafficChecks(sandbox, model, this.#seen).closed,
+      () => {
+        // Every round of a step takes the same sample.
+        const random = createRandom(this.#scenario.seed + this.steps.length);
+        return [
+          ...listDiagnosisChecks(sandbox, [before, model], this.#seen, random),
+          ...listMembershipChecks(sandbox, model, random),
+          ...justReset.map((host) => checkLeftovers(sandbox, host)),
+        ];
+      },
+    ];
   }
 
   async #finish(): Promise<void> {
     const sandbox = this.#sandbox;
     const model = this.#model;
-    await this.#settle([checkAllocations(sandbox, model)]);
-    await this.#settle(members(model).map((host) => checkIdleCpu(sandbox, host)));
+    await this.#settle(
+      ['reconcile', 'addressRelease'],
+      () => [checkAllocations(sandbox, model)],
+      () => members(model).map((host) => checkIdleCpu(sandbox, host)),
+      ...this.#listStages(model),
+    );
     const hosts = model.hosts.filter(isRunning);
     for (const { id } of hosts) await this.#execute(`on ${id} "weave reset"`);
-    await this.#settle(hosts.map((host) => checkLeftovers(sandbox, host)));
+    await this.#settle([], () => hosts.map((host) => checkLeftovers(sandbox, host)));
   }
 }
 

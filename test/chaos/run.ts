@@ -81,8 +81,11 @@ async function runScenarios(): Promise<void> {
       checkout,
       ignore,
       shouldStop: () => performance.now() > deadlineMs,
-      onStep({ operation, title, isRepeated }, elapsedMs, slowest) {
-        const wait = slowest ? `, waited for ${slowest.kind} on ${slowest.subject}` : '';
+      onStep({ operation, title, isRepeated }, elapsedMs, setback) {
+        const [last] = setback?.violations ?? [];
+        const waited = ((setback?.atMs ?? 0) / 1000).toFixed(1);
+        const detail = last?.detail.split('\n')[0];
+        const wait = last ? `; until ${waited} s, ${last.kind}: ${last.subject}: ${detail}` : '';
         const seconds = (elapsedMs / 1000).toFixed(1);
         printProgress(
           `seed ${seed}: ${operation} ${title}${isRepeated ? ', repeated' : ''}${wait} (${seconds} s)`,
@@ -126,10 +129,11 @@ if (values.shell) {
 
 printProgress(`starting with seed ${firstSeed}`);
 await Promise.all(Array.from({ length: numberOption('jobs') }, runScenarios));
+const searchMs = performance.now();
 const [first] = failures;
 if (first !== undefined && !values['keep-going'] && !values.inspect && reduceMs > 0) {
   console.log(formatFailure(first.scenario.seed, await reduce(first.scenario, first.result)));
 }
 const seeds = failures.map(({ scenario }) => scenario.seed).join(', ');
-console.log(formatCoverage(runs));
+console.log(formatCoverage(runs, searchMs));
 exitWith(Number(first !== undefined), first ? `FAILED with seeds ${seeds}` : 'No violations.');

@@ -3,14 +3,16 @@ import { type ChildProcessByStdio, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmdirSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { join, resolve as resolvePath } from 'node:path';
 import { createInterface } from 'node:readline';
 import type { Readable, Writable } from 'node:stream';
+import { setTimeout as delay } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { stripVTControlCharacters } from 'node:util';
 import { isolation } from '../runner/isolation.js';
 import { run } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
+import { generousTimeoutMs } from '../support/wait.js';
 import type { AgentMethods } from './agent.js';
 
 const LAB_SCRIPT = join(projectRoot, 'test/chaos/lab.sh');
@@ -26,6 +28,9 @@ export interface CommandResult {
   /** Both stdout and stderr. */
   readonly output: string;
 }
+
+const plainText = (output: string): string =>
+  stripVTControlCharacters(output).replaceAll('\r', '').trim();
 
 /** The test's end of an agent (agent.ts). */
 export class Agent {
@@ -69,10 +74,12 @@ export class Sandbox {
   /** The directory that holds the hosts' disks. It is visible only inside the sandbox. */
   readonly directory = mkdtempSync(join(tmpdir(), 'chaos-'));
   readonly #holder: Child;
+  readonly #isOwnCheckout: boolean;
   readonly #env: Record<string, string>;
   readonly #agents = new Map<string, Agent>();
 
   private constructor(checkout: string) {
+    this.#isOwnCheckout = resolvePath(checkout) === resolvePath(projectRoot);
     this.#env = { LAB: this.directory, CHECKOUT: checkout, NODE: process.execPath };
     // The namespaces end with `cat`, which exits when this process closes its input or dies.
     const [program = '', ...args] = [...isolation().prefix, 'sh', '-c', 'echo ready; exec cat'];
@@ -100,7 +107,24 @@ export class Sandbox {
     const script = `. ${LAB_SCRIPT}; exec 2>&1; ${command}`;
     const options = { env: this.#env, timeoutMs: COMMAND_TIMEOUT_MS };
     const { code, stdout } = await run([...this.#enter, 'bash', '-c', script], options);
-    return { code, output: stripVTControlCharacters(stdout).replaceAll('\r', '').trim() };
+    return { code, output: plainText(stdout) };
+  }
+
+  /**
+   * Runs a read-only `weave` command inside a host's agent. The agent contains this clone's CLI, so
+   * the CLI of another clone runs as a process.
+   * @param command The arguments, separated by spaces.
+   */
+  async query(host: string, command: string, { isTerminal = false } = {}): Promise<CommandResult> {
+    if (!this.#isOwnCheckout) {
+      return await this.run(`${isTerminal ? 'on_terminal' : 'on'} ${host} weave ${command}`);
+    }
+    const result = await Promise.race([
+      this.agent(host, `on ${host}`).call('weave', { args: command.split(' '), isTerminal }),
+      delay(generousTimeoutMs(COMMAND_TIMEOUT_MS), null, { ref: false }),
+    ]);
+    if (result === null) return { code: null, output: `'weave ${command}' did not finish` };
+    return { code: result.code, output: plainText(result.output) };
   }
 
   /** Runs a shell with the functions of lab.sh on this process's terminal. */

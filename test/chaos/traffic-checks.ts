@@ -12,6 +12,7 @@ import {
   isOnOverlay,
   listEndpoints,
   listOverlayEndpoints,
+  listWorkingHops,
   type OverlayEndpoint,
   type Protocol,
 } from './expected-traffic.js';
@@ -22,6 +23,9 @@ import { type Check, type Violation, violation } from './violation.js';
 const INTERNET_ADDRESS = '198.51.100.80';
 const INTERNET_NAME = 'www.example.com';
 const PROBE_TIMEOUT_MS = 1000;
+/** How long to wait for a reply that must not come, on a path that has just been proven to be up. */
+const SILENCE_MS = 250;
+const OVERLAY_DEVICES = { host: 'weave', namespace: 'ethwe', vm: 'eth0' };
 const ALL_NAMES = ['web', 'db', 'api', 'app1', 'app2'];
 
 /** What the machines themselves report. */
@@ -108,9 +112,10 @@ function checkProbe(
   const subject = `${from.id} -> ${to.id} (${protocol} to ${address})`;
   const kind = `${from.kind}-to-${to.kind}`;
   return async () => {
-    const timeoutMs = expected.result === 'open' ? underLoad(PROBE_TIMEOUT_MS) : PROBE_TIMEOUT_MS;
+    const timeoutMs = underLoad(expected.result === 'open' ? PROBE_TIMEOUT_MS : SILENCE_MS);
     const localAddress = localAddressOf(from);
     const echo = await agent.call('probe', { protocol, address, localAddress, timeoutMs });
+    if (agent.hasEnded) return [violation('no-agent', subject, 'the probe was not sent')];
     if (expected.result === 'unspecified') return [];
     if (expected.result !== 'open') {
       const detail = `connects although ${expected.why}`;
@@ -129,7 +134,7 @@ function listPairs(model: Model): (readonly [Endpoint, Endpoint])[] {
   return endpoints.flatMap((from) => endpoints.map((to) => [from, to] as const));
 }
 
-export function listTrafficChecks(sandbox: Sandbox, model: Model, seen: Observation): Check[] {
+function listProbes(model: Model, seen: Observation) {
   return listPairs(model).flatMap((pair) => {
     const [from, to] = pair;
     const usesIpv6 = isOnOverlay(from) && isOnOverlay(to) && hasIpv6(from) && hasIpv6(to);
@@ -142,9 +147,53 @@ export function listTrafficChecks(sandbox: Sandbox, model: Model, seen: Observat
       const expected = expectTraffic(model, from, to, protocol, seen.forwarders);
       if (address === undefined || expected === null || expected.result === 'unspecified')
         return [];
-      return checkProbe(agentOf(sandbox, from), pair, protocol, address, expected);
+      return { pair, protocol, address, expected };
     });
   });
+}
+
+/** Checks that frames pass between two machines, with ARP, which the access rules never block. */
+function checkHop(
+  sandbox: Sandbox,
+  [from, to]: readonly [OverlayEndpoint, OverlayEndpoint],
+  seen: Observation,
+): Check {
+  const request = { device: OVERLAY_DEVICES[from.kind], address: addressOf(to, seen) ?? '' };
+  return async () => {
+    const timeoutMs = underLoad(PROBE_TIMEOUT_MS);
+    const subject = `${from.id} -> ${to.id} (ARP for ${request.address})`;
+    return (await agentOf(sandbox, from).call('arp', { ...request, timeoutMs }))
+      ? []
+      : [violation(`path-down:${from.kind}-to-${to.kind}`, subject, 'gets no reply')];
+  };
+}
+
+/**
+ * Returns the checks that traffic arrives (`open`), and that it does not (`closed`). Silence only
+ * shows that a path is protected if the path is up, so `open` covers every hop of a blocked path
+ * that should be up, and must pass first.
+ */
+export function listTrafficChecks(sandbox: Sandbox, model: Model, seen: Observation) {
+  const probes = listProbes(model, seen);
+  const withResult = (...results: Expectation['result'][]) =>
+    probes.filter(({ expected }) => results.includes(expected.result));
+  const toCheck = ({ pair, protocol, address, expected }: (typeof probes)[number]): Check =>
+    checkProbe(agentOf(sandbox, pair[0]), pair, protocol, address, expected);
+  // A reply proves both directions.
+  const keyOf = (pair: readonly Endpoint[]): string => `${pair.map(({ id }) => id).sort()}`;
+  const hops = new Map(
+    withResult('blocked')
+      .flatMap(({ pair }) => listWorkingHops(model, ...pair))
+      .map((hop) => [keyOf(hop), hop]),
+  );
+  for (const { pair } of withResult('open')) hops.delete(keyOf(pair));
+  return {
+    open: [
+      ...withResult('open').map(toCheck),
+      ...[...hops.values()].map((hop) => checkHop(sandbox, hop, seen)),
+    ],
+    closed: withResult('blocked', 'broken').map(toCheck),
+  };
 }
 
 export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation): Check[] {

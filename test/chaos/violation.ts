@@ -13,5 +13,5 @@ export const violation = (kind: string, subject: string, detail: string): Violat
   detail,
 });
 
-/** A check that is repeated until it passes, or the network has had time to settle. */
+/** A check that can be repeated until the network has settled (settle.ts). */
 export type Check = () => Promise<Violation[]>;

@@ -6,20 +6,35 @@ import { test } from 'node:test';
 import { generateScenario } from '../../chaos/generator.js';
 import { LIMITS } from '../../chaos/limits.js';
 import { OPERATIONS } from '../../chaos/operations.js';
+import { SLOW_OPERATIONS, TIMERS } from '../../chaos/recovery.js';
 import { reduceSteps } from '../../chaos/reduce.js';
+import { settle } from '../../chaos/settle.js';
+import { type Check, violation } from '../../chaos/violation.js';
 import { projectRoot } from '../../support/vectors.js';
 
 const read = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 
+const isMissing = (document: string, quotation: string): boolean =>
+  !read(document).replace(/\s+/g, ' ').includes(quotation);
+
 test('each exception in the model quotes a documented limit', () => {
-  const missing = Object.values(LIMITS).filter(
-    ([document, quotation]) => !read(document).replace(/\s+/g, ' ').includes(quotation),
-  );
+  const missing = Object.values(LIMITS).filter(([document, words]) => isMissing(document, words));
   assert.deepEqual(missing, []);
 });
 
+test('each recovery limit quotes its timers, and names only operations that exist', () => {
+  const missing = Object.values(TIMERS).filter(([, document, words]) => isMissing(document, words));
+  assert.deepEqual(missing, []);
+  assert.deepEqual(
+    SLOW_OPERATIONS.filter((name) => !(name in OPERATIONS)),
+    [],
+  );
+});
+
 test('the model and the checks import no product code', () => {
-  const files = readdirSync(join(projectRoot, 'test/chaos')).filter((name) => name !== 'run.ts');
+  const files = readdirSync(join(projectRoot, 'test/chaos')).filter(
+    (name) => !['run.ts', 'resident-cli.ts'].includes(name),
+  );
   assert.deepEqual(
     files.filter((name) => read(`test/chaos/${name}`).includes("from '../../")),
     [],
@@ -31,13 +46,38 @@ test('a seed always generates the same scenario', () => {
   assert.notDeepEqual(generateScenario(7, 30).steps, generateScenario(8, 30).steps);
 });
 
-test('every operation occurs in the first hundred scenarios', () => {
-  const steps = Array.from({ length: 100 }, (_, seed) => generateScenario(seed, 30).steps).flat();
-  const used = new Set(steps.map(({ operation }) => operation));
-  assert.deepEqual(
-    Object.keys(OPERATIONS).filter((name) => !used.has(name)),
-    [],
-  );
+test('every operation makes up at least one step in 250', () => {
+  const steps = Array.from({ length: 200 }, (_, seed) => generateScenario(seed, 35).steps).flat();
+  const isRare = (name: string): boolean =>
+    steps.filter(({ operation }) => operation === name).length < steps.length / 250;
+  assert.deepEqual(Object.keys(OPERATIONS).filter(isRare), []);
+});
+
+const failsWhile =
+  (kind: string, isBroken: () => boolean): Check =>
+  async () =>
+    isBroken() ? [violation(kind, '', '')] : [];
+
+test('a path that is blocked only while it is down does not pass', async () => {
+  let attempts = 0;
+  const isUp = failsWhile('down', () => ++attempts < 2);
+  const isBlocked = failsWhile('connects', () => attempts >= 2);
+  const setback = await settle([() => [isUp], () => [isBlocked]], () => 300, Boolean);
+  assert.deepEqual([setback?.isFinal, setback?.violations[0]?.kind], [true, 'connects']);
+});
+
+test('checks that pass only in turns do not settle', async () => {
+  let attempts = 0;
+  const first = failsWhile('first', () => attempts >= 2);
+  const second = failsWhile('second', () => ++attempts < 2);
+  const setback = await settle([() => [first, second]], () => 300, Boolean);
+  assert.deepEqual([setback?.isFinal, setback?.violations[0]?.kind], [true, 'first']);
+});
+
+test('a check that recovers within the limit settles', async () => {
+  let attempts = 0;
+  const check = failsWhile('down', () => ++attempts < 2);
+  assert.equal((await settle([() => [check]], () => 60_000, Boolean))?.isFinal, false);
 });
 
 test('a failure is reduced to the steps that cause it', async () => {

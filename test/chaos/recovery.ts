@@ -1,0 +1,68 @@
+/** How long the network may take to match the model after each operation. */
+import { underLoad } from '../support/wait.js';
+
+/**
+ * The router's timers that a recovery can wait for, each with its seconds and its source. A unit
+ * test checks that each source still contains the quoted words.
+ */
+export const TIMERS = {
+  gossip: [1, 'docs/protocol.md', 'One second after a change, it also compares digests'],
+  reconcile: [5, 'host/README.md', '`reconcile()` runs every five seconds.'],
+  pathTimeout: [5, 'docs/protocol.md', 'but at least 750 ms and at most 5 seconds'],
+  pathProbe: [5, 'docs/protocol.md', 'Path probes continue at least every 5 seconds.'],
+  nameRemoval: [5, 'dns/README.md', '5 s after it leaves the topology'],
+  failover: [8, 'docs/guides/routes.md', 'cut off from the LAN for eight seconds'],
+  redial: [10, 'mesh/README.md', 'The retry interval grows to 10 s for unreachable hosts'],
+  vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
+  lanSurvey: [30, 'gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
+  addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
+} as const;
+
+export type Timer = keyof typeof TIMERS;
+
+/** The time allowed for the work itself on an idle machine. Unlike a timer, it grows with load. */
+const WORK_MS = 8000;
+
+/** The kinds of recovery, each with the timers that can run one after another. */
+const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly string[] }[] = [
+  {
+    // The router has to notice a change on its own host.
+    timers: ['reconcile', 'gossip'],
+    operations: [
+      ...['flush-firewall', 'flush-routing-rules', 'delete-bridge', 'set-bridge-down'],
+      ...['set-port-down', 'set-port-up', 'fill-disk', 'free-disk', 'block-internet'],
+      ...['delete-workload', 'recreate-workload', 'flap-workload-link'],
+      ...['create-vm', 'start-vm', 'stop-vm'],
+    ],
+  },
+  { timers: ['vmName', 'gossip'], operations: ['recreate-vm'] },
+  { timers: ['pathTimeout', 'pathProbe'], operations: ['block-udp', 'unblock-udp', 'flap-link'] },
+  {
+    // The other hosts lose a host, and then its names and routes.
+    timers: ['pathTimeout', 'nameRemoval', 'failover'],
+    operations: [
+      ...['stop', 'kill', 'lose-power', 'lose-other-hosts', 'partition', 'isolate-admin'],
+      ...['reset', 'scale-down', 'remove', 'remove-dead-hosts', 'expire'],
+    ],
+  },
+  {
+    // Hosts have to connect to each other.
+    timers: ['redial', 'pathProbe', 'gossip'],
+    operations: [
+      ...['join', 'join-with-token', 'join-before-admin', 'join-again', 'reinstall', 'promote'],
+      ...['launch', 'power-on', 'reboot', 'crash-and-restart', 'damage-state'],
+      ...['upgrade', 'launch-with-option', 'rotate-password', 'end-partition', 'change-address'],
+    ],
+  },
+  { timers: ['lanSurvey', 'failover'], operations: ['break-lan-port', 'repair-lan-port'] },
+];
+
+/** The operations that may wait for more than gossip. */
+export const SLOW_OPERATIONS = RECOVERIES.flatMap(({ operations }) => operations);
+
+export const timersOf = (operation: string): readonly Timer[] =>
+  RECOVERIES.find(({ operations }) => operations.includes(operation))?.timers ?? ['gossip'];
+
+/** Returns how long a check may keep failing, at the current load. */
+export const recoveryLimitMs = (timers: readonly Timer[]): number =>
+  timers.reduce((sum, timer) => sum + TIMERS[timer][0] * 1000, underLoad(WORK_MS));
