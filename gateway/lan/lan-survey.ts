@@ -67,13 +67,15 @@ export class LanSurvey {
   async run(
     network: string,
     device: string,
-    others: readonly Gateway[],
+    others: readonly { readonly offer: Pick<Gateway['offer'], 'nic'> }[],
     suggested: readonly Ip[] | null,
   ): Promise<void> {
     const last = this.#states.get(network);
     const gatewayAddresses = others.flatMap(({ offer }) => offer.nic?.address ?? []);
     const known = this.probeTargets(network);
-    const neighbours = this.#readNeighbours(network, device);
+    // Gateways are not pinged, so the ARP entry of one that has stopped answering stays resolved.
+    const ignored = suggested === null ? [] : gatewayAddresses;
+    const neighbours = this.#readNeighbours(network, device, ignored);
     const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])]
       .filter(
         (address) =>
@@ -95,8 +97,10 @@ export class LanSurvey {
   }
 
   /** Returns the neighbours to ping. Those of a silent LAN are kept, to notice when it recovers. */
-  #readNeighbours(network: string, device: string): Ip[] {
-    const cached = this.#prober.neighbours(device);
+  #readNeighbours(network: string, device: string, ignored: readonly Ip[]): Ip[] {
+    const cached = this.#prober
+      .neighbours(device)
+      .filter(({ address }) => !ignored.includes(address));
     const resolved = cached.flatMap(({ address, isResolved }) => (isResolved ? address : []));
     if (resolved.length > 0) {
       this.#unansweredByNetwork.delete(network);

@@ -1,4 +1,4 @@
-/** Tests how a gateway without a partner notices that its LAN has stopped answering. */
+/** Tests how a gateway notices that its LAN has stopped answering. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
@@ -42,6 +42,27 @@ test('a LAN is silent while no ARP request is answered, and is probed until it a
   assert.equal(await isSilentAfter(31_000 + SILENCE_MS), true);
   survey.forget(NETWORK);
   assert.equal(survey.isSilent(NETWORK), false, 'a route that is offered again starts afresh');
+});
+
+test('a LAN is silent although a lost gateway still has a stale ARP entry', async () => {
+  const nic = { address: '192.168.1.1' as Ip, mac: '02:00:00:00:01:01' };
+  const prober: LanProber = {
+    neighbours: () => [
+      { address: nic.address, isResolved: true },
+      { address: PRINTER, isResolved: false },
+    ],
+    ping: async () => [],
+    openArp: () => assert.fail('the survey uses the kernel for ARP'),
+  };
+  let nowMs = 0;
+  const survey = new LanSurvey(prober, () => nowMs);
+  const isSilentWith = async (suggested: Ip[] | null): Promise<boolean> => {
+    await survey.run(NETWORK, 'eth1', [{ offer: { nic } }], suggested);
+    nowMs += SILENCE_MS;
+    return survey.isSilent(NETWORK);
+  };
+  assert.equal(await isSilentWith(null), false, 'the other gateway answers');
+  assert.equal(await isSilentWith([PRINTER]), true);
 });
 
 test('a host warns if no machine answers the gateway that it uses', () => {
