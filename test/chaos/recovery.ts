@@ -2,7 +2,7 @@
 import { underLoad } from '../support/wait.js';
 
 /**
- * The router's timers that a recovery can wait for, each with its seconds and its source. A unit
+ * The timers that a recovery can wait for, each with its seconds and its source. A unit
  * test checks that each source still contains the quoted words.
  */
 export const TIMERS = {
@@ -15,6 +15,8 @@ export const TIMERS = {
   redial: [10, 'mesh/README.md', 'The retry interval grows to 10 s for unreachable hosts'],
   vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
   lanSurvey: [30, 'gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
+  // Linux trusts an ARP entry for up to 45 s, waits 5 s, and then asks three times. Source: arp(7).
+  arpExpiry: [53],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
 } as const;
 
@@ -54,8 +56,12 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
       ...['upgrade', 'launch-with-option', 'rotate-password', 'end-partition', 'change-address'],
     ],
   },
-  { timers: ['lanSurvey', 'failover'], operations: ['break-lan-port', 'repair-lan-port'] },
+  { timers: ['failover', 'gossip'], operations: ['break-lan-port'] },
+  { timers: ['lanSurvey', 'gossip'], operations: ['repair-lan-port'] },
 ];
+
+/** The timers before hosts warn that no machine answers their gateway. Traffic never waits for them. */
+export const SILENT_LAN_TIMERS: readonly Timer[] = ['arpExpiry', 'lanSurvey', 'failover'];
 
 /** The operations that may wait for more than gossip. */
 export const SLOW_OPERATIONS = RECOVERIES.flatMap(({ operations }) => operations);

@@ -7,7 +7,7 @@ import { listMembershipChecks } from './membership-checks.js';
 import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
 import { foundNetwork, listReturnRoutes, repeatCommandOf, type Step } from './operations.js';
 import { createRandom } from './random.js';
-import { recoveryLimitMs, type Timer, timersOf } from './recovery.js';
+import { recoveryLimitMs, SILENT_LAN_TIMERS, type Timer, timersOf } from './recovery.js';
 import { Sandbox } from './sandbox.js';
 import { type Setback, type Stage, settle } from './settle.js';
 import {
@@ -105,9 +105,12 @@ class ScenarioRun {
   /** Waits until all checks hold together, for as long as the timers explain. */
   async #settle(timers: readonly Timer[], ...stages: Stage[]): Promise<Setback | null> {
     const isReported = (found: Violation): boolean => this.#isReported(found);
-    const setback = await settle(stages, () => recoveryLimitMs(timers), isReported);
+    const hasBrokenLan = this.#model.hosts.some(({ brokenLans }) => brokenLans.length > 0);
+    const limitMs = ({ kind }: Violation): number =>
+      recoveryLimitMs(hasBrokenLan && kind.endsWith('false-ok') ? SILENT_LAN_TIMERS : timers);
+    const setback = await settle(stages, limitMs, isReported);
     if (!setback?.isFinal) return setback;
-    const when = `after ${Math.round(setback.atMs / 1000)} s, with the timers [${timers}]`;
+    const when = `after ${Math.round(setback.atMs / 1000)} s`;
     throw new ViolationsFound(
       setback.violations.map((found) => ({ ...found, subject: `${found.subject}, ${when}` })),
     );

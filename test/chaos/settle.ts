@@ -19,13 +19,13 @@ export interface Setback {
 /**
  * Runs rounds of all stages until one round passes without a failure. After a failure, only the
  * failing checks are repeated until they pass, and then a new round starts.
- * @param limitMs Returns the time after which a failure is final.
+ * @param limitMs Returns the time after which a violation is final.
  * @param isReported Returns false for a violation that does not count as a failure.
  * @returns Null if the first round passed.
  */
 export async function settle(
   stages: readonly Stage[],
-  limitMs: () => number,
+  limitMs: (violation: Violation) => number,
   isReported: (violation: Violation) => boolean,
 ): Promise<Setback | null> {
   const startedMs = performance.now();
@@ -41,7 +41,8 @@ export async function settle(
       next = isRetry ? 0 : next + 1;
       continue;
     }
-    setback = { atMs, violations: results.flat().filter(isReported), isFinal: atMs > limitMs() };
+    const violations = results.flat().filter(isReported);
+    setback = { atMs, violations, isFinal: violations.some((found) => atMs > limitMs(found)) };
     if (setback.isFinal) break;
     await delay(RETRY_INTERVAL_MS + atMs / 10);
   }

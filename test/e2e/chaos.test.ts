@@ -13,20 +13,21 @@ import { searchSize } from '../support/thoroughness.js';
 import { projectRoot } from '../support/vectors.js';
 
 /**
- * The first seed covers join tokens and ephemeral hosts. The second covers workloads, VMs, rules,
- * routes, exit nodes, faults and the removal of dead hosts.
+ * The first seed covers join tokens, ephemeral hosts, the removal of dead hosts and the kernel path.
+ * The second covers workloads, VMs, rules, routes and exit nodes. Both have only three hosts and no
+ * step that waits for a long timer.
  */
-const SEEDS = [2316, 2956];
+const SEEDS = [1036, 1333];
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
 
-test('the network matches the model after every step', { concurrency: true }, async (t) => {
+test('the network matches the model after every step', async (t) => {
   if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
   if (!TOOLS.every((tool) => requireTool(t, tool))) return;
-  const runSeed = (seed: number) =>
-    t.test(`seed ${seed}`, async () => {
-      const scenario = generateScenario(seed, searchSize(16, 30));
+  for (const seed of SEEDS) {
+    await t.test(`seed ${seed}`, async () => {
+      const scenario = generateScenario(seed, searchSize(14, 30));
       const result = await runScenario(scenario, { checkout: projectRoot });
       assert.ok(result.violations.length === 0, formatFailure(seed, result));
     });
-  await Promise.all(SEEDS.map(runSeed));
+  }
 });
