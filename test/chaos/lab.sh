@@ -13,7 +13,7 @@
 # Runs a command as root on a host.
 on() {
   local host=$1; shift
-  nsenter --target "$(<"$LAB/$host/pid")" --mount --uts --net --pid bash -c "$*"
+  nsenter --target "$(<"$LAB/$host/pid")" --mount --uts --net --pid bash --norc -c "$*"
 }
 
 # Runs a command on a host with a terminal as its output.

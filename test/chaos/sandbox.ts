@@ -106,7 +106,8 @@ export class Sandbox {
   async run(command: string): Promise<CommandResult> {
     const script = `. ${LAB_SCRIPT}; exec 2>&1; ${command}`;
     const options = { env: this.#env, timeoutMs: COMMAND_TIMEOUT_MS };
-    const { code, stdout } = await run([...this.#enter, 'bash', '-c', script], options);
+    // Without --norc, bash may read ~/.bashrc, because Node's pipes are sockets.
+    const { code, stdout } = await run([...this.#enter, 'bash', '--norc', '-c', script], options);
     return { code, output: plainText(stdout) };
   }
 
@@ -145,7 +146,7 @@ export class Sandbox {
     const running = this.#agents.get(id);
     if (running !== undefined && !running.hasEnded) return running;
     const script = `. ${LAB_SCRIPT}; ${enter} ${process.execPath} ${AGENT} ${id} ${listenAddress}`;
-    const [program = '', ...args] = [...this.#enter, 'bash', '-c', script];
+    const [program = '', ...args] = [...this.#enter, 'bash', '--norc', '-c', script];
     const env = { ...process.env, ...this.#env };
     const agent = new Agent(spawn(program, args, { env, stdio: ['pipe', 'pipe', 'ignore'] }));
     this.#agents.set(id, agent);
