@@ -60,7 +60,7 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
   { timers: ['lanSurvey', 'gossip'], operations: ['repair-lan-port'] },
 ];
 
-/** The timers before hosts warn that no machine answers their gateway. Traffic never waits for them. */
+/** The timers before hosts warn that no machine answers their gateway. */
 export const SILENT_LAN_TIMERS: readonly Timer[] = ['arpExpiry', 'lanSurvey', 'failover'];
 
 /** The operations that may wait for more than gossip. */

@@ -172,7 +172,7 @@ class ScenarioRun {
     }
   }
 
-  /** Returns one round of checks. Diagnosis is last, because its probes could speed a recovery up. */
+  /** Returns one round of checks. Diagnosis is last, because its probes could hasten recovery. */
   #listStages(before: Model): Stage[] {
     const sandbox = this.#sandbox;
     const model = this.#model;
@@ -186,11 +186,12 @@ class ScenarioRun {
           return checkAddresses(model, this.#seen);
         },
       ],
+      () => listTrafficChecks(sandbox, model, this.#seen).open,
+      // The probes make routers notice a dead host, whose names would outlast it on an idle link.
       () => [
-        ...listTrafficChecks(sandbox, model, this.#seen).open,
+        ...listTrafficChecks(sandbox, model, this.#seen).closed,
         ...listNameChecks(sandbox, model, this.#seen),
       ],
-      () => listTrafficChecks(sandbox, model, this.#seen).closed,
       () => {
         // Every round of a step takes the same sample.
         const random = createRandom(this.#scenario.seed + this.steps.length);

@@ -23,7 +23,7 @@ import { type Check, type Violation, violation } from './violation.js';
 const INTERNET_ADDRESS = '198.51.100.80';
 const INTERNET_NAME = 'www.example.com';
 const PROBE_TIMEOUT_MS = 1000;
-/** How long to wait for a reply that must not come, on a path that has just been proven to be up. */
+/** How long to wait for a reply that must not come, on a path that is known to be up. */
 const SILENCE_MS = 250;
 const OVERLAY_DEVICES = { host: 'weave', namespace: 'ethwe', vm: 'eth0' };
 const ALL_NAMES = ['web', 'db', 'api', 'app1', 'app2'];

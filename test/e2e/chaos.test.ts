@@ -13,11 +13,11 @@ import { searchSize } from '../support/thoroughness.js';
 import { projectRoot } from '../support/vectors.js';
 
 /**
- * The first seed covers join tokens, ephemeral hosts, the removal of dead hosts and the kernel path.
+ * The first seed covers join tokens, the removal and return of dead hosts, and the kernel path.
  * The second covers workloads, VMs, rules, routes and exit nodes. Both have only three hosts and no
  * step that waits for a long timer.
  */
-const SEEDS = [1036, 1333];
+const SEEDS = [645, 1333];
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
 
 test('the network matches the model after every step', async (t) => {
