@@ -1,5 +1,6 @@
 /** How long the network may take to match the model after each operation. */
 import { underLoad } from '../support/wait.js';
+import type { Environment } from './environment.js';
 
 /**
  * The timers that a recovery can wait for, each with its seconds and its source. A unit
@@ -14,6 +15,7 @@ export const TIMERS = {
   failover: [8, 'docs/guides/routes.md', 'cut off from the LAN for eight seconds'],
   redial: [10, 'mesh/README.md', 'The retry interval grows to 10 s for unreachable hosts'],
   vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
+  idleLink: [50, 'docs/protocol.md', 'every 25 to 40 seconds on an idle link'],
   lanSurvey: [30, 'gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   // Linux trusts an ARP entry for up to 45 s, waits 5 s, and then asks three times. Source: arp(7).
   arpExpiry: [53],
@@ -66,8 +68,12 @@ export const SILENT_LAN_TIMERS: readonly Timer[] = ['arpExpiry', 'lanSurvey', 'f
 /** The operations that may wait for more than gossip. */
 export const SLOW_OPERATIONS = RECOVERIES.flatMap(({ operations }) => operations);
 
-export const timersOf = (operation: string): readonly Timer[] =>
-  RECOVERIES.find(({ operations }) => operations.includes(operation))?.timers ?? ['gossip'];
+export function timersOf(operation: string, { usesKernelPath }: Environment): readonly Timer[] {
+  const recovery = RECOVERIES.find(({ operations }) => operations.includes(operation));
+  const timers = recovery?.timers ?? ['gossip'];
+  // Frames that the kernel forwards bypass the router, so it probes the link as an idle one.
+  return usesKernelPath && timers.includes('pathTimeout') ? ['idleLink', ...timers] : timers;
+}
 
 /** Returns how long a check may keep failing, at the current load. */
 export const recoveryLimitMs = (timers: readonly Timer[]): number =>

@@ -75,7 +75,7 @@ class ScenarioRun {
     for (const command of [...listSetupCommands(model.environment), ...listReturnRoutes(model)]) {
       await this.#execute(command);
     }
-    await this.#runStep(foundNetwork(model), model, timersOf('launch'));
+    await this.#runStep(foundNetwork(model), model, timersOf('launch', model.environment));
     for (const reference of this.#scenario.steps) {
       const startedMs = performance.now();
       if (shouldStop?.()) return;
@@ -87,7 +87,8 @@ class ScenarioRun {
       this.steps.push(reference);
       this.commands.push(`# ${reference.operation} ${reference.title}`);
       const repeat = reference.isRepeated ? repeatCommandOf(step) : null;
-      const setback = await this.#runStep(step, next, timersOf(reference.operation), repeat);
+      const timers = timersOf(reference.operation, model.environment);
+      const setback = await this.#runStep(step, next, timers, repeat);
       onStep?.(reference, performance.now() - startedMs, setback);
     }
     if (isWhole(model)) await this.#finish();

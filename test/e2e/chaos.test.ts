@@ -14,8 +14,7 @@ import { projectRoot } from '../support/vectors.js';
 
 /**
  * The first seed covers join tokens, the removal and return of dead hosts, and the kernel path.
- * The second covers workloads, VMs, rules, routes and exit nodes. Both have only three hosts and no
- * step that waits for a long timer.
+ * The second covers workloads, VMs, rules, routes and exit nodes. Both have only three hosts.
  */
 const SEEDS = [645, 1333];
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
