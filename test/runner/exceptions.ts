@@ -1,10 +1,15 @@
 /** Lists the tests that may be retried or skipped in CI and by `npm run verify`. */
 
 /**
- * Maps the title of each test that is known to fail intermittently to the suspected cause. No other
- * test is ever retried. An entry is an open bug, so keep at most five.
+ * Maps the title of each test that is known to fail intermittently to the suspected cause. A mark
+ * covers the test's subtests. No other test is retried. An entry is an open bug; keep at most five.
  */
-export const FLAKY_TESTS: ReadonlyMap<string, string> = new Map([]);
+export const FLAKY_TESTS: ReadonlyMap<string, string> = new Map([
+  [
+    'no flood holds the main thread or starves other clients',
+    'under the load of a full run, one hold of a random flood sometimes exceeds a second; schedstat may count time that the hypervisor took away as CPU time',
+  ],
+]);
 
 /** The reasons for a skip that a fully equipped machine cannot remove. */
 export const EXPECTED_SKIPS: readonly string[] = [

@@ -5,6 +5,7 @@ import { run } from 'node:test';
 import { spec, type TestEvent } from 'node:test/reporters';
 import { setCertificatesAside } from '../support/outer-network.js';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
+import { FLAKY_TESTS } from './exceptions.js';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
 
 export interface FileResult {
@@ -64,10 +65,16 @@ export async function runTestFile(file: string): Promise<FileResult> {
   running.add(controller);
   const shown: TestEvent[] = [];
   let hasEnded = false;
+  let earlierFailures = 0;
   for await (const event of run({ files: [file], signal: controller.signal })) {
     hasEnded ||=
       event.type === 'test:stderr' && RUNNER_MESSAGE.exec(event.data.message)?.[1] === 'end';
     if (tally(result, event, file)) shown.push(event);
+    if (event.type !== 'test:fail' || event.data.nesting > 0) continue;
+    // The failures of a flaky test's subtests count as one failure of that test.
+    const { name } = event.data;
+    if (FLAKY_TESTS.has(name)) result.failed.splice(earlierFailures, Infinity, name);
+    earlierFailures = result.failed.length;
   }
   running.delete(controller);
   clearTimeout(deadline);

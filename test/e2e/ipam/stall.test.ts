@@ -41,7 +41,6 @@ e2e(
      add rule inet cut in ${nftMatch('saddr', address)} tcp sport 6783 reject with tcp reset;`;
     const chain = 'add chain inet cut in { type filter hook input priority -300; };';
     lab.nft(h3.netns, `add table inet cut; ${chain} ${refuse(h1)} ${refuse(h2)}`);
-    const before = load.given.length;
     await waitFor(
       'the range takeover',
       120_000,
@@ -53,6 +52,8 @@ e2e(
     assert.doesNotMatch(range.body, new RegExp(h3.name));
     await holdFor(Math.max(0, PAUSE_MS - (performance.now() - stoppedMs)));
     lab.nft(h3.netns, 'delete table inet cut');
+    // Count only now, because replies that were sent before the freeze may be read after it.
+    const before = load.given.length;
     process.kill(pid, 'SIGCONT');
     await waitFor('more addresses', 60_000, async () => load.given.length > before + 20);
     await load.stop();

@@ -4,6 +4,7 @@ import { mkdtempSync, readlinkSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
+import { FLAKY_TESTS } from '../../runner/exceptions.js';
 import { sharedProcessSource } from '../../runner/shared-process.js';
 import type { FileResult } from '../../runner/test-file.js';
 import { requireRoot } from '../../support/requirements.js';
@@ -41,6 +42,15 @@ test('a result counts passed, failed and skipped tests, but not the parent of a 
     test('c', (t) => t.test('d', () => { throw new Error('the cause'); }));`);
   assert.deepEqual([passed, failed, skipped], [1, ['d'], ['needs luck', 'no reason given']]);
   assert.match(output, /the cause/);
+});
+
+test("a flaky test's mark covers its subtests, but no other test", async () => {
+  for (const title of FLAKY_TESTS.keys()) {
+    const failIn = (parent: string, child: string) =>
+      `test(${JSON.stringify(parent)}, (t) => t.test('${child}', () => { throw new Error(); }));`;
+    const { failed } = await resultOf(failIn('a', 'b') + failIn(title, 'c') + failIn('d', 'e'));
+    assert.deepEqual(failed, ['b', title, 'e']);
+  }
 });
 
 for (const [what, source] of Object.entries({
