@@ -1,4 +1,8 @@
-/** Tests that every Ed25519 backend accepts exactly the same signatures. */
+/**
+ * Tests that every Ed25519 backend accepts exactly the same signatures.
+ *
+ * @tools libsodium
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
