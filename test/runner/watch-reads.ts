@@ -24,6 +24,8 @@ function report(path: unknown, { withDirectories }: WatchOptions): void {
   const inProject = relative(PROJECT_ROOT, name);
   if (/^(\.\.|node_modules)(\/|$)/.test(inProject)) return;
   if (!withDirectories && !isFile(name)) return;
+  // yargs lists the working directory, but only to find package.json.
+  if (withDirectories && new Error().stack?.includes('/node_modules/escalade/')) return;
   reported.add(name);
   sendToRunner('read', inProject || '.');
 }

@@ -5,10 +5,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { FLAKY_TESTS } from '../../runner/exceptions.js';
+import { WATCH_READS_VARIABLE } from '../../runner/preload-protocol.js';
 import { sharedProcessSource } from '../../runner/shared-process.js';
 import type { FileResult } from '../../runner/test-file.js';
 import { requireRoot } from '../../support/requirements.js';
 import { run, runOk } from '../../support/shell.js';
+import { projectRoot } from '../../support/vectors.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
 after(() => rmSync(folder, { recursive: true }));
@@ -73,6 +75,20 @@ test('files that share a process have separate hooks, and fail if they leave it 
   ].map(writeTestFile);
   const { passed, failed } = await resultOf(sharedProcessSource(files));
   assert.deepEqual([passed, failed], [3, [files[1], files[2]]]);
+});
+
+test('a test that runs the CLI depends on the document that it reads, and not on the others', async (t) => {
+  process.env[WATCH_READS_VARIABLE] = '1';
+  t.after(() => delete process.env[WATCH_READS_VARIABLE]);
+  const { reads, passed } = await resultOf(`import { readFileSync } from 'node:fs';
+    import yargs from '${import.meta.resolve('yargs')}';
+    process.chdir('${projectRoot}');
+    test('a', () => { yargs([]).parse(); readFileSync('README.md'); });`);
+  assert.equal(passed, 1);
+  assert.deepEqual(
+    reads.filter((path) => !/^(dist\/|package\.json)/.test(path)),
+    ['README.md'],
+  );
 });
 
 test('plain node --test runs a file that needs privileges in its own namespaces', async (t) => {
