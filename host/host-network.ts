@@ -14,7 +14,6 @@ import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { createWarning, fixByRunning } from '../core/problem.js';
 import { formatSetMtuCommand } from '../health/problem-list.js';
-import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
@@ -406,13 +405,9 @@ export class HostNetwork {
     this.#deps.env.health.set('bridge MTU', this.#hasLostIpv6 ? problem : null);
   }
 
-  /**
-   * A message that explains why this host must receive all multicast traffic. It is null if the
-   * host only needs the groups that its workloads have joined through IGMP. `reconcile` updates the
-   * value.
-   */
-  get floodMulticastReason(): MulticastFloodReason | null {
-    return this.#snooping.hasLegacyContainers ? 'legacy-containers' : null;
+  /** Whether the bridge has containers that Weave Net 2 attached. `reconcile` updates the value. */
+  get hasLegacyContainers(): boolean {
+    return this.#snooping.hasLegacyContainers;
   }
 
   /**

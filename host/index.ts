@@ -10,7 +10,6 @@ import type { ListenAddress } from '../core/listen-address.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
-import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import { createHostDeps } from './create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from './host-network.js';
@@ -67,10 +66,9 @@ export interface HostFeature extends RouterFeature {
   hasBridge(): boolean;
   /**
    * Starts the periodic checks that repair the bridge and the firewall.
-   * @param onChecked Called after each check. If IGMP snooping is unreliable on this host, the
-   *   argument is a message that explains why. Otherwise the argument is null.
+   * @param onChecked Called after each check.
    */
-  startPeriodicChecks(onChecked: (floodMulticastReason: MulticastFloodReason | null) => void): void;
+  startPeriodicChecks(onChecked: (hasLegacyContainers: boolean) => void): void;
 }
 
 /**
@@ -101,7 +99,7 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     startPeriodicChecks: (onChecked) => {
       env.scheduler.every(5000, 'host network reconciliation', async () => {
         await host.reconcile();
-        onChecked(host.floodMulticastReason);
+        onChecked(host.hasLegacyContainers);
       });
       env.scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
     },

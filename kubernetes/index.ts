@@ -9,10 +9,10 @@ import type { KubernetesClient } from './client/client.js';
 import type { WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode } from './node/kubernetes-node.js';
 import type { NodeDeps } from './node/node-components.js';
-import type { NodeConfig, RouterMembershipOperations } from './node/router-services.js';
+import type { NodeConfig } from './node/router-services.js';
 import type { Environment } from './options.js';
 
-export type { KubernetesNode, RouterMembershipOperations };
+export type { KubernetesNode };
 
 /**
  * Prepares this Kubernetes node for running a router. It waits until the router is allowed to

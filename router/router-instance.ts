@@ -37,6 +37,7 @@ import { startExitNodeFeature } from '../gateway/exit-node/index.js';
 import { startLanGateway } from '../gateway/lan/index.js';
 import type { HostFeature } from '../host/index.js';
 import { watchCluster } from '../kubernetes/index.js';
+import { startMembership, startRejoining } from '../membership/index.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
 import {
@@ -58,8 +59,12 @@ import { createRouterHttpApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './instance-context.js';
 import { lockAndLoadState } from './lock-and-load-state.js';
-import { createPeerApi, createPeerManagementFeature, startMembership } from './peers/index.js';
-import { startRejoining } from './peers/start-rejoin-service.js';
+import {
+  createPeerApi,
+  createPeerManagementFeature,
+  type PeerApi,
+  type PeerManagementFeature,
+} from './peers/index.js';
 import { createLifecycleRoutes } from './process/http-routes.js';
 import { SystemdNotifier } from './process/systemd-notifier.js';
 import { type StatusReportingFeature, startReporting } from './report/index.js';
@@ -373,8 +378,25 @@ export class RouterInstance {
     const peerDeps = { sleeve, arpProber, ipam, localMacs, assertAdmin };
     const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#addFeature('peer commands', peerApi);
-    this.#addFeature('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
+    this.#addFeature('rejoining', this.#startRejoining(peers, peerApi));
     return { ...parts, policies, cni, api, reporting, dashboard, peerApi };
+  }
+
+  #startRejoining({ connectionService }: PeerManagementFeature, { commands }: PeerApi) {
+    const { config, env, members: store } = this.context;
+    const { dbPrefix, port, name, kubernetes } = config;
+    return startRejoining(
+      { dbPrefix, port, isNameConfigured: name !== null, isKubernetesNode: kubernetes !== null },
+      {
+        env,
+        store,
+        connect: async (peer) => {
+          await commands.connect([peer], false);
+          connectionService.runner.handleNetworkChange(new Set());
+        },
+        restart: ({ isRenamed }) => this.#deps.onIdentityChange({ type: 'joined', isRenamed }),
+      },
+    );
   }
 
   async #startApi(parts: AllRouterComponents): Promise<void> {
@@ -402,8 +424,8 @@ export class RouterInstance {
 
     peers.connectionService.saveNameAndTargets();
     dataPlane.savePassedSelfTests();
-    hostFeature.startPeriodicChecks((floodMulticastReason) =>
-      multicast.setReceiveAllGroups('workloads', floodMulticastReason),
+    hostFeature.startPeriodicChecks((hasLegacyContainers) =>
+      multicast.setReceiveAllGroups('workloads', hasLegacyContainers ? 'legacy-containers' : null),
     );
     peers.connectionService.startHostChecks();
     this.#isReady = true;
@@ -439,7 +461,12 @@ export class RouterInstance {
     const router = {
       mesh: peers.connectionService.mesh,
       peers: peerApi.commands,
-      members: membership?.kubernetesOperations ?? null,
+      members: peers.members &&
+        membership && {
+          members: peers.members,
+          connections: () => peers.connectionService.runner.status().connections,
+          rotateTo: membership.service.rotateTo.bind(membership.service),
+        },
       attachments: workloads.attachments,
       names: workloads.names,
       reporter: reporting.reporter,

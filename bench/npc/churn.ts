@@ -10,12 +10,10 @@
  */
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
+import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
 import { ClusterState } from '../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../policy/compiler/compiler.js';
-import {
-  type ConnectionAttempt,
-  isConnectionAllowed,
-} from '../../policy/compiler/evaluate-connection.js';
+import { isConnectionAllowed } from '../../policy/compiler/evaluate-connection.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse-objects.js';
 import type { Ruleset } from '../../policy/compiler/ruleset.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';

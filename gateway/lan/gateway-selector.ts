@@ -12,7 +12,7 @@
  * During a gateway outage, traffic to the subnet is therefore blocked instead of being sent to
  * another site or along the default route.
  */
-import type { Cidr, Ip } from '../../core/ip.js';
+import type { Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { MAX_ROUTES, type Offer, type RouteRecord } from './route-record.js';
@@ -38,17 +38,6 @@ export interface GatewaySelection {
   /** The gateways at the chosen site that are unreachable or cannot forward at present. */
   readonly unavailable: readonly Gateway[];
   readonly gatewaysAtOtherSites: readonly Gateway[];
-}
-
-/** An external subnet, and the gateways that may forward its packets into the overlay. */
-export interface RoutedNetwork {
-  readonly network: Cidr;
-  /** The bridge MAC addresses of the chosen site's gateways, in colon-separated form. */
-  readonly gatewayMacs: readonly string[];
-  /** Whether this host is an approved gateway for the network. */
-  readonly isServedLocally: boolean;
-  /** The interface on which this host serves the network without masquerading, or null. */
-  readonly unmasqueradedDevice: string | null;
 }
 
 export interface GatewaySelectorDeps {

@@ -24,9 +24,10 @@ import type { RoutedLanSubnets } from '../../host/firewall/host-ruleset.js';
 import { listAttachedPorts } from '../../host/firewall/isolation-rules.js';
 import type { LanRoutingPlan } from '../../host/linux/host-deps.js';
 import type { RouteState } from '../../host/linux/link-state.js';
+import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import type { SelectedServices } from '../cluster-services/service-directory.js';
 import type { ServiceRulesInput } from '../cluster-services/service-nft-table.js';
-import type { Gateway, GatewaySelection, RoutedNetwork } from './gateway-selector.js';
+import type { Gateway, GatewaySelection } from './gateway-selector.js';
 import { covers, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
 import {
   describeObstacle,

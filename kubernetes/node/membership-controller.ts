@@ -27,7 +27,8 @@ import {
   listUncertifiedNodes,
 } from './deleted-node-tracker.js';
 import { NodeList, type NodeState } from './node-list.js';
-import type { RouterMembershipOperations, RouterPeerOperations } from './router-services.js';
+import type { RouterMembershipOperations } from './node-membership.js';
+import type { RouterPeerOperations } from './router-services.js';
 
 type Membership = Pick<RouterMembershipOperations, 'isMember'>;
 

@@ -7,6 +7,7 @@ import type { Scheduler } from '../../core/io/scheduler.js';
 import { waitAtMost } from '../../core/io/wait-at-most.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { NodeComponents } from './node-components.js';
+import { createNodeMembership, type RouterMembershipOperations } from './node-membership.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import type { NodeRouterServices } from './router-services.js';
 import { cachePassword, hasCachedPassword } from './wait-for-password.js';
@@ -24,6 +25,7 @@ type MembershipComponents = Pick<
 export class MembershipFeature {
   readonly #components: MembershipComponents;
   readonly #router: NodeRouterServices;
+  readonly #members: RouterMembershipOperations | null;
   /** The router's link to the password Secret, or null if there is no password or no Secret. */
   readonly #passwordSync: PasswordSecretSync | null;
 
@@ -31,7 +33,8 @@ export class MembershipFeature {
     this.#components = components;
     this.#router = router;
     const { api, kubernetes, membership, processEnv, env } = components;
-    const { members } = router;
+    const members = router.members && createNodeMembership(router.members);
+    this.#members = members;
     const secret = kubernetes.passwordSecret;
     this.#passwordSync =
       members &&
@@ -50,8 +53,8 @@ export class MembershipFeature {
 
   start(name: PeerName, scheduler: Scheduler): void {
     const { membership } = this.#components;
-    const { peers, members } = this.#router;
-    membership.join(formatPeerName(name), peers, members);
+    const members = this.#members;
+    membership.join(formatPeerName(name), this.#router.peers, members);
     scheduler.every(MEMBERS_INTERVAL_MS, 'check own Node', () => membership.checkOwnNode());
     if (members === null) return;
     scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', () =>

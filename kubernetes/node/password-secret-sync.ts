@@ -27,7 +27,7 @@ import {
   type RotationNote,
   type StoredPassword,
 } from './load-or-generate-password.js';
-import type { RouterMembershipOperations } from './router-services.js';
+import type { RouterMembershipOperations } from './node-membership.js';
 
 /**
  * The average interval between periodic reads of the password Secret in the whole cluster. Each

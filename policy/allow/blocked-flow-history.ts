@@ -6,8 +6,8 @@
 import { LRUCache } from 'lru-cache';
 import type { AllowRulesReport } from '../../api/allow-and-route-endpoints.js';
 import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
+import { type PacketFlow, parseFlow } from '../../host/filter/parse-flow.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
-import { type PacketFlow, parseFlow } from '../parse-flow.js';
 import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 

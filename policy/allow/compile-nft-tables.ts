@@ -20,12 +20,11 @@ import {
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../api/host-resource-names.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
-import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
+import type { Rule } from '../../host/filter/filter-rule.js';
+import { DROP_NFLOG_GROUP, hashForNftName, renderRule } from '../../host/filter/filter-rule.js';
 import type { NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
-import { hashForNftName } from '../compiler/compile-policy.js';
-import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render-ruleset.js';
-import type { Rule } from '../compiler/ruleset.js';
+import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import {
   compileLanAntiSpoofingRules,
   type LanAntiSpoofingRules,
@@ -247,9 +246,9 @@ function sharedChains(evaluator: RuleEvaluator): Chains {
   const allowChains = evaluator.targets.map((to) => {
     const rules = evaluator.rules
       .filter((rule) => rule.to === to)
-      .flatMap((rule) => compile(rule, evaluator));
-    const chain = { kind: 'policy', direction: 'ingress', policy: to, rules } as const;
-    return [`allow-${shortHash(to)}`, { rules: renderChainRules(chain) }];
+      .flatMap((rule) => compile(rule, evaluator))
+      .map((rule) => renderRule(rule, 'ingress', 'accept'));
+    return [`allow-${shortHash(to)}`, { rules }];
   });
   const matchesOf = (to: string): string[] =>
     isNamedEndpoint(to)
@@ -274,7 +273,7 @@ const toTargets = (evaluator: RuleEvaluator, set = 'targets'): string[] => [
   ...evaluator.targets.flatMap((to) => evaluator.networksOf(to).map(matchNetwork)),
 ];
 
-/** Converts an allow rule into the rule format of the NetworkPolicy compiler. */
+/** Converts an allow rule into filter rules. */
 function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
   const rest = {
     protocol: ports?.protocol ?? null,

@@ -8,7 +8,7 @@
 
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
 import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
-import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
+import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 export interface LanAntiSpoofingRules {

@@ -5,8 +5,8 @@
 
 import type { StoredState } from '../../core/stored-state.js';
 import { truncateText } from '../../core/truncate-and-escape.js';
-import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
+import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
 import {

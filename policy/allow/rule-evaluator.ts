@@ -12,8 +12,8 @@ import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
+import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
-import type { ConnectionAttempt } from '../compiler/evaluate-connection.js';
 import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,

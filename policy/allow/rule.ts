@@ -18,7 +18,7 @@ import {
   createValidatorFromParser,
   truncateForErrorMessage,
 } from '../../core/truncate-and-escape.js';
-import type { Protocol } from '../compiler/cluster-objects.js';
+import type { Protocol } from '../../host/filter/filter-rule.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';
 export const DENY_ALL_SOURCE_KEYWORD = 'nobody';

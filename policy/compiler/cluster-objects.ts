@@ -5,10 +5,9 @@
  */
 
 import type { Cidr, Ip } from '../../core/ip.js';
+import type { Protocol } from '../../host/filter/filter-rule.js';
 
 export type Labels = ReadonlyMap<string, string>;
-export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
-export type Protocol = (typeof PROTOCOLS)[number];
 
 export interface ContainerPort {
   readonly name: string;

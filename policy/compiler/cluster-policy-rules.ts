@@ -11,6 +11,7 @@ import {
   ipFamily,
   ipFromBytes,
 } from '../../core/ip.js';
+import { type Direction, hashForNftName, type Rule } from '../../host/filter/filter-rule.js';
 import {
   type ClusterPolicy,
   type ClusterPolicyRule,
@@ -24,18 +25,10 @@ import {
   type CompiledPolicy,
   compilePolicyRule,
   compileUnknownPodMatches,
-  hashForNftName,
   type NftSetDefinition,
   podRangeSetName,
 } from './compile-policy.js';
-import {
-  type Chain,
-  type Direction,
-  LINK_SCOPE_RANGES,
-  type NamedSet,
-  type OrderedRule,
-  type Rule,
-} from './ruleset.js';
+import { type Chain, LINK_SCOPE_RANGES, type NamedSet, type OrderedRule } from './ruleset.js';
 
 /** The policy chains that apply to some local pods in one direction. */
 export interface PolicySelection {

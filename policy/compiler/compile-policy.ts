@@ -2,7 +2,7 @@
  * Compiles a single policy into rules. Sets are named by a hash of their selectors, so the rules
  * depend only on the policy. compiler.ts fills the sets with pod addresses.
  */
-import { createHash } from 'node:crypto';
+
 import {
   type Cidr,
   FAMILIES,
@@ -12,6 +12,8 @@ import {
   type Ip,
   ipFamily,
 } from '../../core/ip.js';
+import type { Direction, Rule } from '../../host/filter/filter-rule.js';
+import { hashForNftName, PROTOCOLS } from '../../host/filter/filter-rule.js';
 import {
   isolationAddresses,
   type LabelSelector,
@@ -22,20 +24,15 @@ import {
   type PolicyPeer,
   type PolicyPort,
   type PolicyRule,
-  PROTOCOLS,
   selectorMatches,
 } from './cluster-objects.js';
-import type { Chain, Direction, NamedSet, Rule } from './ruleset.js';
+import type { Chain, NamedSet } from './ruleset.js';
 
 const ofFamily = (addresses: readonly Ip[], family: Family): readonly Ip[] =>
   addresses.filter((address) => ipFamily(address) === family);
 
 /** The name prefix of sets that hold node addresses. */
 export const NODE_SET_NAME_PREFIX = 'nodes';
-
-/** Returns a truncated SHA-256 hash that is short enough for nftables object names. */
-export const hashForNftName = (text: string): string =>
-  createHash('sha256').update(text).digest('hex').slice(0, 20);
 
 /**
  * Describes how to compute the elements of an nftables set from the cluster's pods or nodes. Each

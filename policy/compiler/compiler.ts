@@ -9,6 +9,7 @@
  * Source: networking.k8s.io/v1; docs/weave-net-2/network-policy.md 8.
  */
 import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
+import { type Direction, hashForNftName, type Rule } from '../../host/filter/filter-rule.js';
 import {
   isolationAddresses,
   isSubjectToPolicies,
@@ -28,20 +29,13 @@ import {
   selectClusterPolicies,
 } from './cluster-policy-rules.js';
 import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
-import {
-  type CompiledPolicy,
-  compilePolicy,
-  hashForNftName,
-  type NftSetDefinition,
-} from './compile-policy.js';
+import { type CompiledPolicy, compilePolicy, type NftSetDefinition } from './compile-policy.js';
 import {
   type BridgePortFilterSets,
   type Chain,
   DIRECTIONS,
-  type Direction,
   type GroupChain,
   type NamedSet,
-  type Rule,
   type Ruleset,
 } from './ruleset.js';
 

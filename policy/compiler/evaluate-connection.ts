@@ -2,17 +2,11 @@
  * Evaluates a new connection against a ruleset in the same way as the kernel. It is used for tests
  * and explanations.
  */
-import { cidrContains, type Ip, ipFamily, parseCidr } from '../../core/ip.js';
-import type { Protocol, RuleAction } from './cluster-objects.js';
-import type { ClusterPolicyChain, Direction, OrderedRule, Rule, Ruleset } from './ruleset.js';
 
-export interface ConnectionAttempt {
-  /** The source address, which must be in the same IP family as `to`. */
-  readonly from: Ip;
-  readonly to: Ip;
-  readonly protocol: Protocol;
-  readonly port: number;
-}
+import { cidrContains, ipFamily, parseCidr } from '../../core/ip.js';
+import type { ConnectionAttempt, Direction, Rule } from '../../host/filter/filter-rule.js';
+import type { RuleAction } from './cluster-objects.js';
+import type { ClusterPolicyChain, OrderedRule, Ruleset } from './ruleset.js';
 
 /** A check that a connection can undergo. `toNode` is the egress check towards the pod's node. */
 export type Checkpoint = Direction | 'toNode';

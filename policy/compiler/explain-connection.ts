@@ -3,6 +3,7 @@
  * which rule, if any, decides.
  */
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
+import type { ConnectionAttempt, Direction, Rule } from '../../host/filter/filter-rule.js';
 import {
   isSubjectToPolicies,
   namespacedName,
@@ -12,13 +13,8 @@ import {
 import type { ClusterState } from './cluster-state.js';
 import { NODE_SET_NAME_PREFIX } from './compile-policy.js';
 import { compileNodeRuleset } from './compiler.js';
-import {
-  type ConnectionAttempt,
-  type Evaluation,
-  type EvaluationStep,
-  evaluateConnection,
-} from './evaluate-connection.js';
-import { type Direction, LINK_SCOPE_RANGES, type Rule, type Ruleset } from './ruleset.js';
+import { type Evaluation, type EvaluationStep, evaluateConnection } from './evaluate-connection.js';
+import { LINK_SCOPE_RANGES, type Ruleset } from './ruleset.js';
 
 export interface PolicyExplanation {
   /** Whether the connection is allowed, or null if that cannot be determined. */

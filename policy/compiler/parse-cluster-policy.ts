@@ -12,13 +12,13 @@
  * Source: policy.networking.k8s.io/v1beta1.
  */
 import * as z from 'zod';
-import {
-  type ClusterPolicy,
-  type ClusterPolicyRule,
-  type LabelSelector,
-  type PolicyPeer,
-  type PolicyPort,
-  PROTOCOLS,
+import { PROTOCOLS } from '../../host/filter/filter-rule.js';
+import type {
+  ClusterPolicy,
+  ClusterPolicyRule,
+  LabelSelector,
+  PolicyPeer,
+  PolicyPort,
 } from './cluster-objects.js';
 import {
   describeParseError,

@@ -3,8 +3,11 @@
  * Injection is impossible, because every string is generated here or validated by parse-objects.ts,
  * and Kubernetes object names never appear in the script.
  */
+
 import { NPC_NFT_TABLE } from '../../api/host-resource-names.js';
-import { FAMILIES, formatCidr, ipFamily } from '../../core/ip.js';
+import { FAMILIES, ipFamily } from '../../core/ip.js';
+import type { Direction } from '../../host/filter/filter-rule.js';
+import { DROP_NFLOG_GROUP, renderRule } from '../../host/filter/filter-rule.js';
 import {
   type NftChainSpec,
   type NftSetSpec,
@@ -21,17 +24,13 @@ import {
 import type {
   Chain,
   ClusterPolicyChain,
-  Direction,
   GroupChain,
   LocalTrafficMatchMethod,
-  Rule,
   Ruleset,
 } from './ruleset.js';
 
 const MAIN_TABLE = { family: 'inet', name: NPC_NFT_TABLE } as const;
 export const NETWORK_POLICY_TABLES = [MAIN_TABLE, BRIDGE_FILTER_TABLE] as const;
-/** The NFLOG group for dropped packets. Weave Net 2 used the same group. */
-export const DROP_NFLOG_GROUP = 86;
 
 /** Renders a script that replaces the tables completely. */
 export const renderRuleset = (ruleset: Ruleset): string => renderTablesScript(tablesOf(ruleset));
@@ -236,7 +235,7 @@ const ALLOW: { readonly [D in Direction]: string } = {
 export function renderChainRules(chain: Chain): string[] {
   if (chain.kind === 'group') return groupRules(chain);
   if (chain.kind === 'cluster-policy') return clusterPolicyRules(chain);
-  return chain.rules.map((rule) => ruleBody(rule, chain.direction, ALLOW[chain.direction]));
+  return chain.rules.map((rule) => renderRule(rule, chain.direction, ALLOW[chain.direction]));
 }
 
 const logDrop = (prefix: string): string => `log prefix "${prefix}" group ${DROP_NFLOG_GROUP}`;
@@ -264,35 +263,5 @@ function clusterPolicyRules({ direction, id, tier, rules }: ClusterPolicyChain):
     // No tier follows the Baseline tier, and the default is to allow.
     Pass: tier === 'Admin' ? `meta priority set ${PASSED} return` : ALLOW[direction],
   };
-  return rules.map((rule) => ruleBody(rule, direction, verdicts[rule.action]));
-}
-
-function ruleBody(rule: Rule, direction: Direction, verdict: string): string {
-  const { family, peer, protocol, ports, endpoints } = rule;
-  const ip = family === 6 ? 'ip6' : 'ip';
-  const field = `${ip} ${direction === 'ingress' ? 'saddr' : 'daddr'}`;
-  const parts: string[] = [];
-  if (peer?.kind === 'set') parts.push(`${field} @${peer.set}`);
-  if (peer?.kind === 'broadcast') parts.push('meta pkttype broadcast');
-  if (peer?.kind === 'unknown-pod')
-    parts.push(`${field} @${peer.ranges}`, ...peer.known.map((set) => `${field} != @${set}`));
-  if (peer?.kind === 'block') {
-    parts.push(
-      // For a /0 prefix, match the IP family instead of the address. nft removes an address match
-      // with a /0 prefix, and the rule would then match both IPv4 and IPv6.
-      peer.cidr.prefixLength === 0
-        ? `meta nfproto ipv${family === 6 ? 6 : 4}`
-        : `${field} ${formatCidr(peer.cidr)}`,
-    );
-    if (peer.except.length > 0)
-      parts.push(`${field} != { ${peer.except.map(formatCidr).join(', ')} }`);
-    if (peer.exceptNodes !== null) parts.push(`${field} != @${peer.exceptNodes}`);
-  }
-  const name = protocol?.toLowerCase();
-  if (endpoints !== null) parts.push(`${ip} daddr . ${name} dport @${endpoints}`);
-  else if (ports !== null) {
-    const ranges = ports.map(([first, last]) => (first === last ? first : `${first}-${last}`));
-    parts.push(`${name} dport { ${ranges.join(', ')} }`);
-  } else if (protocol !== null) parts.push(`meta l4proto ${name}`);
-  return [...parts, verdict].join(' ');
+  return rules.map((rule) => renderRule(rule, direction, verdicts[rule.action]));
 }

@@ -11,10 +11,11 @@
  * chain, which jumps to each policy's chain, tier by tier. A third map, `toNode`, replaces the
  * egress map for connections from a pod to its own node.
  */
-import { type Cidr, type Family, type Ip, parseCidr } from '../../core/ip.js';
-import type { PodPort, Protocol, RuleAction, Tier } from './cluster-objects.js';
 
-export type Direction = 'ingress' | 'egress';
+import { type Cidr, type Family, type Ip, parseCidr } from '../../core/ip.js';
+import type { Direction, Rule } from '../../host/filter/filter-rule.js';
+import type { PodPort, RuleAction, Tier } from './cluster-objects.js';
+
 export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
 
 /**
@@ -34,37 +35,6 @@ export interface NamedSet {
    */
   readonly type: 'address' | 'endpoint' | 'range';
   readonly elements: ReadonlySet<string>;
-}
-
-/** The conditions of a rule. All of them must match, and a null condition matches everything. */
-export interface Rule {
-  readonly family: Family | null;
-  /** The remote end of the connection: the source for ingress, and the destination for egress. */
-  readonly peer:
-    | { readonly kind: 'set'; readonly set: string }
-    // Matches frames for the broadcast MAC address, whatever their IP destination is.
-    | { readonly kind: 'broadcast' }
-    // Matches an address that is in the set `ranges`, but in none of the `known` sets.
-    | { readonly kind: 'unknown-pod'; readonly ranges: string; readonly known: readonly string[] }
-    | {
-        readonly kind: 'block';
-        readonly cidr: Cidr;
-        readonly except: readonly Cidr[];
-        /**
-         * The name of the nftables set that holds the bridge addresses of the nodes in `except`.
-         * The rule does not match these addresses either. Null if `except` is empty.
-         */
-        readonly exceptNodes: string | null;
-      }
-    | null;
-  readonly protocol: Protocol | null;
-  /** Inclusive port ranges, sorted and disjoint. */
-  readonly ports: readonly (readonly [number, number])[] | null;
-  /**
-   * The name of an nftables set that must contain the packet's destination address and port. It is
-   * used to match named container ports, and is null if the rule has no named ports.
-   */
-  readonly endpoints: string | null;
 }
 
 /** A rule of a ClusterNetworkPolicy. */

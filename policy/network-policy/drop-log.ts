@@ -9,7 +9,7 @@ import { LRUCache } from 'lru-cache';
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { LogFields, Logger } from '../../core/log.js';
 import { TokenBucket } from '../../core/token-bucket.js';
-import { type PacketFlow, parseFlow } from '../parse-flow.js';
+import { type PacketFlow, parseFlow } from '../../host/filter/parse-flow.js';
 
 /** The endpoints of a dropped flow, and the policies that caused the drop. */
 export interface DroppedFlowDetails {

@@ -12,7 +12,8 @@
  */
 import type { PolicyExplanationReply } from '../../api/network-policy-endpoints.js';
 import { type Ip, ipFamily } from '../../core/ip.js';
-import { type Node, namespacedName, type Protocol } from '../compiler/cluster-objects.js';
+import type { Protocol } from '../../host/filter/filter-rule.js';
+import { type Node, namespacedName } from '../compiler/cluster-objects.js';
 import type { ClusterState } from '../compiler/cluster-state.js';
 import {
   cacheRulesets,

@@ -10,11 +10,12 @@ import {
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Protocol } from '../../host/filter/filter-rule.js';
+import type { PacketFlow } from '../../host/filter/parse-flow.js';
 import {
   type Node,
   namespacedName,
   type Pod,
-  type Protocol,
   selectorMatches,
 } from '../compiler/cluster-objects.js';
 import { buildBroadcastSet, clusterPolicyId } from '../compiler/cluster-policy-rules.js';
@@ -25,7 +26,6 @@ import {
   type PolicyExplanation,
   podAt,
 } from '../compiler/explain-connection.js';
-import type { PacketFlow } from '../parse-flow.js';
 import type { DroppedFlowDetails } from './drop-log.js';
 
 /** Maximum number of unevaluated policies that an explanation names. */

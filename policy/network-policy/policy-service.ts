@@ -19,6 +19,10 @@ import { type Cidr, type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { collectFrom } from '../../core/metrics.js';
 import { createWarning } from '../../core/problem.js';
+import { ConntrackFlusher } from '../../host/filter/conntrack-flusher.js';
+import { DroppedPacketReader } from '../../host/filter/dropped-packet-reader.js';
+import { DROP_NFLOG_GROUP } from '../../host/filter/filter-rule.js';
+import { NFLOG_CAPTURE_BYTES } from '../../host/filter/parse-flow.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import {
   deriveLinkLocalAddress,
@@ -33,7 +37,6 @@ import type { PodPort as PolicyPort } from '../compiler/cluster-objects.js';
 import { type ClusterObjectKind, ClusterState } from '../compiler/cluster-state.js';
 import { PolicyCompiler } from '../compiler/compiler.js';
 import {
-  DROP_NFLOG_GROUP,
   NETWORK_POLICY_TABLES,
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
@@ -44,9 +47,6 @@ import {
   type LocalTrafficMatchMethod,
   type Ruleset,
 } from '../compiler/ruleset.js';
-import { ConntrackFlusher } from '../conntrack-flusher.js';
-import { DroppedPacketReader } from '../dropped-packet-reader.js';
-import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { ClusterObjectLoader } from './cluster-object-loader.js';
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';

@@ -5,37 +5,15 @@
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { createFault, createWarning, type Problem } from '../../core/problem.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterInfo } from './router-info-exchange.js';
 
 /** Maximum number of hosts named in one warning. */
 const MAX_NAMED = 3;
-
-/**
- * Returns a fault if this host's underlay link is down and it reaches no other member. Hosts that
- * are ephemeral or stopped are not faults themselves, so nothing else would report this.
- */
-export function findLinkFault(
-  members: Pick<NetworkMembership, 'name' | 'list'>,
-  mesh: Pick<Mesh, 'canReach' | 'hasLeftPermanently'>,
-  isLinkUp: () => boolean,
-): Problem | null {
-  const others = members.list().filter(({ name }) => name !== members.name);
-  if (others.some(({ name }) => mesh.canReach(name))) return null;
-  if (others.every(({ name }) => mesh.hasLeftPermanently(name)) || isLinkUp()) return null;
-  return createFault(
-    'link-down',
-    'underlay',
-    "this host's own link is down, so it cannot reach the other hosts",
-    "check the link with 'ip -br link'",
-  );
-}
 
 /**
  * Warns if a connected peer uses a different IPv6 range. `localRange` is null if IPv6 is disabled

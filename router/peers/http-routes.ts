@@ -1,24 +1,16 @@
-/** The API routes for managing peers: connect, forget, joins, probes and removal. */
+/** The API routes for managing peers: connect, forget, join tokens, probes and removal. */
 
 import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
 import {
-  JOIN_ENDPOINT,
   JOIN_TOKEN_ENDPOINT,
   LIST_JOIN_TOKENS_ENDPOINT,
-  MAX_ISSUER_ADDRESSES,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   REMOVE_AFTER_SECONDS,
   REVOKE_JOIN_TOKEN_ENDPOINT,
 } from '../../api/join/join-endpoints.js';
 import { TOKEN_ID_PATTERN } from '../../api/join/token.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
-import {
-  CHANGE_MEMBERS_ENDPOINT,
-  RENAME_HOST_ENDPOINT,
-  type RenameHostReply,
-  type RenameHostRequest,
-} from '../../api/membership-endpoints.js';
 import { LIVENESS_ENDPOINT, type LivenessReply } from '../../api/peer-liveness-endpoint.js';
 import {
   MAX_PING_BYTES,
@@ -39,26 +31,7 @@ import {
   sendChangeText,
   sendText,
 } from '../../core/http/io/route-helpers.js';
-import { parsePeerName } from '../../core/peer-name.js';
-import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
-import type { RejoinService, RemovalAndRotationService } from '../../membership/index.js';
 import type { PeerCommands } from './peer-commands.js';
-
-const renameRequest = z.strictObject({
-  peer: z.string().refine(createValidatorFromParser(parsePeerName), 'expected a peer name'),
-  name: z.string().max(255),
-  formerName: z.string().max(255).optional(),
-  force: z.boolean().optional(),
-});
-
-const joinRequest = z.strictObject({
-  addresses: z
-    .array(z.string('expected HOST[:PORT]').max(300, 'expected HOST[:PORT]'))
-    .min(1)
-    .max(MAX_ISSUER_ADDRESSES)
-    .readonly(),
-  token: z.string('expected a join token'),
-});
 
 const joinTokenRequest = z.strictObject({
   seconds: z
@@ -84,19 +57,6 @@ const joinTokenRequest = z.strictObject({
 
 const revokeJoinTokenRequest = z.strictObject({
   id: z.string('expected a token ID').regex(TOKEN_ID_PATTERN, 'expected a token ID'),
-});
-
-const peerNames = z
-  .array(z.string('expected a peer name').max(17, 'expected a peer name'))
-  .max(MAX_PEERS_PER_REQUEST, `expected at most ${MAX_PEERS_PER_REQUEST} hosts`);
-
-const changeMembersRequest = z.strictObject({
-  remove: peerNames,
-  force: z.boolean('expected true or false').optional(),
-  keepToken: z.boolean('expected true or false').optional(),
-  since: z.iso.datetime({ offset: true, error: 'expected a time in RFC 3339 format' }).optional(),
-  dryRun: z.boolean('expected true or false').optional(),
-  previewId: z.string('expected the previewId that a dry run returned').max(64).optional(),
 });
 
 export type PeerCommandHandlers = Pick<PeerCommands, keyof PeerCommands>;
@@ -146,24 +106,6 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
     ...peerRemovalRoutes(commands),
   ];
 }
-
-export const createMemberApiRoutes = (
-  members: Pick<RemovalAndRotationService, 'changeMembers'>,
-  rename: (request: RenameHostRequest) => RenameHostReply,
-): Route[] => [
-  createPostRoute(RENAME_HOST_ENDPOINT, renameRequest, rename),
-  createPostRoute(
-    CHANGE_MEMBERS_ENDPOINT,
-    changeMembersRequest,
-    (request) => members.changeMembers(request),
-    {
-      mayBlock: true,
-    },
-  ),
-];
-
-export const createJoinRoute = (service: Pick<RejoinService, 'join'>): Route =>
-  createPostRoute(JOIN_ENDPOINT, joinRequest, (body) => service.join(body), { mayBlock: true });
 
 export const createLivenessRoute = (check: () => Promise<LivenessReply>): Route =>
   createGetRoute(LIVENESS_ENDPOINT, check, { mayBlock: true });

@@ -1,36 +1,26 @@
 /**
- * The entry point for peer management. It provides three features: the connections to peers, the
- * list of network members, and the API for commands such as `weave connect`. They are created
- * separately because they start at different stages of the router's startup.
+ * The entry point for peer management. It provides two features: the connections to peers, and the
+ * API for commands such as `weave connect`. They are created separately because they start at
+ * different stages of the router's startup.
  */
 
 import type { RouterFeature } from '../../api/router-feature.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { readKernelBootId } from '../../core/io/boot-id.js';
-import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import {
-  buildMembersReport,
-  createNodeMembership,
-  ExpiryService,
   findForkWarning,
   HostNaming,
   JoinService,
   loadOrCreateHostKey,
-  MembershipMonitor,
-  RemovalAndRotationService,
-  type RemovalAndRotationServiceDeps,
-  readMemberDirectory,
 } from '../../membership/index.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import { isUnderlayLinkUp } from './expiry-probes.js';
 import {
-  findLinkFault,
   findUnderlayOverlapWarning,
   updateForwardingLoopWarning,
   updateIpv6RangeWarning,
 } from './health-warnings.js';
-import { createLivenessRoute, createMemberApiRoutes, createPeerApiRoutes } from './http-routes.js';
+import { createLivenessRoute, createPeerApiRoutes } from './http-routes.js';
 import { registerPeerMetrics } from './metrics.js';
 import { collectNetworkOptions } from './network-wide-options.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
@@ -44,10 +34,6 @@ import { findPeerNameChangeWarning } from './peer-name-conflict.js';
 import { RouterInfoExchange } from './router-info-exchange.js';
 
 const BOOT_ID_CHARS = 8;
-const MEMBER_POLL_INTERVAL_MS = 1_000;
-/** The number of polls for which a new admin receives names before it confirms its own. */
-const NAME_SYNC_POLLS = 2;
-const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
 export interface PeerManagementFeature extends RouterFeature {
   readonly connectionService: PeerConnectionService;
@@ -138,88 +124,6 @@ export function createPeerManagementFeature(
         targets: [...status.targets, ...hostnameResolver.texts],
         connections: [...status.connections, ...hostnameResolver.unresolvedConnections()],
       };
-    },
-  };
-}
-
-export interface MembershipFeature extends RouterFeature {
-  readonly service: RemovalAndRotationService;
-  readonly monitor: MembershipMonitor;
-  /** The operations that a Kubernetes node uses to follow its password Secret. */
-  readonly kubernetesOperations: RouterMembershipOperations;
-}
-
-/** Starts tracking the members of the network. Returns null if the network has no password. */
-export function startMembership(
-  { config, env, store, members: membersStore }: PeerManagementContext,
-  { members, hostNaming, connectionService, joinService, liveness }: PeerManagementFeature,
-  {
-    ipam,
-    ...cluster
-  }: Pick<
-    RemovalAndRotationServiceDeps,
-    'ipam' | 'kubernetesNodeOf' | 'storeInSecret' | 'describeEndingNames'
-  >,
-): MembershipFeature | null {
-  if (members === null || hostNaming === null) return null;
-  const deps = { env, store, members, mesh: connectionService.runner, ipam };
-  joinService.isLegacyPeer = (name) => readMemberDirectory(deps).legacyPeers.includes(name);
-  hostNaming.legacyPeersNamed = (label) => {
-    const { legacyPeers, nicknameOf } = readMemberDirectory(deps);
-    return legacyPeers.filter((name) => toDnsLabel(nicknameOf(name)) === label);
-  };
-  const confirmations = () => connectionService.mesh.membershipConfirmations();
-  const service = new RemovalAndRotationService({
-    ...deps,
-    ...cluster,
-    membersStore,
-    confirmations,
-    listTokens: () => joinService.listTokens(),
-  });
-  const monitor = new MembershipMonitor(deps);
-  const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'underlay link', () =>
-    env.health.set('underlay link', findLinkFault(members, connectionService.mesh, isLinkUp)),
-  );
-  const expiry = new ExpiryService({
-    env,
-    members,
-    mesh: connectionService.mesh,
-    isLinkUp,
-    checkLiveness: () => liveness.check(),
-    rangeOwners: () => new Set(ipam?.client.status().owners.map(({ peer }) => peer)),
-  });
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);
-  let pollsWithPeers = 0;
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'name of this host', () => {
-    // A host that has peers waits for them, so that it cannot take a name that it has not seen.
-    const hasPeers = connectionService.mesh.topology.peers.size > 1;
-    const isFounder =
-      !hasPeers && connectionService.targetCount() + store.state.neighbours.length === 0;
-    pollsWithPeers = hasPeers ? pollsWithPeers + 1 : 0;
-    if (connectionService.isInitialSyncDone() && (isFounder || pollsWithPeers > NAME_SYNC_POLLS))
-      hostNaming.confirmOwnName();
-  });
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
-  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => monitor.updateWarnings());
-  return {
-    service,
-    monitor,
-    kubernetesOperations: createNodeMembership({
-      members,
-      connections: () => connectionService.runner.status().connections,
-      rotateTo: (password, removedPeers) => service.rotateTo(password, removedPeers),
-    }),
-    routes: createMemberApiRoutes(service, (request) => {
-      service.assertAdmin();
-      const reply = hostNaming.rename(request);
-      membersStore.saveSync();
-      return reply;
-    }),
-    report: () => {
-      // `weave join` acts on these warnings, so they must not lag behind until the next poll.
-      monitor.updateStaleWarnings();
-      return { extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) } };
     },
   };
 }

@@ -1,6 +1,7 @@
 /** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
 import { DecodeError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
+import { parseFlow } from '../../host/filter/parse-flow.js';
 import { ClusterState } from '../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
 import { parseClusterPolicy } from '../../policy/compiler/parse-cluster-policy.js';
@@ -11,7 +12,6 @@ import {
   decodePodPortsRecord,
   encodePodPortsRecord,
 } from '../../policy/network-policy/pod-ports-record.js';
-import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/nflog-reader.js';
 import type { FuzzTarget } from './target.js';

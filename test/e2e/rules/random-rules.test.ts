@@ -11,11 +11,8 @@ import { readFileSync } from 'node:fs';
 import fc from 'fast-check';
 import { cidrContains, type Ip, parseCidr } from '../../../core/ip.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
-import type {
-  LabelSelector,
-  PolicyPeer,
-  Protocol,
-} from '../../../policy/compiler/cluster-objects.js';
+import type { Protocol } from '../../../host/filter/filter-rule.js';
+import type { LabelSelector, PolicyPeer } from '../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../policy/compiler/evaluate-connection.js';

@@ -10,6 +10,7 @@ import {
 import { createLanGatewayApiRoutes } from '../../../gateway/lan/http-routes.js';
 import { parseRoutedNetwork } from '../../../gateway/lan/parse-routed-network.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
+import { createMemberApiRoutes } from '../../../membership/http-routes.js';
 import { createAllowRuleRoutes } from '../../../policy/allow/http-routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
 import { formatRuleFileLine, parseRuleFile } from '../../../policy/allow/rule-file.js';
@@ -17,7 +18,7 @@ import {
   createPolicyRoutes,
   type NetworkPolicyOperations,
 } from '../../../policy/network-policy/http-routes.js';
-import { createMemberApiRoutes, createPeerApiRoutes } from '../../../router/peers/http-routes.js';
+import { createPeerApiRoutes } from '../../../router/peers/http-routes.js';
 import { createLifecycleRoutes } from '../../../router/process/http-routes.js';
 import {
   createEndpointLookupRoute,

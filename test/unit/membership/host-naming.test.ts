@@ -3,8 +3,11 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { encodeUtf8 } from '../../../core/bytes.js';
 import { HostNaming } from '../../../membership/host-naming.js';
-import { type PeerManagementFeature, startMembership } from '../../../router/peers/index.js';
-import type { PeerManagementContext } from '../../../router/peers/peer-connection-service.js';
+import {
+  type MembershipContext,
+  type MembershipPeers,
+  startMembership,
+} from '../../../membership/start-membership.js';
 import { networkPassword } from '../../support/members.js';
 import { MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 
@@ -19,13 +22,13 @@ function start(t: TestContext, { env, members, deps, online }: MemberRig) {
     isInitialSyncDone: () => true,
   };
   startMembership(
-    { env, store: deps.store, members: deps.membersStore } as unknown as PeerManagementContext,
+    { env, store: deps.store, members: deps.membersStore } as unknown as MembershipContext,
     {
       members,
       hostNaming: naming,
       connectionService: peering,
       joinService: {},
-    } as unknown as PeerManagementFeature,
+    } as unknown as MembershipPeers,
     deps,
   );
   const timer = every.mock.calls.find((call) => call.arguments[1] === 'name of this host');

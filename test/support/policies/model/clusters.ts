@@ -4,7 +4,8 @@ import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { Pod, Protocol } from '../../../../policy/compiler/cluster-objects.js';
+import type { Protocol } from '../../../../host/filter/filter-rule.js';
+import type { Pod } from '../../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 import {

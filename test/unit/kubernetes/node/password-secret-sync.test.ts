@@ -11,11 +11,11 @@ import { HealthTracker } from '../../../../core/health-tracker.js';
 import { silentLogger } from '../../../../core/log.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { StoredPassword } from '../../../../kubernetes/node/load-or-generate-password.js';
+import { createNodeMembership } from '../../../../kubernetes/node/node-membership.js';
 import {
   PasswordSecretSync,
   type PasswordSyncDeps,
 } from '../../../../kubernetes/node/password-secret-sync.js';
-import { createNodeMembership } from '../../../../membership/kubernetes-node-membership.js';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { membersOf } from '../../../support/members.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
-import type { Protocol } from '../../../../policy/compiler/cluster-objects.js';
+import type { Protocol } from '../../../../host/filter/filter-rule.js';
 import { explainConnection } from '../../../../policy/compiler/explain-connection.js';
 import { clusterOf, policyCases } from '../../../support/policies/model/clusters.js';
 

@@ -6,12 +6,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseIp } from '../../../../core/ip.js';
+import type { ConnectionAttempt } from '../../../../host/filter/filter-rule.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../../../policy/compiler/compiler.js';
-import {
-  type ConnectionAttempt,
-  isConnectionAllowed,
-} from '../../../../policy/compiler/evaluate-connection.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
 import { explainConnection } from '../../../../policy/compiler/explain-connection.js';
 import { parsePod } from '../../../../policy/compiler/parse-objects.js';
 import {

@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import type { LogFields } from '../../../../core/log.js';
 import { silentLogger } from '../../../../core/log.js';
+import { parseFlow } from '../../../../host/filter/parse-flow.js';
 import { DropLog } from '../../../../policy/network-policy/drop-log.js';
-import { parseFlow } from '../../../../policy/parse-flow.js';
 
 const hex = (text: string): Uint8Array => Buffer.from(text.replaceAll(/\s/g, ''), 'hex');
 

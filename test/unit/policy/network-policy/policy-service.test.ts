@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { ConntrackFlusher } from '../../../../host/filter/conntrack-flusher.js';
+import { DroppedPacketReader } from '../../../../host/filter/dropped-packet-reader.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../policy/compiler/bridge-filter-table.js';
-import { ConntrackFlusher } from '../../../../policy/conntrack-flusher.js';
-import { DroppedPacketReader } from '../../../../policy/dropped-packet-reader.js';
 import {
   createNetworkPolicyFeature,
   type NetworkPolicyFeatureConfig,
