@@ -18,8 +18,6 @@ export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
 export const NFT_TABLE = 'weave';
 /** The nftables table that limits what a host routes for other hosts (bridge, ip and ip6). */
 export const TRANSIT_NFT_TABLE = 'weave-transit';
-/** The nftables table that translates Kubernetes Service addresses outside the cluster (ip). */
-export const SERVICES_NFT_TABLE = 'weave-services';
 /** The nftables table of a host that uses an exit node (ip and ip6). */
 export const EXIT_NFT_TABLE = 'weave-exit';
 /** Temporary nftables table that exists while the firewall or the rule targets are being probed. */

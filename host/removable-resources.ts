@@ -25,7 +25,6 @@ import {
   isWeaveRouterUnit,
   NFT_TABLE,
   NPC_NFT_TABLE,
-  SERVICES_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../api/host-resource-names.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
@@ -85,7 +84,6 @@ const TABLES: readonly NftTableName[] = [
   { family: 'ip6', name: NFT_TABLE },
   { family: 'arp', name: NFT_TABLE },
   ...TRANSIT_TABLES,
-  { family: 'ip', name: SERVICES_NFT_TABLE },
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.

@@ -250,7 +250,6 @@ export class RouterInstance {
       watchHost: (peer) => peers.liveness.watch(peer),
       members,
       sections,
-      lans: lanGateway,
     });
     this.#addFeature('workloads', workloads);
     const { ipam, names, vms } = workloads;
@@ -457,9 +456,8 @@ export class RouterInstance {
   #startKubernetesNode(parts: AllRouterComponents): void {
     const { kubernetes } = this.#deps;
     if (kubernetes === null) return;
-    const { hostFeature, peers, workloads, membership, cni, reporting, peerApi } = parts;
+    const { hostFeature, workloads, membership, cni, reporting, peerApi } = parts;
     const router = {
-      mesh: peers.connectionService.mesh,
       peers: peerApi.commands,
       members: peers.members &&
         membership && {

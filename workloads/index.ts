@@ -96,7 +96,6 @@ export interface WorkloadsDeps {
     targetCount(): number;
   };
   readonly watchHost: ContainerDirectoryDeps['watchHost'];
-  readonly lans: NameServiceDeps['lans'];
   /** The members of the network, or null if it has no password. */
   readonly members: NetworkMembership | null;
   readonly store: StoredState<StoredIpamRangeState & StoredHostOverlayAddresses>;

@@ -8,7 +8,6 @@
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
-import { isWithinDomain } from '../../core/domain-name.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { FairQueue } from '../../core/io/fair-queue.js';
 import { PeriodicTask } from '../../core/io/periodic-task.js';
@@ -57,19 +56,10 @@ export interface DnsServerOptions {
   readonly allowedClientCidrs: readonly string[];
 }
 
-/** Domains whose queries go to particular servers, and never to the host's resolvers. */
-export interface DnsForwardZone {
-  /** The domains, in lower case and with a trailing dot. */
-  readonly domains: readonly string[];
-  readonly servers: readonly string[];
-}
-
 export interface DnsServerDeps extends Pick<DnsZoneDeps, 'selectReplicas'> {
   /** The name table from which queries are answered. */
   readonly nameTable: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];
-  /** Returns the domains that have their own upstream servers, or null if there are none. */
-  readonly forwardZone?: () => DnsForwardZone | null;
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
@@ -131,8 +121,6 @@ export class DnsServer {
   readonly #queue = new FairQueue();
   readonly #upstreams: UpstreamResolvers;
   readonly #forwarder: DnsForwarder;
-  readonly #zoneUpstreams: UpstreamResolvers;
-  readonly #zoneForwarder: DnsForwarder;
   readonly #zoneForIpv4Clients: LocalDnsZone;
   readonly #zoneForIpv6Clients: LocalDnsZone;
   readonly #listeners: DnsListeners;
@@ -152,14 +140,10 @@ export class DnsServer {
       onLoop: () => this.#counters.countUpstreamFailure('loop'),
     });
     const { upstreamTimeoutMs: timeoutMs, upstreamPort, ttlSeconds } = options;
-    const createForwarder = (upstreams: UpstreamResolvers): DnsForwarder =>
-      new DnsForwarder(
-        { timeoutMs, ...(upstreamPort === undefined ? {} : { upstreamPort }) },
-        { upstreams, counters: this.#counters, clock, random },
-      );
-    this.#forwarder = createForwarder(this.#upstreams);
-    this.#zoneUpstreams = new UpstreamResolvers({ random, onLoop: () => {} });
-    this.#zoneForwarder = createForwarder(this.#zoneUpstreams);
+    this.#forwarder = new DnsForwarder(
+      { timeoutMs, ...(upstreamPort === undefined ? {} : { upstreamPort }) },
+      { upstreams: this.#upstreams, counters: this.#counters, clock, random },
+    );
     const zone = { domain: options.domain, ttlSeconds };
     this.#zoneForIpv4Clients = new LocalDnsZone({ ...zone, hidesDerivedIpv6: true }, deps);
     this.#zoneForIpv6Clients = new LocalDnsZone(zone, deps);
@@ -196,7 +180,6 @@ export class DnsServer {
     this.#refreshTimer?.stop();
     this.#resolvConf?.stop();
     this.#forwarder.close();
-    this.#zoneForwarder.close();
     await this.#listeners.close();
   }
 
@@ -339,7 +322,7 @@ export class DnsServer {
     startedMs: number,
   ): Promise<void> {
     const answer = await (client.container?.forward() ??
-      this.#forwarderFor(query).forward(message, {
+      this.#forwarder.forward(message, {
         address: client.address,
         transport: client.transport,
         maxResponseBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
@@ -352,13 +335,6 @@ export class DnsServer {
     const rcode = rcodeText((answer[3] as number) & 15);
     this.#counters.countAnswer(query.type, rcode);
     this.#deps.onAnswered?.(this.#deps.clock.nowMs() - startedMs);
-  }
-
-  #forwarderFor({ name }: DnsQuery): DnsForwarder {
-    const zone = this.#deps.forwardZone?.();
-    if (!zone?.domains.some((domain) => isWithinDomain(name, domain))) return this.#forwarder;
-    this.#zoneUpstreams.setAddresses(zone.servers);
-    return this.#zoneForwarder;
   }
 
   #drop(reason: DnsDropReason, client: DnsQueryClient): void {

@@ -6,7 +6,6 @@ import type { RouterFeature } from '../../api/router-feature.js';
 import type { Cidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { type ClusterDns, ServiceDirectory } from '../cluster-services/service-directory.js';
 import { createLanGatewayApiRoutes } from './http-routes.js';
 import { OfferEventTracker } from './offer-event-tracker.js';
 import { RouteDirectory } from './route-directory.js';
@@ -16,8 +15,6 @@ export interface LanGatewayConfig {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
   readonly ipam: { readonly universe: Cidr } | null;
-  /** The settings of the node, or null if this host is not a Kubernetes node. */
-  readonly kubernetes: object | null;
 }
 
 /**
@@ -28,8 +25,6 @@ export interface LanGateway
   extends RouterFeature,
     Pick<RouteDirectory, 'isGatewayFor' | 'listOffers'>,
     Pick<LanRouteService, 'listRoutedNetworks'> {
-  /** Returns the DNS settings of the Kubernetes cluster, or null if this host has joined none. */
-  clusterDns(): ClusterDns | null;
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -45,30 +40,17 @@ export interface LanGateway
  */
 export function startLanGateway(
   config: LanGatewayConfig,
-  deps: Omit<LanRouteServiceDeps, 'directory' | 'services'> & { readonly mesh: Mesh },
+  deps: Omit<LanRouteServiceDeps, 'directory'> & { readonly mesh: Mesh },
 ): LanGateway {
-  const { bridge, dockerBridges, ipam, kubernetes } = config;
-  const { mesh, authority, store, env, isSynced } = deps;
+  const { bridge, dockerBridges, ipam } = config;
+  const { mesh, env, isSynced } = deps;
   const allocationRange = ipam?.universe ?? null;
   const hasLeft = (peer: PeerName): boolean =>
     mesh.isRemoved(peer) || ['left', 'removed'].includes(mesh.peerState(peer));
   const directory = new RouteDirectory({ ...deps, hasLeft });
-  // On a Kubernetes node, kube-proxy implements Services.
-  const services =
-    allocationRange === null || kubernetes !== null
-      ? null
-      : new ServiceDirectory({
-          records: mesh.records,
-          store,
-          allocationRange,
-          isTrusted: (peer) => authority?.members.hasAdminCertificate(peer) ?? true,
-          nowMs: () => env.clock.nowMs(),
-          canReach: (peer) => mesh.canReach(peer),
-          hasLeft,
-        });
   const service = new LanRouteService(
     { bridge, dockerBridges, allocationRange },
-    { ...deps, directory, services },
+    { ...deps, directory },
   );
   service.start();
   const events = new OfferEventTracker({
@@ -95,7 +77,6 @@ export function startLanGateway(
     listOffers: () => directory.listOffers(),
     listRoutedNetworks: () => service.listRoutedNetworks(),
     isGatewayFor: (gateway, address) => directory.isGatewayFor(gateway, address),
-    clusterDns: () => services?.clusterDns ?? null,
     check: () => service.check(),
     stopChecks: () => service.stop(),
   };

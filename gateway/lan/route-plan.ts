@@ -1,10 +1,9 @@
 /**
- * Decides what this host does with the traffic for each advertised LAN and Service range.
+ * Decides what this host does with the traffic for each advertised LAN.
  * `planRoutes` is pure, and route-service.ts applies its result.
  *
  * A LAN without a usable gateway gets an unreachable route, so that its traffic does not leave
- * unencrypted through the default route. Service ranges share the routing table, but need no
- * gateway (see ../cluster-services/).
+ * unencrypted through the default route.
  */
 import { EXIT_ROUTE, type ReturnRoute } from '../../api/allow-and-route-endpoints.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
@@ -25,8 +24,6 @@ import { listAttachedPorts } from '../../host/firewall/isolation-rules.js';
 import type { LanRoutingPlan } from '../../host/linux/host-deps.js';
 import type { RouteState } from '../../host/linux/link-state.js';
 import type { RoutedNetwork } from '../../host/routes/routed-network.js';
-import type { SelectedServices } from '../cluster-services/service-directory.js';
-import type { ServiceRulesInput } from '../cluster-services/service-nft-table.js';
 import type { Gateway, GatewaySelection } from './gateway-selector.js';
 import { covers, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
 import {
@@ -40,7 +37,6 @@ import { parseRoutedNetwork } from './parse-routed-network.js';
 import { decideRoute } from './route-consent.js';
 import { describeLanRouteStatus, type LanRouteStatus } from './route-diagnostics.js';
 import { EMPTY_RECORD, MAX_OFFERS, type RouteRecord } from './route-record.js';
-import { planServiceRanges } from './service-range-plan.js';
 import type { LanGatewayState } from './state.js';
 
 /** Everything that a `RoutePlan` depends on. */
@@ -57,7 +53,6 @@ export interface RouteSnapshot {
   /** The networks whose traffic must not follow the default route. */
   readonly networks: readonly string[];
   readonly selections: ReadonlyMap<string, GatewaySelection>;
-  readonly services: SelectedServices | null;
   readonly nicknameOf: (peer: PeerName) => string;
 }
 
@@ -67,8 +62,6 @@ export interface RoutePlan {
   /** The LAN routing table, or null to leave the previous router's table unchanged. */
   readonly routing: LanRoutingPlan | null;
   readonly firewall: RoutedLanSubnets;
-  /** The rules for Kubernetes Services, or null to leave the previous router's rules unchanged. */
-  readonly serviceRules: ServiceRulesInput | null;
   /** The record that this host publishes. */
   readonly record: RouteRecord;
   /** The `--no-masquerade` LANs, to which workloads need routes of their own. */
@@ -84,7 +77,6 @@ export const EMPTY_PLAN: RoutePlan = {
   statuses: [],
   routing: null,
   firewall: { offeredLans: [], reachedLans: [] },
-  serviceRules: null,
   record: EMPTY_RECORD,
   workloadNetworks: [],
   routedNetworks: [],
@@ -101,38 +93,22 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
   const statuses = snapshot.networks.map((network) =>
     planNetwork(network, unmasqueraded, snapshot),
   );
-  const services = planServiceRanges(snapshot.services, isSynced, {
-    networks: [
-      ...host.routes.map(({ destination }) => destination),
-      ...snapshot.networks.map(parseRoutedNetwork),
-    ],
-    choices: settings.routeChoices,
-    hasOverlayAddress: host.exposedCidrs.length > 0,
-  });
   const docker = host.links.filter(({ name }) => isDockerBridge(name, snapshot.dockerBridges));
   const dockerAddresses = docker.flatMap(({ addresses }) => addresses);
   const clientNetworks = [...host.exposedCidrs, ...dockerAddresses]
     .filter(({ address }) => !isIpv6(address))
     .map(networkOf);
-  const routes = planKernelRoutes(statuses, services.ranges, snapshot);
+  const routes = planKernelRoutes(statuses, snapshot);
   const routing = {
     // The host's own routes to parts of these networks still take precedence.
     routes: [...routes, ...host.routes.filter(({ destination }) => covers(routes, destination))],
     sources: [...clientNetworks, ...listLanSources(snapshot.localOffers, unmasqueraded)],
     keepsExistingRoutes: !isSynced,
   };
-  const serviceRules = {
-    serviceRanges: services.ranges,
-    overlayCidrs: host.exposedCidrs,
-    clientNetworks,
-    bridges: [host.bridge, ...docker.map(({ name }) => name)],
-    ports: snapshot.services?.ports ?? null,
-  };
   return {
     statuses,
     routing: isSynced || routes.length > 0 ? routing : null,
     firewall: planFirewall(statuses, offers, snapshot),
-    serviceRules: isSynced || services.ranges.length > 0 ? serviceRules : null,
     record: planRecord(statuses, offers, snapshot),
     workloadNetworks: networksWhere(statuses, 'routed', 'offered', 'blocked')
       .filter((network) => unmasqueraded.includes(network))
@@ -140,7 +116,6 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
     routedNetworks: listRoutedNetworks(offers, snapshot),
     summary: [
       ...statuses.map(describeLanRouteStatus),
-      ...services.summary,
       ...(settings.isExitNode ? ['the Internet is offered by this host'] : []),
     ],
     warnings: [
@@ -148,7 +123,6 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
         ? [describeObstacle(EXIT_ROUTE, 'not offering this host as an exit node', NO_ADDRESS)]
         : []),
       ...offers.flatMap(({ warnings }) => warnings),
-      ...services.warnings,
     ],
   };
 }
@@ -218,12 +192,11 @@ export function planReturnRoute(
  */
 function planKernelRoutes(
   statuses: readonly LanRouteStatus[],
-  serviceRanges: readonly Cidr[],
   { host, isSynced }: RouteSnapshot,
 ): RouteState[] {
   // A host without an overlay address never uses a gateway, so it keeps its default route.
   const mayBlock = host.exposedCidrs.length > 0 || !isSynced;
-  const lans = statuses.flatMap((status): RouteState[] => {
+  return statuses.flatMap((status): RouteState[] => {
     const destination = parseRoutedNetwork(status.network);
     if (status.kind === 'routed' && isSynced) {
       return [{ destination, gateway: status.via, device: host.bridge }];
@@ -231,13 +204,6 @@ function planKernelRoutes(
     const isBlocked = mayBlock && ['routed', 'blocked', 'no-address'].includes(status.kind);
     return isBlocked ? [{ destination, gateway: null, device: '' }] : [];
   });
-  // A Service route only makes the kernel choose this host's overlay address as the source.
-  const services = serviceRanges.map((destination) => ({
-    destination,
-    gateway: null,
-    device: host.bridge,
-  }));
-  return [...lans, ...services];
 }
 
 /**

@@ -22,8 +22,6 @@ import { createLanProber, type LanProber } from '../../host/linux/lan-prober.js'
 import { isDefaultRoute } from '../../host/linux/link-state.js';
 import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { SelectedServices, ServiceDirectory } from '../cluster-services/service-directory.js';
-import { ServiceProxy } from '../cluster-services/service-proxy.js';
 import { changeRoute } from './change-route.js';
 import type { HostSnapshot } from './host-snapshot.js';
 import { enableForwardingIfNeeded, isForwardingFrom } from './ip-forwarding.js';
@@ -49,8 +47,6 @@ export interface LanRouteServiceOptions {
 
 export interface LanRouteServiceDeps {
   readonly directory: RouteDirectory;
-  /** The Services that a Kubernetes cluster has published, or null if this host cannot use any. */
-  readonly services: ServiceDirectory | null;
   readonly authority: PolicyAuthority | null;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
@@ -70,13 +66,11 @@ export class LanRouteService {
   readonly #deps: LanRouteServiceDeps;
   readonly #prober: LanProber;
   readonly #offerProber: OfferProber;
-  readonly #serviceProxy: ServiceProxy;
   readonly #queue = new SerialQueue();
   /** The latest plan, which may still have to be applied. */
   #plan = EMPTY_PLAN;
   /** The inputs of the latest plan, or null unless it has been applied completely. */
-  #lastApplied: { readonly inputs: string; readonly services: SelectedServices | null } | null =
-    null;
+  #appliedInputs: string | null = null;
   #skippedChecks = 0;
   #stopChecks: readonly (() => void)[] = [];
 
@@ -85,7 +79,6 @@ export class LanRouteService {
     this.#deps = deps;
     this.#prober = createLanProber(deps.hostDeps.netns.host);
     this.#offerProber = new OfferProber(options.bridge, { ...deps, prober: this.#prober });
-    this.#serviceProxy = new ServiceProxy(options.bridge, deps.host.nftTables, deps.hostDeps);
   }
 
   /**
@@ -95,7 +88,7 @@ export class LanRouteService {
   start(): void {
     const { directory, env, isSynced } = this.#deps;
     directory.approvals?.update();
-    this.#applyRoutes(this.#updatePlan(false, null)).catch((error: unknown) =>
+    this.#applyRoutes(this.#updatePlan(false)).catch((error: unknown) =>
       env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
     );
     const mayHaveRoutes = this.#plan.statuses.length > 0;
@@ -136,19 +129,15 @@ export class LanRouteService {
     return this.#queue.run('host', async () => {
       const { directory, isSynced } = this.#deps;
       directory.update();
-      const services = this.#deps.services?.select() ?? null;
       const inputs = this.#serialiseInputs();
-      const isApplied =
-        inputs === this.#lastApplied?.inputs && services === this.#lastApplied.services;
+      const isApplied = inputs === this.#appliedInputs;
       if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
       this.#skippedChecks = 0;
-      this.#lastApplied = null;
-      const plan = this.#updatePlan(isSynced(), services);
+      this.#appliedInputs = null;
+      const plan = this.#updatePlan(isSynced());
       await this.#applyRoutes(plan);
-      if (plan.serviceRules !== null)
-        await this.#serviceProxy.apply(plan.serviceRules, this.#isForwarding());
       directory.publish(plan.record);
-      this.#lastApplied = { inputs, services };
+      this.#appliedInputs = inputs;
     });
   }
 
@@ -172,10 +161,10 @@ export class LanRouteService {
   #isUnused(): boolean {
     const { routes, isExitNode, exitNode } = this.#deps.store.state;
     const hasLans = this.#plan.statuses.length + routes.length > 0;
-    return !hasLans && !isExitNode && exitNode === null && this.#lastApplied?.services === null;
+    return !hasLans && !isExitNode && exitNode === null;
   }
 
-  #updatePlan(isSynced: boolean, services: SelectedServices | null): RoutePlan {
+  #updatePlan(isSynced: boolean): RoutePlan {
     const { directory, store, env } = this.#deps;
     const host = this.#readHostSnapshot();
     // This cannot be part of the plan, because the plan depends on whether it succeeds.
@@ -190,7 +179,6 @@ export class LanRouteService {
       settings: store.state,
       localOffers: this.#offerProber.localOffers(),
       isSynced,
-      services,
       nicknameOf: (peer) => directory.nicknameOf(peer),
     });
     for (const route of this.#plan.statuses.map(describeLanRouteStatus)) {

@@ -2,7 +2,6 @@
 
 import * as z from 'zod';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
-import { savedServicesSchema } from '../cluster-services/service-record.js';
 import { exitNodeStateSchema } from '../exit-node/state.js';
 import { advertisementSchema, networkSchema, savedOfferSchema } from './route-record.js';
 
@@ -23,8 +22,6 @@ export const lanGatewayStateSchema = z.object({
   knownGateways: z.record(z.string(), advertisementSchema).default({}),
   /** The peer name of the gateway that was last used for each network. */
   activeGateways: z.record(z.string(), z.string()).default({}),
-  /** The Service ranges and DNS settings of the Kubernetes cluster that this host has joined. */
-  clusterServices: savedServicesSchema.nullable().default(null),
   /** The route approvals of the whole network. See route-approvals.ts. */
   routeApprovals: savedPoliciesSchema,
 });

@@ -17,7 +17,7 @@ export class BridgeNetfilter {
   readonly #bridge: string;
   readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>;
   /** Whether the module may still be loaded. Loading is attempted only once. */
-  #mayLoadModule: boolean;
+  #mayLoadModule = true;
   #isEnabled = false;
   /**
    * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
@@ -25,12 +25,7 @@ export class BridgeNetfilter {
    */
   problem: string | null = null;
 
-  constructor(
-    bridge: string,
-    deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>,
-    { loadsModule = true } = {},
-  ) {
-    this.#mayLoadModule = loadsModule;
+  constructor(bridge: string, deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>) {
     this.#bridge = bridge;
     this.#deps = deps;
   }

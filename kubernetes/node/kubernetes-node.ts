@@ -1,20 +1,18 @@
 /**
  * Implements `weaver --kubernetes`, which runs the router on a Kubernetes node. prepare-node.ts
  * creates the node before the router starts. Once the router is running, `start` runs the node's
- * features: membership, rolling updates, node setup and the publishing of Services.
+ * features: membership, rolling updates and node setup.
  */
 
 import type { RouterFeature } from '../../api/router-feature.js';
 import type { PodNetworkReport } from '../../api/status-report.js';
 import type { Env } from '../../core/env.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import type { Environment } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
-import { ServicePublisher } from '../services/service-publisher.js';
 import { MembershipFeature } from './membership-feature.js';
 import type { NodeComponents } from './node-components.js';
 import { rotationError } from './password-secret-sync.js';
@@ -22,8 +20,6 @@ import { ROUTER_STARTING } from './readiness-file.js';
 import { RolloutFeature } from './rollout-feature.js';
 import type { NodeRouterServices } from './router-services.js';
 import { SetupFeature } from './setup-feature.js';
-
-const SERVICES_INTERVAL_MS = 1_000;
 
 interface NodeStartDeps {
   readonly cni: PodCniOperations;
@@ -137,32 +133,14 @@ export class KubernetesNode {
     membership.start(name, scheduler);
     this.#rollout.start(scheduler);
     setup.start(pods, scheduler);
-    const services = this.#startPublishingServices(router, scheduler);
     return {
       stop: async () => {
         this.#runningFeatures = null;
         setup.stop();
         this.#rollout.stop();
         membership.stop();
-        await services?.stop();
       },
     };
-  }
-
-  /**
-   * Starts publishing the Services for hosts outside the cluster. Returns null on a secondary
-   * network, where the Services' endpoints are not on the overlay.
-   */
-  #startPublishingServices(
-    { mesh }: NodeRouterServices,
-    scheduler: Scheduler,
-  ): ServicePublisher | null {
-    const { client, secondNetwork, env } = this.#components;
-    if (secondNetwork !== null) return null;
-    const isNode = (peer: string): boolean => this.nodeOf(peer) !== null;
-    const publisher = new ServicePublisher({ mesh, client, isNode, env });
-    scheduler.every(SERVICES_INTERVAL_MS, 'published Services', () => publisher.poll());
-    return publisher;
   }
 
   /**

@@ -2,7 +2,6 @@
 
 import type { RouterStatusReport } from '../../api/status-report.js';
 import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
-import type { Mesh } from '../../mesh/mesh.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 import type { AttachOperations } from '../../workloads/attach-operations.js';
 import type { DnsNameOperations } from '../../workloads/names/dns-name-operations.js';
@@ -22,7 +21,6 @@ export interface NodeConfig {
 
 /** The services of a router that has started. */
 export interface NodeRouterServices {
-  readonly mesh: Mesh;
   readonly peers: RouterPeerOperations;
   /**
    * The service that tracks which hosts are members of the mesh and rotates the network password.

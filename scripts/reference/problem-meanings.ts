@@ -274,8 +274,7 @@ export const PROBLEM_MEANINGS: Readonly<Record<string, Readonly<Record<string, s
       'This gateway seems to be cut off from its LAN. Check its cable, switch port and VLAN.',
     'other-site':
       'Another gateway offers the same network, but is not used because it may lead to a different LAN.',
-    'forwarding-off':
-      'IP forwarding is disabled, so workloads cannot use a route or Kubernetes Services.',
+    'forwarding-off': 'IP forwarding is disabled, so workloads cannot use a route.',
     'workload-routes-failed': 'LAN routes could not be installed in a workload.',
     'overlay-shadowed':
       'Another route or routing rule diverts part of the overlay network, so this host cannot reach workloads in it.',
@@ -319,13 +318,6 @@ export const PROBLEM_MEANINGS: Readonly<Record<string, Readonly<Record<string, s
     'runtime-not-found':
       'The container runtime was not found, so pods cannot be attached to the second network.',
     'second-network-failed': 'Pod interfaces or names on the second network could not be updated.',
-    'services-not-published':
-      'The list of Services for hosts outside the cluster cannot be updated.',
-    'too-many-services':
-      'The cluster has too many Services and endpoints, so some are unreachable from outside it.',
-    'services-unknown': 'No node has sent the list of Services since this router started.',
-    'services-unreachable': "The cluster's Services are unreachable from this host.",
-    'service-rules-failed': 'The rules for Services could not be installed on this host.',
   },
   'Network policies': {
     'policy-not-enforced': 'A network policy is not enforced as written. See `weave status npc`.',

@@ -1,16 +1,10 @@
 /** Tests whose records take effect, and that nothing from a removed host stays in effect. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { type Ip, parseCidr } from '../../core/ip.js';
+import type { Ip } from '../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DnsNameTable } from '../../dns/name-table.js';
-import { ServiceDirectory } from '../../gateway/cluster-services/service-directory.js';
-import {
-  encodeServiceRecords,
-  type SavedServices,
-} from '../../gateway/cluster-services/service-record.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { parseRule } from '../../policy/allow/rule.js';
 import { RuleNameTracker } from '../../policy/allow/rule-name-tracker.js';
@@ -85,42 +79,9 @@ test('each record type takes effect only with the required role, and ends with a
   world.run(5_000);
   assert.deepEqual(listIgnored(), []);
   rotate();
-  assert.deepEqual(listIgnored(), ['services', 'podPorts', 'absent']);
+  assert.deepEqual(listIgnored(), ['podPorts', 'absent']);
   rotate(publisher.name);
   assert.deepEqual([...inEffect], []);
-});
-
-test('a Service table and its saved settings end as soon as their publisher is removed', () => {
-  const { world, publisher, observer, rotate } = start();
-  const { mesh, members } = observer;
-  const store = new MemoryState<{ clusterServices: SavedServices | null }>({
-    clusterServices: null,
-  });
-  const directory = new ServiceDirectory({
-    records: mesh.records,
-    store,
-    allocationRange: parseCidr('10.32.0.0/12'),
-    isTrusted: (peer) => members.hasAdminCertificate(peer),
-    nowMs: () => 0,
-    canReach: (peer) => mesh.canReach(peer),
-    hasLeft: (peer) => mesh.isRemoved(peer),
-  });
-  const table = {
-    ranges: ['10.96.0.0/16'],
-    domain: 'cluster.local',
-    nameServers: [],
-    isStale: false,
-    ports: [],
-  };
-  for (const [number, text] of encodeServiceRecords(table).texts.entries()) {
-    publisher.input(() =>
-      publisher.mesh.records.publish(HOST_RECORD_TYPE.services, number, encodeUtf8(text)),
-    );
-  }
-  world.run(5_000);
-  assert.deepEqual(directory.select(), table);
-  rotate(publisher.name);
-  assert.deepEqual([directory.select(), store.state.clusterServices], [null, null]);
 });
 
 test('a name from a peer without a certificate selects no target, even if legacy peers are admitted', () => {

@@ -18,7 +18,6 @@ import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { parseWeaveCidrVariable } from '../../docker/container-rewrite.js';
-import { decodeServiceRecord } from '../../gateway/cluster-services/service-record.js';
 import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
 import {
   decodeIpamState,
@@ -124,14 +123,6 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
         json(s, { addresses: [IP], offers: [offer], ...lists, isForwarding: true }),
       );
     },
-  ],
-  services: [
-    'gateway/cluster-services/service-record.ts',
-    (s) =>
-      [
-        { ranges: [LAN], domain: 'cluster.local', nameServers: [IP], isStale: false },
-        [{ address: IP, protocol: 'TCP', port: 1, hasAffinity: false, endpoints: [[IP, 1]] }],
-      ].map((value, number) => decodeServiceRecord(json(s, value), { number })),
   ],
   ruleNames: [
     'policy/allow/rule-name-notices.ts',

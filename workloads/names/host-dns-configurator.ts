@@ -11,7 +11,7 @@ import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDnsNameEntry } from './dns-report.js';
 import type { HostDnsNameRegistrar } from './host-name-registrar.js';
 import { HostsFile } from './hosts-file.js';
-import type { NameServer, NameServerDeps } from './name-server.js';
+import type { NameServer } from './name-server.js';
 import type { DnsConfig } from './options.js';
 import { SplitDns, type SystemResolver } from './split-dns.js';
 
@@ -28,7 +28,7 @@ export interface HostDnsConfiguratorOptions {
   readonly systemResolver: SystemResolver | null;
 }
 
-interface HostResolverDeps extends Pick<NameServerDeps, 'lans'> {
+interface HostResolverDeps {
   readonly env: Env;
   readonly host: Pick<HostNetwork, 'exposures'>;
   readonly server: Pick<NameServer, 'addressForHostResolver'>;
@@ -83,9 +83,8 @@ export class HostDnsConfigurator {
 
   #updateSplitDns(): void {
     if (this.#splitDns === null) return;
-    const { server, lans } = this.#deps;
-    const address = server.addressForHostResolver();
-    if (address !== null) void this.#splitDns.check(address, lans.clusterDns()?.domains);
+    const address = this.#deps.server.addressForHostResolver();
+    if (address !== null) void this.#splitDns.check(address);
   }
 
   #updateHostsFile(hosts: readonly HostDnsNameEntry[]): void {

@@ -12,7 +12,6 @@ import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import type { ClusterDns } from '../../gateway/cluster-services/service-directory.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { ContainerDirectory } from '../containers/container-directory.js';
@@ -35,8 +34,6 @@ export interface NameServerDeps {
   readonly host: HostNetwork;
   readonly containers: ContainerDirectory;
   readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
-  /** Supplies the DNS settings of a Kubernetes cluster that this host has joined. */
-  readonly lans: { clusterDns(): ClusterDns | null };
 }
 
 export class NameServer {
@@ -77,7 +74,6 @@ export class NameServer {
         selectReplicas: this.selectReplicas,
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
-        forwardZone: () => deps.lans.clusterDns(),
         clock,
         random,
         log,

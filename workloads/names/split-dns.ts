@@ -84,18 +84,17 @@ export class SplitDns {
    * Configures systemd-resolved if it has started, or if the bridge or the server has changed. Call
    * this periodically. Failures are reported as a health warning and retried.
    * @param server The DNS server's address and port.
-   * @param clusterDomains The domains of a Kubernetes cluster, which the server forwards.
    */
-  async check(server: string, clusterDomains: readonly string[] = []): Promise<void> {
+  async check(server: string): Promise<void> {
     const { clock, health } = this.#env;
     if (this.#pendingUpdate !== null || this.#withdrawal !== null) return;
     const instance = this.#systemResolver.instanceId(this.#bridge);
     if (instance === null) return health.set(HEALTH_KEY, null);
-    const wanted = `${instance} ${server} ${clusterDomains}`;
+    const wanted = `${instance} ${server}`;
     if (wanted === this.#appliedConfigKey || clock.nowMs() < this.#retryAtMs) return;
     // An attempt that fails halfway leaves neither the old nor the new settings.
     this.#appliedConfigKey = null;
-    this.#pendingUpdate = this.#apply(server, clusterDomains).then(
+    this.#pendingUpdate = this.#apply(server).then(
       () => {
         this.#appliedConfigKey = wanted;
       },
@@ -127,7 +126,7 @@ export class SplitDns {
     await (this.#withdrawal ?? this.#pendingUpdate);
   }
 
-  async #apply(server: string, clusterDomains: readonly string[]): Promise<void> {
+  async #apply(server: string): Promise<void> {
     const { health, log } = this.#env;
     const bridge = this.#bridge;
     const domain = this.#domain;
@@ -146,7 +145,7 @@ export class SplitDns {
     // Set the DNS server address last, after the routing domains, so that systemd-resolved never
     // sends it queries for other domains.
     const settings = [
-      ['domain', ...[domain, ...clusterDomains].map((name) => `~${name.replace(/\.$/, '')}`)],
+      ['domain', `~${domain}`],
       ['default-route', 'no'],
       ['dnssec', 'no'],
       ['dnsovertls', 'no'],

@@ -46,16 +46,16 @@ rules:
   - apiGroups: [""]
     resources: [nodes/status]
     verbs: [patch]
-  # The router publishes the Services to hosts outside the cluster that have joined the network.
+  # `weave npc explain` lists these kinds to find the pods behind a Service's address.
   - apiGroups: [""]
     resources: [services]
-    verbs: [list, watch]
+    verbs: [list]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
-    verbs: [list, watch]
+    verbs: [list]
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
-    verbs: [list, watch]
+    verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

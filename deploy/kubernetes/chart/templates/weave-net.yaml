@@ -76,15 +76,16 @@ rules:
   - apiGroups: [""]
     resources: [nodes/status]
     verbs: [patch]
+  # `weave npc explain` lists these kinds to find the pods behind a Service's address.
   - apiGroups: [""]
     resources: [services]
-    verbs: [list, watch]
+    verbs: [list]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
-    verbs: [list, watch]
+    verbs: [list]
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
-    verbs: [list, watch]
+    verbs: [list]
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

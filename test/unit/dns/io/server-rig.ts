@@ -9,11 +9,7 @@ import { type DecodedPacket, decode, encode, type Packet, type RecordType } from
 import { systemClock } from '../../../../core/clock.js';
 import type { Cidr } from '../../../../core/ip.js';
 import type { LogFields, Logger } from '../../../../core/log.js';
-import {
-  type DnsForwardZone,
-  DnsServer,
-  type DnsServerOptions,
-} from '../../../../dns/io/dns-server.js';
+import { DnsServer, type DnsServerOptions } from '../../../../dns/io/dns-server.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { LOCAL_PEER } from '../entries.js';
@@ -25,7 +21,6 @@ export class DnsServerFixture {
   readonly folder = mkdtempSync(join(tmpdir(), 'weave-dns-'));
   readonly logged: string[] = [];
   networks: readonly Cidr[] = [];
-  forwardZone: DnsForwardZone | null = null;
   server!: DnsServer;
 
   private constructor() {
@@ -60,7 +55,6 @@ export class DnsServerFixture {
       {
         nameTable: rig.names.table,
         overlayNetworks: () => rig.networks,
-        forwardZone: () => rig.forwardZone,
         clock: systemClock,
         random: systemRandom,
         log,

@@ -335,17 +335,3 @@ test('the DNS server keeps answering when listing network interfaces fails', asy
   assert.deepEqual(rig.server.status().addresses, before);
   assert.equal((await rig.ask('one.weave.local')).answers?.length, 1);
 });
-
-test("queries in a forward zone go to that zone's servers, and never to the host's resolvers", async (t) => {
-  const { upstream, rig } = await withUpstream(t);
-  const clusterDns = await ScriptedUpstream.start('127.0.0.2', upstream.port);
-  t.after(() => clusterDns.close());
-  const domains = ['svc.cluster.local.'];
-  rig.forwardZone = { domains, servers: ['127.0.0.2'] };
-  assert.equal((await rig.ask('web.shop.SVC.cluster.local')).rcode, 'NOERROR');
-  await rig.ask('www.example');
-  assert.equal(clusterDns.queries.length, 1);
-  rig.forwardZone = { domains, servers: [] };
-  assert.equal((await rig.ask('web.shop.svc.cluster.local')).rcode, 'SERVFAIL');
-  assert.ok(upstream.queries.every(({ qname }) => !qname.includes('cluster.local')));
-});

@@ -3,7 +3,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { SelectedServices } from '../../../../gateway/cluster-services/service-directory.js';
 import type { Gateway } from '../../../../gateway/lan/gateway-selector.js';
 import type { HostSnapshot } from '../../../../gateway/lan/host-snapshot.js';
 import type { LocalOffer } from '../../../../gateway/lan/offer-plan.js';
@@ -74,7 +73,6 @@ const plan = (changes: Partial<RouteSnapshot>, host: Partial<HostSnapshot> = {})
     isSynced: true,
     networks: [],
     selections: new Map(),
-    services: null,
     nicknameOf: (peer) => `h${peer}`,
     ...changes,
   });
@@ -125,7 +123,6 @@ test("only adds blocking routes to the previous router's until the advertisement
   const result = plan({ ...advertise(LAN), isSynced: false }, { exposedCidrs: [] });
   assert.deepEqual(routesOf(result), [`${LAN} unreachable`]);
   assert.equal(result.routing?.keepsExistingRoutes, true);
-  assert.equal(result.serviceRules, null);
   assert.equal(plan({ isSynced: false }).routing, null);
   assert.equal(plan({}).routing?.keepsExistingRoutes, false);
 });
@@ -161,29 +158,6 @@ test('lets an approved LAN use the routes only if one of the two LANs keeps its 
   assert.equal(usesRoutes({ ...keepsSources, ...offer(false) }), false);
   assert.deepEqual(plan(keepsSources).workloadNetworks, [parseCidr(LAN)]);
   assert.deepEqual(plan(advertise(LAN)).workloadNetworks, []);
-});
-
-test('routes a Service range to the bridge unless it overlaps a LAN', () => {
-  const services: SelectedServices = {
-    ranges: ['10.96.0.0/16'],
-    domain: 'cluster.local',
-    nameServers: [],
-    isStale: true,
-    ports: null,
-  };
-  const used = plan({ services });
-  assert.deepEqual(routesOf(used), ['10.96.0.0/16 weave']);
-  assert.deepEqual(used.serviceRules?.bridges, ['weave', 'docker0']);
-  assert.deepEqual(
-    used.warnings.map(({ code }) => code),
-    ['services-unknown'],
-  );
-  const overlapping = plan({ services, ...advertise('10.96.1.0/24') });
-  assert.deepEqual(overlapping.serviceRules?.serviceRanges, []);
-  assert.deepEqual(
-    overlapping.warnings.map(({ code }) => code),
-    ['services-unreachable'],
-  );
 });
 
 test("warns about a LAN whose traffic one of the host's own blackhole routes discards", () => {

@@ -59,7 +59,6 @@ test('the state store starts empty and restores saved state when reopened', asyn
     knownGateways: {},
     legacyDatabaseDigest: null,
     activeGateways: {},
-    clusterServices: null,
     routes: [],
     withdrawnRoutes: [],
     range: null,

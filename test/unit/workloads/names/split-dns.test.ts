@@ -25,8 +25,8 @@ function createFixture(domain = 'weave.local.') {
   };
   const splitDns = new SplitDns({ bridge: 'weave', domain }, system, { clock, health, log });
   /** Runs one check, and returns the commands that have run since the previous check. */
-  const check = async (clusterDomains: readonly string[] = []): Promise<string[]> => {
-    await splitDns.check(SERVER, clusterDomains);
+  const check = async (server = SERVER): Promise<string[]> => {
+    await splitDns.check(server);
     return commands.splice(0);
   };
   return { state, health, splitDns, check };
@@ -71,19 +71,11 @@ test('split DNS settings are removed on shutdown even if an update is still in p
   assert.equal((await check()).at(-1), 'revert weave');
 });
 
-test('Kubernetes domains are added to and removed from split DNS as they appear and disappear', async () => {
-  const { check } = createFixture();
-  await check();
-  const added = await check(['svc.cluster.local.']);
-  assert.ok(added.includes('domain weave ~weave.local ~svc.cluster.local'));
-  assert.ok((await check()).includes('domain weave ~weave.local'));
-});
-
 test('split DNS is configured again if a change that failed is withdrawn', async () => {
   const { state, health, check } = createFixture();
   const first = await check();
   state.isBroken = true;
-  await check(['cluster.local']);
+  await check('127.0.0.1:53');
   state.isBroken = false;
   state.nowMs += 10_000;
   assert.deepEqual(await check(), first);
