@@ -26,7 +26,6 @@ export const ApiPath = {
   policies: '/npc',
 
   exposeCidr: '/expose/:ip/:length',
-  proxyAddresses: '/proxyaddrs',
 
   addresses: '/ip',
   addressesOf: '/ip/:id',

@@ -40,7 +40,7 @@ export interface ReportSection {
    * The feature's top-level sections of the status report. These sections also exist in Weave Net
    * 2, under the same names.
    */
-  readonly legacySections?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
+  readonly legacySections?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Plugin'>>;
   /** The fields that the feature adds to the `WeaveNet` section of the status report. */
   readonly extendedFields?: Partial<ExtendedStatusReport>;
   /**

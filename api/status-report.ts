@@ -647,7 +647,6 @@ export interface RouterStatusReport {
   readonly Router: MeshRouterReport;
   readonly IPAM?: IpamStatusReport | undefined;
   readonly DNS?: DnsStatusReport | undefined;
-  readonly Proxy?: { readonly Addresses: NullableList<string> } | undefined;
   readonly Plugin?:
     | {
         readonly Config: Readonly<Record<string, unknown>>;

@@ -5,7 +5,7 @@ import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
 import { connect, forget } from './commands/connect.js';
 import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.js';
-import { bridgeType, config, dockerBridgeIp, env } from './commands/docker-helpers.js';
+import { bridgeType, dockerBridgeIp } from './commands/docker-helpers.js';
 import { doctor } from './commands/doctor.js';
 import { events } from './commands/events.js';
 import { expose, hide } from './commands/expose.js';
@@ -31,7 +31,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Workloads and this host', [attach, detach, ps, expose, hide]],
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
-  ['Docker', [env, config, dockerBridgeIp, bridgeType]],
+  ['Docker', [dockerBridgeIp, bridgeType]],
   ['Rules and routes', [allow, route]],
   ['Network policies', [npc]],
 ];

@@ -10,6 +10,7 @@ import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
 import { dispatchCommand, type GlobalArgs, parseGlobalOptions } from './command-line-parser.js';
 import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';
+import { REMOVED_PROXY_COMMANDS } from './commands/removed-proxy.js';
 import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
 import { describeCommand } from './describe-command.js';
 import {
@@ -117,16 +118,11 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   if (reason !== undefined)
     throw new CliCommandError(EXIT_CODES.failed, `weave ${name}: ${reason}`);
   // Reject a remote DOCKER_HOST, unless `--local` or `--socket` selects the router explicitly.
-  // `weave env` is exempt, because it only saves and replaces the variable.
-  if (
-    findCommand(name) !== undefined &&
-    name !== 'env' &&
-    !globals.isLocal &&
-    globals.socket === null
-  ) {
+  if (findCommand(name) !== undefined && !globals.isLocal && globals.socket === null) {
     assertLocalDockerHost(deps.env['DOCKER_HOST']);
   }
-  return await dispatchCommand(ALL_COMMANDS, [name, ...rest], context);
+  const commands = [...ALL_COMMANDS, ...REMOVED_PROXY_COMMANDS];
+  return await dispatchCommand(commands, [name, ...rest], context);
 }
 
 /** Reports whether the arguments before `--` request help with `-h`. */

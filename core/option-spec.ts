@@ -51,7 +51,7 @@ export type ParsedOptions<Group extends Readonly<Record<string, OptionSpec>>> = 
  * second is its description, including its default value and environment variable.
  */
 export function formatOptionHelp(name: string, spec: OptionSpec): readonly [string, string] {
-  const typed = `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`;
+  const typed = `--${name}${spec.switch ? '' : ' VALUE'}`;
   const fallback = spec.switch || spec.default === '' ? '' : ` (default: ${spec.default})`;
   return [
     typed,

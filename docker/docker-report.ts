@@ -7,8 +7,6 @@ import type { DockerConfig } from './options.js';
 export interface DockerStatus {
   /** The configuration of the network plugin, or null if the plugin is not running. */
   readonly plugin: DockerConfig | null;
-  /** The listen addresses of the API proxy, or null if the proxy is not running. */
-  readonly proxy: readonly string[] | null;
   /** The names of the running containers on the plugin's networks. */
   readonly containers: readonly string[];
   /** The number of addresses that are reserved for stopped containers. */
@@ -16,29 +14,22 @@ export interface DockerStatus {
 }
 
 export function buildDockerReport(status: DockerStatus): ReportSection {
-  const { plugin, proxy, containers, reservedAddresses } = status;
+  const { plugin, containers, reservedAddresses } = status;
   return {
-    legacySections: {
-      Proxy: proxy === null ? undefined : { Addresses: proxy },
-      Plugin: plugin === null ? undefined : pluginReport(plugin),
-    },
+    legacySections: { Plugin: plugin === null ? undefined : pluginReport(plugin) },
     extendedFields: { Docker: { Containers: containers, Reserved: reservedAddresses } },
   };
 }
 
-function pluginReport({
-  globalSocket,
-  meshSocket,
-  managed,
-}: DockerConfig): RouterStatusReport['Plugin'] {
+function pluginReport({ globalSocket, meshSocket }: DockerConfig): RouterStatusReport['Plugin'] {
   // Docker names a driver after its socket file.
   const driver = (path: string | null): string => basename(path ?? '', '.sock');
   return {
     Config: {
       Socket: globalSocket ?? '',
       MeshSocket: meshSocket ?? '',
-      Enable: managed === null,
-      EnableV2: managed !== null,
+      Enable: true,
+      EnableV2: false,
     },
     DriverName: driver(globalSocket),
     MeshDriverName: driver(meshSocket),

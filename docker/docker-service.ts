@@ -1,6 +1,6 @@
 /**
- * Integrates container engines with the router. It serves the Docker network plugin and the API
- * proxy, and dispatches container events to the other modules in this directory.
+ * Integrates container engines with the router. It serves the Docker network plugin, and
+ * dispatches container events to the other modules in this directory.
  *
  *   engine ── plugin socket ──> network driver, IPAM driver ──> bridge, allocator
  *   workload registry ── container started, renamed, removed ──> container setup, leases
@@ -8,26 +8,23 @@
 
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
+import { type HttpListener, listen } from '../core/io/http-listener.js';
 import { openOptionalListener } from '../core/io/optional-listeners.js';
 import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
-import type { AttachOperations } from '../workloads/attach-operations.js';
 import type { NameService } from '../workloads/names/name-service.js';
-import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { ContainerEvent } from '../workloads/registry/container-engine-api.js';
 import type {
   WorkloadListener,
   WorkloadRegistryRunner,
 } from '../workloads/registry/registry-runner.js';
 import type { WorkloadConnector } from '../workloads/registry/workload-connector.js';
-import type { WorkloadInterfaceManager } from '../workloads/registry/workload-interface-manager.js';
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { ContainerNetworkConfigurator } from './container-network-configurator.js';
 import { ContainerReconnector } from './container-reconnector.js';
-import { WAIT_ENTRY_POINT } from './container-rewrite.js';
 import { DeferredStarts } from './deferred-starts.js';
 import type { DockerStatus } from './docker-report.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
@@ -35,6 +32,7 @@ import { DockerEngineClient } from './engine-client.js';
 import { EngineOutageMonitor } from './engine-outage-monitor.js';
 import { IpamDriver } from './ipam-driver.js';
 import { type DockerLease, DockerLeases } from './leases.js';
+import { ProxiedContainers, WAIT_ENTRY_POINT } from './legacy/proxied-containers.js';
 import {
   createLegacyRouterWarning,
   isRestartingLegacyRouter,
@@ -42,11 +40,8 @@ import {
 } from './legacy/router-container-warning.js';
 import { NetworkDriver } from './network-driver.js';
 import { DockerNetworkManager } from './network-manager.js';
-import type { DockerConfig, ProxyConfig } from './options.js';
-import type { PluginCounters } from './plugin-request-handler.js';
-import { PluginSocket } from './plugin-socket.js';
-import { ProxiedContainers } from './proxied-containers.js';
-import { DockerProxyService } from './proxy-service.js';
+import type { DockerConfig } from './options.js';
+import { createPluginListener, type PluginCounters } from './plugin-request-handler.js';
 import { ReservationMatcher } from './reservation-matcher.js';
 import { ResolverManager, type ResolverManagerDeps } from './resolver/resolver-manager.js';
 import { dockerStateSection, type StoredLease } from './state.js';
@@ -56,23 +51,14 @@ export interface DockerServiceOptions {
   readonly config: DockerConfig;
   readonly bridge: string;
   readonly engineSockets: readonly string[];
-  /** The rules for deriving DNS names from containers, or null if DNS is disabled. */
-  readonly naming: ContainerNamingRules | null;
 }
 
 export interface DockerServiceDeps {
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly connector: WorkloadConnector;
-  readonly interfaceManager: WorkloadInterfaceManager;
-  readonly attachments: AttachOperations;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
-  /**
-   * The socket of the "weave" network driver, if the caller has already opened it. This is the case
-   * when the router runs as a Docker managed plugin. If null, this service opens the socket.
-   */
-  readonly openedPluginSocket: PluginSocket | null;
   /** The address allocator, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /** The name service, or null if DNS is disabled. */
@@ -104,8 +90,7 @@ export class DockerService implements WorkloadListener {
   readonly #deferredStarts: DeferredStarts;
   readonly #outageMonitor: EngineOutageMonitor;
   readonly #queue = new SerialQueue();
-  #pluginSockets: PluginSocket[] = [];
-  #proxy: DockerProxyService | null = null;
+  #pluginSockets: HttpListener[] = [];
   #stopChecks = (): void => {};
   #isStopping = false;
   /**
@@ -209,11 +194,7 @@ export class DockerService implements WorkloadListener {
       host,
       env,
     });
-    this.#proxiedContainers = new ProxiedContainers(config.proxied, {
-      ...deps,
-      engines,
-      ipv6Mapping: hostDeps.ipv6Mapping,
-    });
+    this.#proxiedContainers = new ProxiedContainers(engines, workloads);
     this.#reconnector = new ContainerReconnector(workloadStore.loaded.reconnections, {
       engines,
       env,
@@ -240,16 +221,15 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Starts the Docker network plugin and the API proxy. Call this only when the rest of the router
-   * is ready, because Docker may send requests as soon as the plugin's socket exists.
+   * Starts the Docker network plugin. Call this only when the rest of the router is ready, because
+   * Docker may send requests as soon as the plugin's socket exists.
    */
   async start(): Promise<void> {
     const { workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
     await this.#dropOrphanedLeases();
     await this.#endpointMonitor.start();
-    const { managed } = this.#options.config;
-    if (managed !== null || this.#engines.isDockerInstalled()) await this.#serveAllSockets();
+    if (this.#engines.isDockerInstalled()) await this.#serveAllSockets();
     workloads.subscribe(this);
     const stops = [
       scheduler.every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
@@ -292,8 +272,6 @@ export class DockerService implements WorkloadListener {
   async stop(): Promise<void> {
     this.#isStopping = true;
     this.#stopChecks();
-    await this.#proxy?.stop();
-    this.#proxy = null;
     await Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close()));
     await this.#resolvers.stop();
   }
@@ -303,7 +281,7 @@ export class DockerService implements WorkloadListener {
    * exits, because a client waits five seconds before it repeats a lost query.
    */
   startResolvers(): void {
-    if (this.#options.config.managed === null) this.#resolvers.start();
+    this.#resolvers.start();
   }
 
   /** Call this before `stop` if another router is about to take over. */
@@ -359,7 +337,6 @@ export class DockerService implements WorkloadListener {
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
     return {
       plugin: this.#isServing ? config : null,
-      proxy: this.#proxy?.listenAddresses ?? null,
       containers: [...new Set(used.flatMap(({ container }) => container?.name ?? []))].sort(),
       reservedAddresses: this.#leases.list().length - used.length,
     };
@@ -400,7 +377,6 @@ export class DockerService implements WorkloadListener {
       // on the plugin's socket paths.
       if (this.#isStopping) return;
       if (sockets.length > 0) await this.#serveAllSockets();
-      this.#proxy?.copyEngineSocketPermissions();
       if (this.#isServing) await this.#networkManager.prepare(sockets);
       await this.#scanContainers();
       await this.#releaseMissedLeases();
@@ -422,7 +398,7 @@ export class DockerService implements WorkloadListener {
       this.#hasLegacyRouter = legacyRouter !== undefined;
       const warning = legacyRouter === undefined ? null : createLegacyRouterWarning(legacyRouter);
       this.#deps.env.health.set('Weave Net 2 router', warning);
-      await this.#proxiedContainers.handleListed(found);
+      for (const container of found) this.#proxiedContainers.attachIfNew(container);
     } catch (error) {
       this.#scanLater(error);
     }
@@ -452,7 +428,7 @@ export class DockerService implements WorkloadListener {
   }
 
   async #serveAllSockets(): Promise<void> {
-    const { meshSocket, globalSocket, proxy } = this.#options.config;
+    const { meshSocket, globalSocket } = this.#options.config;
     if (this.#hasTriedToServe) return;
     this.#hasTriedToServe = true;
     const serve = (path: string, scope: 'local' | 'global') => () => this.#serve(path, scope);
@@ -462,42 +438,21 @@ export class DockerService implements WorkloadListener {
     if (globalSocket !== null) {
       await openOptionalListener('plugin-socket', serve(globalSocket, 'global'), this.#deps.env);
     }
-    if (proxy === null || this.#options.engineSockets.length === 0) return;
-    await openOptionalListener('proxy', () => this.#startProxy(proxy), this.#deps.env);
-  }
-
-  async #startProxy(proxy: ProxyConfig): Promise<void> {
-    if (this.#isStopping) return;
-    const { config, engineSockets, naming } = this.#options;
-    const [socket = engineSockets[0] as string] = await this.#engines.responsiveSockets();
-    const deps = {
-      ...this.#deps,
-      engines: this.#engines,
-      containers: this.#proxiedContainers,
-      naming,
-    };
-    const service = new DockerProxyService({ ...proxy, ...config.proxied }, socket, deps);
-    this.#proxy = service;
-    try {
-      await service.start();
-    } catch (error) {
-      this.#proxy = null;
-      await service.stop();
-      throw error;
-    }
   }
 
   async #serve(path: string, scope: 'local' | 'global'): Promise<void> {
     if (this.#isStopping) return;
     const { log } = this.#deps.env;
     const ipam = scope === 'local' ? this.#ipamDriver : null;
-    const opened = scope === 'global' ? this.#deps.openedPluginSocket : null;
-    const socket = opened ?? (await PluginSocket.listen(path));
-    this.#pluginSockets.push(socket);
     // A request shows that an engine is running, and it may be about to defer its containers.
     const onRequest = (): void => this.#deps.workloads.resetEngineBackoff();
     const { counters } = this;
-    socket.serve({ scope }, { network: this.#networkDriver, ipam, counters, onRequest, log });
+    const deps = { network: this.#networkDriver, ipam, counters, onRequest, log };
+    const handle = createPluginListener({ scope }, deps);
+    const socket = await listen({ kind: 'unix', path }, handle, () => {
+      counters['docker-request-failures'] += 1;
+    });
+    this.#pluginSockets.push(socket);
     log.info('serving the Docker network plugin', { socket: path });
   }
 

@@ -67,7 +67,6 @@ const listing = z.array(
     HostConfig: z.object({ NetworkMode: z.string().default('') }).nullish(),
   }),
 );
-const image = z.object({ Config: z.record(z.string(), z.unknown()).nullish() });
 const creation = z.object({
   Id: z.string(),
   Name: z.string().default(''),
@@ -82,15 +81,7 @@ const creation = z.object({
     Hostname: z.string().default(''),
     Domainname: z.string().default(''),
   }),
-  Mounts: z
-    .array(
-      z.object({
-        Source: z.string().default(''),
-        Destination: z.string(),
-        RW: z.boolean().default(true),
-      }),
-    )
-    .nullish(),
+  Mounts: z.array(z.object({ Destination: z.string(), RW: z.boolean().default(true) })).nullish(),
   HostConfig: z.object({
     ExtraHosts: strings,
     NetworkMode: z.string().default(''),
@@ -146,7 +137,7 @@ export interface DockerContainerConfig {
   /** Why the last attempt to start the container failed. Empty if it succeeded. */
   readonly startError: string;
   /** The container's mounts, keyed by their paths in the container. */
-  readonly mounts: ReadonlyMap<string, { readonly hostPath: string; readonly isReadOnly: boolean }>;
+  readonly mounts: ReadonlyMap<string, { readonly isReadOnly: boolean }>;
   /** Whether `--add-host` defines an address for the container's own hostname. */
   readonly hasOwnHostsEntry: boolean;
 }
@@ -283,12 +274,6 @@ export class DockerEngineClient {
     await change(socket, 'POST', `/networks/${network}/disconnect`, json);
   }
 
-  /** Returns the default container settings of an image, or null if there is no such image. */
-  async imageConfig(socket: string, name: string): Promise<Record<string, unknown> | null> {
-    const response = await get(socket, `/images/${encodeURIComponent(name)}/json`);
-    return response === null ? null : (image.parse(response).Config ?? {});
-  }
-
   /** Inspects a container. Returns null if it does not exist. */
   async container(socket: string, nameOrId: string): Promise<DockerContainerConfig | null> {
     const path = `/containers/${encodeURIComponent(nameOrId)}/json`;
@@ -305,12 +290,7 @@ export class DockerEngineClient {
       hasRestartPolicy: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
       isRunning: State.Running && !State.Restarting,
       startError: State.Error,
-      mounts: new Map(
-        Mounts?.map(({ Source, Destination, RW }) => [
-          Destination,
-          { hostPath: Source, isReadOnly: !RW },
-        ]),
-      ),
+      mounts: new Map(Mounts?.map(({ Destination, RW }) => [Destination, { isReadOnly: !RW }])),
       hasOwnHostsEntry: (HostConfig.ExtraHosts ?? []).some((line) =>
         ownNames.includes(line.replace(/[:=].*/, '')),
       ),
@@ -328,11 +308,6 @@ export class DockerEngineClient {
   /** Starts a container. It is not an error if the container is already running. */
   async start(socket: string, id: string): Promise<void> {
     await change(socket, 'POST', `/containers/${id}/start`, undefined, HTTP_NOT_MODIFIED);
-  }
-
-  /** Kills a container. It is not an error if the container has already stopped. */
-  async kill(socket: string, id: string): Promise<void> {
-    await change(socket, 'POST', `/containers/${id}/kill`, undefined, HTTP_CONFLICT);
   }
 
   /**

@@ -1,27 +1,21 @@
 /**
- * The entry point of Docker support: the network plugin and the Docker API proxy. The
- * implementation is imported on demand, so a host without a container engine doesn't spend memory
- * on it.
+ * The entry point of Docker support. The implementation is imported on demand, so a host without a
+ * container engine doesn't spend memory on it.
  */
 
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resource-names.js';
 import type { RouterFeature } from '../api/router-feature.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/container-types.js';
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
-import type { ContainerNamingRules } from '../workloads/names/options.js';
 import { buildDockerReport } from './docker-report.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
-import { createDockerRoutes } from './http-routes.js';
 import type { DockerConfig } from './options.js';
-import type { PluginSocket } from './plugin-socket.js';
 
 /** The part of the router's configuration that Docker support reads. */
 export interface DockerFeatureConfig {
   readonly docker: DockerConfig;
   readonly bridge: string;
   readonly engineSockets: readonly string[];
-  /** The configuration of the name service, or null if it is disabled. */
-  readonly dns: { readonly naming: ContainerNamingRules } | null;
 }
 
 /**
@@ -35,25 +29,6 @@ export interface DockerFeature
       'startResolvers' | 'start' | 'prepareHandOver' | 'discard' | 'renumber' | 'hasLostLease'
     > {}
 
-export interface ManagedPluginSocket extends RouterFeature {
-  readonly socket: PluginSocket;
-}
-
-/**
- * Opens the plugin's socket at the very beginning of startup. When the router runs as a Docker
- * managed plugin, the engine waits only a few seconds for that socket. Returns null if the router
- * is not a managed plugin.
- */
-export async function openManagedPluginSocket(
-  config: DockerFeatureConfig,
-): Promise<ManagedPluginSocket | null> {
-  const { managed, globalSocket } = config.docker;
-  if (managed === null || globalSocket === null) return null;
-  const { PluginSocket } = await import('./plugin-socket.js');
-  const socket = await PluginSocket.listen(globalSocket);
-  return { socket, stop: () => socket.close() };
-}
-
 /**
  * Imports the Docker service module ahead of time. This shortens the downtime during an upgrade,
  * because the module is loaded while the old router is still running.
@@ -64,17 +39,15 @@ export async function preloadDockerModules({ engineSockets }: DockerFeatureConfi
 
 /** Creates the router's Docker integration. Returns null if no container engine is configured. */
 export async function createDockerFeature(
-  { docker: config, bridge, engineSockets, dns }: DockerFeatureConfig,
+  { docker: config, bridge, engineSockets }: DockerFeatureConfig,
   deps: DockerServiceDeps,
 ): Promise<DockerFeature | null> {
-  if (engineSockets.length === 0 && config.managed === null) return null;
+  if (engineSockets.length === 0) return null;
   // Such a router could not attach any container.
   if (isUnprivilegedRelay()) return null;
   const { DockerService } = await import('./docker-service.js');
-  const naming = dns?.naming ?? null;
-  const service = new DockerService({ config, bridge, engineSockets, naming }, deps);
+  const service = new DockerService({ config, bridge, engineSockets }, deps);
   return {
-    routes: createDockerRoutes(service),
     report: () => ({ ...buildDockerReport(service.status()), counters: service.counters }),
     startResolvers: () => service.startResolvers(),
     start: () => service.start(),

@@ -22,7 +22,7 @@ const DEFAULT_NETWORK = 'weave';
 const REMOVAL_MS = 1000;
 
 export interface DockerNetworkManagerOptions
-  extends Pick<DockerConfig, 'managed' | 'meshSocket' | 'globalSocket'> {
+  extends Pick<DockerConfig, 'meshSocket' | 'globalSocket'> {
   /**
    * The subnet of the `weave` network in CIDR notation, or null if that network should not be
    * created.
@@ -80,9 +80,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   }
 
   get(id: string): DockerNetworkSettings | null {
-    const settings = this.#networks.get(id) ?? null;
-    const { managed } = this.#options;
-    return managed === null ? settings : { mtu: null, ...settings, ...managed };
+    return this.#networks.get(id) ?? null;
   }
 
   set(id: string, settings: DockerNetworkSettings): void {

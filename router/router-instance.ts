@@ -26,12 +26,7 @@ import { setEd25519Backend } from '../core/crypto/host-key.js';
 import { type Cidr, FAMILIES } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { createDashboard, subscribeToPeerRtts } from '../dashboard/index.js';
-import {
-  createDockerFeature,
-  type ManagedPluginSocket,
-  openManagedPluginSocket,
-  preloadDockerModules,
-} from '../docker/index.js';
+import { createDockerFeature, preloadDockerModules } from '../docker/index.js';
 import { dockerStateSection } from '../docker/state.js';
 import { startExitNodeFeature } from '../gateway/exit-node/index.js';
 import { startLanGateway } from '../gateway/lan/index.js';
@@ -104,8 +99,6 @@ export class RouterInstance {
    * @throws {WeaveError} With a message for the user.
    */
   async start(): Promise<RunningComponents> {
-    const pluginSocket = await openManagedPluginSocket(this.context.config);
-    this.#addFeature('Docker plugin socket', pluginSocket);
     const takeOver = createRouterTakeOver(this, this.#deps.processEnv);
     await lockAndLoadState(this.context, takeOver, () => this.#wasReset);
     const { config, members, store } = this.context;
@@ -115,7 +108,7 @@ export class RouterInstance {
     this.host = this.#addFeature('firewall', await inspectHost(this.context));
 
     const forwarding = await this.#startForwarding(this.host, takeOver);
-    const mesh = await this.#createMesh(forwarding, pluginSocket);
+    const mesh = await this.#createMesh(forwarding);
     await this.#connectToPeers(mesh);
     const parts = await this.#startServices(mesh);
     await this.#startApi(parts);
@@ -181,10 +174,7 @@ export class RouterInstance {
    * Creates the mesh and the features that exchange state with peers. No connections are opened
    * yet.
    */
-  async #createMesh(
-    parts: HostNetworkingComponents,
-    pluginSocket: ManagedPluginSocket | null,
-  ): Promise<HostAndMeshComponents> {
+  async #createMesh(parts: HostNetworkingComponents): Promise<HostAndMeshComponents> {
     const { config, env, store, shutdown } = this.context;
     const { onIdentityChange, kubernetes } = this.#deps;
     const { hostFeature, rules, dataPlane } = parts;
@@ -258,7 +248,6 @@ export class RouterInstance {
     const docker = await createDockerFeature(config, {
       ...shared,
       ...workloads,
-      openedPluginSocket: pluginSocket?.socket ?? null,
       hasRemoteNames: isSynced,
       linger: this.context.linger,
     });

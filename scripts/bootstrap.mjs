@@ -8,7 +8,7 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { build, buildWaitPrograms } from './build.mjs';
+import { build } from './build.mjs';
 import {
   BENCH_PEERS,
   BENCH_TOOLS,
@@ -96,8 +96,6 @@ async function installTestTools(args) {
   if (options.allTools && !withLarge)
     console.error('Tests that need these packages will be skipped.');
   installTools(withLarge ? { ...small, ...large } : small);
-  // The C compiler may have just been installed.
-  buildWaitPrograms();
   if (withLarge && needsAegis) buildAegis();
 }
 

@@ -39,10 +39,6 @@ const PROGRAMS = {
 /** The dashboard's directory. It is compiled separately, against the browser's type definitions. */
 const DASHBOARD = 'dashboard/browser';
 
-const CROSS_COMPILERS = { x64: 'x86_64-linux-gnu-gcc', arm64: 'aarch64-linux-gnu-gcc' };
-/** `/w/w` is linked without a C library, so the compiler must not generate calls to one. */
-const WAIT_FLAGS = '-Os -Wall -s -static -nostdlib -ffreestanding -fno-stack-protector'.split(' ');
-
 function sources() {
   const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
   const listDirectory = (directory) =>
@@ -98,29 +94,6 @@ function linkPrograms() {
   }
 }
 
-/**
- * Compiles both variants of the Docker API proxy's `/w/w` to `dist/wait/ARCHITECTURE/`, for each
- * architecture that has a C compiler. The router runs without them, so a failure is only reported.
- */
-export function buildWaitPrograms() {
-  const source = join(projectRoot, 'docker/wait/wait.c');
-  for (const [architecture, crossCompiler] of Object.entries(CROSS_COMPILERS)) {
-    const compiler = architecture === process.arch ? 'gcc' : crossCompiler;
-    const directory = join(dist, 'wait', architecture);
-    for (const [name, waits] of Object.entries({ wait: 1, 'no-wait': 0 })) {
-      const target = join(directory, name);
-      if (existsSync(target) && statSync(target).mtimeMs >= statSync(source).mtimeMs) continue;
-      if (spawnSync(compiler, ['--version']).error) break;
-      mkdirSync(directory, { recursive: true });
-      if (runStep(compiler, [...WAIT_FLAGS, `-DWAITS=${waits}`, source, '-o', target])) continue;
-      console.error(
-        `Continuing without /w/w for ${architecture}, which the Docker API proxy needs.`,
-      );
-      break;
-    }
-  }
-}
-
 /** Builds the project if needed. Returns whether `dist/` is up to date. */
 export function build() {
   const files = sources();
@@ -130,7 +103,6 @@ export function build() {
   if (!existsSync(join(dist, 'version'))) saveVersion(version);
   if (!compile(files)) return false;
   saveVersion(version);
-  buildWaitPrograms();
   linkPrograms();
   return true;
 }

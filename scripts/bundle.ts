@@ -19,9 +19,9 @@ const root = dirname(dist);
 
 /**
  * The packages that stay outside the bundles, because they load native code from their own
- * directories, or because most routers never use them.
+ * directories.
  */
-const EXTERNAL_PACKAGES = ['koffi', 'sodium-native', 'lossless-json'];
+const EXTERNAL_PACKAGES = ['koffi', 'sodium-native'];
 
 /**
  * Loads Node's modules, the external packages and the protobuf library with `require`, when the

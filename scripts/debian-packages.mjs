@@ -41,7 +41,7 @@ export const LAB_TOOLS = {
   ...UML_TOOLS,
   conntrack: 'conntrack',
 };
-/** Tools for compiling AEGIS-256 and `/w/w`, and for stripping packaged binaries. */
+/** Tools for compiling AEGIS-256, and for stripping packaged binaries. */
 export const PACKAGE_TOOLS = {
   pip3: 'python3-pip',
   gcc: 'gcc',

@@ -105,7 +105,7 @@ async function startRouter(host: Host, password: string): Promise<void> {
     `--password-file=${hostFilePath(host, 'password')}`,
     `--db-prefix=${hostFilePath(host, 'weave')}`,
     `--socket=${hostFilePath(host, 'weave.sock')}`,
-    ...['--docker-api=', '--plugin=false', '--proxy=false'],
+    ...['--docker-api=', '--plugin=false'],
     ...(host === 'host2' ? [UNDERLAY.host1] : []),
   ];
   const log = hostFilePath(host, 'weave.log');

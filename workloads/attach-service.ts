@@ -161,9 +161,6 @@ export class AttachService implements AttachOperations {
     const restoreDeps = { engineSockets, log: this.#deps.env.log };
     if (spec.hosts !== null)
       await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
-    // Mark the interface as ready last, because a container that was created through the Docker API
-    // proxy starts its command as soon as it sees the flag.
-    await this.#deps.interfaceManager.markReady(container);
     return cidrs;
   }
 

@@ -2,7 +2,7 @@
  * Checks which user is listening on the control API's TCP port. While the router is down, any local
  * user could bind that port. If root then runs a `weave` command, that user could send it a forged
  * response. Such a response could make the command write the password to another file, or inject
- * code into the output of `weave env`.
+ * code into the output of `weave dns-args`.
  * Source: proc_pid_net(5), `/proc/net/tcp`.
  */
 import { readFileSync } from 'node:fs';

@@ -21,8 +21,7 @@ export const OPTIONAL_LISTENERS = {
   'npc-metrics-addr': 'network policy metrics listener',
   discovery: 'LAN discovery listener',
   'plugin-mesh-socket': 'local-scope Docker network plugin',
-  'plugin-socket': 'swarm-scope Docker network plugin',
-  proxy: 'Docker API proxy',
+  'plugin-socket': 'global-scope Docker network plugin',
 } as const;
 
 export type OptionalListenerName = keyof typeof OPTIONAL_LISTENERS;

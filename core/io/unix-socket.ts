@@ -2,15 +2,7 @@
  * Binds Unix server sockets and recreates their files if they are deleted. Some programs clean up
  * /run while the router is running, which would leave the socket unreachable.
  */
-import {
-  chmodSync,
-  chownSync,
-  existsSync,
-  mkdirSync,
-  type Stats,
-  statSync,
-  unlinkSync,
-} from 'node:fs';
+import { chmodSync, existsSync, mkdirSync, type Stats, statSync, unlinkSync } from 'node:fs';
 import { connect, createServer, type Server } from 'node:net';
 import { dirname } from 'node:path';
 import { WeaveError } from '../errors.js';
@@ -74,8 +66,8 @@ function isListening(path: string): Promise<boolean> {
 const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEntry: false });
 
 /**
- * Checks a Unix socket's file periodically, and recreates the file with its previous owner and mode
- * if it has been deleted. Connections to the new file are passed to the same server.
+ * Checks a Unix socket's file periodically, and recreates the file with its previous mode if it has
+ * been deleted. Connections to the new file are passed to the same server.
  *
  * If the socket's directory is a bind mount whose source has been deleted, only a restart can
  * repair it. In that case, the timer throws the WeaveError `folder-deleted`, which terminates the
@@ -94,7 +86,6 @@ export function recreateUnixSocketWhenDeleted(server: Server, path: string): voi
     listener.unref();
     server.once('close', () => listener.close());
     if (directoryStats !== undefined) chmodSync(directory, directoryStats.mode);
-    if (file !== undefined) chownSync(path, file.uid, file.gid);
     if (file !== undefined) chmodSync(path, file.mode);
     file = statOf(path);
     if (!server.listening) listener.close();

@@ -3,7 +3,7 @@ FROM node:24-bookworm-slim AS build
 WORKDIR /src
 COPY package.json package-lock.json .npmrc tsconfig.json ./
 RUN npm ci
-# Build the AEGIS-256 library. `npm run build` needs the compiler too, for /w/w.
+# Build the AEGIS-256 library.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev python3-pip
 COPY deploy/package/libaegis.sh ./
 RUN mkdir dist && sh libaegis.sh dist
@@ -25,7 +25,6 @@ RUN apt-get update \
  && apt-get install --yes --no-install-recommends iproute2 libssl3 libstdc++6 nftables tini \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=build /image /opt/weave-net
-COPY --from=build /src/dist/deploy/docker-plugin /opt/weave-net/dist/deploy/docker-plugin
 # The router copies the CNI plugin to the host, together with Node.
 COPY --from=build /src/dist/cni/plugin/weave-net.cjs /usr/local/lib/weave-net/weave-net
 COPY --from=reference /reference /usr/local/lib/weave-net/reference

@@ -9,7 +9,7 @@ import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../core/io/program-options.js';
-import { assertWaitProgramBuilt, copyRuntimeFiles } from './build-node-programs.js';
+import { copyRuntimeFiles } from './build-node-programs.js';
 import { stripNativeCode } from './elf-files.js';
 import { NODE_VERSION, writeCodeCaches } from './executables.js';
 import { fetchPackage } from './fetch-npm-package.js';
@@ -20,7 +20,6 @@ const { out } = parseProgramOptions({
   options: { out: { type: 'string', default: join(root, 'dist-packages/image') } },
 }).values;
 const architecture = process.arch === 'arm64' ? 'arm64' : 'x64';
-assertWaitProgramBuilt(root, architecture);
 const cache = join(root, 'dist-packages/runtimes');
 const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
 

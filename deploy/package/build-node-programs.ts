@@ -89,8 +89,8 @@ export function copyRuntimeFiles(root: string, lib: string, architecture: Archit
   copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
   const dist = join(root, 'dist');
   const other = architecture === 'x64' ? 'arm64' : 'x64';
-  const foreign = [`aegis/${other}.so`, `wait/${other}`];
-  const isNeeded = (path: string): boolean => !FOR_DEVELOPERS.test(path) && !foreign.includes(path);
+  const foreign = `aegis/${other}.so`;
+  const isNeeded = (path: string): boolean => !FOR_DEVELOPERS.test(path) && path !== foreign;
   cpSync(dist, join(lib, 'dist'), {
     recursive: true,
     filter: (source) => isNeeded(relative(dist, source)),
@@ -101,15 +101,6 @@ export function copyRuntimeFiles(root: string, lib: string, architecture: Archit
     if (IN_DASHBOARD_BUNDLE.test(needed)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
     else copyPackage(from, to, architecture);
   }
-}
-
-/** Throws unless `/w/w` has been compiled, because a package's user could not build it later. */
-export function assertWaitProgramBuilt(root: string, architecture: Architecture): void {
-  const directory = join(root, 'dist/wait', architecture);
-  if (['wait', 'no-wait'].every((name) => existsSync(join(directory, name)))) return;
-  throw new Error(
-    `/w/w has not been built; install gcc for ${architecture}, and run 'npm run build'`,
-  );
 }
 
 /**
@@ -140,7 +131,6 @@ export function buildNodePrograms(
   architecture: Architecture,
   cache: string,
 ): void {
-  assertWaitProgramBuilt(root, architecture);
   const directory = join(out, `weave-linux-${architecture}`);
   rmSync(directory, { recursive: true, force: true });
   const lib = join(directory, 'lib');

@@ -90,7 +90,7 @@ function optionSections(isListed: IsListed, name: (option: string, spec: OptionS
 export function renderWeaverManPage(version: string): string {
   const options = optionSections(
     () => true,
-    (name, spec) => `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`,
+    (name, spec) => `--${name}${spec.switch ? '' : ' VALUE'}`,
   );
   return (
     `${page('weaver', 8, 'router for an encrypted Ethernet overlay network', version)}.SH SYNOPSIS\n` +

@@ -19,11 +19,6 @@ export const DEFAULT_TAP_NAME = 'vethwe-tap';
  */
 export const VXLAN_DEVICE_NAME = 'vethwe-vxlan';
 export const WORKLOAD_INTERFACE_NAME = 'ethwe';
-/**
- * The interface flag that marks a container's addresses, names and access rules as ready. It is
- * IFF_NOTRAILERS, which Linux stores but does not act on. See docker/README.md.
- */
-export const WORKLOAD_READY_FLAG = 0x20;
 /** The name prefix for the host end of a workload's veth pair. */
 export const WORKLOAD_VETH_NAME_PREFIX = 'vethwepl';
 /** The veth name prefixes for Docker network endpoints, in this version and in Weave Net 2. */

@@ -105,7 +105,6 @@ function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): v
   if (hairpin !== undefined) netlink.setHairpin(index, hairpin);
   if (isMulticastRouter) netlink.setMulticastRouter(index);
   if (group !== undefined) netlink.setGroup(index, group);
-  if (settings.flags !== undefined) netlink.addFlags(index, settings.flags);
   if (up) netlink.setUp(index);
 }
 

@@ -15,8 +15,6 @@ export interface LinkState {
   readonly mac: string;
   readonly mtu: number;
   readonly up: boolean;
-  /** The IFF_* flags. */
-  readonly flags: number;
   /** Whether the link has carrier. A TAP device has carrier while a process has it open. */
   readonly carrier: boolean;
   /** The name of the bridge that the interface is attached to, or null. */

@@ -21,8 +21,6 @@ export interface LinkSettings {
   /** The interface group, which firewall rules can match. */
   readonly group?: number;
   readonly up?: true;
-  /** The IFF_* flags to set. */
-  readonly flags?: number;
 }
 
 export type NetworkConfigChange =

@@ -56,7 +56,6 @@ const toLinkState = (
   mac: link.mac,
   mtu: link.mtu,
   up: link.isUp,
-  flags: link.flags,
   carrier: link.hasCarrier,
   alias: link.alias,
   group: link.group,

@@ -161,7 +161,7 @@ function createRequestFilter(
  */
 const DOCKER_PATH = /^\/(v1\.\d+\/|(_ping|version|session|grpc)$)/;
 const NOT_DOCKER =
-  "this is the Weave Net control API, not the Docker API proxy; run 'weave env' to get the proxy's address";
+  "this is the Weave Net control API, and the Docker API proxy was removed; unset DOCKER_HOST, and use 'docker run --net=weave' or 'weave attach'";
 
 /** Sends an error response and counts the rejection. Unexpected errors are also logged. */
 function sendError(

@@ -23,7 +23,6 @@ const listenersOf = (
   socket: unix(values.socket),
   'plugin-mesh-socket': values.plugin ? unix(values['plugin-mesh-socket']) : null,
   'plugin-socket': values.plugin ? unix(values['plugin-socket']) : null,
-  proxy: values.proxy ? values.H : null,
 });
 
 /**

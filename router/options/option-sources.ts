@@ -7,7 +7,7 @@ import { createRequire } from 'node:module';
 import { ConfigError } from '../../core/errors.js';
 import { findClosestWord } from '../../core/find-closest-word.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
-import { type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
+import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {
   const spec = Object.hasOwn(optionSpecs, option)
@@ -23,14 +23,14 @@ function isSwitch(option: string): boolean | undefined {
 export function suggestSimilarOption(name: string, dashes: '--' | ''): string {
   const near = findClosestWord(name, Object.keys(optionSpecs));
   if (near === undefined) return "see 'weaver --help'";
-  return `did you mean ${dashes && near.length === 1 ? '-' : dashes}${near}?`;
+  return `did you mean ${dashes}${near}?`;
 }
 
 /**
  * Parses the router's command line. An option is written as `--name value` or `--name=value`. A
- * boolean flag is written as `--name`, `--name=true` or `--name=false`. The `-H` option has a
- * single dash. Arguments that are not options, and all arguments after `--`, are peer addresses. If
- * an option is repeated, the last value wins.
+ * boolean flag is written as `--name`, `--name=true` or `--name=false`. Arguments that are not
+ * options, and all arguments after `--`, are peer addresses. If an option is repeated, the last
+ * value wins.
  */
 export function parseCommandLineSettings(argv: readonly string[]): OptionValuesAndPeers {
   const settings: OptionValueWithSource[] = [];
@@ -52,7 +52,7 @@ export function parseCommandLineSettings(argv: readonly string[]): OptionValuesA
     const option = argument === '-h' ? 'help' : (match[2] as string);
     const field = `${match[1]}${match[2]}`;
     const switched = isSwitch(option);
-    const dashes = option === 'H' || argument === '-h' ? '-' : '--';
+    const dashes = argument === '-h' ? '-' : dashesOf(option);
     if (switched === undefined || match[1] !== dashes) {
       unknownFlag ??= field;
       errors.push(new ConfigError(field, `unknown option; ${suggestSimilarOption(option, '--')}`));

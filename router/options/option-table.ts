@@ -325,24 +325,27 @@ export const optionSpecs = {
 export type OptionName = keyof typeof optionSpecs;
 export type RouterOptionValues = ParsedOptions<typeof optionSpecs>;
 
-/** A Weave Net 2 option that is no longer supported. Using it causes a warning or an error. */
+/** A Weave Net 2 option that is no longer supported. The router refuses to start with it. */
 export interface UnsupportedOption {
   readonly switch: boolean;
-  /**
-   * Whether the router refuses to start if the option is given. This may only be false if the
-   * option asks for what the router always does.
-   */
-  readonly preventsStart: boolean;
   readonly message: string;
 }
 
 const refuse = (message: string, names: readonly string[], isSwitch = false) =>
-  names.map((name): [string, UnsupportedOption] => [
-    name,
-    { switch: isSwitch, preventsStart: true, message },
-  ]);
+  names.map((name): [string, UnsupportedOption] => [name, { switch: isSwitch, message }]);
 
 const DISCOVERY = 'the peer discovery service no longer exists; list the peers on the command line';
+const PROXY =
+  "the Docker API proxy was removed; remove the option, and use 'docker run --net=weave' or 'weave attach'";
+const PROXY_SWITCHES = [
+  ...['proxy', 'no-default-ipalloc', 'without-dns', 'no-rewrite-hosts', 'no-multicast-route'],
+  ...['rewrite-inspect', 'tls', 'tlsverify', 'no-detect-tls'],
+];
+const SWARM =
+  'the managed plugin for Swarm was removed; remove the option, and use Compose with the weavemesh driver';
+
+/** Returns an option's prefix on the command line. Only Weave Net 2's `-H` has a single dash. */
+export const dashesOf = (option: string): string => (option === 'H' ? '-' : '--');
 
 export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Map([
   ...refuse('the option was renamed; use --ipalloc-range', ['iprange']),
@@ -350,15 +353,10 @@ export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Ma
   ...refuse('frames are read without a capture buffer; remove the option', ['bufsz']),
   ...refuse('a Linux bridge is always used; remove the option', ['no-bridged-fastdp'], true),
   ...refuse("frames are not logged; use 'tcpdump -i weave'", ['pkt-debug'], true),
-  [
-    'no-detect-tls',
-    {
-      switch: true,
-      preventsStart: false,
-      message: "the option is not needed; the API proxy never copies Docker's TLS settings",
-    },
-  ],
   ...refuse("there is no built-in profiler; use 'node --cpu-prof'", ['profile']),
   ...refuse(DISCOVERY, ['token', 'peer-discovery-url', 'advertise-address']),
   ...refuse('managing AWS VPC routes is not supported; remove the option', ['awsvpc'], true),
+  ...refuse(PROXY, PROXY_SWITCHES, true),
+  ...refuse(PROXY, ['H', 'tlscacert', 'tlscert', 'tlskey']),
+  ...refuse(SWARM, ['plugin-v2', 'plugin-v2-multicast'], true),
 ]);

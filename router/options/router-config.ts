@@ -14,7 +14,7 @@ import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/opt
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { toSafeNickname } from '../../core/untrusted-text.js';
-import { buildDockerConfig, findProxyOptionErrors } from '../../docker/options.js';
+import { buildDockerConfig } from '../../docker/options.js';
 import { buildHostConfig } from '../../host/options.js';
 import {
   buildKubernetesConfig,
@@ -44,6 +44,7 @@ import {
   suggestSimilarOption,
 } from './option-sources.js';
 import {
+  dashesOf,
   type OptionName,
   optionGroups,
   optionSpecs,
@@ -292,7 +293,8 @@ function loadConfig(
   // List the sources in increasing order of precedence, because the last setting wins.
   const settings = [...file.settings, ...env, ...argv.settings];
   const overrideWarnings = settingsWithoutEffect(file, [...env, ...argv.settings], argv);
-  const warnings = checkUnsupportedOptions(settings, errors);
+  const warnings: string[] = [];
+  errors.push(...checkUnsupportedOptions(settings));
   const values = parseValues(settings, errors);
   const peers = argv.peers.length > 0 ? argv.peers : file.peers;
   for (const peer of peers) {
@@ -322,10 +324,6 @@ function loadConfig(
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
   checkOptionConflicts(values, argv.peers, errors);
-  errors.push(...checkSingleProxyAddress(argv.settings));
-  errors.push(
-    ...findProxyOptionErrors(values, input.readFile).map((error) => new ConfigFault(...error)),
-  );
   const hasCluster =
     values.kubernetes || input.env['KUBE_API'] || input.env['KUBERNETES_SERVICE_HOST'];
   if (values['expect-npc'] && !hasCluster) {
@@ -440,24 +438,14 @@ function parseValues(
   return errors.length > before ? null : (values as unknown as RouterOptionValues);
 }
 
-/**
- * Checks for unsupported Weave Net 2 options. Returns a warning for each option that can be
- * ignored, and appends an error to `errors` for each option that cannot.
- */
-function checkUnsupportedOptions(
-  settings: readonly OptionValueWithSource[],
-  errors: ConfigError[],
-): string[] {
-  const warnings = new Map<string, string>();
-  for (const { option, value, field } of settings) {
+/** Returns an error for each unsupported Weave Net 2 option, unless it is empty or turned off. */
+function checkUnsupportedOptions(settings: readonly OptionValueWithSource[]): ConfigError[] {
+  return settings.flatMap(({ option, value, field }) => {
     const unsupported = unsupportedOptions.get(option);
-    // An unsupported option that is empty or set to false has no effect, so it needs no warning.
     if (unsupported === undefined || value === '' || (unsupported.switch && value === 'false'))
-      continue;
-    if (unsupported.preventsStart) errors.push(new ConfigFault(field, unsupported.message));
-    else warnings.set(option, `${field}: ${unsupported.message}`);
-  }
-  return [...warnings.values()];
+      return [];
+    return new ConfigFault(field, unsupported.message);
+  });
 }
 
 function checkOptionConflicts(
@@ -477,16 +465,6 @@ function checkOptionConflicts(
       ),
     );
   }
-}
-
-/** Rejects several `-H` options. Weave Net 2 listened on all of them, so none may be dropped. */
-function checkSingleProxyAddress(settings: readonly OptionValueWithSource[]): ConfigError[] {
-  const addresses = new Set(
-    settings.flatMap(({ option, value }) => (option === 'H' ? [value] : [])),
-  );
-  const text =
-    'give only one address; with a TCP address, the proxy also listens on its default Unix socket';
-  return addresses.size > 1 ? [new ConfigFault('-H', text)] : [];
 }
 
 function loadIpam(
@@ -575,7 +553,7 @@ function describeGiven(
 const toArguments = (settings: readonly OptionValueWithSource[]): string[] =>
   [...new Map(settings.map(({ option, value }) => [option, value]))]
     .filter(([option]) => !/^(password|kubernetes$)/.test(option))
-    .map(([option, value]) => `${option === 'H' ? '-' : '--'}${option}=${value}`);
+    .map(([option, value]) => `${dashesOf(option)}${option}=${value}`);
 
 function helpText(): string {
   const groups = Object.entries(optionGroups).map(([title, specs]) => {

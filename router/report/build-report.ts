@@ -70,7 +70,6 @@ export function buildReport(input: ReportInput): RouterStatusReport {
     Router: buildRouter(input),
     IPAM: undefined,
     DNS: undefined,
-    Proxy: undefined,
     Plugin: undefined,
     ...merged(input, 'legacySections'),
     WeaveNet: extras,

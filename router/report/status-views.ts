@@ -56,9 +56,6 @@ export function renderStatus(report: RouterStatusReport): string {
   blocks.push(routerBlock(report));
   if (report.IPAM != null) blocks.push(ipamBlock(report.IPAM, report));
   if (report.DNS != null) blocks.push(dnsBlock(report.DNS));
-  if (report.Proxy != null) {
-    blocks.push([row('Service', 'proxy'), row('Address', joined(report.Proxy.Addresses))]);
-  }
   if (report.Plugin != null) blocks.push(pluginBlock(report.Plugin));
   const dhcp = report.WeaveNet?.Dhcp ?? null;
   if (dhcp !== null) blocks.push([row('Service', 'dhcp'), row('Status', dhcp)]);
@@ -230,11 +227,7 @@ function dnsBlock(dns: DnsStatusReport): string[] {
 }
 
 function pluginBlock(plugin: NonNullable<RouterStatusReport['Plugin']>): string[] {
-  const second = plugin.Config['EnableV2'] === true;
-  return [
-    row('Service', second ? 'plugin (v2)' : 'plugin (legacy)'),
-    ...(second ? [] : [row('DriverName', plugin.DriverName)]),
-  ];
+  return [row('Service', 'plugin (legacy)'), row('DriverName', plugin.DriverName)];
 }
 
 function renderTargets(report: RouterStatusReport): string {

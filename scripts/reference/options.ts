@@ -1,7 +1,7 @@
 /** Renders the reference of the router's options from the declarations behind `weaver --help`. */
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
-import { optionGroups, unsupportedOptions } from '../../router/options/option-table.js';
+import { dashesOf, optionGroups, unsupportedOptions } from '../../router/options/option-table.js';
 import { code, page, plain, table } from './markdown.js';
 
 const INTRODUCTION = `Give these options to \`weave launch\` or \`weaver\`, or write them without the dashes in \`/etc/weave/weave.yaml\`, as in
@@ -28,11 +28,11 @@ export const renderOptionsPage = (): string =>
       table(['option', 'variable', 'default', 'meaning'], Object.entries(options).map(optionRow)),
     ]),
     '## Unsupported options of Weave Net 2',
+    'The router refuses these options, unless they are empty or set to `false`.',
     table(
-      ['option', 'effect', 'reason'],
-      [...unsupportedOptions].map(([name, { preventsStart, message }]) => [
-        code(`--${name}`),
-        preventsStart ? 'refused' : 'ignored',
+      ['option', 'reason'],
+      [...unsupportedOptions].map(([name, { message }]) => [
+        code(`${dashesOf(name)}${name}`),
         plain(message),
       ]),
     ),

@@ -36,7 +36,6 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
       'Stops the router so that a new process can replace it. With `linger=true`, asks it to keep forwarding meanwhile.',
     'POST /reset':
       "Removes the bridge, the workloads' interfaces and the firewall rules. Call `/stop` afterwards.",
-    'GET /proxyaddrs': 'Lists the addresses of the Docker API proxy.',
   },
   'Hosts and membership': {
     'POST /connect': 'Adds addresses to dial, or replaces them.',

@@ -127,8 +127,6 @@ export interface NetlinkLink {
   readonly index: number;
   readonly name: string;
   readonly isUp: boolean;
-  /** The IFF_* flags. */
-  readonly flags: number;
   /** Whether the link has carrier. For a TAP device, this means that a process has it open. */
   readonly hasCarrier: boolean;
   /**
@@ -361,14 +359,6 @@ export class RouteNetlink {
   setMtu(index: number, mtu: number): void {
     const writer = linkWriter(RTM_SETLINK, CHANGE, index).attributeU32(IFLA.mtu, mtu);
     this.#socket.request(writer, 'set MTU');
-  }
-
-  /** Sets the given IFF_* flags, and leaves the other flags unchanged. */
-  addFlags(index: number, flags: number): void {
-    this.#socket.request(
-      linkWriter(RTM_SETLINK, CHANGE, index, flags, flags),
-      'set interface flags',
-    );
   }
 
   setUp(index: number): void {
@@ -668,7 +658,6 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
   return {
     index: body.readInt32LE(4),
     name: parseStringAttribute(attributes.get(IFLA.name)),
-    flags: body.readUInt32LE(8),
     isUp: (body.readUInt32LE(8) & IFF_UP) !== 0,
     hasCarrier: (body.readUInt32LE(8) & IFF_LOWER_UP) !== 0,
     isRunning: (body.readUInt32LE(8) & IFF_RUNNING) !== 0,

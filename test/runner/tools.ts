@@ -42,9 +42,6 @@ const STATIC_BUSYBOX = {
   '/var/lib/dpkg/info/busybox-static.list': 'busybox-static',
 };
 
-/** The Docker API proxy and the packages need `/w/w`, which the build compiles from C. */
-const C_COMPILER = { gcc: 'gcc', '/usr/include/string.h': 'libc6-dev' };
-
 export const TOOLS: Readonly<Record<string, Tool>> = {
   busybox: small({ busybox: 'busybox-static' }),
   conntrack: small({ conntrack: 'conntrack' }),
@@ -66,7 +63,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   aegis: large({}),
   ansible: large({ 'ansible-playbook': 'ansible-core', 'ssh-keygen': 'openssh-client' }),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
-  binutils: large({ strip: 'binutils', ...C_COMPILER }),
+  binutils: large({ strip: 'binutils' }),
   chromium: large({ chromium: 'chromium' }),
   'cni-plugins': large(CNI_PLUGINS),
   createrepo_c: large({ createrepo_c: 'createrepo-c' }),
@@ -82,7 +79,6 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   dnf: large({ dnf: 'dnf' }),
   dnsmasq: large({ dnsmasq: 'dnsmasq-base' }),
   fish: large({ fish: 'fish' }),
-  gcc: large(C_COMPILER),
   gpg: large({ gpg: 'gpg', 'gpg-agent': 'gpg-agent' }),
   gstreamer: large({
     'gst-launch-1.0': 'gstreamer1.0-tools',
@@ -116,7 +112,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   wireguard: large({ 'wg-quick': 'wireguard-tools', 'wireguard-go': 'wireguard-go' }),
   zsh: large({ zsh: 'zsh' }),
 
-  docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX, ...C_COMPILER }),
+  docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
   firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
   // test/support/cluster/programs.ts downloads Kubernetes itself.
   kubernetes: service({ containerd: 'containerd', runc: 'runc' }),

@@ -17,7 +17,7 @@ import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { parseWeaveCidrVariable } from '../../docker/container-rewrite.js';
+import { parseWeaveCidrVariable } from '../../docker/legacy/proxied-containers.js';
 import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
 import {
   decodeIpamState,
@@ -253,8 +253,8 @@ const DECODERS: readonly Decoder[] = [
     },
   ],
   [
-    'docker/container-rewrite.ts',
-    (s) => parseWeaveCidrVariable([`WEAVE_CIDR=${s('net:default')}`], '', true),
+    'docker/legacy/proxied-containers.ts',
+    (s) => parseWeaveCidrVariable([`WEAVE_CIDR=${s('net:default')}`]),
   ],
   [
     'workloads/vms/dhcp-message.ts',

@@ -119,7 +119,7 @@ export class NameServer {
   report(): Pick<DnsReportInput, 'ttlSeconds' | 'address' | 'server'> {
     return {
       ttlSeconds: this.#options.config.ttlSeconds,
-      address: this.#withPort(this.servedAddress() ?? '0.0.0.0'),
+      address: this.#withPort(this.#servedAddress() ?? '0.0.0.0'),
       server: this.#server.status(),
     };
   }
@@ -130,7 +130,7 @@ export class NameServer {
    *   workloads can reach.
    */
   address(): string {
-    const address = this.servedAddress();
+    const address = this.#servedAddress();
     if (address !== null) return address;
     const text =
       "the DNS server is not listening on any address that workloads can reach; run 'weave expose --closed' to give this host an overlay address";
@@ -141,7 +141,7 @@ export class NameServer {
    * Returns the DNS server address that workloads should use, preferring an address on a Docker
    * bridge or the Weave bridge. Returns null if the server has no suitable address.
    */
-  servedAddress(): string | null {
+  #servedAddress(): string | null {
     const { host } = this.#options.config.listen;
     const { addresses } = this.#server.status();
     if (isSpecificAddress(host)) return host;

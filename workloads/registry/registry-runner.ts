@@ -93,11 +93,6 @@ export class WorkloadRegistryRunner {
   #actionHandlers: Partial<RegistryActionHandlers> = {};
   /** The registered listeners. The size is limited by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
-  /**
-   * The reattachments in progress, by container ID. The size is limited by the number of containers
-   * that start at the same time.
-   */
-  readonly #pendingAttaches = new Map<string, Promise<void>>();
   #lastPortsKey: string;
   #lastCheckMs = 0;
 
@@ -257,21 +252,9 @@ export class WorkloadRegistryRunner {
     this.#drive(() => this.#registry.detach(id, cidrs, isLast));
   }
 
-  /**
-   * Handles a container start. Resolves once the container has been reattached or the attempt has
-   * failed.
-   */
-  async handleRestarted(id: string): Promise<void> {
+  /** Attaches a running container according to its stored settings, in the background. */
+  handleRestarted(id: string): void {
     this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
-    // Wait until no attach is in progress for this container. A failed attach can immediately start
-    // a second attempt with different addresses.
-    for (
-      let pending = this.#pendingAttaches.get(id);
-      pending !== undefined;
-      pending = this.#pendingAttaches.get(id)
-    ) {
-      await pending;
-    }
   }
 
   /** Checks the bridge's ports for changes. Called every second. */
@@ -358,13 +341,8 @@ export class WorkloadRegistryRunner {
       case 'save':
         this.#deps.workloadStore.markDirty();
         return;
-      case 'attach': {
-        const { id } = action;
-        const done = this.#attach(action).then(() => {
-          if (this.#pendingAttaches.get(id) === done) this.#pendingAttaches.delete(id);
-        });
-        this.#pendingAttaches.set(id, done);
-      }
+      case 'attach':
+        void this.#attach(action);
     }
   }
 

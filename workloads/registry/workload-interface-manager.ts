@@ -11,7 +11,6 @@ import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_NAME,
-  WORKLOAD_READY_FLAG,
 } from '../../host/linux/interface-names.js';
 import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.js';
 import { identifyTargetWorkload, openTargetNetns } from './workload-target.js';
@@ -136,22 +135,6 @@ export class WorkloadInterfaceManager {
       const removed = addresses.filter(isSelected);
       await this.#connector.removeAddresses(netns, found, ipv6Mapping.withDerived(removed));
       return removed.map(formatCidr);
-    });
-  }
-
-  /**
-   * Sets the ready flag on a workload's overlay interface. A container that was created through the
-   * Docker API proxy waits for this flag before it runs its command.
-   */
-  async markReady(target: string): Promise<void> {
-    const change = { setLink: WORKLOAD_INTERFACE_NAME, flags: WORKLOAD_READY_FLAG };
-    await this.#withTargetNetns(target, async (netns) => this.#deps.ip.change(netns, [change]));
-  }
-
-  async isReady(target: string): Promise<boolean> {
-    return await this.#withTargetNetns(target, async (netns) => {
-      const flags = this.#deps.ip.link(netns, WORKLOAD_INTERFACE_NAME)?.flags ?? 0;
-      return (flags & WORKLOAD_READY_FLAG) !== 0;
     });
   }
 

@@ -228,14 +228,6 @@ export class WorkloadRegistry {
     return this.#entries.get(id)?.state === 'resting';
   }
 
-  /**
-   * Returns the error from attaching a container, or null if there is none or an attach is pending.
-   */
-  getAttachError(id: string): string | null {
-    const entry = this.#entries.get(id);
-    return entry?.attaching === 'no' ? entry.attachError : null;
-  }
-
   isDetached(id: string): boolean {
     return this.#entries.get(id)?.isDetached === true;
   }

@@ -25,7 +25,7 @@ exec "$@"
 `;
 
 e2e(
-  'containers created by the Weave Net 2 API proxy are attached every time they start',
+  'containers created by the Weave Net 2 API proxy keep their addresses, and are attached every time they start',
   ['tar'],
   async (lab, t) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
@@ -40,6 +40,16 @@ e2e(
       await start('any');
       await start('fixed', '-e', 'WEAVE_CIDR=10.2.1.4/24');
       await start('apart', '-e', 'WEAVE_CIDR=none');
+      // Attach one container as Weave Net 2 did, so that it is running when the router starts.
+      await start('running');
+      const pid = (await docker.ok('inspect', '-f', '{{.State.Pid}}', 'running')).trim();
+      const attach = `ip link add weave type bridge; ip link set weave up
+        ip link add vethwepl${pid} mtu 1376 type veth peer name ethwe mtu 1376 netns ${pid}
+        ip link set vethwepl${pid} master weave up
+        nsenter -t ${pid} -n sh -ec 'ip address add 10.36.7.7/16 dev ethwe
+          ip link set ethwe up; ip route add 224.0.0.0/4 dev ethwe'`;
+      const attached = await lab.exec(host.netns, ['sh', '-ec', attach]);
+      assert.equal(attached.code, 0, attached.stderr);
       // An image can supply its own /w/w, even in a volume. That must not get it attached.
       const impostors = { plain: [], volume: ['-v', '/w'] };
       for (const [name, volume] of Object.entries(impostors)) {
@@ -64,6 +74,16 @@ e2e(
           assert.deepEqual([...new Set(found)], found.length === 0 ? [] : [cidr]);
           return found.length === count;
         });
+      await expectStarts('running', '10.36.7.7/16', 1);
+      await waitFor('the name of the running container', SOON_MS, async () =>
+        /^running +10\.36\.7\.7 /m.test(await host.weaveOk('status', 'dns')),
+      );
+      assert.deepEqual(
+        (await docker.exec('running', 'ip', '-4', 'addr', 'show', 'ethwe')).match(/inet \S+/g),
+        ['inet 10.36.7.7/16'],
+      );
+      await docker.ok('restart', '--time=0', 'running');
+      await expectStarts('running', '10.36.7.7/16', 2);
       await expectStarts('any', '10.36.0.1/16', 1);
       await expectStarts('fixed', '10.2.1.4/24', 1);
       await docker.ok('restart', '--time=0', 'any');

@@ -40,7 +40,6 @@ import { waitFor } from '../../support/wait.js';
 const TESTED_ELSEWHERE = {
   'README.md, Run it on Kubernetes': 'cluster/life',
   'docs/getting-started.md, Packages': 'e2e/router/debian-package',
-  'docs/guides/docker.md, Swarm': 'e2e/docker/managed-plugin',
   'docs/guides/docker.md, Podman': 'e2e/cni/podman',
   'docs/guides/kubernetes.md': 'cluster/life',
   'docs/guides/operate.md': 'boot/service',

@@ -45,7 +45,7 @@ function bootMachine(admin: Host, switchNetns: string, index: number): Host {
 async function joinFleet(host: Host, admin: Host, token: string, name: string): Promise<Worker> {
   await host.weaveOk(
     ...['join', admin.address, token, '--socket', host.socketPath, '--nickname', name],
-    ...['--docker-api=', '--plugin-mesh-socket=', '--plugin-socket=', '--proxy=false', '--lanes=0'],
+    ...['--docker-api=', '--plugin-mesh-socket=', '--plugin-socket=', '--lanes=0'],
     ...['--config', join(host.lab.folder, 'empty.yaml'), '--db-prefix', join(host.folder, 'db')],
     ...['--password-file', join(host.folder, 'password'), '--log-file', join(host.folder, 'log')],
   );

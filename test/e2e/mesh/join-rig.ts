@@ -21,7 +21,7 @@ export const nameOf = async (host: Host): Promise<string> => (await host.report(
 /** Returns the options that keep a router's files in the host's folder. The name is not set. */
 export const options = (host: Host): string[] => [
   ...['--socket', host.socketPath, '--nickname', host.nickname, '--no-expose', '--no-dns'],
-  ...['--docker-api=', '--plugin-mesh-socket=', '--plugin-socket=', '--proxy=false', '--lanes=0'],
+  ...['--docker-api=', '--plugin-mesh-socket=', '--plugin-socket=', '--lanes=0'],
   '--config',
   join(host.lab.folder, 'empty.yaml'),
   ...['--db-prefix', join(host.folder, 'db'), '--log-file', join(host.folder, 'log')],

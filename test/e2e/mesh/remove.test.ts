@@ -85,7 +85,7 @@ async function joinAndLaunch(host: Host, admin: Host, token: string, range = '')
     ...['--socket', host.socketPath, '--docker-api=', `--ipalloc-range=${range}`, '--no-expose'],
     ...['--no-dns', '--db-prefix', `${host.folder}/db`, '--log-file', `${host.folder}/log`],
     ...['--password-file', passwordFile(host), '--config', config, '--lanes=0'],
-    ...['--plugin-mesh-socket=', '--plugin-socket=', '--proxy=false'],
+    ...['--plugin-mesh-socket=', '--plugin-socket='],
   );
 }
 

@@ -9,7 +9,7 @@ import { run } from '../../support/shell.js';
  * what looks like a real host.
  */
 const HOST = ['unshare', '--net', '--pid', '--mount', '--fork', '--kill-child', '--mount-proc'];
-const ARGS = '--no-dns --docker-api= --plugin=false --proxy=false --no-expose --no-restart';
+const ARGS = '--no-dns --docker-api= --plugin=false --no-expose --no-restart';
 
 e2e(
   'weave launch writes through a symlinked configuration file and warns if the file is read-only',

@@ -48,7 +48,6 @@ e2e(
       socket: h1.socketPath,
       'plugin-mesh-socket': at('p1'),
       'plugin-socket': at('p2'),
-      proxy: at('proxy.sock'),
     };
     // The policy metrics port is tested in test/e2e/kubernetes/node.test.ts.
     const others = { discovery: 6785, 'npc-metrics-addr': '' };
@@ -60,8 +59,8 @@ e2e(
       return (await lab.exec(h1.netns, ['ss', '-Hltn'])).stdout.includes(':6786');
     });
     const args = [
-      ...[...RANGE, '--proxy=true', `--docker-api=${at('docker.sock')}`],
-      ...['--metrics-addr=127.0.0.1:6786', '--discovery=multicast', `-H=${at('proxy.sock')}`],
+      ...[...RANGE, `--docker-api=${at('docker.sock')}`],
+      ...['--metrics-addr=127.0.0.1:6786', '--discovery=multicast'],
       ...[`--plugin-mesh-socket=${at('p1')}`, `--plugin-socket=${at('p2')}`],
     ];
     h1.spawnRouter({ password: PASSWORD, args });

@@ -117,8 +117,7 @@ async function testContainers(
   bin: string,
 ) {
   const folder = join(hosts[0].folder, 'shop');
-  const proxy = `unix://${join(hosts[0].folder, 'proxy.sock')}`;
-  const options = ['--hostname-from-label=name', '--proxy', '-H', proxy];
+  const options = ['--hostname-from-label=name'];
   const network = await startNetwork(hosts, [...docker.routerArgs, ...options]);
   const { h1, h2, outsider } = network;
   const compose = (...words: string[]): Promise<string> =>
@@ -207,11 +206,6 @@ async function testContainers(
     'an image with a hostname and a domain name': async () => {
       const flags = ['--hostname=app', '--domainname=shop.weave.local'];
       await start('tool', await makeImage('hosted', 'ENV HOSTNAME=app', ...flags));
-    },
-    'an image with WEAVE_CIDR, through the API proxy': async () => {
-      const image = await makeImage('addressed', 'ENV WEAVE_CIDR=10.2.1.4/24');
-      const words = ['run', '-d', '--net=none', '--name=tool', image, 'sleep', '1000'];
-      await runOk(['docker', ...words], { env: { DOCKER_HOST: proxy } });
     },
     'a hostname, address, interface alias and cgroup that the container sets': async () => {
       await start('tool', IMAGE, '--net=none', '--cap-add=NET_ADMIN', '--cap-add=SYS_ADMIN');

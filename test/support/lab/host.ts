@@ -85,7 +85,7 @@ export const ownRouter: RouterKind = {
     // Disable IPAM and Docker by default. Tests that need them override these options.
     ...['--ipalloc-range', '', '--docker-api', ''],
     // The default plugin directory belongs to the test machine's own Docker daemon.
-    ...['--plugin-mesh-socket', '', '--plugin-socket', '', '--proxy=false'],
+    ...['--plugin-mesh-socket', '', '--plugin-socket', ''],
     // Exposing the host would use an address and upset the tests' allocation counts.
     '--no-expose',
     // Ignore any password file that belongs to a router installed on the test machine.

@@ -3,31 +3,15 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fixture } from './fixture.js';
 
-test('weave env and weave config point Docker clients at the proxy, and weave env --restore undoes this', async (t) => {
-  const { control, weave } = await fixture(t);
-  const none = await weave(['env']);
-  assert.deepEqual([none.code, none.stdout], [0, '']);
-  assert.equal((await weave(['config'])).code, 1);
-  const proxy = 'unix:///run/weave/docker.sock';
-  const serve = (...Addresses: string[]): void => {
-    control.reporter.base = { ...control.reporter.base, Proxy: { Addresses } };
-  };
-  serve(proxy);
-  assert.equal((await weave(['env'])).stdout, `export DOCKER_HOST=${proxy} ORIG_DOCKER_HOST=\n`);
-  assert.equal((await weave(['config'])).stdout, `-H=${proxy}\n`);
-  const before = { DOCKER_HOST: 'tcp://10.0.0.1:2375' };
-  const expected = `export DOCKER_HOST=${proxy} ORIG_DOCKER_HOST=${before.DOCKER_HOST}\n`;
-  assert.equal((await weave(['env'], before)).stdout, expected);
-  // Run `weave env` again in the same shell.
-  const now = { DOCKER_HOST: proxy, ORIG_DOCKER_HOST: before.DOCKER_HOST };
-  assert.equal((await weave(['env'], now)).stdout, expected);
-  assert.equal(
-    (await weave(['env', '--restore'], now)).stdout,
-    `DOCKER_HOST=${before.DOCKER_HOST}\n`,
-  );
-  assert.equal((await weave(['env', '--restore'])).code, 1);
-  const evil = await weave(['env', '--restore'], { ORIG_DOCKER_HOST: "a;b'c" });
-  assert.equal(evil.stdout, "DOCKER_HOST='a;b'\\''c'\n");
+test('weave env and weave config fail, name the replacement of the proxy, and are not in the help', async (t) => {
+  const { weave } = await fixture(t);
+  for (const words of [['env'], ['env', '--restore'], ['config']]) {
+    const { code, stdout, stderr } = await weave(words, { DOCKER_HOST: 'tcp://192.0.2.9:12375' });
+    // Shells evaluate the standard output of these commands.
+    assert.deepEqual([code, stdout], [1, '']);
+    assert.match(stderr, /^weave \w+: .*proxy was removed; use .*--net=weave.*'weave attach'\n$/);
+  }
+  assert.doesNotMatch((await weave(['help', '--all'])).stdout, /^ *(weave )?(env|config)\b/m);
 });
 
 test('docker-bridge-ip and bridge-type print the format that scripts expect', async (t) => {

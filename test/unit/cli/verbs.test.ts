@@ -471,7 +471,7 @@ test('a port that is out of range is reported as bad input', async (t) => {
 test('every command either changes no state, or reports "changed" and is tested twice in a row', () => {
   const readOnly = [
     ...['status', 'top', 'events', 'doctor', 'report', 'bugreport', 'version', 'ping', 'trace'],
-    ...['ps', 'ipam', 'ipam check', 'dns-lookup', 'dns-args', 'env', 'config', 'docker-bridge-ip'],
+    ...['ps', 'ipam', 'ipam check', 'dns-lookup', 'dns-args', 'docker-bridge-ip'],
     ...['bridge-type', 'route', 'npc', 'npc explain', 'password', 'join-token list'],
   ];
   const createsSecret = ['password rotate', 'join-token'];

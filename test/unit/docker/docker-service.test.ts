@@ -37,14 +37,11 @@ function makeService({
     {
       config: {
         ...parseRouterConfig().docker,
-        managed: null,
         meshSocket,
         globalSocket: null,
-        proxy: null,
       },
       bridge: 'weave',
       engineSockets,
-      naming: null,
     },
     {
       workloadStore: {

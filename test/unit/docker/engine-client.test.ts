@@ -72,7 +72,7 @@ test('a network that Docker refuses to delete is reported, and the others are st
     },
   );
   const manager = new DockerNetworkManager(
-    { managed: null, meshSocket: null, globalSocket: null, defaultSubnet: null },
+    { meshSocket: null, globalSocket: null, defaultSubnet: null },
     [],
     { engines: new DockerEngineClient([socket]), onChange: () => {}, env: testEnv() },
   );

@@ -21,7 +21,7 @@ for (const name of ['weaver.bundle.js', 'data-plane.worker.js']) {
 
   test(`${name} neither contains the libraries of optional features nor imports them at startup`, () => {
     // esbuild labels each lazily evaluated module with its path.
-    const pattern = /(node_modules\/|(from|import)\s*")(@bufbuild|lossless-json|re2js)/;
+    const pattern = /(node_modules\/|(from|import)\s*")(@bufbuild|re2js)/;
     assert.equal(pattern.exec(source)?.[0], undefined);
   });
 }

@@ -8,7 +8,6 @@ const PLAIN: LinkState = {
   mac: '',
   mtu: 1500,
   up: true,
-  flags: 1,
   carrier: false,
   master: null,
   peerIndex: null,

@@ -81,27 +81,19 @@ test("the HTTP API's responses match those captured from Weave Net 2", async () 
   }
 });
 
-test('a Docker API request sent to the router gets a 404 response that suggests weave env', async () => {
+test('a Docker API request sent to the router gets a 404 response that names the replacement of the proxy', async () => {
   const { send } = control();
   // `docker build` uses /session and /grpc, and the Python client uses /version.
   for (const url of ['/v1.41/containers/json', '/_ping', '/version', '/session', '/grpc']) {
     const { status, body } = await send({ method: 'GET', url });
     assert.equal(status, 404);
-    assert.match(JSON.parse(body).message, /run 'weave env' to get the proxy's address/);
+    assert.match(JSON.parse(body).message, /unset DOCKER_HOST, and use .*--net=weave/);
   }
 });
 
 test('the HTTP endpoints of disabled services return 404', async () => {
   const { send } = control();
-  for (const url of [
-    '/ip',
-    '/ip/c1',
-    '/ring',
-    '/name',
-    '/domain',
-    '/ipinfo/tracker',
-    '/proxyaddrs',
-  ]) {
+  for (const url of ['/ip', '/ip/c1', '/ring', '/name', '/domain', '/ipinfo/tracker']) {
     const { status, body } = await send({ method: 'GET', url });
     assert.deepEqual([status, body], [404, '404 page not found\n'], url);
   }

@@ -77,10 +77,6 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'docker-bridge': ['lo', 'name-of-a-bridge'],
   'plugin-mesh-socket': ['weave.sock', LONG_SOCKET],
   'plugin-socket': ['weave.sock', LONG_SOCKET],
-  tlscacert: ['ca.pem'],
-  tlscert: ['cert.pem'],
-  tlskey: ['key.pem'],
-  H: ['tcp://224.0.0.1:2375', 'tcp://10.0.0.1:65536', `unix://${LONG_SOCKET}`],
 };
 
 function refusal(argv: string[], env: Record<string, string> = {}, yaml: string | null = null) {
@@ -112,7 +108,7 @@ test('every router option rejects unusable values from the command line, environ
     const values = IMPOSSIBLE[name as OptionName];
     if (values === undefined) problems.push(`--${name} has no impossible values in this test`);
     for (const value of values ?? []) {
-      const given = name === 'H' ? [`-H=${value}`] : [`--${name}=${value}`];
+      const given = [`--${name}=${value}`];
       check(name, value, () => refusal(given));
       const { env } = spec as { env?: string };
       if (env !== undefined) check(env, value, () => refusal([], { [env]: value }));
@@ -143,10 +139,10 @@ test('rejects two options that use the same port or socket', () => {
     'metrics-addr',
     'npc-metrics-addr',
   ];
-  const sockets = ['socket', 'plugin-mesh-socket', 'plugin-socket', 'H', 'status-addr'];
+  const sockets = ['socket', 'plugin-mesh-socket', 'plugin-socket', 'status-addr'];
   const groups = [
     ['--port=7000', ...ports.map((name) => `--${name}=127.0.0.1:7000`)],
-    sockets.map((name) => `${name === 'H' ? '-' : '--'}${name}=/run/x.sock`),
+    sockets.map((name) => `--${name}=/run/x.sock`),
   ];
   for (const words of groups) {
     for (const [index, word] of words.entries()) {

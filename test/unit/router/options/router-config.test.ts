@@ -12,7 +12,7 @@ import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.js';
 import { type FileReader, redactArguments } from '../../../../router/options/load-password.js';
-import { unsupportedOptions } from '../../../../router/options/option-table.js';
+import { dashesOf, unsupportedOptions } from '../../../../router/options/option-table.js';
 import {
   type LoadedConfig,
   parseStartupAction,
@@ -166,19 +166,18 @@ test('each option changes its own configuration fields and no others', () => {
 
 test('the arguments and options kept for a dry run or a reload contain no password', () => {
   const given = { env: { WEAVE_MTU: '1300' }, files: { [YAML]: 'port: 1\neager: 9\n' } };
-  const argv = ['--port=2', '--password=hidden', '--password-file=/p', '-H=/proxy.sock', 'peer'];
+  const argv = ['--port=2', '--password=hidden', '--password-file=/p', 'peer'];
   const { args, options } = loaded(argv, given);
-  assert.deepEqual(args, ['--port=2', '--eager=9', '--mtu=1300', '-H=/proxy.sock']);
+  assert.deepEqual(args, ['--port=2', '--eager=9', '--mtu=1300']);
   assert.deepEqual([options['port'], options['password']], [2, '']);
 });
 
-test('rejects two listeners on the same port or socket, and several proxy addresses', () => {
+test('rejects two listeners on the same port or socket', () => {
   assert.match(refused(['--metrics-addr=:6784']), /^--http-addr: port 6784 is also used by --met/);
   assert.match(refused(['--http-addr=/s', '--socket=/s']), /^--http-addr: \/s is also used by/);
   loaded(['--metrics-addr=192.0.2.1:6784']);
   const hosts = '--host=192.0.2.1,2001:db8::1';
   assert.match(refused([hosts, '--metrics-addr=[2001:db8::1]:6783']), /^--port: port 6783 is also/);
-  assert.match(refused(['-H=/a.sock', '-H=/b.sock']), /^-H: give only one address/);
 });
 
 test('a Kubernetes node uses its stored membership only if the cluster supplies no password', () => {
@@ -393,15 +392,12 @@ test('each obsolete option and variable is refused with advice, unless it is alr
   const advice = (field: string) => new RegExp(`^${field}: .+; (use|remove|unset|list) `);
   const pod = { HOSTNAME: 'node1' };
   for (const [name, option] of unsupportedOptions) {
-    if (name === 'no-detect-tls') continue;
-    const arg = `--${name}=true`;
-    assert.match(refused([arg]), advice(`--${name}`));
+    const flag = `${dashesOf(name)}${name}`;
+    const arg = `${flag}=true`;
+    assert.match(refused([arg]), advice(flag));
     assert.match(refused([], { files: { [YAML]: `${name}: true` } }), advice(`${name} in ${YAML}`));
-    assert.match(
-      refused(['--kubernetes'], { env: { ...pod, EXTRA_ARGS: arg } }),
-      advice(`--${name}`),
-    );
-    loaded([`--${name}=${option.switch ? 'false' : ''}`]);
+    assert.match(refused(['--kubernetes'], { env: { ...pod, EXTRA_ARGS: arg } }), advice(flag));
+    loaded([`${flag}=${option.switch ? 'false' : ''}`]);
   }
   const satisfied = {
     CHECKPOINT_DISABLE: '1',
@@ -414,10 +410,17 @@ test('each obsolete option and variable is refused with advice, unless it is alr
       assert.match(refused(argv, { env: { ...pod, [name]: 'legacy' } }), advice(name));
       loaded(argv, { env: { ...pod, [name]: '' } });
     }
-    loaded([...argv, '--weave-bridge=weave', '--no-detect-tls'], { env: { ...pod, ...satisfied } });
+    loaded([...argv, '--weave-bridge=weave'], { env: { ...pod, ...satisfied } });
   }
   assert.match(refused(['--expect-npc']), advice('--expect-npc'));
   loaded(['--expect-npc'], { env: { KUBERNETES_SERVICE_HOST: '10.96.0.1' } });
+});
+
+test('the options of the Docker API proxy and the Swarm plugin name their replacements', () => {
+  assert.match(refused(['-H', 'tcp://:12375']), /^-H: .*--net=weave.*'weave attach'\n$/);
+  assert.match(refused(['--proxy']), /^--proxy: .*--net=weave.*'weave attach'\n$/);
+  assert.match(refused(['--plugin-v2']), /^--plugin-v2: .*use Compose/);
+  loaded(['--proxy=false']);
 });
 
 test('warns about an open control API, and about trusted subnets without a password', () => {
@@ -517,7 +520,6 @@ test('exits with 125 for an unknown option and with 0 for --help and --version',
   }
   for (const [typed, meant] of [
     ['-port', '--port'],
-    ['--H', '-H'],
     ['--ipaloc-range=x', '--ipalloc-range'],
   ]) {
     const request = start([typed as string]);

@@ -64,7 +64,7 @@ for (const { title, report, pages } of cases) {
   });
 }
 
-test('weave status formats its version check, proxy and plugin sections', () => {
+test('weave status formats its version check and plugin sections', () => {
   const report = emptyReport();
   const check = { ...report.VersionCheck, Enabled: true, NextCheckAt: '2022-04-06T12:30:00.5Z' };
   const page = (changed: Partial<RouterStatusReport>): string =>
@@ -80,8 +80,6 @@ test('weave status formats its version check, proxy and plugin sections', () => 
   assert.match(page({ VersionCheck: check }), /\(failed to check latest version - see logs; next/);
   const singleVersion = { ...report.Router, ProtocolMinVersion: 2 };
   assert.match(page({ Router: singleVersion }), /Protocol: weave 2\n/);
-  const proxy = page({ Proxy: { Addresses: ['a', 'b'] } });
-  assert.ok(proxy.endsWith('\n\n        Service: proxy\n        Address: a, b\n'));
   const plugin = page({ Plugin: { Config: {}, DriverName: 'weave' } });
   assert.ok(plugin.endsWith('\n        Service: plugin (legacy)\n     DriverName: weave\n'));
 });

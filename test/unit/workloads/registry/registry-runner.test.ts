@@ -5,6 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import {
   WorkloadRegistryRunner,
   type WorkloadRegistryRunnerDeps,
@@ -96,11 +97,12 @@ test('a workload whose bridge port disappears loses its DNS names, pending reque
   assert.deepEqual(calls.slice(2), ['addresses of blue']);
 });
 
-test('code that restarts a container can wait until the container is reattached', async () => {
+test('a restarted container gets a new address if its old one is taken', async () => {
   const { workloads, health } = rig([]);
   const calls: string[] = [];
   workloads.addSpec(ID, { ...EMPTY_ATTACH_SPEC, cidrs: ['10.36.0.1/16'] });
-  await workloads.handleRestarted(ID);
+  workloads.handleRestarted(ID);
+  await setImmediate();
   assert.deepEqual(problemLines(health), [], 'the router is still starting');
   workloads.setActionHandlers({
     attach: async (_id, addresses) => {
@@ -111,7 +113,8 @@ test('code that restarts a container can wait until the container is reattached'
       return ['10.36.0.9/16'];
     },
   });
-  await workloads.handleRestarted(ID);
+  workloads.handleRestarted(ID);
+  await setImmediate();
   assert.deepEqual(calls, ['10.36.0.1/16', 'net:10.36.0.0/16']);
   assert.deepEqual(workloads.registry.getSpec(ID)?.cidrs, ['10.36.0.9/16']);
 });
