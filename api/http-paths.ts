@@ -47,9 +47,6 @@ export const ApiPath = {
   handOver: '/hand-over',
 } as const;
 
-/** Response header that tells TCP clients the path of the router's Unix socket. */
-export const SOCKET_PATH_HTTP_HEADER = 'Weave-Socket';
-
 /** Substitutes `values`, in order, for the `:name` placeholders in a path. */
 export function fillPathPlaceholders(path: string, ...values: readonly string[]): string {
   let next = 0;

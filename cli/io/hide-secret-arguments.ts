@@ -18,9 +18,8 @@ export const SECRET = /weave\d?-[\w-]{32,}/g;
 const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
 export function hideSecretsInProcessArguments(): void {
-  // If the command is `weave join`, scan the parent processes even if `argv` contains no token. The
-  // package's wrapper script removes the token from `argv`, but a parent process such as sudo may
-  // still have the token on its command line.
+  // If the command is `weave join`, scan the parent processes even if `argv` contains no token. A
+  // parent such as `sh -c 'echo TOKEN | weave join …'` may have it on its command line.
   const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);
   process.title = 'weave';
   if (!mayHaveSecret) return;

@@ -25,7 +25,6 @@ import {
   renderWeaverManPage,
 } from './man-pages.js';
 import { SBOM_AND_LICENCE_FILES } from './sbom-and-licences.js';
-import { renderWeaveWrapperScript } from './wrapper-script.js';
 
 export const PACKAGE_NAME = 'weave-net';
 export const MAINTAINER = 'Weave Net in TypeScript <weave-net@localhost>';
@@ -110,10 +109,7 @@ export function populatePackageTree(
   cpSync(programs, join(tree, HOME), { recursive: true });
   mkdirSync(join(tree, 'usr/bin'), { recursive: true });
   for (const { name } of NODE_PROGRAMS) {
-    const command = join(tree, 'usr/bin', name);
-    if (name === 'weave')
-      writeFileSync(command, renderWeaveWrapperScript(`/${HOME}/weave`), { mode: 0o755 });
-    else symlinkSync(`../lib/${PACKAGE_NAME}/${name}`, command);
+    symlinkSync(`../lib/${PACKAGE_NAME}/${name}`, join(tree, 'usr/bin', name));
   }
   const unit = readFileSync(join(root, 'deploy/weave.service'), 'utf8')
     .replace(/\/usr\/bin\/env node \S+\/main\.js/g, `/${HOME}/weaver`)

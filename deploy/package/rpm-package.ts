@@ -79,7 +79,7 @@ Release: 1
 Summary: ${PACKAGE_SUMMARY}
 License: ${license}
 Packager: ${MAINTAINER}
-Requires: ${['bash', 'iproute', 'nftables', ...libraryRequirements(tree)].join(', ')}
+Requires: ${['iproute', 'nftables', ...libraryRequirements(tree)].join(', ')}
 AutoReqProv: no
 
 %description

@@ -5,7 +5,6 @@
  * Source: docs/weave-net-2/http-api.md 1, 9.
  */
 
-import { SOCKET_PATH_HTTP_HEADER } from '../../api/http-paths.js';
 import { MAX_BODY_BYTES } from '../../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import {
@@ -54,11 +53,6 @@ export interface RequestAccessChecks {
   readonly requiresLocalHostHeader?: boolean;
   /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
   readonly lookUpClientUid?: ApiServerDeps['lookUpClientUid'];
-  /**
-   * The path of the router's Unix socket, which is sent to clients in a response header. Null if
-   * the socket is disabled.
-   */
-  readonly socketPath?: string | null;
 }
 
 /**
@@ -122,18 +116,11 @@ function parseBody(text: string, type: string): unknown {
 }
 
 function createRequestFilter(
-  {
-    requiresLocalHostHeader: checkHost = false,
-    lookUpClientUid = null,
-    socketPath = null,
-  }: RequestAccessChecks,
+  { requiresLocalHostHeader: checkHost = false, lookUpClientUid = null }: RequestAccessChecks,
   counters: ApiRejectionCounters,
 ): (message: IncomingHttpMessage, reply: HttpResponse) => boolean {
-  // Node encodes header values as Latin-1, so convert the path to one character per UTF-8 byte.
-  const socketHeader = socketPath && Buffer.from(socketPath).toString('latin1');
   return (message, reply) => {
     reply.setHeader('X-Content-Type-Options', 'nosniff');
-    if (socketHeader !== null) reply.setHeader(SOCKET_PATH_HTTP_HEADER, socketHeader);
     const { method = '', headers } = message;
     const { host, origin } = headers;
     const [fetchSite, mode, destination] = ['site', 'mode', 'dest'].map(

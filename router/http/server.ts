@@ -65,12 +65,7 @@ export class ApiServer {
     // Unix sockets are protected by their file mode, so only TCP clients need a UID check.
     const lookUpClientUid = http?.kind === 'tcp' ? this.#deps.lookUpClientUid : null;
     const listeners = [
-      [
-        'http-addr',
-        http,
-        'control',
-        { requiresLocalHostHeader: true, lookUpClientUid, socketPath },
-      ],
+      ['http-addr', http, 'control', { requiresLocalHostHeader: true, lookUpClientUid }],
       ['socket', socket, 'control', {}],
       ['status-addr', status, 'status', { requiresLocalHostHeader: isLoopback(status) }],
       ['metrics-addr', metrics, 'metrics', {}],

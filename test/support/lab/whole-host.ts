@@ -10,7 +10,6 @@ import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'n
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { POST_INSTALL_SCRIPT } from '../../../deploy/package/maintainer-scripts.js';
-import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script.js';
 import { type RunResult, run, runOk, runSync } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
@@ -124,7 +123,7 @@ export class WholeHost {
   #install(name: string, names: Readonly<Record<string, string>>): void {
     const dist = join(projectRoot, 'dist');
     const node = (program: string): string => `${process.execPath} ${join(dist, program)}`;
-    this.#write('/usr/bin/weave', renderWeaveWrapperScript(node('cli/weave.js')), 0o755);
+    this.#write('/usr/bin/weave', `#!/bin/sh\nexec ${node('cli/weave.js')} "$@"\n`, 0o755);
     this.#write('/usr/bin/weaver', `#!/bin/sh\nexec ${node('router/main.js')} "$@"\n`, 0o755);
     const lines = Object.entries({ localhost: '127.0.0.1', ...names });
     this.#write('/etc/machine-id', `${createHash('md5').update(name).digest('hex')}\n`);

@@ -6,7 +6,6 @@ import { type AddressInfo, createServer } from 'node:net';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { formatJoinToken } from '../../../api/join/token.js';
-import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script.js';
 import { systemRandom } from '../../../sys/random.js';
 import { requireRoot } from '../../support/requirements.js';
 import { type RunResult, run } from '../../support/shell.js';
@@ -71,14 +70,4 @@ test('a join token read from standard input does not appear in the process list'
   const { shown, stderr } = await watchJoin(t, typed, `<<< ${TOKEN}`);
   assert.deepEqual(shown, []);
   assert.match(stderr, /closed the connection|ECONNRESET/);
-});
-
-test('the packaged weave wrapper passes a join token through standard input', async () => {
-  const script = renderWeaveWrapperScript(`sh -c 'echo "$*"; cat' program`);
-  const { stdout } = await run(['bash', '-c', script, 'weave', 'join', 'h', TOKEN, '--mtu', '9']);
-  assert.equal(stdout, `join h --mtu 9\n${TOKEN}\n`);
-  const other = await run(['bash', '-c', script, 'weave', 'join', 'h', '--token-file', '/t']);
-  assert.equal(other.stdout, 'join h --token-file /t\n');
-  const named = await run(['bash', '-c', script, 'weave', 'join', '--nickname', 'weave-1', 'h']);
-  assert.equal(named.stdout, 'join --nickname weave-1 h\n');
 });

@@ -34,7 +34,7 @@ test('the Debian and RPM packages install the same files, which are world-readab
   const programs = join(folder, 'programs');
   mkdirSync(join(programs, 'lib'), { recursive: true });
   for (const name of ['weaver', 'weave', 'weave-net', 'lib/main.js', ...SBOM_AND_LICENCE_FILES]) {
-    writeFileSync(join(programs, name), name);
+    writeFileSync(join(programs, name), name, { mode: name.startsWith('weave') ? 0o755 : 0o644 });
   }
   for (const architecture of ['x64', 'arm64'] as const) {
     const target = { architecture, compressed: false };
