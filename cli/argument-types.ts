@@ -16,11 +16,8 @@ export const flag = (describe: string) => ({ type: 'boolean', nargs: 0, describe
 export const value = (describe: string) =>
   ({ type: 'string', requiresArg: true, describe, coerce: last }) as const;
 
-/** The end of the description of every option that collects several values. */
-export const REPEATABLE_NOTE = '; may be given several times';
-
 export const repeatedValue = (describe: string) => ({
-  ...value(describe + REPEATABLE_NOTE),
+  ...value(`${describe}; may be given several times`),
   coerce: (given: Given): string[] => [given].flat(),
 });
 

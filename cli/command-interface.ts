@@ -29,39 +29,52 @@ export interface CommandContext {
 export interface HandlerArgs {
   readonly context: CommandContext;
   /**
-   * The unparsed words after the command name, without the global options. Commands that accept
-   * another program's options turn off strict mode and read these.
+   * The unparsed words after the command name, without the global options. Commands with
+   * `passesArgsOn` read these.
    */
   readonly rawArgs: readonly string[];
   /** Sets the exit code of a command that fails without an error message. */
   readonly setExitCode: (code: number) => void;
 }
 
-/** A yargs command module. `describe` is in lower case and has no full stop. */
-export type Command = CommandModule<HandlerArgs, HandlerArgs> & {
+interface CommandInfo {
   readonly command: string;
-  readonly describe: string;
-  /** The keys of the JSON result besides `changed`. Only commands that change state have them. */
-  readonly resultFields?: readonly string[];
-};
+  readonly aliases?: readonly string[];
+  /** A summary in lower case with no full stop, or false to hide the command from all help. */
+  readonly describe: string | false;
+  /** The usage line, if it differs from `command`. */
+  readonly usage?: string;
+  readonly subcommands?: readonly Command[];
+  /** Whether the command accepts another program's options, which yargs must not reject. */
+  readonly passesArgsOn?: boolean;
+}
+
+/** A yargs command module. */
+export type Command = CommandModule<HandlerArgs, HandlerArgs> &
+  CommandInfo & {
+    /** The keys of the JSON result besides `changed`. Only commands that change state have them. */
+    readonly resultFields?: readonly string[];
+  };
 
 /** The parsed arguments that a builder declares. */
 export type ArgsOf<Builder> = Builder extends (yargs: never) => Argv<infer Args> ? Args : never;
 
-interface CommandDeclaration<Args> {
-  readonly command: string;
-  readonly aliases?: readonly string[];
-  readonly describe: string;
+interface CommandDeclaration<Args> extends CommandInfo {
   readonly builder?: (yargs: Argv<HandlerArgs>) => Argv<Args>;
 }
 
-/**
- * Defines a command that changes no state. It returns the module unchanged, and only infers the
- * handler's types from the builder.
- */
-export const defineCommand = <Args = HandlerArgs>(
+/** Defines a command that changes no state. The handler's types are inferred from the builder. */
+export function defineCommand<Args = HandlerArgs>(
   module: CommandDeclaration<Args> & { readonly handler: (args: Args) => void | Promise<void> },
-): Command => module as unknown as Command;
+): Command {
+  const { usage, describe, subcommands = [], passesArgsOn = false } = module;
+  const builder = (yargs: Argv<HandlerArgs>) => {
+    if (usage !== undefined) yargs.usage(`$0 ${usage}\n\n${describe}`);
+    yargs.command([...subcommands]).strict(!passesArgsOn);
+    return module.builder?.(yargs) ?? yargs;
+  };
+  return { ...module, builder } as unknown as Command;
+}
 
 /** The result of a command that can change state. A field that does not apply is null or empty. */
 export interface ChangeOutcome<Field extends string> {
@@ -84,18 +97,19 @@ export function defineChangeCommand<const Field extends string, Args = HandlerAr
     readonly handler: (args: Args) => Promise<ChangeOutcome<NoInfer<Field>>>;
   },
 ): Command {
-  const handler = async (args: Args & HandlerArgs): Promise<void> => {
+  const handler = async (args: Args): Promise<void> => {
+    const { context } = args as HandlerArgs;
     const { changed, text, fields, notes = [] } = await module.handler(args);
     const entries = module.resultFields.map((field) => [field, fields[field]]);
-    printResult(args.context, text, { changed, ...Object.fromEntries(entries) });
-    for (const note of notes) args.context.printNote(note);
+    printResult(context, text, { changed, ...Object.fromEntries(entries) });
+    for (const note of notes) context.printNote(note);
   };
-  return { ...module, handler } as unknown as Command;
+  return defineCommand({ ...module, handler });
 }
 
 export const commandName = ({ command }: Command): string => command.replace(/ .*/, '');
 
-/** The commands under one heading of `weave help --all`. */
+/** The commands under one heading of the man page and the reference. */
 export type CommandGroup = readonly [title: string, commands: readonly Command[]];
 
 export function printResult(context: CommandContext, text: string, value: unknown): void {

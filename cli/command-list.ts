@@ -1,4 +1,4 @@
-/** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
+/** Lists all `weave` subcommands, in the order in which `weave help` prints them. */
 import { type Command, type CommandGroup, commandName } from './command-interface.js';
 import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
@@ -36,22 +36,6 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Network policies', [npc]],
 ];
 
-/** The commands that `weave help` lists, in the order in which a new user typically runs them. */
-export const COMMON_COMMANDS: readonly Command[] = [
-  launch,
-  joinToken,
-  join,
-  status,
-  doctor,
-  ping,
-  attach,
-  detach,
-  ps,
-  allow,
-  stop,
-  reset,
-];
-
 export const COMMANDS: readonly Command[] = COMMAND_GROUPS.flatMap(([, commands]) => commands);
 
 export const findCommand = (name: string): Command | undefined =>
@@ -78,7 +62,12 @@ const ATTACH_BRIDGE_MESSAGE =
   ip link add to-weave mtu 1376 type veth peer name from-weave mtu 1376
   ip link set to-weave master BRIDGE up; ip link set from-weave master weave up`;
 
+const PROXY_MESSAGE =
+  "the Docker API proxy was removed; use 'docker run --net=weave' or 'weave attach'";
+
 /** Weave Net 2 commands that are no longer supported, with the message to print for each. */
 export const UNSUPPORTED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ['attach-bridge', ATTACH_BRIDGE_MESSAGE],
+  ['env', PROXY_MESSAGE],
+  ['config', PROXY_MESSAGE],
 ]);

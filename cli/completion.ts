@@ -1,8 +1,7 @@
 /** `weave completion` prints a shell script that asks yargs for completions on each Tab key. */
-import { REPEATABLE_NOTE, required } from './argument-types.js';
-import { type Command, commandName, defineCommand } from './command-interface.js';
+import { required } from './argument-types.js';
+import { type Command, defineCommand } from './command-interface.js';
 import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
-import { type ArgumentDescription, describeCommand, describeOptions } from './describe-command.js';
 
 const SHELLS = ['bash', 'zsh', 'fish'] as const;
 
@@ -23,7 +22,7 @@ export const completion = defineCommand({
 export function generateCompletionScript(shell: (typeof SHELLS)[number]): string {
   const { env } = process;
   process.env = { SHELL: shell };
-  const parser = createParser([]);
+  const parser = createParser([], []);
   process.env = env;
   let script = '';
   parser.completion().parseSync(['completion'], {}, (_error, _args, output) => {
@@ -42,51 +41,19 @@ export function generateCompletionScript(shell: (typeof SHELLS)[number]): string
 
 /** Answers a completion script. No command can act here, because none receives a context. */
 export function listCompletions(argv: readonly string[], commands: readonly Command[]): string {
-  const options = listOptions(argv, commands);
-  // yargs would offer commands and options as the value. With no answer, the shell offers files.
-  if (isAtOptionValue(argv, options)) return '';
-  // yargs does not offer an option that is already on the line, so hide the repeatable ones.
-  const repeatable = options
-    .filter(({ meaning }) => meaning.endsWith(REPEATABLE_NOTE))
-    .map(({ option }) => option.split(' ')[0]);
-  const words = argv.filter((word, at) => at === argv.length - 1 || !repeatable.includes(word));
   let completions = '';
-  createParser([])
-    .command([...commands])
+  createParser(commands, [])
     .options(GLOBAL_OPTIONS)
     // The command line is incomplete, so validation errors are expected.
     .fail(() => {})
-    .parseSync(words, {}, (_error, _args, output) => {
+    .parseSync([...argv], {}, (_error, _args, output) => {
       completions = output;
     });
-  // A positional argument may be a path too, so offer options only after a dash.
+  // Offer options only after a dash. With no candidates, the shell offers file names.
   const wantsOption = argv.at(-1)?.startsWith('-');
   return completions
     .split('\n')
     .filter((line) => wantsOption || !line.startsWith('-'))
     .map((line) => `${line}\n`)
     .join('');
-}
-
-/** Returns the global options, and those of the commands that are named on the line. */
-function listOptions(argv: readonly string[], commands: readonly Command[]): ArgumentDescription[] {
-  const options = commands
-    .filter((command) => argv.includes(commandName(command)))
-    .map((command) => describeCommand(command))
-    .flatMap((description) => [description, ...description.subcommands])
-    .flatMap((description) => description.options);
-  return [...describeOptions(GLOBAL_OPTIONS), ...options];
-}
-
-/** Returns whether the last word is the value of an option. */
-function isAtOptionValue(
-  argv: readonly string[],
-  options: readonly ArgumentDescription[],
-): boolean {
-  // bash splits `--output=json` into three words.
-  const previous = argv.slice(0, -1).findLast((word) => word !== '=');
-  if (!previous?.startsWith('-')) return false;
-  return options
-    .map(({ option }) => option.split(/,? /))
-    .some((words) => words.includes(previous) && !words.at(-1)?.startsWith('-'));
 }

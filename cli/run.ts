@@ -1,6 +1,5 @@
 /**
- * Runs a command line: extracts the global options, lets yargs dispatch the rest, and converts
- * failures to messages and exit codes.
+ * Runs a command line: lets yargs dispatch it, and converts failures to messages and exit codes.
  * Source: docs/weave-net-2/cli.md 1, 2.
  */
 import { RouterClient } from '../api/router-client.js';
@@ -8,24 +7,24 @@ import type { RouterApiTransport } from '../api/transport.js';
 import { escapeTerminalOutput } from '../core/truncate-and-escape.js';
 import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
-import { dispatchCommand, type GlobalArgs, parseGlobalOptions } from './command-line-parser.js';
+import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.js';
 import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';
-import { REMOVED_PROXY_COMMANDS } from './commands/removed-proxy.js';
 import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
-import { describeCommand } from './describe-command.js';
 import {
   CliCommandError,
   CommandUsageError,
   EXIT_CODES,
   toCliCommandError,
 } from './exit-codes-and-errors.js';
-import { help, printHelp } from './help.js';
+import { formatHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { SECRET } from './io/hide-secret-arguments.js';
 import { findOptionValue } from './router-arguments.js';
 import { withProgramPath } from './source-checkout-program-path.js';
 
-const ALL_COMMANDS = [...COMMANDS, help, completion];
+const ALL_COMMANDS = [...COMMANDS, completion];
+/** The commands in which `-h` takes a hostname, as in Weave Net 2. */
+const HOSTNAME_COMMANDS = ['expose', 'dns-add', 'dns-remove', 'dns-args'];
 const CLEAR_SCREEN = '\u001b[H\u001b[2J';
 
 export interface CliDeps {
@@ -45,42 +44,40 @@ export interface CliDeps {
  * so an exception from this function indicates a bug.
  */
 export async function runCli(argv: readonly string[], given: CliDeps): Promise<number> {
-  let deps = given;
-  let globals: GlobalArgs = {
-    remainingArgs: [],
-    socket: null,
-    json: false,
-    isLocal: false,
-    help: false,
-  };
+  const words = withoutGlobalOptions(argv);
+  const [name = ''] = words;
+  // Errors must be printed as JSON even if yargs rejects the command line.
+  const isJson = findOptionValue('output', argv) === 'json';
+  const deps = isJson ? given : adaptAdviceToClone(name, given);
   try {
     if (argv[0] === COMPLETION_REQUEST) {
       given.stdout(listCompletions(argv, ALL_COMMANDS));
       return EXIT_CODES.ok;
     }
-    globals = parseGlobalOptions(argv);
-    deps = adaptAdviceToClone(globals, given);
-    return await runCommand(globals, deps);
+    if (argv.length === 0 || name === 'help' || asksForHelp(words)) {
+      const topic = name === 'help' ? words.slice(1) : words;
+      given.stdout(`${formatHelp(ALL_COMMANDS, topic)}\n`);
+      if (topic[0] === 'launch') given.stdout(`\n${given.host.readRouterHelp()}`);
+      return EXIT_CODES.ok;
+    }
+    return await runCommand(argv, deps);
   } catch (error) {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;
     const { exitCode } = failure;
     const message = hideSecrets(failure.message, argv);
-    const text =
-      failure instanceof CommandUsageError
-        ? usageError(message, globals.remainingArgs[0])
-        : message;
-    const output = globals.json ? JSON.stringify({ error: text, exitCode }) : text;
+    const text = failure instanceof CommandUsageError ? usageError(message, name) : message;
+    const output = isJson ? JSON.stringify({ error: text, exitCode }) : text;
     deps.stderr(`${escapeTerminalOutput(output)}\n`);
     return exitCode;
   }
 }
 
 /** Makes suggested commands use the path by which the user ran a clone's `weave` script. */
-function adaptAdviceToClone({ remainingArgs, json }: GlobalArgs, deps: CliDeps): CliDeps {
+function adaptAdviceToClone(name: string, deps: CliDeps): CliDeps {
   const path = deps.env['WEAVE_INVOKED_AS'];
-  if (path === undefined || json) return deps;
-  const isForPrograms = ['report', 'completion'].includes(remainingArgs[0] ?? '');
+  if (path === undefined) return deps;
+  const isForPrograms = ['report', 'completion'].includes(name);
   return {
     ...deps,
     stdout: (text) => deps.stdout(isForPrograms ? text : withProgramPath(text, path)),
@@ -88,8 +85,8 @@ function adaptAdviceToClone({ remainingArgs, json }: GlobalArgs, deps: CliDeps):
   };
 }
 
-function usageError(message: string, name: string | undefined): string {
-  const command = name === undefined ? 'weave' : `weave ${name}`;
+function usageError(message: string, name: string): string {
+  const command = findCommand(name) === undefined ? 'weave' : `weave ${name}`;
   return `${command}: ${message}${message.endsWith('?') ? ' See' : '; see'} '${command} --help'`;
 }
 
@@ -99,14 +96,10 @@ function hideSecrets(message: string, argv: readonly string[]): string {
   return secrets.reduce((text, secret) => text.replaceAll(secret, '[secret]'), message);
 }
 
-async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
-  const [first = 'help', ...rest] = globals.remainingArgs;
-  const name = first === '--version' ? 'version' : first;
-  const context = createContext(globals, deps);
-  if (globals.help || asksForHelp(name, rest)) {
-    await printHelp(['help', '-h'].includes(name) ? rest : [name, ...rest], context);
-    return EXIT_CODES.ok;
-  }
+async function runCommand(argv: readonly string[], deps: CliDeps): Promise<number> {
+  const words = withoutGlobalOptions(argv);
+  const [name = ''] = words;
+  if (name === '--version') return await runCommand(argv.with(argv.indexOf(name), 'version'), deps);
   if (REMOVED_COMMANDS.has(name)) {
     throw new CliCommandError(
       EXIT_CODES.failed,
@@ -117,40 +110,45 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   const reason = UNSUPPORTED_COMMANDS.get(name);
   if (reason !== undefined)
     throw new CliCommandError(EXIT_CODES.failed, `weave ${name}: ${reason}`);
-  // Reject a remote DOCKER_HOST, unless `--local` or `--socket` selects the router explicitly.
-  if (findCommand(name) !== undefined && !globals.isLocal && globals.socket === null) {
-    assertLocalDockerHost(deps.env['DOCKER_HOST']);
-  }
-  const commands = [...ALL_COMMANDS, ...REMOVED_PROXY_COMMANDS];
-  return await dispatchCommand(commands, [name, ...rest], context);
+  return await dispatchCommand(ALL_COMMANDS, argv, (globals) => {
+    // Reject a remote DOCKER_HOST, unless `--local` or `--socket` selects the router explicitly.
+    if (name !== 'completion' && !globals.local && globals.socket === undefined) {
+      assertLocalDockerHost(deps.env['DOCKER_HOST']);
+    }
+    return createContext(globals, words, deps);
+  });
 }
 
-/** Reports whether the arguments before `--` request help with `-h`. */
-function asksForHelp(name: string, words: readonly string[]): boolean {
-  if (name === '-h') return true;
-  const args = words.includes('--') ? words.slice(0, words.indexOf('--')) : words;
-  const command = name === 'completion' ? completion : findCommand(name);
-  if (command === undefined || !args.includes('-h')) return false;
-  // Some commands use `-h NAME` to pass a hostname, as in Weave Net 2. For those commands, `-h`
-  // means "help" only if it is the sole argument. This makes `weave dns-add ADDRESS -h $NAME` fail
-  // when $NAME is empty, instead of printing help and succeeding.
-  const takesName = describeCommand(command).options.some(({ option }) => option.startsWith('-h '));
-  return !takesName || words.length === 1;
+/**
+ * Reports whether a command line has `--help`, or ends with `-h`. After other arguments,
+ * `-h $NAME` must fail if $NAME is empty, instead of printing help and succeeding.
+ */
+function asksForHelp(words: readonly string[]): boolean {
+  const lacksHostname = HOSTNAME_COMMANDS.includes(words[0] ?? '') && words.length > 2;
+  return words.includes('--help') || (words.at(-1) === '-h' && !lacksHostname);
 }
 
 function createContext(
-  { remainingArgs, socket, json: isJsonOutput }: GlobalArgs,
+  { socket: givenSocket, output = 'text' }: GlobalArgs,
+  words: readonly string[],
   deps: CliDeps,
 ): CommandContext {
+  if (output !== 'text' && output !== 'json') {
+    throw new CliCommandError(
+      EXIT_CODES.badInput,
+      `--output: expected text or json, got "${output}"`,
+    );
+  }
+  const socket = givenSocket ?? null;
   const { connect, env, host, stdout, stderr } = deps;
   return {
-    router: new RouterClient(connect(socket, launchedEndpoint(remainingArgs))),
+    router: new RouterClient(connect(socket, launchedEndpoint(words))),
     host,
     // Escape all output, because a Weave Net 2 router does not validate the strings of its peers.
     stdout: (text) => stdout(escapeTerminalOutput(text)),
     redraw: (text) => stdout(CLEAR_SCREEN + escapeTerminalOutput(text)),
     printNote: (text) => stderr(`${escapeTerminalOutput(text)}\n`),
-    isJsonOutput,
+    isJsonOutput: output === 'json',
     env,
     socketOption: socket,
   };

@@ -148,9 +148,9 @@ function addPurgeAdvice(error: unknown): never {
 
 async function start(): Promise<number> {
   const [command, ...commandArgs] = args;
-  if (command === 'join-token') return await dispatchCommand(COMMANDS, args, context);
+  if (command === 'join-token') return await dispatchCommand(COMMANDS, args, () => context);
   if (command === 'join') {
-    const code = await dispatchCommand(COMMANDS, args, context);
+    const code = await dispatchCommand(COMMANDS, args, () => context);
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
   }
   const { peers } = parseCommandLineSettings(args);

@@ -56,17 +56,17 @@ async function purge(): Promise<number> {
     console.log(
       `The password file and log file were kept, because ${user} is installed on this host.`,
     );
-    return await dispatchCommand([reset], ['reset', '--force'], context);
+    return await dispatchCommand([reset], ['reset', '--force'], () => context);
   }
   // Hide the password file's path, so that `reset` does not report that the file was kept.
   const removeLaunchSettings = () => ({
     ...context.host.removeLaunchSettings(),
     passwordFile: null,
   });
-  await dispatchCommand([reset], ['reset', '--force'], {
+  await dispatchCommand([reset], ['reset', '--force'], () => ({
     ...context,
     host: { ...context.host, removeLaunchSettings },
-  });
+  }));
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');
   return EXIT_CODES.ok;
@@ -86,7 +86,7 @@ async function main(): Promise<number> {
     throw new CliCommandError(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
   }
   if (isPurge) return await purge();
-  await dispatchCommand([stop], ['stop'], context);
+  await dispatchCommand([stop], ['stop'], () => context);
   console.log(
     "Weave Net has stopped. The bridge, addresses and password are kept for the next 'npm start'.\n" +
       'To remove them, run: npm stop -- --purge',

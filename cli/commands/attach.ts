@@ -45,9 +45,9 @@ const addressesAndWorkload = (addressHelp: string) => ({
 export const attach = defineChangeCommand({
   command: 'attach <ARGUMENTS..>',
   describe: 'connect a workload to the overlay network',
+  usage: 'attach [ADDRESS..] <WORKLOAD>',
   builder: (yargs) =>
     yargs
-      .usage('$0 attach [ADDRESS..] <WORKLOAD>')
       .positional('ARGUMENTS', addressesAndWorkload(ADDRESS_HELP))
       .option('name', repeatedValue('NAME: DNS name to register for the workload'))
       .option('anycast', flag('allow other workloads to use the same address'))
@@ -144,10 +144,8 @@ async function cleanHosts(
 export const detach = defineChangeCommand({
   command: 'detach <ARGUMENTS..>',
   describe: 'disconnect a workload, or remove some of its addresses',
-  builder: (yargs) =>
-    yargs
-      .usage('$0 detach [ADDRESS..] <WORKLOAD>')
-      .positional('ARGUMENTS', addressesAndWorkload(REMOVE_ADDRESS_HELP)),
+  usage: 'detach [ADDRESS..] <WORKLOAD>',
+  builder: (yargs) => yargs.positional('ARGUMENTS', addressesAndWorkload(REMOVE_ADDRESS_HELP)),
   resultFields: ['addresses'],
   async handler({ context, ARGUMENTS: { requested, target } }) {
     const reply = await context.router.call(WorkloadEndpoints.detach, {

@@ -147,7 +147,8 @@ export async function assertDnsEnabled(option: string, { router }: CommandContex
 export const dnsAdd = defineChangeCommand({
   command: 'dns-add [ARGUMENTS..]',
   describe: 'add an address, CNAME or SRV record to DNS',
-  builder: (yargs) => declareRecordArgs(yargs).usage('$0 dns-add [ADDRESS..] [CONTAINER]'),
+  usage: 'dns-add [ADDRESS..] [CONTAINER]',
+  builder: declareRecordArgs,
   resultFields: [],
   async handler(args) {
     const { context } = args;
@@ -164,7 +165,8 @@ export const dnsAdd = defineChangeCommand({
 export const dnsRemove = defineChangeCommand({
   command: 'dns-remove [ARGUMENTS..]',
   describe: 'remove DNS names',
-  builder: (yargs) => declareRecordArgs(yargs).usage('$0 dns-remove [ADDRESS..] [CONTAINER]'),
+  usage: 'dns-remove [ADDRESS..] [CONTAINER]',
+  builder: declareRecordArgs,
   resultFields: [],
   async handler(args) {
     const { context } = args;
@@ -194,9 +196,9 @@ export const dnsLookup = defineCommand({
 export const dnsArgs = defineCommand({
   command: 'dns-args [ARGUMENT..]',
   describe: "print the options that make 'docker run' use the router's DNS",
+  passesArgsOn: true,
   builder: (yargs) =>
     yargs
-      .strict(false)
       .positional(
         'ARGUMENT',
         list(

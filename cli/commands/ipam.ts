@@ -25,7 +25,8 @@ const check = defineCommand({
 export const ipam = defineCommand({
   command: 'ipam',
   describe: check.describe,
-  builder: (yargs) => yargs.command(check).demandCommand(1, "expected 'ipam check'"),
+  subcommands: [check],
+  builder: (yargs) => yargs.demandCommand(1, "expected 'ipam check'"),
   handler: () => {},
 });
 

@@ -39,10 +39,9 @@ export const joinToken = defineChangeCommand({
   command: 'join-token',
   describe: 'print the command that adds another host to this network',
   resultFields: ['id', 'token', 'peer', 'command', 'expires', 'role', 'isPasswordGuessable'],
+  subcommands: [listJoinTokens, revokeJoinToken],
   builder: (yargs) =>
     yargs
-      .command(listJoinTokens)
-      .command(revokeJoinToken)
       .option(
         'admin',
         local(flag('add an admin, which receives the network password, instead of a worker')),
@@ -169,9 +168,9 @@ export const join = defineChangeCommand({
   command: 'join <PEER> [TOKEN] [OPTION..]',
   describe: 'join an existing network, or change the role of this host in it',
   resultFields: ['role', 'name', 'nickname', 'connected'],
+  passesArgsOn: true,
   builder: (yargs) =>
     yargs
-      .strict(false)
       .positional(
         'PEER',
         required(

@@ -109,10 +109,10 @@ export const launch = defineChangeCommand({
   command: 'launch [OPTION] [PEER..]',
   describe: 'start the router and wait until it responds',
   resultFields: ['name', 'nickname', 'pid', 'restarted', 'joinCommand'],
+  usage: 'launch [OPTION..] [PEER..]',
+  passesArgsOn: true,
   builder: (yargs) =>
     yargs
-      .strict(false)
-      .usage('$0 launch [OPTION..] [PEER..]')
       .positional('OPTION', optional("any router option; see 'weaver --help'"))
       .positional('PEER', list('HOST[:PORT] of a router to connect to'))
       .option('password-file', {

@@ -142,9 +142,9 @@ const rotate = defineChangeCommand({
 export const password = defineCommand({
   command: 'password',
   describe: 'change the network password without downtime',
+  subcommands: [rotate],
   // Keep `password --yes rotate` from reading the subcommand as the option's value.
-  builder: (yargs) =>
-    yargs.nargs({ yes: 0, force: 0 }).command(rotate).demandCommand(1, "expected 'rotate'"),
+  builder: (yargs) => yargs.nargs({ yes: 0, force: 0 }).demandCommand(1, "expected 'rotate'"),
   handler: () => {},
 });
 

@@ -23,8 +23,8 @@ const explain = defineCommand({
 export const npc = defineCommand({
   command: 'npc',
   describe: explain.describe,
-  builder: (yargs) =>
-    yargs.command(explain).demandCommand(1, "expected 'npc explain FROM TO [PORT]'"),
+  subcommands: [explain],
+  builder: (yargs) => yargs.demandCommand(1, "expected 'npc explain FROM TO [PORT]'"),
   handler: () => {},
 });
 

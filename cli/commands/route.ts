@@ -98,17 +98,17 @@ const use = defineChangeCommand({
 export const route = defineCommand({
   command: 'route',
   describe: 'advertise an external network through this host, or list advertised routes',
-  builder: (yargs) =>
-    yargs
-      // Keep `route --no-masquerade add` from reading the subcommand as the option's value.
-      .nargs('no-masquerade', 0)
-      .command(add)
-      .command(networkCommand('remove', 'stop advertising a network through this host'))
-      .command(networkCommand('accept', 'use an advertised route on this host'))
-      .command(networkCommand('decline', 'do not use an advertised route on this host'))
-      .command(gatewayCommand('approve', 'allow a host to be a gateway to a network'))
-      .command(gatewayCommand('revoke', "withdraw a gateway's approval"))
-      .command(use),
+  subcommands: [
+    add,
+    networkCommand('remove', 'stop advertising a network through this host'),
+    networkCommand('accept', 'use an advertised route on this host'),
+    networkCommand('decline', 'do not use an advertised route on this host'),
+    gatewayCommand('approve', 'allow a host to be a gateway to a network'),
+    gatewayCommand('revoke', "withdraw a gateway's approval"),
+    use,
+  ],
+  // Keep `route --no-masquerade add` from reading the subcommand as the option's value.
+  builder: (yargs) => yargs.nargs('no-masquerade', 0),
   handler: ({ context }) => listRoutes(context),
 });
 

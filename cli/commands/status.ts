@@ -1,17 +1,11 @@
 /** `weave status [VIEW]` prints the state of the network. Source: docs/weave-net-2/cli.md 5. */
 import { OverviewEndpoints } from '../../api/network-overview.js';
 import type { RouterClient } from '../../api/router-client.js';
-import { findClosestWord } from '../../core/find-closest-word.js';
 import { escapeUnprintable } from '../../core/truncate-and-escape.js';
-import { flag, optional } from '../argument-types.js';
+import { flag } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';
-import {
-  CliCommandError,
-  EXIT_CODES,
-  failIfRouterUnreachable,
-  toCliCommandError,
-} from '../exit-codes-and-errors.js';
+import { failIfRouterUnreachable, toCliCommandError } from '../exit-codes-and-errors.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
 
@@ -55,30 +49,15 @@ const VIEWS = [
 ];
 
 export const status = defineCommand({
-  command: 'status [VIEW]',
+  command: 'status',
   describe: 'show the health of the network, or details of one component',
+  subcommands: VIEWS,
   builder: (yargs) =>
-    yargs
-      .command(VIEWS)
-      .recommendCommands(false)
-      .positional('VIEW', optional('one of the subcommands'))
-      .option(
-        'full',
-        flag('show all services in the Weave Net 2 format (default when output is not a terminal)'),
-      ),
-  async handler({ context, VIEW: unknown, full = false }) {
-    if (unknown === undefined) return await printStatus(null, full, context);
-    // Scripts may match this error message, so its first part must stay the same as in Weave Net 2.
-    const near = findClosestWord(
-      unknown,
-      VIEWS.map(({ command }) => command),
-    );
-    const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
-    throw new CliCommandError(
-      EXIT_CODES.failed,
-      `Invalid 'weave status' sub-command: ${unknown}${hint}`,
-    );
-  },
+    yargs.option(
+      'full',
+      flag('show all services in the Weave Net 2 format (default when output is not a terminal)'),
+    ),
+  handler: ({ context, full = false }) => printStatus(null, full, context),
 });
 
 async function printStatus(

@@ -4,14 +4,8 @@
  * Source: man(7), man-pages(7).
  */
 
-import { GLOBAL_OPTIONS } from '../../cli/command-line-parser.js';
-import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import {
-  type ArgumentDescription,
-  type CommandDescription,
-  describeCommand,
-  describeOptions,
-} from '../../cli/describe-command.js';
+import { COMMANDS } from '../../cli/command-list.js';
+import { formatGlobalOptions, listCommandHelp } from '../../cli/help.js';
 import type { OptionSpec } from '../../core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
 import { optionGroups } from '../../router/options/option-table.js';
@@ -24,7 +18,7 @@ const escaped = (text: string): string =>
   text
     .replaceAll('\\', '\\e')
     .replaceAll('-', '\\-')
-    .replace(/^([.'])/, '\\&$1');
+    .replace(/^([.'])/gm, '\\&$1');
 
 const item = (term: string, text: string): string => `.TP\n.B ${escaped(term)}\n${escaped(text)}\n`;
 
@@ -42,27 +36,21 @@ const FILES =
   '.TP\n.I /etc/weave/password\nThe network password.\n' +
   '.TP\n.I /var/lib/weave\nStored state.\n';
 
-const argumentItem = ({ option, meaning }: ArgumentDescription): string =>
-  item(option, sentence(meaning));
+/** The width that fits in 80 columns after man(1) has indented the text. */
+const HELP_COLUMNS = 70;
 
-function commandEntry({ usage, summary, options, subcommands }: CommandDescription): string {
-  const forms = usage.map((form) => `.B ${escaped(form)}\n`).join('.br\n');
-  const list = options.length === 0 ? '' : `.RS\n${options.map(argumentItem).join('')}.RE\n`;
-  return `.PP\n${forms}.RS\n${escaped(sentence(summary))}\n.RE\n${list}${subcommands.map(commandEntry).join('')}`;
-}
+const preformatted = (text: string): string => `.PP\n.EX\n${escaped(text)}\n.EE\n`;
 
 export function renderWeaveManPage(version: string): string {
-  const commands = COMMAND_GROUPS.map(
-    ([title, group]) =>
-      `.SS ${title}\n${group.map((command) => commandEntry(describeCommand(command))).join('')}`,
+  const commands = listCommandHelp(COMMANDS, HELP_COLUMNS).map(
+    ({ name, help }) => `.SS ${escaped(`weave ${name}`)}\n${preformatted(help)}`,
   );
-  const shared = describeOptions(GLOBAL_OPTIONS).map(argumentItem);
   return (
     `${page('weave', 8, 'control the overlay network of this host', version)}.SH SYNOPSIS\n` +
     '.B weave\n[OPTION...] COMMAND [ARGUMENT...]\n.SH DESCRIPTION\n' +
     'Starts and controls the router of this host,\n.BR weaver (8).\n' +
     `.SH COMMANDS\n${commands.join('')}` +
-    `.SH OPTIONS\n${shared.join('')}` +
+    `.SH OPTIONS\n${preformatted(formatGlobalOptions(HELP_COLUMNS))}` +
     '.SH EXIT STATUS\n0 on success, 1 for usage errors and other failures, 2 for an invalid value, 3 if a\n' +
     'running router cannot take the given options, 4 if the required service is disabled, 7 if no\n' +
     'router responds.\n' +

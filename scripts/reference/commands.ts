@@ -1,14 +1,8 @@
-/** Renders the reference of the `weave` commands from the declarations behind `--help`. */
-import { GLOBAL_OPTIONS } from '../../cli/command-line-parser.js';
+/** Renders the reference of the `weave` commands from the output of `--help`. */
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import {
-  type ArgumentDescription,
-  type CommandDescription,
-  describeAllCommands,
-  describeOptions,
-} from '../../cli/describe-command.js';
 import { EXIT_CODES } from '../../cli/exit-codes-and-errors.js';
-import { code, codeList, page, plain, sentence, table } from './markdown.js';
+import { type CommandHelp, formatGlobalOptions, listCommandHelp } from '../../cli/help.js';
+import { codeList, page, table } from './markdown.js';
 
 const INTRODUCTION = `\`weave\` starts and controls the router of this host, and \`weave COMMAND --help\` prints the same information as this
 page. With \`--output json\`, a command that can change state prints one object with the keys listed here, in which
@@ -24,27 +18,18 @@ const EXIT_CODE_MEANINGS: Record<keyof typeof EXIT_CODES, string> = {
   timeout: 'the router did not respond in time',
 };
 
-const argumentTable = (options: readonly ArgumentDescription[]): string =>
-  table(
-    ['argument', 'meaning'],
-    options.map(({ option, meaning }) => [code(option), plain(meaning)]),
-  );
+const textBlock = (text: string): string => ['```text', text, '```'].join('\n');
 
-const commandSection = ({ name, summary, usage, options, resultFields }: CommandDescription) => [
+const commandSection = ({ name, help, command: { resultFields } }: CommandHelp) => [
   `### weave ${name}`,
-  sentence(summary),
-  ['```text', ...usage, '```'].join('\n'),
-  ...(options.length === 0 ? [] : [argumentTable(options)]),
-  ...(resultFields === null ? [] : [`JSON keys: ${codeList(resultFields)}.`]),
+  textBlock(help),
+  ...(resultFields ? [`JSON keys: ${codeList(['changed', ...resultFields])}.`] : []),
 ];
 
-const linkTo = ({ name }: CommandDescription): string =>
-  `[${name}](#weave-${name.replaceAll(' ', '-')})`;
+const linkTo = ({ name }: CommandHelp): string => `[${name}](#weave-${name.replaceAll(' ', '-')})`;
 
 export function renderCommandsPage(): string {
-  const groups = COMMAND_GROUPS.map(
-    ([title, group]) => [title, describeAllCommands(group)] as const,
-  );
+  const groups = COMMAND_GROUPS.map(([title, group]) => [title, listCommandHelp(group)] as const);
   const exitCodes = Object.entries(EXIT_CODE_MEANINGS).map(([name, meaning]) => [
     String(EXIT_CODES[name as keyof typeof EXIT_CODES]),
     meaning,
@@ -56,7 +41,7 @@ export function renderCommandsPage(): string {
       groups.map(([title, commands]) => [title, commands.map(linkTo).join(', ')]),
     ),
     '## Options of every command',
-    argumentTable(describeOptions(GLOBAL_OPTIONS)),
+    textBlock(formatGlobalOptions(100)),
     ...groups.flatMap(([title, commands]) => [`## ${title}`, ...commands.flatMap(commandSection)]),
     '## Exit codes',
     table(['code', 'meaning'], exitCodes),

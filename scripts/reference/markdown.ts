@@ -7,10 +7,6 @@ export const codeList = (items: readonly string[]): string => items.map(code).jo
 /** Escapes the characters in a help text that Markdown would take for emphasis or HTML. */
 export const plain = (text: string): string => text.replace(/[*<]/g, '\\$&');
 
-/** Turns a help text, which is in lower case and has no full stop, into a sentence. */
-export const sentence = (text: string): string =>
-  plain(`${text.charAt(0).toUpperCase()}${text.slice(1)}.`);
-
 export function table(header: readonly string[], rows: readonly (readonly string[])[]): string {
   return [header, header.map(() => '---'), ...rows]
     .map((cells) => `| ${cells.map((cell) => cell.replaceAll('|', '\\|')).join(' | ')} |`)

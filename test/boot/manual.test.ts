@@ -72,7 +72,7 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
   ) => {
     await p1.ok('cd /usr/share/weave-net; test -s alerts.yaml && test -s dashboard.json');
     await expectOutput(p1, 'weave --version', /^weave 3/);
-    await expectOutput(p1, 'weave statsu', /did you mean 'weave status'/);
+    await expectOutput(p1, 'weave statsu', /Did you mean status\?/);
     await expectOutput(
       p1,
       'weaver --check-config --ipalloc-range 224.0.0.0/8',

@@ -109,7 +109,7 @@ test('what is installed is what runs', async (t) => {
       const files = await p1.ok(`set -e; mkdir /run/image; cd /run/image; mount -t tmpfs image .
       cd /run/image; mkdir -p etc proc dev run usr/bin usr/sbin usr/lib var/lib/dpkg
       cp -a /bin /sbin /lib* .
-      cp -t usr/bin $(which sh mkdir grep rm systemctl dirname readlink bash)
+      cp -t usr/bin $(which sh mkdir grep rm systemctl dirname readlink)
       for path in /proc /dev /run /usr/lib/*-linux-gnu /usr/lib64; do
         if [ -d $path ]; then mkdir -p .$path; mount --bind $path .$path; fi
       done

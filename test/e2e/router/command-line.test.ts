@@ -112,7 +112,7 @@ e2e(
     assert.match(await h1.weaveOk('version'), /^weave /);
     const wrong = await h1.weave('status', 'nosuch');
     assert.equal(wrong.code, 1);
-    assert.match(wrong.stderr, /Invalid 'weave status' sub-command: nosuch/);
+    assert.match(wrong.stderr, /Unknown argument: nosuch/);
     const metrics = await h1.api('GET', '/metrics');
     assert.match(metrics.body, /^weave_connections\{.*state="established".*\} 1$/m);
   },

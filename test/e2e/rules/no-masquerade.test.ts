@@ -112,7 +112,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
         (await h2.weave('route', ...args, '--no-masquerade')).stderr;
       assert.match(await refusal('add', 'default'), /must masquerade/);
       assert.match(await refusal('add', 'fd00:1::/64'), /only IPv4/);
-      assert.match(await refusal('remove', LAN), /unknown option --no-masquerade/);
+      assert.match(await refusal('remove', LAN), /Unknown argument: no-masquerade/);
       await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
       await expectDropped('before the approval', neighbour, db, open);
     },

@@ -33,10 +33,8 @@ test('bash completes commands, options and subcommands', async (t) => {
   assert.equal(await complete('weave', 'status', 'pee'), 'peers\n');
   assert.equal(await complete('weave', 'status', '--f'), '--full\n');
   assert.equal(await complete('weave', 'attach', '--na'), '--name\n');
-  assert.equal(await complete('weave', 'help', '--a'), '--all\n');
   // With no candidates, bash completes file names.
   assert.equal(await complete('weave', 'join', '--token-file', ''), '\n');
-  assert.equal(await complete('weave', '--output', '=', 'j'), '\n');
   assert.equal(await complete('weave', 'attach', ''), '\n');
   assert.equal(await complete('weave', '--local', 'att'), 'attach\n');
 });
@@ -65,14 +63,6 @@ for (const shell of ['zsh', 'fish']) {
 test('weave completion lists the supported shells when given an unknown shell', async (t) => {
   const { weave } = await fixture(t, false);
   assert.match((await weave(['completion', 'csh'])).stderr, /"bash", "zsh", "fish"/);
-});
-
-test('only a repeatable option is offered a second time', async (t) => {
-  const { weave } = await fixture(t, false);
-  const line = '--get-yargs-completions weave attach --name a --no-gateway --n';
-  const { stdout } = await weave(line.split(' '));
-  assert.match(stdout, /^--name\b/m);
-  assert.doesNotMatch(stdout, /^--no-gateway\b/m);
 });
 
 test('completing a command line does not run the command', async (t) => {

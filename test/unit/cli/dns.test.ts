@@ -120,7 +120,7 @@ test('weave attach and weave expose register DNS names', async (t) => {
   await weave(['attach', '10.2.1.9/24', '--without-dns', 'red']);
   assert.equal(control.calls[1], 'attach red 10.2.1.9/24 multicast=true names=none');
   const both = await weave(['attach', '--name=a', '--without-dns', 'red']);
-  assert.match(both.stderr, /--name cannot be combined with --without-dns/);
+  assert.match(both.stderr, /name and without-dns are mutually exclusive/);
   const bad = await weave(['attach', '10.2.1.9/24', '--name', 'a b', 'red']);
   assert.equal(bad.code, 2);
   assert.match(bad.stderr, /is not a valid name/);

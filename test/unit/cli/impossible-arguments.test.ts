@@ -2,13 +2,13 @@
  * Tests every argument of every command with values that are well-formed but unusable. Each value
  * must be rejected and quoted in the error before the command has any effect.
  *
- * The arguments are read from the declarations, so a new argument fails this test until it has
+ * The arguments are read from the help, so a new argument fails this test until it has
  * values here. The options of `weaver` are tested in router/options/.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { COMMANDS } from '../../../cli/command-list.js';
-import { type CommandDescription, describeCommand } from '../../../cli/describe-command.js';
+import { listCommandHelp } from '../../../cli/help.js';
 import { RequestError } from '../../../core/errors.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { fixture } from './fixture.js';
@@ -33,7 +33,7 @@ const IMPOSSIBLE: Readonly<
   'launch --log-file': null,
   'launch OPTION': null,
   'reset --force': null,
-  'status VIEW': ['?', ['nosuch']],
+  'status VIEW': ['?', ['nosuchview']],
   'top --interval': ['--interval ?', ['0', 'fast']],
   'top --count': ['--count ?', ['0', '-1', 'x']],
   'doctor HOST': ['?', [...INVALID_PEERS, 'host1:ssh']],
@@ -109,10 +109,8 @@ const IMPOSSIBLE: Readonly<
  * Lists the arguments that take a value according to a command's help, such as `attach ADDRESS` and
  * `attach --name`.
  */
-function argumentsOf({ options, subcommands }: CommandDescription): string[] {
-  const own = options.flatMap(({ option }) => /^[A-Z]+$|^-[a-z-]+(?=,? )/.exec(option) ?? []);
-  return [...own, ...subcommands.flatMap(argumentsOf)];
-}
+const argumentsOf = (help: string): string[] =>
+  help.match(/(?<=^ {2})[A-Z]+(?= {2})|(?<=^ +)-[a-z-]+(?=(, \S+)? +[A-Z'][A-Z:' ]*: )/gm) ?? [];
 
 test('every command rejects unusable argument values without side effects', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
@@ -128,9 +126,12 @@ test('every command rejects unusable argument values without side effects', asyn
   };
   await startRouter();
   const problems: string[] = [];
-  const expected = COMMANDS.map((command) => describeCommand(command)).flatMap((command) =>
-    argumentsOf(command).map((argument) => `${command.name} ${argument}`),
+  const expected = listCommandHelp(COMMANDS).flatMap(({ name, help }) =>
+    argumentsOf(help).map((argument) => `${name.split(' ')[0]} ${argument}`),
   );
+  for (const name of ['route NETWORK', 'report -f', 'dns-add --srv', 'attach --add-host']) {
+    assert.ok(expected.includes(name), `${name} was not found in the help`);
+  }
   for (const name of expected.filter((key) => IMPOSSIBLE[key] === undefined)) {
     problems.push(`${name}: no impossible values in this test`);
   }

@@ -227,7 +227,7 @@ test('weave join changes nothing if the token is refused', async (t) => {
   );
   const refused = await weave(['join', 'h', 'weave-T']);
   assert.deepEqual(refused.stderr, 'h:6783 refused to let this host join: expired\n');
-  assert.match((await weave(['join'])).stderr, /expected PEER/);
+  assert.match((await weave(['join'])).stderr, /Not enough non-option arguments/);
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });
 

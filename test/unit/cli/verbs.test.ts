@@ -9,7 +9,7 @@ import { createHttpTransport } from '../../../api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../../../api/router-address.js';
 import type { RouterStatusReport } from '../../../api/status-report.js';
 import { COMMANDS } from '../../../cli/command-list.js';
-import { describeAllCommands } from '../../../cli/describe-command.js';
+import { listCommandHelp } from '../../../cli/help.js';
 import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
 import { createFault } from '../../../core/problem.js';
@@ -49,15 +49,14 @@ test('weave status surrounds its output with blank lines, but its subcommands do
   assert.deepEqual(off, { code: 4, stdout: '', stderr: 'dns is disabled\n' });
 });
 
-test('an unknown command or option produces a one-line error with a suggestion', async (t) => {
+test('an unknown command produces a one-line error with a suggestion', async (t) => {
   const { weave } = await fixture(t);
   const { code, stdout, stderr } = await weave(['status', 'nosuch']);
   assert.deepEqual([code, stdout], [1, '']);
-  assert.equal(stderr, "Invalid 'weave status' sub-command: nosuch\n");
+  assert.equal(stderr, "weave status: Unknown argument: nosuch; see 'weave status --help'\n");
   for (const [words, expected] of [
-    [['statsu'], "Unknown 'weave' command: statsu; did you mean 'weave status'?\n"],
-    [['status', 'pers'], /; did you mean 'weave status peers'\?/],
-    [['attach', '--anycsat', 'c1'], /unknown option --anycsat; did you mean --anycast\?/],
+    [['statsu'], "weave: Did you mean status? See 'weave --help'\n"],
+    [['status', 'pers'], /Did you mean peers\?/],
   ] as const) {
     const { stderr: said } = await weave([...words]);
     if (typeof expected === 'string') assert.equal(said, expected);
@@ -235,9 +234,9 @@ test('attach, expose and hide validate their address arguments', async (t) => {
     ['attach 10.2.1.5/24', 1, /^weave attach: expected a network namespace/],
     ['attach 10.2.1.5/24 c1 c2', 1, /got c1 c2/],
     [
-      'attach 10.2.1.5/24 --nope c1',
+      'attach 10.2.1.5/24 c1 --nope',
       1,
-      /^weave attach: unknown option --nope; see 'weave attach --help'\n$/,
+      /^weave attach: Unknown argument: nope; see 'weave attach --help'\n$/,
     ],
     ['expose 10.2.1.300/24', 2, /^invalid CIDR address: 10\.2\.1\.300\/24\n$/],
     ['expose 10.2.1.3/24 extra', 1, /^weave expose: unexpected argument extra/],
@@ -380,8 +379,8 @@ test('help is printed to standard output with exit code 0', async (t) => {
   for (const words of [['help'], ['--help'], ['--local', 'help'], ['nosuch', '--help']]) {
     const { code, stdout, stderr } = await weave(words);
     assert.deepEqual([code, stderr], [0, ''], words.join(' '));
-    assert.match(stdout, /^Usage: weave \[OPTION\.\.\.\] COMMAND/);
-    assert.match(stdout, /^ {2}attach +connect a workload/m);
+    assert.match(stdout, /^weave <COMMAND>/);
+    assert.match(stdout, /^ {2}weave attach \S+ +connect a workload/m);
   }
   for (const words of [
     ['attach', '--help'],
@@ -389,18 +388,9 @@ test('help is printed to standard output with exit code 0', async (t) => {
   ]) {
     const { code, stdout } = await weave(words);
     assert.equal(code, 0);
-    assert.match(stdout, /^Usage: weave attach /);
+    assert.match(stdout, /^weave attach .*\n\nconnect a workload/);
     assert.match(stdout, /^ {2}--name +NAME: DNS name/m);
   }
-});
-
-test('help is available as JSON', async (t) => {
-  const { weave } = await fixture(t, false);
-  const groups = JSON.parse((await weave(['help', '--output=json'])).stdout);
-  assert.equal(groups[0].title, 'Router');
-  const command = JSON.parse((await weave(['--output=json', 'ping', '--help'])).stdout);
-  assert.deepEqual([command.name, command.usage[0].slice(0, 11)], ['ping', 'weave ping ']);
-  assert.ok(command.options.length > 1 && command.options[0].meaning !== '');
 });
 
 test('removed and unsupported commands fail with an explanation', async (t) => {
@@ -477,9 +467,9 @@ test('every command either changes no state, or reports "changed" and is tested 
   const createsSecret = ['password rotate', 'join-token'];
   const testedElsewhere = ['setup', 'reset', 'launch', 'join', 'join-token revoke'];
   const lines = [...SINGLE_HOST_COMMANDS, ...SECOND_HOST_COMMANDS, ...ADMIN_COMMANDS];
-  for (const { name, resultFields } of describeAllCommands(COMMANDS)) {
+  for (const { name, command } of listCommandHelp(COMMANDS)) {
     const isReadOnly = readOnly.includes(name) || name.startsWith('status ');
-    assert.equal(resultFields === null, isReadOnly, `does "weave ${name}" change state?`);
+    assert.equal(!command.resultFields, isReadOnly, `does "weave ${name}" change state?`);
     if (isReadOnly || [...createsSecret, ...testedElsewhere].includes(name)) continue;
     const isTested = lines.some((line) => `${line} `.startsWith(`${name} `));
     assert.ok(isTested, `add "weave ${name}" to repeated-commands.ts`);

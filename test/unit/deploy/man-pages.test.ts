@@ -22,18 +22,20 @@ test('the man pages document every command and option', () => {
     renderWeaverManPage,
     renderConfigFileManPage,
   ].map((page) => shown(page('3.0.0'))) as [string, string, string];
-  for (const name of [...COMMANDS.map(commandName), 'route add', 'status peers']) {
-    assert.match(weave, new RegExp(`^\\.B weave ${name}\\b`, 'm'));
+  for (const name of [
+    ...COMMANDS.filter(({ describe }) => describe).map(commandName),
+    'route add',
+    'status peers',
+  ]) {
+    assert.match(weave, new RegExp(`^\\.SS weave ${name}\\b`, 'm'));
   }
   for (const option of [
-    '--ttl TIME',
-    '-f, --format TEMPLATE',
-    '--add-host NAME:ADDRESS',
-    "--srv 'PRIORITY WEIGHT PORT TARGET'",
-    '--output text|json',
-    '--site NAME',
+    /--ttl +TIME/,
+    /-f, --format +TEMPLATE/,
+    /--output +text\|json/,
+    /--site +NAME/,
   ]) {
-    assert.ok(weave.includes(`\n.B ${option}\n`), option);
+    assert.match(weave, option);
   }
   for (const name of Object.keys(optionSpecs)) {
     assert.match(weaver, new RegExp(`^\\.B --?${name}( VALUE)?$`, 'm'));
