@@ -49,14 +49,12 @@ export interface CommandHelp {
   readonly help: string;
 }
 
-/** Returns the help for each command that is not hidden, followed by that of its subcommands. */
+/** Returns the help for each command, followed by that of its subcommands. */
 export const listCommandHelp = (commands: readonly Command[], columns = 100): CommandHelp[] =>
-  commands
-    .filter(({ describe }) => describe !== false)
-    .flatMap((parent) =>
-      [parent, ...(parent.subcommands ?? [])].map((command) => {
-        const words = (command === parent ? [parent] : [parent, command]).map(commandName);
-        const help = render(createParser([parent], words), columns);
-        return { name: words.join(' '), command, help };
-      }),
-    );
+  commands.flatMap((parent) =>
+    [parent, ...(parent.subcommands ?? [])].map((command) => {
+      const words = (command === parent ? [parent] : [parent, command]).map(commandName);
+      const help = render(createParser([parent], words), columns);
+      return { name: words.join(' '), command, help };
+    }),
+  );

@@ -445,7 +445,7 @@ export class RouterInstance {
   #startKubernetesNode(parts: AllRouterComponents): void {
     const { kubernetes } = this.#deps;
     if (kubernetes === null) return;
-    const { hostFeature, workloads, membership, cni, reporting, peerApi } = parts;
+    const { hostFeature, peers, workloads, membership, cni, reporting, peerApi } = parts;
     const router = {
       peers: peerApi.commands,
       members: peers.members &&

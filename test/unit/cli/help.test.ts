@@ -1,12 +1,11 @@
 /** Tests the help screens of `weave` and the ways to request them. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { commandName, defineCommand } from '../../../cli/command-interface.js';
+import { commandName } from '../../../cli/command-interface.js';
 import { COMMANDS } from '../../../cli/command-list.js';
-import { formatHelp, listCommandHelp } from '../../../cli/help.js';
 import { fixture } from './fixture.js';
 
-const NAMES = COMMANDS.filter(({ describe }) => describe !== false).map(commandName);
+const NAMES = COMMANDS.map(commandName);
 
 const listedCommands = (help: string): string[] =>
   help.match(/(?<=^ {2}weave )[a-z][a-z-]+/gm) ?? [];
@@ -20,18 +19,6 @@ test('weave lists every command with no arguments, -h, --help or help', async (t
   assert.deepEqual(listedCommands(stdout), [...NAMES, 'completion']);
   assert.match(stdout, /--socket +PATH/);
   assert.match(stdout, /^Example.*\n.*weave launch/m);
-});
-
-test('a hidden command appears in neither the help nor the reference', () => {
-  const commands = [
-    defineCommand({ command: 'old', describe: false, handler() {} }),
-    defineCommand({ command: 'new', describe: 'do something', handler() {} }),
-  ];
-  assert.deepEqual(listedCommands(formatHelp(commands, [])), ['new']);
-  assert.deepEqual(
-    listCommandHelp(commands).map(({ name }) => name),
-    ['new'],
-  );
 });
 
 test('-h and --help explain every command without running it', async (t) => {
