@@ -41,7 +41,7 @@ interface CommandInfo {
   readonly command: string;
   readonly aliases?: readonly string[];
   /** A summary in lower case with no full stop, or false to hide the command from all help. */
-  readonly describe: string | false;
+  readonly describe: string;
   /** The usage line, if it differs from `command`. */
   readonly usage?: string;
   readonly subcommands?: readonly Command[];

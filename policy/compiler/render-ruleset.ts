@@ -232,7 +232,7 @@ const ALLOW: { readonly [D in Direction]: string } = {
 };
 
 /** Returns the nftables rules for a chain. */
-export function renderChainRules(chain: Chain): string[] {
+function renderChainRules(chain: Chain): string[] {
   if (chain.kind === 'group') return groupRules(chain);
   if (chain.kind === 'cluster-policy') return clusterPolicyRules(chain);
   return chain.rules.map((rule) => renderRule(rule, chain.direction, ALLOW[chain.direction]));
