@@ -15,20 +15,3 @@ export const systemClock: Clock = {
   nowMs: () => performance.now(),
   wallMs: () => Date.now(),
 };
-
-/** The time at which a state machine's `handleTimeout` must next be called. */
-export interface TimerDeadline {
-  readonly atMs: number;
-  /** A constant label that names the timer in debugging traces, such as `heartbeat`. */
-  readonly reason: string;
-}
-
-/** Returns the earlier of two timeouts, or null if both are null. */
-export function earliestTimeout(
-  a: TimerDeadline | null,
-  b: TimerDeadline | null,
-): TimerDeadline | null {
-  if (a === null) return b;
-  if (b === null) return a;
-  return b.atMs < a.atMs ? b : a;
-}

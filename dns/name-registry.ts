@@ -9,7 +9,7 @@
  *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
 
-import type { Clock, TimerDeadline } from '../core/clock.js';
+import type { Clock } from '../core/clock.js';
 import { canonicalizeDomainName, isWithinDomain } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
@@ -348,14 +348,10 @@ export class DnsNameRegistry {
    * while some entries belong to a peer that is missing from the topology. Otherwise, the next call
    * is due when old deletion markers (tombstones) must be purged.
    */
-  nextTimeout(): TimerDeadline {
-    if (this.#pendingByOrigin.size > 0 || this.#removalAtMsByPeer.size > 0) {
-      return {
-        atMs: this.#peersCheckedAtMs + CHECK_INTERVAL_MS,
-        reason: 'check pending DNS entries',
-      };
-    }
-    return { atMs: this.#lastExpiryAtMs + EXPIRE_INTERVAL_MS, reason: 'expire DNS tombstones' };
+  nextTimeoutMs(): number {
+    if (this.#pendingByOrigin.size > 0 || this.#removalAtMsByPeer.size > 0)
+      return this.#peersCheckedAtMs + CHECK_INTERVAL_MS;
+    return this.#lastExpiryAtMs + EXPIRE_INTERVAL_MS;
   }
 
   /**

@@ -6,7 +6,6 @@
  * devices, sockets and clock, makes all calls from one thread, and ends every batch with `flush`.
  * No input from peers or workloads causes an exception. See README.md for the pipeline stages.
  */
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import {
   type AeadCiphers,
   MAX_BATCH_DATAGRAMS,
@@ -508,15 +507,15 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (this.#links.hasPendingActions) return { atMs: this.#nowMs, reason: 'flush' };
-    const arpAtMs = this.#arpConverter?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
-    const arpConverter =
-      arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
-    const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairKeys.nextTimeout());
-    const kernel = this.#bpfMacMirror?.nextTimeout() ?? null;
-    const links = this.#links.nextTimeout();
-    return earliestTimeout(earliestTimeout(kernel, links), earliestTimeout(arpConverter, tables));
+  nextTimeoutMs(): number {
+    if (this.#links.hasPendingActions) return this.#nowMs;
+    return Math.min(
+      this.#links.nextTimeoutMs(),
+      this.#macs.nextTimeoutMs(),
+      this.#pairKeys.nextTimeoutMs(),
+      this.#arpConverter?.nextTimeoutMs() ?? Infinity,
+      this.#bpfMacMirror?.nextTimeoutMs() ?? Infinity,
+    );
   }
 
   /** Total number of workload frames captured, injected or relayed. */

@@ -2,7 +2,6 @@
  * Owns the data plane's links. It creates and removes them, runs their timers, and performs the
  * actions that their state machines queue. Workload frames do not pass through this module.
  */
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { ipFamily, parseIp } from '../core/ip.js';
@@ -65,17 +64,17 @@ export class LinkSupervisor {
   /** Ping replies waiting to be returned by `pollPong`. */
   readonly #pongs: Pong[] = [];
   /**
-   * Timer for the next check for neighbours that have stopped responding. It is null while there is
-   * no traffic.
+   * The time of the next check for neighbours that have stopped responding. It is Infinity while
+   * there is no traffic.
    */
-  #silenceCheckTimer: TimerDeadline | null = null;
+  #silenceCheckAtMs = Infinity;
   /**
    * The total frame count (`framesMoved`) at the time of the last check for unresponsive
    * neighbours.
    */
   #framesAtLastCheck = 0;
-  /** The earliest timeout of any link, or undefined if it must be recomputed. */
-  #earliestLinkTimeout: TimerDeadline | null | undefined;
+  /** The earliest timeout of any link, or null if it must be recomputed. */
+  #earliestLinkTimeoutMs: number | null = null;
 
   constructor(lane: number, deps: LinkSupervisorDeps) {
     this.#lane = lane;
@@ -198,7 +197,7 @@ export class LinkSupervisor {
     this.#gsoFallback.handleClosed(link);
     this.#detach(link);
     link.close();
-    this.#earliestLinkTimeout = undefined;
+    this.#earliestLinkTimeoutMs = null;
   }
 
   /** Discards the traffic counters and link quality of a peer, unless it is still a neighbour. */
@@ -211,7 +210,7 @@ export class LinkSupervisor {
   /** Records that a link has handled an event, so it may have new actions and timers. */
   markDirty(link: Link): void {
     this.#linksWithActions.add(link);
-    this.#earliestLinkTimeout = undefined;
+    this.#earliestLinkTimeoutMs = null;
   }
 
   /** Performs the queued actions of all dirty links. The caller must then flush the socket. */
@@ -234,32 +233,31 @@ export class LinkSupervisor {
    */
   scheduleSilenceCheck(nowMs: number): void {
     if (
-      this.#silenceCheckTimer !== null ||
+      this.#silenceCheckAtMs !== Infinity ||
       this.#deps.counters.framesMoved === this.#framesAtLastCheck
     )
       return;
     this.#qualityMonitor.ensureTimerRunning(nowMs);
-    this.#silenceCheckTimer = {
-      atMs: nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS,
-      reason: 'silence-check',
-    };
+    this.#silenceCheckAtMs = nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (this.#earliestLinkTimeout === undefined) {
-      let next: TimerDeadline | null = null;
-      for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
-      this.#earliestLinkTimeout = next;
+  nextTimeoutMs(): number {
+    if (this.#earliestLinkTimeoutMs === null) {
+      let next = Infinity;
+      for (const link of this.#links.values()) next = Math.min(next, link.nextTimeoutMs());
+      this.#earliestLinkTimeoutMs = next;
     }
-    const checks = earliestTimeout(this.#silenceCheckTimer, this.#qualityMonitor.nextTimeout());
-    return earliestTimeout(this.#earliestLinkTimeout, checks);
+    return Math.min(
+      this.#earliestLinkTimeoutMs,
+      this.#silenceCheckAtMs,
+      this.#qualityMonitor.nextTimeoutMs(),
+    );
   }
 
   /** Runs the expired timers. `seesAllTraffic` is false while the kernel fast path is in use. */
   handleTimeout(nowMs: number, seesAllTraffic: boolean): void {
-    this.#earliestLinkTimeout = undefined;
-    if (this.#silenceCheckTimer !== null && nowMs >= this.#silenceCheckTimer.atMs)
-      this.#checkForSilentPeers(nowMs);
+    this.#earliestLinkTimeoutMs = null;
+    if (nowMs >= this.#silenceCheckAtMs) this.#checkForSilentPeers(nowMs);
     this.#qualityMonitor.handleTimeout(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
@@ -269,7 +267,7 @@ export class LinkSupervisor {
     const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
     for (const link of links) {
       const { rttProber } = link;
-      const isDue = (link.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs;
+      const isDue = link.nextTimeoutMs() <= nowMs;
       if (!isDue && !rttProber.isProbeDue(probesUntilMs)) continue;
       if (link.isActive && link.sendKeys?.isExhausted === true)
         this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
@@ -294,7 +292,7 @@ export class LinkSupervisor {
   }
 
   #checkForSilentPeers(nowMs: number): void {
-    this.#silenceCheckTimer = null;
+    this.#silenceCheckAtMs = Infinity;
     this.scheduleSilenceCheck(nowMs);
     this.#framesAtLastCheck = this.#deps.counters.framesMoved;
     for (const link of this.#links.values()) {

@@ -10,7 +10,6 @@
  * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
  * from addresses that were not learnt are still forwarded.
  */
-import type { TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/token-bucket.js';
@@ -110,11 +109,6 @@ export class MacTable {
   /** The rate limit for learning new MAC addresses from each peer. */
   readonly #learnLimitByPeer = new Map<PeerName, TokenBucket>();
   #scanAtMs: number | null = null;
-  /**
-   * Cached result of `nextTimeout`. The method is called on every loop iteration, but its result
-   * changes only once a minute.
-   */
-  #scanDeadline: TimerDeadline | null = null;
   #moveCount = 0;
   /** MAC addresses that keep moving between two peers. Holds at most MAX_CONTESTED entries. */
   readonly #flappingMacs = new Map<number, FlappingMac & { readonly atMs: number }>();
@@ -226,11 +220,8 @@ export class MacTable {
     for (const entry of [...entries.values()]) this.#remove(entry);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = this.#scanAtMs;
-    if (atMs === null) return null;
-    if (this.#scanDeadline?.atMs !== atMs) this.#scanDeadline = { atMs, reason: 'mac-scan' };
-    return this.#scanDeadline;
+  nextTimeoutMs(): number {
+    return this.#scanAtMs ?? Infinity;
   }
 
   handleTimeout(nowMs: number): void {

@@ -4,7 +4,6 @@
  * every three minutes while there is traffic. A peer's keys are wiped after five minutes without
  * traffic.
  */
-import type { TimerDeadline } from '../core/clock.js';
 import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/token-bucket.js';
@@ -168,12 +167,8 @@ export class RelayedPeerKeyStore {
     this.#stateByPeer.delete(peer);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (this.#waitingFrameCount > 0)
-      return { atMs: this.#dropWaitingAtMs, reason: 'pair-key-wait' };
-    return this.#expiryScanAtMs === null
-      ? null
-      : { atMs: this.#expiryScanAtMs, reason: 'pair-key-expiry' };
+  nextTimeoutMs(): number {
+    return this.#waitingFrameCount > 0 ? this.#dropWaitingAtMs : (this.#expiryScanAtMs ?? Infinity);
   }
 
   handleTimeout(nowMs: number): void {

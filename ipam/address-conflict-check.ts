@@ -13,7 +13,6 @@
  *      ^                                                                                    │
  *      └─────────────────────────────────── no peers left ──────────────────────────────────┘
  */
-import type { TimerDeadline } from '../core/clock.js';
 
 /**
  * How long a newly connected host waits for its peers to confirm that it owns its address ranges.
@@ -104,7 +103,7 @@ export class AddressConflictCheck {
     return true;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#nextCheckAtMs === null ? null : { atMs: this.#nextCheckAtMs, reason: 'arrival' };
+  nextTimeoutMs(): number {
+    return this.#nextCheckAtMs ?? Infinity;
   }
 }

@@ -10,7 +10,6 @@
  * Source: docs/weave-net-2/ipam.md 7, 8, 10 to 13, 16, 17.
  */
 
-import type { TimerDeadline } from '../core/clock.js';
 import type { LogFields } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
 import type { Ipv4, NumericIpv4Cidr } from '../core/numeric-ipv4.js';
@@ -641,7 +640,7 @@ export interface IpamStateMachine extends GossipChannel {
   handleStall(nowMs: number, isCertain: boolean): void;
 
   handleTimeout(nowMs: number): void;
-  nextTimeout(): TimerDeadline | null;
+  nextTimeoutMs(): number;
   /**
    * Returns the next action for the caller to perform, such as a disk write or a message to send.
    * Returns null if there is none. The caller must finish each action before it polls for the next.

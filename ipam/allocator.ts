@@ -10,7 +10,6 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { RequestError } from '../core/errors.js';
 import { formatMac } from '../core/mac.js';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/numeric-ipv4.js';
@@ -483,15 +482,16 @@ export class Allocator implements IpamStateMachine {
     this.#finishInput(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (this.#tickAtMs === null) return null;
-    const others = Math.min(
+  nextTimeoutMs(): number {
+    if (this.#tickAtMs === null) return Infinity;
+    return Math.min(
+      this.#tickAtMs,
       this.#ringConsensus.nextRepeatMs,
       this.#handshakes.nextTimeoutMs(),
-      this.#departures.releaser.nextTimeoutMs,
+      this.#departures.releaser.nextTimeoutMs(),
+      this.#requests.nextTimeoutMs(),
+      this.#conflictCheck.nextTimeoutMs(),
     );
-    const next = this.#requests.nextTimeout(Math.min(this.#tickAtMs, others));
-    return earliestTimeout(next, this.#conflictCheck.nextTimeout());
   }
 
   pollAction(): IpamAction | null {

@@ -379,11 +379,11 @@ export class JoinService {
       this.#queuedConnections.delete(connId);
       waiting?.start(next.earlyBytes);
     }
-    const next = this.#rateLimiter.nextTimeout(nowMs);
-    if (next === null) return;
+    const atMs = this.#rateLimiter.nextTimeoutMs(nowMs);
+    if (atMs === Infinity) return;
     this.#acceptTimer = setTimeout(
       () => this.#startQueuedConnections(),
-      Math.ceil(next.atMs - nowMs),
+      Math.ceil(atMs - nowMs),
     ).unref();
   }
 

@@ -9,7 +9,6 @@
  *                    └────────────────────┴───────────────┴──────────> refused
  */
 import { equalBytes } from '../core/bytes.js';
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
@@ -480,14 +479,11 @@ export class AdmissionControl {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = this.#nameTakeoverAtMs;
-    return earliestTimeout(
-      earliestTimeout(
-        this.#membershipExchange?.nextTimeout() ?? null,
-        this.#deps.nameConflicts.nextTimeout(),
-      ),
-      atMs === null ? null : { atMs, reason: 'peer name takeover' },
+  nextTimeoutMs(): number {
+    return Math.min(
+      this.#membershipExchange?.nextTimeoutMs() ?? Infinity,
+      this.#deps.nameConflicts.nextTimeoutMs(),
+      this.#nameTakeoverAtMs ?? Infinity,
     );
   }
 

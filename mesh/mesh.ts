@@ -14,7 +14,6 @@
  * through a `MeshEvent`, and `#dispatch` lists the consequences of each event.
  */
 import { strict as assert } from 'node:assert';
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
@@ -596,16 +595,18 @@ export class Mesh {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
-    let next = earliestTimeout(this.#neighbours.nextTimeout(), this.#topology.nextTimeout());
-    next = earliestTimeout(next, this.#sessions.nextTimeout(this.#nowMs));
-    next = earliestTimeout(next, this.#relayedPeers.holePuncher?.nextTimeout() ?? null);
-    next = earliestTimeout(next, this.records.nextTimeout());
-    next = earliestTimeout(next, this.#linkAvoidance.nextTimeout());
-    next = earliestTimeout(next, this.#trustRecords?.nextTimeout() ?? null);
-    next = earliestTimeout(next, this.#gossip.nextTimeout(this.#nowMs));
-    if (this.#gossipAtMs === null) return next;
-    return earliestTimeout(next, { atMs: this.#gossipAtMs, reason: 'periodic gossip' });
+  nextTimeoutMs(): number {
+    return Math.min(
+      this.#neighbours.nextTimeoutMs(),
+      this.#topology.nextTimeoutMs(),
+      this.#sessions.nextTimeoutMs(this.#nowMs),
+      this.#relayedPeers.holePuncher?.nextTimeoutMs() ?? Infinity,
+      this.records.nextTimeoutMs(),
+      this.#linkAvoidance.nextTimeoutMs(),
+      this.#trustRecords?.nextTimeoutMs() ?? Infinity,
+      this.#gossip.nextTimeoutMs(this.#nowMs),
+      this.#gossipAtMs ?? Infinity,
+    );
   }
 
   /**

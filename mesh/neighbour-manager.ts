@@ -2,7 +2,6 @@
  * Manages this router's neighbours: which peers to dial (peer/dialer.ts), which connections to
  * close as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
  */
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { formatEndpoint, parseEndpointIp } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
@@ -52,7 +51,7 @@ export class NeighbourManager {
    * `#targetsFingerprint`).
    */
   #savedTargetsFingerprint = '';
-  #saveTimeout: TimerDeadline | null = null;
+  #saveAtMs: number | null = null;
   /** The connected neighbours for which the local user has run `weave forget`. */
   readonly #forgottenPeers = new Set<PeerName>();
   /** The connected neighbours whose users have run `weave forget` for this host. */
@@ -199,7 +198,7 @@ export class NeighbourManager {
     if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
     else this.dialer.refreshTargets(nowMs);
     // After a crash, only the saved list tells which peer was at which address.
-    this.#saveTimeout ??= { atMs: nowMs + SAVE_DELAY_MS, reason: 'save new neighbours' };
+    this.#saveAtMs ??= nowMs + SAVE_DELAY_MS;
   }
 
   handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
@@ -232,15 +231,18 @@ export class NeighbourManager {
     this.dialer.scheduleTargetRefresh(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const next = earliestTimeout(this.dialer.nextTimeout(), this.#deps.linkSelector.nextTimeout());
-    return earliestTimeout(next, this.#saveTimeout);
+  nextTimeoutMs(): number {
+    return Math.min(
+      this.dialer.nextTimeoutMs(),
+      this.#deps.linkSelector.nextTimeoutMs(),
+      this.#saveAtMs ?? Infinity,
+    );
   }
 
   handleTimeout(nowMs: number): void {
     this.dialer.handleTimeout(nowMs);
-    if (this.#saveTimeout === null || nowMs < this.#saveTimeout.atMs) return;
-    this.#saveTimeout = null;
+    if (this.#saveAtMs === null || nowMs < this.#saveAtMs) return;
+    this.#saveAtMs = null;
     this.saveNeighbours();
   }
 
@@ -250,7 +252,7 @@ export class NeighbourManager {
    */
   closeUnusedLinks(nowMs: number): void {
     const { linkSelector, sessions, topology, countEvent } = this.#deps;
-    if (nowMs < (linkSelector.nextTimeout()?.atMs ?? Infinity)) return;
+    if (nowMs < linkSelector.nextTimeoutMs()) return;
     const eagerOf = (peer: PeerName): number =>
       sessions.table.byPeer(peer)?.introduction.fullMeshLimit ?? Number.POSITIVE_INFINITY;
     for (const neighbour of linkSelector.findUnneededLinks(topology.peers, eagerOf, nowMs)) {

@@ -11,7 +11,6 @@
 
 import { LRUCache } from 'lru-cache';
 import { wipeBytes } from '../core/bytes.js';
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
 import { parseEndpointIp } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
@@ -242,15 +241,15 @@ export class SessionManager {
   }
 
   /**
-   * Returns the next timer deadline, or null if there is none.
+   * Returns the next timer deadline, or Infinity if there is none.
    * @param lastInputMs The time of the most recent event, which is used as the current time.
    */
-  nextTimeout(lastInputMs: number): TimerDeadline | null {
-    const next = earliestTimeout(
-      this.#acceptLimiter.nextTimeout(lastInputMs),
-      this.table.nextTimeout(),
+  nextTimeoutMs(lastInputMs: number): number {
+    return Math.min(
+      this.#acceptLimiter.nextTimeoutMs(lastInputMs),
+      this.table.nextTimeoutMs(),
+      this.admission.nextTimeoutMs(),
     );
-    return earliestTimeout(next, this.admission.nextTimeout());
   }
 
   /** Sends a message if the session is admitted and still running. */

@@ -9,7 +9,6 @@
  * be incomplete. That is the case after startup, after a limit has been exceeded, and while a local
  * workload acts as a multicast router.
  */
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import {
   getMulticastGroupFamily,
@@ -188,15 +187,10 @@ export class LocalMulticastListenerTable {
     }
   }
 
-  nextTimeout(): TimerDeadline {
-    let next = earliestTimeout(
-      { atMs: this.#queryAtMs, reason: 'general-query' },
-      { atMs: this.#sweepAtMs, reason: 'listener-expiry' },
-    ) as TimerDeadline;
+  nextTimeoutMs(): number {
+    let next = Math.min(this.#queryAtMs, this.#sweepAtMs);
     for (const { lastMemberQuery } of this.#groups.values()) {
-      if (lastMemberQuery !== null && lastMemberQuery.nextMs < next.atMs) {
-        next = { atMs: lastMemberQuery.nextMs, reason: 'last-member-query' };
-      }
+      if (lastMemberQuery !== null) next = Math.min(next, lastMemberQuery.nextMs);
     }
     return next;
   }

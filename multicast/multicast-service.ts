@@ -90,7 +90,7 @@ export class MulticastService {
     if (this.#timer !== null) clearTimeout(this.#timer);
     if (this.#isStopped) return;
     const { clock } = this.#deps.env;
-    const sleepMs = Math.max(0, this.#table.nextTimeout().atMs - clock.nowMs());
+    const sleepMs = Math.max(0, this.#table.nextTimeoutMs() - clock.nowMs());
     const handleTimeout = (): void => this.#run(() => this.#table.handleTimeout(clock.nowMs()));
     // Defer with setImmediate so that, after a process stall, queued reports are handled before the
     // timeout.

@@ -7,7 +7,6 @@
  *       <─────── queries ──────────┘                               │
  *   data plane <─────── groups needed by other hosts ──────────────┘
  */
-import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import {
   formatMulticastGroup,
@@ -137,17 +136,15 @@ export class MulticastTable {
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#localListeners.nextTimeout().atMs <= nowMs) {
+    if (this.#localListeners.nextTimeoutMs() <= nowMs) {
       this.#localListeners.handleTimeout(nowMs);
       this.#handleLocalListenersChanged(nowMs);
     }
     if (this.#publishAtMs !== null && this.#publishAtMs <= nowMs) this.#publish(nowMs);
   }
 
-  nextTimeout(): TimerDeadline {
-    const publish =
-      this.#publishAtMs === null ? null : { atMs: this.#publishAtMs, reason: 'publish-groups' };
-    return earliestTimeout(this.#localListeners.nextTimeout(), publish) as TimerDeadline;
+  nextTimeoutMs(): number {
+    return Math.min(this.#localListeners.nextTimeoutMs(), this.#publishAtMs ?? Infinity);
   }
 
   status(): MulticastStatus {

@@ -168,7 +168,7 @@ export class SimulatedNeighbour {
       else if (action.type === 'close') this.#sockets[action.connId]?.end();
     }
     clearTimeout(this.#timer);
-    const delayMs = (mesh.nextTimeout()?.atMs ?? 0) - systemClock.nowMs();
+    const delayMs = Math.min(mesh.nextTimeoutMs() - systemClock.nowMs(), 60_000);
     this.#timer = setTimeout(() => this.#schedule(), Math.max(1, delayMs));
   }
 }

@@ -118,8 +118,7 @@ class Pair {
       const handler = this.#handlers[index] as Handler;
       (this.#ports[index] as InMemoryDatagramPort).deliver(handler);
       plane.flush(this.#nowMs);
-      const timeout = plane.nextTimeout();
-      if (timeout !== null && timeout.atMs <= this.#nowMs) plane.handleTimeout(this.#nowMs);
+      if (plane.nextTimeoutMs() <= this.#nowMs) plane.handleTimeout(this.#nowMs);
       const other = this.#planes[1 - index] as DataPlane;
       for (let event = plane.pollEvent(); event !== null; event = plane.pollEvent()) {
         if (event.type === 'control') other.handleControl(1, event.subTag, event.data, this.#nowMs);

@@ -112,7 +112,7 @@ export class DgramOverlay implements OverlayTransport {
     const nowMs = systemClock.nowMs();
     this.#plane.flush(nowMs);
     if (this.#timer !== null) clearTimeout(this.#timer);
-    const dueMs = (this.#plane.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) - nowMs;
+    const dueMs = this.#plane.nextTimeoutMs() - nowMs;
     this.#timer = setTimeout(
       () => {
         this.#plane.handleTimeout(systemClock.nowMs());

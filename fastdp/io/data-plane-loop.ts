@@ -280,7 +280,7 @@ export class DataPlaneLoop {
       !this.#tapWriter.queue.isEmpty ||
       this.#hasPendingCommands ||
       this.#receivers.some(({ mayHaveMoreDatagrams }) => mayHaveMoreDatagrams);
-    const timerAtMs = this.#dataPlane.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY;
+    const timerAtMs = this.#dataPlane.nextTimeoutMs();
     this.#nextTimerAtMs = Math.min(timerAtMs, this.#tap.reopenAtMs ?? timerAtMs);
     // Round up so that the loop does not spin during the last millisecond before a timer.
     const waitMs = Math.min(maxWaitMs, Math.ceil(this.#nextTimerAtMs - this.#nowMs));

@@ -7,7 +7,6 @@
  * be restarting. Addresses that were added before this host's router restarted are also kept. In
  * both cases, the address expires after ten minutes without traffic.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import type { Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { MacTableEntryStatus } from '../status.js';
@@ -102,8 +101,8 @@ export class BpfMacTableMirror {
     });
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#scanAtMs === null ? null : { atMs: this.#scanAtMs, reason: 'kernel-addresses' };
+  nextTimeoutMs(): number {
+    return this.#scanAtMs ?? Infinity;
   }
 
   handleTimeout(nowMs: number): void {

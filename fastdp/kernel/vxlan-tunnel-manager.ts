@@ -16,7 +16,6 @@
  * neighbour may have been removed from the network. This also applies to connections between
  * trusted subnets. A path does not linger after `weave forget` either.
  */
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -369,20 +368,18 @@ export class VxlanTunnelManager {
     this.#pollAtMs = null;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    let next: TimerDeadline | null = null;
+  nextTimeoutMs(): number {
+    let next = this.#pollAtMs ?? Infinity;
     for (const { stateMachine } of this.#paths.values()) {
-      next = earliestTimeout(next, stateMachine.nextTimeout());
+      next = Math.min(next, stateMachine.nextTimeoutMs());
     }
-    if (this.#pollAtMs === null) return next;
-    return earliestTimeout(next, { atMs: this.#pollAtMs, reason: 'kernel-poll' });
+    return next;
   }
 
   handleTimeout(nowMs: number): void {
     for (const path of [...this.#paths.values()]) {
       this.#pollPath(path, nowMs);
-      const timeout = path.stateMachine.nextTimeout();
-      if (timeout !== null && timeout.atMs <= nowMs) path.stateMachine.handleTimeout(nowMs);
+      if (path.stateMachine.nextTimeoutMs() <= nowMs) path.stateMachine.handleTimeout(nowMs);
       this.#performActions(path, nowMs);
     }
     for (const [shortId, path] of this.#lingeringPaths) this.#pollLingering(path, shortId, nowMs);

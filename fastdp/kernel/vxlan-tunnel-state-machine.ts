@@ -19,7 +19,6 @@
  *   the path only if the router responds.
  */
 
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import {
   COUNTER_POLL_INTERVAL_MS,
@@ -281,13 +280,14 @@ export class VxlanTunnelStateMachine {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (this.#state === 'prepared') return null;
-    let next = timeoutAt(this.#heartbeatAtMs, 'kernel-heartbeat');
-    next = earliestTimeout(next, timeoutAt(this.#mtuProber.retryMaxSizeAtMs, 'kernel-path-retry'));
-    next = earliestTimeout(next, nextInboundTimeout(this.#inboundHeartbeats));
-    const { deadlineMs } = this.#livenessMonitor;
-    return earliestTimeout(next, timeoutAt(deadlineMs, 'kernel-frames-unanswered'));
+  nextTimeoutMs(): number {
+    if (this.#state === 'prepared') return Infinity;
+    return Math.min(
+      this.#heartbeatAtMs ?? Infinity,
+      this.#mtuProber.retryMaxSizeAtMs ?? Infinity,
+      nextInboundTimeoutMs(this.#inboundHeartbeats),
+      this.#livenessMonitor.deadlineMs ?? Infinity,
+    );
   }
 
   /** Runs the expired timers. Pass all received heartbeats to `handleHeartbeat` first. */
@@ -414,14 +414,7 @@ export class VxlanTunnelStateMachine {
   }
 }
 
-function nextInboundTimeout(inbound: InboundHeartbeatState): TimerDeadline | null {
-  if (inbound.name === 'missing') return timeoutAt(inbound.leaveAtMs, 'kernel-path-left');
-  return earliestTimeout(
-    timeoutAt(inbound.requestAtMs, 'kernel-heartbeat-overdue'),
-    timeoutAt(inbound.silentAtMs, 'kernel-path-silence'),
-  );
-}
-
-function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {
-  return atMs === null ? null : { atMs, reason };
+function nextInboundTimeoutMs(inbound: InboundHeartbeatState): number {
+  if (inbound.name === 'missing') return inbound.leaveAtMs ?? Infinity;
+  return Math.min(inbound.requestAtMs ?? Infinity, inbound.silentAtMs ?? Infinity);
 }

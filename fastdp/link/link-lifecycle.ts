@@ -16,7 +16,6 @@
  * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes the
  * connection.
  */
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
@@ -335,13 +334,16 @@ export class LinkLifecycle {
     this.#collectActions(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (!this.#isLive()) return null;
-    let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#reachability.nextTimeout());
-    next = earliestTimeout(next, this.#tcpFallback?.nextTimeout() ?? null);
-    next = earliestTimeout(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
-    next = earliestTimeout(next, timeoutAt(this.#reportDownAtMs, 'path-in-doubt'));
-    return earliestTimeout(next, timeoutAt(this.#failAtMs, 'heartbeat-timeout'));
+  nextTimeoutMs(): number {
+    if (!this.#isLive()) return Infinity;
+    return Math.min(
+      this.#pmtu.nextTimeoutMs(),
+      this.#reachability.nextTimeoutMs(),
+      this.#tcpFallback?.nextTimeoutMs() ?? Infinity,
+      this.#fragmentationTestAtMs ?? Infinity,
+      this.#reportDownAtMs ?? Infinity,
+      this.#failAtMs ?? Infinity,
+    );
   }
 
   handleTimeout(nowMs: number): void {
@@ -520,8 +522,4 @@ export class LinkLifecycle {
 function buildStatusAttributes(cipher: DataCipher, mtu: number): TransportAttributes {
   if (cipher === 'none') return { mtu };
   return cipher === 'nacl' ? { encrypted: true, mtu } : { cipher, encrypted: true, mtu };
-}
-
-function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {
-  return atMs === null ? null : { atMs, reason };
 }

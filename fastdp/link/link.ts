@@ -4,7 +4,6 @@
  * Source: docs/weave-net-2/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { AeadCiphers } from '../../core/crypto/datagram-ciphers.js';
 import { NONCE_BYTES } from '../../core/crypto/nacl-sizes.js';
 import { WeaveError } from '../../core/errors.js';
@@ -182,8 +181,8 @@ export class Link {
     this.lifecycle.confirm(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return earliestTimeout(this.lifecycle.nextTimeout(), this.rttProber.nextTimeout());
+  nextTimeoutMs(): number {
+    return Math.min(this.lifecycle.nextTimeoutMs(), this.rttProber.nextTimeoutMs());
   }
 
   /** Wipes the keys. The link can neither send nor receive afterwards. */

@@ -21,7 +21,6 @@
  * If no probe is acknowledged, the MTU is left unchanged, because the path is down or slow.
  * Timeouts scale with the measured acknowledgement delay.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
@@ -202,10 +201,8 @@ export class PathMtuDiscovery {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#deadlineMs === null
-      ? null
-      : { atMs: this.#deadlineMs, reason: `pmtu-${this.#state}` };
+  nextTimeoutMs(): number {
+    return this.#deadlineMs ?? Infinity;
   }
 
   handleTimeout(nowMs: number): void {

@@ -6,7 +6,6 @@
  * On a lane, the monitor sends no probes. It only reports the lane's traffic counts, which the mesh
  * passes to the primary data plane thread.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import {
   GOOD_LINK_COST_MS,
@@ -70,7 +69,7 @@ export class LinkQualityMonitor {
   readonly #links = new Map<Link, MonitoredLink>();
   /** The traffic on all links since the last tick. */
   #hostBytesSinceTick = 0;
-  #timer: TimerDeadline | null = null;
+  #tickAtMs: number | null = null;
 
   constructor(isLane: boolean, deps: LinkQualityMonitorDeps) {
     this.#isLane = isLane;
@@ -138,16 +137,16 @@ export class LinkQualityMonitor {
 
   /** Starts the monitor's timer if it is stopped. Call this regularly while frames are flowing. */
   ensureTimerRunning(nowMs: number): void {
-    this.#timer ??= { atMs: nowMs + QUALITY_TICK_MS, reason: 'link-quality' };
+    this.#tickAtMs ??= nowMs + QUALITY_TICK_MS;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#timer;
+  nextTimeoutMs(): number {
+    return this.#tickAtMs ?? Infinity;
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#timer === null || nowMs < this.#timer.atMs) return;
-    this.#timer = null;
+    if (nowMs < this.nextTimeoutMs()) return;
+    this.#tickAtMs = null;
     const probed = [...this.#links.values()].filter(({ quality }) => quality.needsTicks(nowMs));
     const stride = Math.max(1, Math.ceil(probed.length / ROUTINE_PROBES_PER_TICK));
     const fast = probed.filter(({ quality }) => quality.wantsFastProbes);

@@ -2,7 +2,6 @@
  * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
  * implements it for v3 peers, and `legacy/heartbeat-monitor.ts` for Weave Net 2 peers.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import { type Endpoint, formatEndpoint } from '../../core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
@@ -102,7 +101,7 @@ export interface ReachabilityMonitor {
    * path, gets no replies.
    */
   probeNow?(nowMs: number): void;
-  nextTimeout(): TimerDeadline | null;
+  nextTimeoutMs(): number;
   handleTimeout(nowMs: number): void;
   pollAction(): ReachabilityAction | null;
 }

@@ -16,7 +16,6 @@
  */
 
 import { ByteWriter } from '../../core/bytes.js';
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { TokenBucket } from '../../core/token-bucket.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { readU32 } from '../packet/datagram-layout.js';
@@ -253,14 +252,8 @@ export class RttProber {
     if (!this.#isV3Peer) this.#handleReply(mtu, preciseMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const probeAtMs = this.#probeAtMs;
-    const groupAtMs = this.#gsoLossDetector.nextTimeoutMs();
-    const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
-    return earliestTimeout(
-      probe,
-      groupAtMs === null ? null : { atMs: groupAtMs, reason: 'group-test' },
-    );
+  nextTimeoutMs(): number {
+    return Math.min(this.#probeAtMs ?? Infinity, this.#gsoLossDetector.nextTimeoutMs());
   }
 
   /** Returns true if a periodic probe is due by `untilMs`. */

@@ -130,8 +130,8 @@ export class SilenceDetector {
     if (this.#state.name !== 'silent') this.#probeSilentPeer(nowMs);
   }
 
-  nextTimeoutMs(): number | null {
-    return this.#state.name === 'stopped' ? null : this.#state.probeAtMs;
+  nextTimeoutMs(): number {
+    return this.#state.name === 'stopped' ? Infinity : this.#state.probeAtMs;
   }
 
   /** Sends the probes that are due. Returns 'failed', and stops, if the path has timed out. */

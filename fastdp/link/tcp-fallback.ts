@@ -8,7 +8,6 @@
  * fallback is used only while the neighbour responds over TCP, so that traffic is not routed over a
  * link on which both protocols have failed.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import {
@@ -34,7 +33,7 @@ export const UDP_DISABLED: ReachabilityMonitor = {
   handleUnexpectedPort: () => {},
   handleControl: () => {},
   checkForSilence: () => {},
-  nextTimeout: () => null,
+  nextTimeoutMs: () => Infinity,
   handleTimeout: () => {},
   pollAction: () => null,
 };
@@ -134,9 +133,8 @@ export class TcpFallback {
     if (this.isInUse && this.#unansweredProbeSentMs === null) this.#probe(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(this.#fallBackAtMs, this.#timeoutAtMs);
-    return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'tcp-fallback' };
+  nextTimeoutMs(): number {
+    return Math.min(this.#fallBackAtMs, this.#timeoutAtMs);
   }
 
   handleTimeout(nowMs: number): void {

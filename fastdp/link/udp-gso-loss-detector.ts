@@ -80,8 +80,8 @@ export class UdpGsoLossDetector {
    * Returns the deadline for probe replies, or null if no test is running. No timer is needed to
    * start a test, because the test can wait until `handleTimeout` is called for another reason.
    */
-  nextTimeoutMs(): number | null {
-    return this.#isAwaitingReplies ? this.#timeoutAtMs : null;
+  nextTimeoutMs(): number {
+    return this.#isAwaitingReplies ? this.#timeoutAtMs : Infinity;
   }
 
   /** Advances the test. Returns the probes to send now, or null if there are none. */

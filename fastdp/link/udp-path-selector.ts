@@ -9,7 +9,6 @@
  * When the `SilenceDetector` finds that the path has failed, frames go through a relay while this
  * host probes all candidate addresses again. `NatPortDiscovery` follows changes of NAT mappings.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { NatPortDiscovery } from './nat-port-discovery.js';
 import {
@@ -162,11 +161,10 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#silenceDetector.probeNow(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
+  nextTimeoutMs(): number {
     const state = this.#state;
-    const atMs =
-      state.name === 'searching' ? state.nextRoundAtMs : this.#silenceDetector.nextTimeoutMs();
-    return atMs === null ? null : { atMs, reason: 'question' };
+    if (state.name === 'searching') return state.nextRoundAtMs ?? Infinity;
+    return this.#silenceDetector.nextTimeoutMs();
   }
 
   handleTimeout(nowMs: number): void {

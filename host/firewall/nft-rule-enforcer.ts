@@ -19,7 +19,6 @@
  */
 
 import { nextBackoffMs } from '../../core/backoff.js';
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 
@@ -262,20 +261,28 @@ export class NftRuleEnforcer<State> {
   }
 
   /**
-   * Returns the time at which `pollAction` should next be called. Returns null before
+   * Returns the time at which `pollAction` should next be called. Returns Infinity before
    * `handleTablesFound` is called, and while an action is in progress.
    */
-  nextTimeout(): TimerDeadline | null {
-    if (this.#inFlight !== null || this.#phase === 'starting') return null;
-    const wait = (atMs: number | null, reason: string): TimerDeadline | null =>
-      atMs === null ? null : { atMs: Math.max(atMs, this.#notBeforeMs), reason };
-    const changeMs = this.#changedAtMs === null ? null : this.#changedAtMs + this.#debounceMs;
+  nextTimeoutMs(): number {
+    if (this.#inFlight !== null || this.#phase === 'starting') return Infinity;
+    return Math.min(this.#changeDueAtMs(), this.#checkDueAtMs());
+  }
+
+  /** Whether the periodic check of the tables is due before any pending change. */
+  get isCheckNext(): boolean {
+    return this.#checkDueAtMs() < this.#changeDueAtMs();
+  }
+
+  #changeDueAtMs(): number {
+    const debouncedMs = (this.#changedAtMs ?? Infinity) + this.#debounceMs;
+    return Math.max(Math.min(this.#externalChangeAtMs ?? Infinity, debouncedMs), this.#notBeforeMs);
+  }
+
+  #checkDueAtMs(): number {
     // Skip the periodic check of the tables if a pending transaction will replace them anyway.
-    const isUnknown = this.#stateInKernel === null && changeMs !== null;
-    return earliestTimeout(
-      earliestTimeout(wait(this.#externalChangeAtMs, 'touched'), wait(changeMs, 'change')),
-      isUnknown ? null : wait(this.#nextCheckAtMs, 'check'),
-    );
+    if (this.#stateInKernel === null && this.#changedAtMs !== null) return Infinity;
+    return Math.max(this.#nextCheckAtMs, this.#notBeforeMs);
   }
 
   /**
@@ -284,8 +291,7 @@ export class NftRuleEnforcer<State> {
    * `handleReadFailed`.
    */
   pollAction(nowMs: number): NftEnforcerAction | null {
-    const deadline = this.nextTimeout();
-    if (deadline === null || deadline.atMs > nowMs) return null;
+    if (this.nextTimeoutMs() > nowMs) return null;
     const touchedMs = this.#externalChangeAtMs;
     this.#externalChangeAtMs = null;
     const isFromPreviousRun = this.#phase === 'waiting' && this.#stateInKernel === null;
@@ -296,7 +302,7 @@ export class NftRuleEnforcer<State> {
       if (this.#stateInKernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }
-    if (touchedMs !== null || deadline.reason === 'check') {
+    if (touchedMs !== null || this.isCheckNext) {
       this.#inFlight = { noticedMs: touchedMs ?? nowMs };
       return { kind: 'read' };
     }

@@ -195,15 +195,15 @@ export class ManagedNftTables<State> {
     }
     const { isSettled, lastError } = this.#enforcer;
     if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
-    const next = this.#enforcer.nextTimeout();
-    if (next === null) return;
+    const atMs = this.#enforcer.nextTimeoutMs();
+    if (atMs === Infinity) return;
     // If the last transaction failed, reject all callers that are waiting for the rules. They
     // should not have to wait for the retry.
     if (lastError !== null) for (const { reject } of this.#waiters.splice(0)) reject(lastError);
-    const waitMs = Math.max(0, next.atMs - this.#clock.nowMs());
+    const waitMs = Math.max(0, atMs - this.#clock.nowMs());
     this.#timer = setTimeout(() => this.#drive(), waitMs);
     // A periodic check should not keep the process alive.
-    if (next.reason === 'check') this.#timer.unref();
+    if (this.#enforcer.isCheckNext) this.#timer.unref();
   }
 
   /**

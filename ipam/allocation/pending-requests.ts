@@ -5,7 +5,6 @@
  *    allocate ── local space? ── no ──> ask a peer with space ──> granted: ring update, retry
  *    claim ───── local range? ── no ──> ask the owner          └> denied: ask the next peer
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import {
   formatIpv4,
   formatIpv4Cidr,
@@ -226,15 +225,9 @@ export class PendingAddressRequests {
     this.#searches.clearOverdueRequests(nowMs);
   }
 
-  /**
-   * Returns the next deadline. This is the time at which a request for address space must be
-   * resent, or `tickAtMs` (the allocator's next periodic tick) if that is earlier.
-   */
-  nextTimeout(tickAtMs: number): TimerDeadline {
-    const atMs = this.#searches.nextRepeatMs();
-    return atMs < tickAtMs
-      ? { atMs, reason: 'ipam-repeat' }
-      : { atMs: tickAtMs, reason: 'ipam-tick' };
+  /** Returns the time at which a request for address space must next be resent. */
+  nextTimeoutMs(): number {
+    return this.#searches.nextRepeatMs();
   }
 
   /**

@@ -375,9 +375,9 @@ export class IpamRunner {
   #setTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
-    const next = this.#allocator.nextTimeout();
-    if (next === null || this.#isStopped) return;
-    const sleepMs = Math.min(Math.max(0, next.atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);
+    const atMs = this.#allocator.nextTimeoutMs();
+    if (atMs === Infinity || this.#isStopped) return;
+    const sleepMs = Math.min(Math.max(0, atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);
     this.#timer = setTimeout(
       () => this.run((nowMs) => this.#allocator.handleTimeout(nowMs)),
       Math.ceil(sleepMs),

@@ -33,7 +33,7 @@ export class RevokedRangeReleaser {
   }
 
   /** The time of the next attempt, or Infinity if none is scheduled. */
-  get nextTimeoutMs(): number {
+  nextTimeoutMs(): number {
     return this.#retryAtMs;
   }
 

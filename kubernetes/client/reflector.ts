@@ -13,7 +13,6 @@
  */
 
 import { nextBackoffMs, withJitter } from '../../core/backoff.js';
-import type { TimerDeadline } from '../../core/clock.js';
 
 /** The fields that all Kubernetes objects share. */
 interface KubernetesApiObject {
@@ -111,9 +110,8 @@ export class Reflector {
     return this.#isSynced;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const state = this.#state;
-    return state.kind === 'waiting' ? { atMs: state.atMs, reason: state.next.kind } : null;
+  nextTimeoutMs(): number {
+    return this.#state.kind === 'waiting' ? this.#state.atMs : Infinity;
   }
 
   /**

@@ -102,14 +102,14 @@ export class ResourceWatcher {
 
   async #runLoop({ resource, reflector }: WatchLoop): Promise<void> {
     while (!this.#isStopped) {
-      const due = reflector.nextTimeout();
-      if (due === null)
+      const dueMs = reflector.nextTimeoutMs();
+      if (dueMs === Infinity)
         throw new Error(
           `internal error: no list or watch request is scheduled for ${resource.path}`,
         );
       const nowMs = this.#clock.nowMs();
       const { signal } = this.#aborter;
-      if (due.atMs > nowMs) await delay(due.atMs - nowMs, undefined, { signal }).catch(() => {});
+      if (dueMs > nowMs) await delay(dueMs - nowMs, undefined, { signal }).catch(() => {});
       const action = reflector.pollAction(this.#clock.nowMs());
       if (action === null) continue;
       try {

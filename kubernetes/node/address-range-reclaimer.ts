@@ -24,7 +24,6 @@
  */
 
 import { nextBackoffMs, withJitter } from '../../core/backoff.js';
-import type { TimerDeadline } from '../../core/clock.js';
 import {
   type Annotations,
   addPeerToClusterRecord,
@@ -226,10 +225,8 @@ export class AddressRangeReclaimer {
     this.#state = { kind: 'resting', atMs: Math.min(atMs, this.#state.atMs) };
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#state.kind === 'resting'
-      ? { atMs: this.#state.atMs, reason: 'read the record' }
-      : null;
+  nextTimeoutMs(): number {
+    return this.#state.kind === 'resting' ? this.#state.atMs : Infinity;
   }
 
   handleTimeout(nowMs: number): void {

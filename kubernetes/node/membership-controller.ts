@@ -354,9 +354,9 @@ export class ClusterMembershipController {
 
   #armTimer(): void {
     clearTimeout(this.#timer);
-    const due = this.#reclaimer?.nextTimeout() ?? null;
-    if (due === null) return;
-    const waitMs = Math.max(0, due.atMs - this.#deps.env.clock.nowMs());
+    const dueMs = this.#reclaimer?.nextTimeoutMs() ?? Infinity;
+    if (dueMs === Infinity) return;
+    const waitMs = Math.max(0, dueMs - this.#deps.env.clock.nowMs());
     this.#timer = setTimeout(() => void this.#drive(), waitMs);
   }
 

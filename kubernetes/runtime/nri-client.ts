@@ -67,9 +67,9 @@ export class NriClient {
         );
       }
       clearTimeout(this.#timer);
-      const next = session?.nextTimeout() ?? null;
-      if (next === null || socket.destroyed) return;
-      const waitMs = Math.max(0, next.atMs - clock.nowMs());
+      const atMs = session?.nextTimeoutMs() ?? Infinity;
+      if (atMs === Infinity || socket.destroyed) return;
+      const waitMs = Math.max(0, atMs - clock.nowMs());
       this.#timer = setTimeout(() => drive((nowMs) => session?.handleTimeout(nowMs)), waitMs);
     };
     socket.once('connect', () =>

@@ -11,7 +11,6 @@
  * Source: containerd/nri pkg/adaptation/plugin.go.
  */
 import { create, fromBinary, type MessageInitShape, toBinary } from '@bufbuild/protobuf';
-import type { TimerDeadline } from '../../core/clock.js';
 import { errorText } from '../../core/errors.js';
 import {
   ConfigureRequestSchema,
@@ -135,12 +134,10 @@ export class NriSession {
     return this.#actions.shift() ?? null;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (this.#isClosed) return null;
-    if (this.#handshakeDeadlineMs !== null)
-      return { atMs: this.#handshakeDeadlineMs, reason: 'registration' };
+  nextTimeoutMs(): number {
+    if (this.#isClosed) return Infinity;
     const [first] = this.#pendingCalls.values();
-    return first === undefined ? null : { atMs: first.deadlineMs, reason: 'answer' };
+    return this.#handshakeDeadlineMs ?? first?.deadlineMs ?? Infinity;
   }
 
   handleTimeout(nowMs: number): void {

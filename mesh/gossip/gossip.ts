@@ -3,7 +3,6 @@
  * outgoing messages (docs/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/token-bucket.js';
@@ -255,11 +254,8 @@ export class Gossip {
     return !this.#largeMessages.isEmpty;
   }
 
-  nextTimeout(nowMs: number): TimerDeadline | null {
-    if (this.hasUnprocessedChunks)
-      return { atMs: nowMs, reason: 'next chunk of a large gossip message' };
-    const atMs = this.#initialSync.nextFinishAtMs;
-    return atMs === Infinity ? null : { atMs, reason: 'end of the initial synchronisation' };
+  nextTimeoutMs(nowMs: number): number {
+    return this.hasUnprocessedChunks ? nowMs : this.#initialSync.nextFinishAtMs;
   }
 
   /** Starts the comparisons that are due, and processes the next chunk of a large message. */

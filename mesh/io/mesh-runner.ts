@@ -387,9 +387,9 @@ export class MeshRunner {
     this.#timer = null;
     if (this.#isStopped) return;
     const { mesh, clock } = this.#deps;
-    const next = mesh.nextTimeout();
-    if (next === null) return;
-    const sleepMs = Math.min(Math.max(0, next.atMs - clock.nowMs()), MAX_SLEEP_MS);
+    const atMs = mesh.nextTimeoutMs();
+    if (atMs === Infinity) return;
+    const sleepMs = Math.min(Math.max(0, atMs - clock.nowMs()), MAX_SLEEP_MS);
     const handleTimeout = (): void => this.#deliverInput(() => mesh.handleTimeout(clock.nowMs()));
     // Round the delay up, because a timer that fires early would have to be set again. Use
     // setImmediate so that pending socket data is read before timeouts are checked. Otherwise,

@@ -3,7 +3,6 @@
  * for this router. When it receives an announcement from a router that is not in the mesh yet, it
  * asks the dialer to connect to that router.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -102,8 +101,8 @@ export class MulticastDiscovery {
     return this.#counters;
   }
 
-  nextTimeout(): TimerDeadline {
-    return { atMs: this.#announceAtMs, reason: 'announce' };
+  nextTimeoutMs(): number {
+    return this.#announceAtMs;
   }
 
   /**

@@ -15,7 +15,6 @@
  * name check has passed, because it could take the name from a running host.
  */
 import { equalBytes } from '../../core/bytes.js';
-import type { TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/token-bucket.js';
@@ -234,7 +233,7 @@ export class MembershipExchange {
 
   /**
    * Applies membership changes to all sessions, and runs expired timers. Call this after every
-   * message or membership change, and at the time that `nextTimeout` returns.
+   * message or membership change, and at the time that `nextTimeoutMs` returns.
    */
   processPending(nowMs: number): void {
     while (this.#hasChanged) {
@@ -257,9 +256,8 @@ export class MembershipExchange {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = this.#nextDeadlineMs;
-    return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'membership check' };
+  nextTimeoutMs(): number {
+    return this.#nextDeadlineMs;
   }
 
   /** Checks a peer against the current state, and sends whatever is due. It is safe to repeat. */

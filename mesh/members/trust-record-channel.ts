@@ -6,7 +6,6 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import type { TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/token-bucket.js';
@@ -104,7 +103,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
 
   /**
    * Sends pending trust records to the neighbours. Call this after every membership change, and
-   * when the deadline from `nextTimeout` expires.
+   * when the deadline from `nextTimeoutMs` expires.
    */
   sendPending(nowMs: number): void {
     if (this.#hasChanged) {
@@ -126,8 +125,8 @@ export class TrustRecordChannel implements PartialGossipChannel {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#repairAtMs === null ? null : { atMs: this.#repairAtMs, reason: 'members repair' };
+  nextTimeoutMs(): number {
+    return this.#repairAtMs ?? Infinity;
   }
 
   /**

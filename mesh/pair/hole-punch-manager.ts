@@ -21,7 +21,6 @@
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
 import { ByteReader, ByteWriter, concatBytes, encodeUtf8, wipeBytes } from '../../core/bytes.js';
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import { type Endpoint, type Ip, ipFamily } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -342,13 +341,11 @@ export class HolePunchManager implements PartialGossipChannel {
     return true;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    let next: TimerDeadline | null = null;
+  nextTimeoutMs(): number {
+    let next = Infinity;
     for (const { link, requestAtMs, lastTrafficAtMs } of this.#stateByPeer.values()) {
-      const atMs = Math.min(
-        ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, lastTrafficAtMs + UNUSED_MS],
-      );
-      next = earliestTimeout(next, { atMs, reason: 'direct link maintenance' });
+      const unusedAtMs = lastTrafficAtMs + UNUSED_MS;
+      next = Math.min(next, link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, unusedAtMs);
     }
     return next;
   }

@@ -11,7 +11,6 @@
 import { LRUCache } from 'lru-cache';
 import { listBusiestSourceEntries } from '../../core/busiest-source.js';
 import { concatBytes } from '../../core/bytes.js';
-import type { TimerDeadline } from '../../core/clock.js';
 import { isIpv6, networkOf, parseEndpoint } from '../../core/ip.js';
 import { TokenBucket } from '../../core/token-bucket.js';
 
@@ -160,9 +159,8 @@ export class AcceptRateLimiter {
     this.#bucket.refund();
   }
 
-  nextTimeout(nowMs: number): TimerDeadline | null {
-    if (this.#queue.length === 0) return null;
-    return { atMs: this.#bucket.nextTokenMs(nowMs), reason: 'accept' };
+  nextTimeoutMs(nowMs: number): number {
+    return this.#queue.length === 0 ? Infinity : this.#bucket.nextTokenMs(nowMs);
   }
 }
 

@@ -16,7 +16,6 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { normalizeTargetAddress } from '../../core/peer-target-address.js';
@@ -458,10 +457,8 @@ export class Dialer {
     else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#reconcileTargets(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const redial = this.#wakeAtMs === null ? null : { atMs: this.#wakeAtMs, reason: 'redial' };
-    if (this.#scanAtMs === Number.POSITIVE_INFINITY) return redial;
-    return earliestTimeout(redial, { atMs: this.#scanAtMs, reason: 'scan for dial targets' });
+  nextTimeoutMs(): number {
+    return Math.min(this.#wakeAtMs ?? Infinity, this.#scanAtMs);
   }
 
   pollAction(): DialAction | null {

@@ -5,7 +5,6 @@
  * cross a slow link. Weave Net 2 does not extend it.
  * Source: docs/weave-net-2/wire-protocol.md 3.2, 3.9, 14 C19.
  */
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 
 const HEADER_TIMEOUT_MS = 10_000;
 /**
@@ -68,14 +67,7 @@ export class Keepalive {
     return true;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return earliestTimeout(
-      wakeUp(this.#readDeadlineMs, 'read deadline'),
-      wakeUp(this.#heartbeatAtMs, 'heartbeat'),
-    );
+  nextTimeoutMs(): number {
+    return Math.min(this.#readDeadlineMs, this.#heartbeatAtMs);
   }
-}
-
-function wakeUp(atMs: number, reason: string): TimerDeadline | null {
-  return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason };
 }

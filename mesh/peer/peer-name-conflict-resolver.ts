@@ -26,7 +26,6 @@ import {
   encodeUtf8,
   equalBytes,
 } from '../../core/bytes.js';
-import type { TimerDeadline } from '../../core/clock.js';
 import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -366,9 +365,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     this.#pendingQueries.delete(uid);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(...[...this.#pendingQueries.values()].map(({ untilMs }) => untilMs));
-    return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'peer name query timeout' };
+  nextTimeoutMs(): number {
+    return Math.min(...[...this.#pendingQueries.values()].map(({ untilMs }) => untilMs));
   }
 
   /**

@@ -14,7 +14,6 @@
  * therefore always has a key before anything encrypted with that key arrives.
  */
 import { ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
-import type { TimerDeadline } from '../../core/clock.js';
 import {
   KeyDerivationLabel,
   NOISE_KK_PATTERN,
@@ -91,9 +90,8 @@ export class SessionRekeyer {
     this.#dueAtMs = options.isInitiator ? nowMs + REKEY_INTERVAL_MS : nowMs;
   }
 
-  nextTimeout(): TimerDeadline | null {
-    if (!this.#options.isInitiator || this.#state !== 'idle') return null;
-    return { atMs: this.#dueAtMs, reason: 'session rekey' };
+  nextTimeoutMs(): number {
+    return this.#options.isInitiator && this.#state === 'idle' ? this.#dueAtMs : Infinity;
   }
 
   handleTimeout(nowMs: number): void {

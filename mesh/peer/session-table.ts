@@ -2,7 +2,6 @@
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
  * apply to all sessions combined.
  */
-import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Endpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Connection, PeerHandshakeInfo } from './connection.js';
@@ -82,7 +81,7 @@ export class SessionTable {
   readonly #byId = new Map<number, Session>();
   /** The sessions that have been admitted, keyed by peer name. */
   readonly #byPeer = new Map<PeerName, AdmittedSession>();
-  #deadline: TimerDeadline | null = null;
+  #deadlineMs = Infinity;
   #isDeadlineStale = false;
   #bufferedBytes = 0;
 
@@ -126,21 +125,20 @@ export class SessionTable {
    * deadline, so the cached value is never too late. It is recomputed when a session starts or is
    * admitted, and when the deadline passes.
    */
-  nextTimeout(): TimerDeadline | null {
+  nextTimeoutMs(): number {
     if (this.#isDeadlineStale) {
       this.#isDeadlineStale = false;
-      this.#deadline = null;
+      this.#deadlineMs = Infinity;
       for (const session of this.#byId.values()) {
-        this.#deadline = earliestTimeout(this.#deadline, session.connection.nextTimeout());
+        this.#deadlineMs = Math.min(this.#deadlineMs, session.connection.nextTimeoutMs());
       }
     }
-    return this.#deadline;
+    return this.#deadlineMs;
   }
 
   /** Returns all sessions if the earliest deadline has passed, and an empty list otherwise. */
   takeAllIfDeadlinePassed(nowMs: number): readonly Session[] {
-    const next = this.nextTimeout();
-    if (next === null || nowMs < next.atMs) return [];
+    if (nowMs < this.nextTimeoutMs()) return [];
     this.#isDeadlineStale = true;
     return [...this.#byId.values()];
   }

@@ -11,7 +11,6 @@
 import { strict as assert } from 'node:assert';
 import { LRUCache } from 'lru-cache';
 import { equalBytes, toHex } from '../../core/bytes.js';
-import type { TimerDeadline } from '../../core/clock.js';
 import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
@@ -272,13 +271,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (updates !== null) this.sender.sendToRandomNeighbours(updates);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(
-      this.#nextComparisonMs,
-      this.#originCheckAtMs ?? Infinity,
-      this.#nextRetryMs,
-    );
-    return atMs === Infinity ? null : { atMs, reason: 'record store maintenance' };
+  nextTimeoutMs(): number {
+    return Math.min(this.#nextComparisonMs, this.#originCheckAtMs ?? Infinity, this.#nextRetryMs);
   }
 
   /**

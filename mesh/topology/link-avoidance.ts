@@ -10,7 +10,6 @@
  * the network stays connected. Until then, two hosts may each avoid a link that the other relies
  * on. Each host restores its link when it receives the other's topology update.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { TokenBucket } from '../../core/token-bucket.js';
@@ -122,9 +121,8 @@ export class LinkAvoidance {
     if (this.#reviewedRoutes !== this.#deps.topology.routes.routes) this.reviewLinks(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const atMs = this.#reviewAtMs;
-    return atMs === null ? null : { atMs, reason: 'link cost review' };
+  nextTimeoutMs(): number {
+    return this.#reviewAtMs ?? Infinity;
   }
 
   handleTimeout(nowMs: number): void {

@@ -17,7 +17,6 @@
  * it then closes a connection to a peer that it has not selected, even if that peer wants the
  * connection. This keeps the mesh connected regardless of the limit and the join order.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { PeerEntry } from './peer-entry.js';
@@ -203,10 +202,8 @@ export class LinkSelector {
   }
 
   /** Returns the time at which `findUnneededLinks` is next due. */
-  nextTimeout(): TimerDeadline | null {
-    return this.#reviewAtMs === null
-      ? null
-      : { atMs: this.#reviewAtMs, reason: 'review unneeded links' };
+  nextTimeoutMs(): number {
+    return this.#reviewAtMs ?? Infinity;
   }
 
   /**

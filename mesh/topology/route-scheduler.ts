@@ -3,7 +3,7 @@
  * (docs/weave-net-2/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
  * an immediate recalculation.
  */
-import type { Clock, TimerDeadline } from '../../core/clock.js';
+import type { Clock } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { GossipRoutes } from '../gossip/gossip.js';
@@ -149,8 +149,8 @@ export class RouteScheduler {
     if (this.#dueAtMs !== null && nowMs >= this.#dueAtMs) this.#recalculate(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    return this.#dueAtMs === null ? null : { atMs: this.#dueAtMs, reason: 'route recalculation' };
+  nextTimeoutMs(): number {
+    return this.#dueAtMs ?? Infinity;
   }
 
   /**

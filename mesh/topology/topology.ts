@@ -8,7 +8,7 @@
  *
  * Changes arrive in bursts, so most of this work is debounced.
  */
-import { type Clock, earliestTimeout, type TimerDeadline } from '../../core/clock.js';
+import type { Clock } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
@@ -323,19 +323,16 @@ export class Topology {
     this.routes.handleTimeout(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const update = wakeUp(this.#updateAtMs, 'topology update');
-    const collection = wakeUp(this.#garbageCollectionAtMs, 'garbage collection');
-    const fetch = wakeUp(this.#fetchAtMs, 'fetch missing topology entries');
-    const compareAtMs = this.#comparisonAtMs();
-    const settle = wakeUp(compareAtMs === Infinity ? null : compareAtMs, 'topology comparison');
-    const early = wakeUp(this.#earlyAtMs, 'relay early topology updates');
-    const own = earliestTimeout(
-      earliestTimeout(update, collection),
-      earliestTimeout(earliestTimeout(fetch, settle), early),
+  nextTimeoutMs(): number {
+    return Math.min(
+      this.#updateAtMs ?? Infinity,
+      this.#garbageCollectionAtMs ?? Infinity,
+      this.#fetchAtMs ?? Infinity,
+      this.#earlyAtMs ?? Infinity,
+      this.#forgetAtMs ?? Infinity,
+      this.#comparisonAtMs(),
+      this.routes.nextTimeoutMs(),
     );
-    const forget = wakeUp(this.#forgetAtMs, 'expire unlinked topology entries');
-    return earliestTimeout(earliestTimeout(own, forget), this.routes.nextTimeout());
   }
 
   /**
@@ -496,8 +493,4 @@ export class Topology {
     this.routes.requestRecalculation(nowMs);
     for (const peer of removed) this.#deps.onEvent({ type: 'peer-removed', peer });
   }
-}
-
-function wakeUp(atMs: number | null, reason: string): TimerDeadline | null {
-  return atMs === null ? null : { atMs, reason };
 }

@@ -82,7 +82,7 @@ export class LanDiscovery {
     const { clock } = this.#deps.env;
     this.#discovery.handleTimeout(clock.nowMs(), clock.wallMs());
     this.#drainActions();
-    const waitMs = Math.max(0, this.#discovery.nextTimeout().atMs - clock.nowMs());
+    const waitMs = Math.max(0, this.#discovery.nextTimeoutMs() - clock.nowMs());
     this.#timer = setTimeout(() => this.#tick(), waitMs);
   }
 

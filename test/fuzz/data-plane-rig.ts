@@ -172,7 +172,7 @@ export class DataPlaneRig {
   settle(): void {
     const { plane } = this;
     plane.flush(this.#nowMs++);
-    if ((plane.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= this.#nowMs) {
+    if (plane.nextTimeoutMs() <= this.#nowMs) {
       plane.handleTimeout(this.#nowMs);
     }
     this.#checkSent(this.#remote);

@@ -172,7 +172,7 @@ export class NameService implements DnsNameOperations {
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
     this.#stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
-      if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
+      if (names.nextTimeoutMs() <= nowMs) names.handleTimeout(nowMs);
       if (members !== null) names.table.forgetDroppedPeers((peer) => members.isRevoked(peer));
     });
     this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>

@@ -13,7 +13,6 @@
  * This is a sans-IO state machine (docs/development/state-machines.md), driven by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
-import type { TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import type { Mac } from '../../core/mac.js';
 import { type DhcpMessage, DhcpMessageType } from './dhcp-message.js';
@@ -125,9 +124,9 @@ export class DhcpServer {
     }
   }
 
-  nextTimeout(): TimerDeadline | null {
+  nextTimeoutMs(): number {
     const [first] = this.#pendingRequests.values();
-    return first === undefined ? null : { atMs: first.atMs, reason: 'pending DHCP request' };
+    return first?.atMs ?? Infinity;
   }
 
   pollAction(): DhcpAction | null {

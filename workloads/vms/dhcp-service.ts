@@ -193,7 +193,7 @@ export class DhcpService {
     const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
     this.#readMessages(nowMs);
-    if (this.#server.nextTimeout() !== null && this.#mayAllocate(nowMs)) {
+    if (this.#server.nextTimeoutMs() !== Infinity && this.#mayAllocate(nowMs)) {
       this.#server.handleTimeout(nowMs);
     }
     for (

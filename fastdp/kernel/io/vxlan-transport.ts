@@ -299,9 +299,9 @@ export class VxlanTransport implements OverlayTransport {
   #scheduleTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
-    const timeout = this.#tunnels.nextTimeout();
-    if (timeout === null || this.#isClosed) return;
-    const waitMs = Math.max(1, Math.ceil(timeout.atMs - performance.now()));
+    const atMs = this.#tunnels.nextTimeoutMs();
+    if (atMs === Infinity || this.#isClosed) return;
+    const waitMs = Math.max(1, Math.ceil(atMs - performance.now()));
     this.#timer = setTimeout(() => {
       this.#runAndDeliverEvents((nowMs) => this.#tunnels.handleTimeout(nowMs));
     }, waitMs);

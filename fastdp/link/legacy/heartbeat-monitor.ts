@@ -7,7 +7,6 @@
  * MTU probes check the outbound direction. The inbound direction can be checked only through the
  * peer's heartbeats, which come every ten seconds.
  */
-import { earliestTimeout, type TimerDeadline } from '../../../core/clock.js';
 import type { SocketAddress, UnderlayPath } from '../../../core/socket-address.js';
 import {
   describeUdpFailure,
@@ -126,11 +125,9 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     else if (this.isReachable && isSending && this.#firstProbeMs === null) this.#sendProbe(nowMs);
   }
 
-  nextTimeout(): TimerDeadline | null {
-    const silentAtMs = this.#isInboundWorking ? this.#lastHeardMs + SILENT_MS : null;
-    let next = timeoutAt(this.#heartbeatAtMs, 'heartbeat');
-    next = earliestTimeout(next, timeoutAt(this.#probeAtMs, 'path-probe'));
-    return earliestTimeout(next, timeoutAt(silentAtMs, 'heartbeat-overdue'));
+  nextTimeoutMs(): number {
+    const silentAtMs = this.#isInboundWorking ? this.#lastHeardMs + SILENT_MS : Infinity;
+    return Math.min(this.#heartbeatAtMs ?? Infinity, this.#probeAtMs ?? Infinity, silentAtMs);
   }
 
   handleTimeout(nowMs: number): void {
@@ -167,8 +164,4 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     this.#heartbeatsSent += 1;
     this.#heartbeatAtMs = nowMs + (this.#isOutboundWorking ? SLOW_HEARTBEAT_INTERVAL_MS : quickMs);
   }
-}
-
-function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {
-  return atMs === null ? null : { atMs, reason };
 }

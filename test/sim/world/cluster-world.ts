@@ -167,7 +167,8 @@ export class ClusterWorld {
       return;
     }
     // Poll at least once a second, because a node change can make the agent due earlier.
-    const dueMs = (membership.nextTimeout()?.atMs ?? 0) - this.world.nowMs;
+    const atMs = membership.nextTimeoutMs();
+    const dueMs = atMs === Infinity ? 0 : atMs - this.world.nowMs;
     this.world.after(Math.min(Math.max(dueMs, 1), 1_000), () => this.#run(agent));
   }
 

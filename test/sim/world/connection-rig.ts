@@ -95,9 +95,9 @@ export class ConnectionRig {
   /** Advances the clock to the given time, firing every timeout on the way. */
   advanceTo(timeMs: number): this {
     for (;;) {
-      const next = this.connection.nextTimeout();
-      if (next === null || next.atMs > timeMs) break;
-      this.nowMs = Math.max(this.nowMs, next.atMs);
+      const atMs = this.connection.nextTimeoutMs();
+      if (atMs > timeMs) break;
+      this.nowMs = Math.max(this.nowMs, atMs);
       this.connection.handleTimeout(this.nowMs);
       this.collect();
     }

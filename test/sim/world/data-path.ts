@@ -48,7 +48,7 @@ export class DataPath implements OverlayTransport {
       { datagramPort: datagrams, tap, secretbox: plainSecretbox, aesGcm: aead, aegis: aead },
     );
     this.driver = new Driver(events, {
-      dueMs: () => Math.ceil(this.plane.nextTimeout()?.atMs ?? Infinity),
+      dueMs: () => Math.ceil(this.plane.nextTimeoutMs()),
       handleTimeout: (nowMs) => this.plane.handleTimeout(nowMs),
       drain: (nowMs) => this.#drain(events, nowMs),
       lagMs,

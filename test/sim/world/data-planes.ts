@@ -327,8 +327,7 @@ export class DataPlaneNetwork {
       if (next > endMs) break;
       this.#events.nowMs = Math.max(this.nowMs, next);
       for (const node of this.nodes) {
-        const timeout = node.plane.nextTimeout();
-        if (timeout !== null && timeout.atMs <= this.nowMs) node.plane.handleTimeout(this.nowMs);
+        if (node.plane.nextTimeoutMs() <= this.nowMs) node.plane.handleTimeout(this.nowMs);
       }
       this.#events.runTo(this.nowMs);
       this.#pollEvents();
@@ -349,7 +348,7 @@ export class DataPlaneNetwork {
   #nextEventMs(): number {
     let next = this.#events.nextMs;
     for (const { plane } of this.nodes) {
-      next = Math.min(next, plane.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY);
+      next = Math.min(next, plane.nextTimeoutMs());
     }
     return next;
   }

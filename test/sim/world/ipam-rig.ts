@@ -190,7 +190,7 @@ export class IpamRig {
     const endMs = this.nowMs + durationMs;
     for (;;) {
       const alive = [...this.peers.values()].filter(({ name }) => !this.down.has(name));
-      const atMs = Math.min(...alive.map((p) => p.allocator.nextTimeout()?.atMs ?? endMs + 1));
+      const atMs = Math.min(...alive.map((p) => p.allocator.nextTimeoutMs()));
       if (atMs > endMs) break;
       this.nowMs = atMs;
       for (const peer of alive) {

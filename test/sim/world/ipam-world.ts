@@ -469,7 +469,7 @@ export class IpamWorld {
     let armedMs = Number.POSITIVE_INFINITY;
     let overdueCount = 0;
     const arm = (): void => {
-      const atMs = Math.max(this.nowMs, instance?.nextTimeout()?.atMs ?? armedMs);
+      const atMs = Math.max(this.nowMs, instance?.nextTimeoutMs() ?? Infinity);
       if (host.allocator !== instance || atMs >= armedMs) return;
       armedMs = atMs;
       this.#queue.at(atMs, () => {
@@ -485,9 +485,8 @@ export class IpamWorld {
         return;
       }
       instance.handleTimeout(this.nowMs);
-      const next = instance.nextTimeout();
-      overdueCount = next !== null && next.atMs <= this.nowMs ? overdueCount + 1 : 0;
-      assert.ok(overdueCount < 10, `the ${next?.reason} timer of host${host.name} is stuck`);
+      overdueCount = instance.nextTimeoutMs() <= this.nowMs ? overdueCount + 1 : 0;
+      assert.ok(overdueCount < 10, `a timer of host${host.name} is stuck`);
       host.drain();
       arm();
     };

@@ -97,7 +97,7 @@ export class KernelPath implements OverlayTransport {
     );
     this.#driver = new Driver(events, {
       dueMs: () => {
-        const atMs = this.#paths.nextTimeout()?.atMs ?? Infinity;
+        const atMs = this.#paths.nextTimeoutMs();
         return Math.max(Math.ceil(atMs), events.nowMs + 1);
       },
       handleTimeout: (nowMs) => this.#paths.handleTimeout(nowMs),

@@ -65,7 +65,7 @@ export class SimAllocator {
     );
     this.machine = machine;
     this.#driver = node.drive({
-      dueMs: () => machine.nextTimeout()?.atMs ?? Infinity,
+      dueMs: () => machine.nextTimeoutMs(),
       handleTimeout: (nowMs) => machine.handleTimeout(nowMs),
       drain: () => this.#drain(),
     });

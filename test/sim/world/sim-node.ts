@@ -28,7 +28,7 @@ const EPOCH_MS = 1_700_000_000_000;
 
 /** A state machine whose timer is polled periodically. */
 interface Polled {
-  nextTimeout(): { readonly atMs: number };
+  nextTimeoutMs(): number;
   handleTimeout(nowMs: number): void;
 }
 
@@ -84,7 +84,7 @@ export class SimNode implements SimHost {
     this.ip = ip;
     this.network = network;
     this.#driver = this.drive({
-      dueMs: () => this.mesh.nextTimeout()?.atMs ?? Infinity,
+      dueMs: () => this.mesh.nextTimeoutMs(),
       handleTimeout: (nowMs) => this.mesh.handleTimeout(nowMs),
       drain: () => this.#drain(),
       lagMs: options.lagMs,
@@ -155,7 +155,7 @@ export class SimNode implements SimHost {
   poll(machine: Polled, everyMs: number): void {
     if (!this.alive) return;
     const { nowMs, events } = this.network;
-    if (machine.nextTimeout().atMs <= nowMs) this.input(() => machine.handleTimeout(nowMs));
+    if (machine.nextTimeoutMs() <= nowMs) this.input(() => machine.handleTimeout(nowMs));
     events.after(everyMs, () => this.poll(machine, everyMs));
   }
 

@@ -72,8 +72,8 @@ export class NamesFixture {
   /** Advances the clock by `ms`, firing the state machine's timeouts as they become due. */
   pass(ms: number): void {
     const endMs = this.nowMs + ms;
-    while (this.names.nextTimeout().atMs <= endMs) {
-      const atMs = Math.max(this.nowMs, this.names.nextTimeout().atMs);
+    while (this.names.nextTimeoutMs() <= endMs) {
+      const atMs = Math.max(this.nowMs, this.names.nextTimeoutMs());
       this.nowS += (atMs - this.nowMs) / 1000;
       this.nowMs = atMs;
       this.names.handleTimeout(atMs);

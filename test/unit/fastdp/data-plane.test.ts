@@ -379,7 +379,7 @@ test('a connection fails with `no-udp-socket` if there is no socket for its addr
   a.plane.handleControl(77, 1, new Uint8Array(0), 0);
   a.plane.stop(77);
   assert.equal(a.plane.pollEvent(), null);
-  assert.equal(a.plane.nextTimeout(), null);
+  assert.equal(a.plane.nextTimeoutMs(), Infinity);
 });
 
 test('the data plane counts frames that the TAP device rejects', () => {

@@ -89,12 +89,12 @@ test('a remote MAC address is relearned as local only after frames from it stop 
 
 test('MAC entries expire ten minutes after their last refresh', () => {
   const table = new MacTable({ localPeer: LOCAL });
-  assert.equal(table.nextTimeout(), null);
+  assert.equal(table.nextTimeoutMs(), Infinity);
   table.learnRemote(MAC_A, P, 0);
   table.learnRemote(MAC_B, P, 0);
   let nowMs = 0;
   const scan = () => {
-    nowMs = table.nextTimeout()?.atMs ?? Number.NaN;
+    nowMs = table.nextTimeoutMs();
     table.handleTimeout(nowMs);
   };
   for (let i = 0; i < 9; i++) {
@@ -108,7 +108,7 @@ test('MAC entries expire ten minutes after their last refresh', () => {
   assert.equal(table.status(nowMs)[0]?.ageMs, 2 * 60_000);
   for (let i = 0; i < 9; i++) scan();
   assert.equal(table.size, 0);
-  assert.equal(table.nextTimeout(), null);
+  assert.equal(table.nextTimeoutMs(), Infinity);
 });
 
 test('a peer that floods spoofed MACs evicts only its own entries', () => {

@@ -53,7 +53,7 @@ test('at most 1,024 frames are queued, for up to 3 s, while waiting for end-to-e
   assert.equal(results.filter((reason) => reason === DropReason.none).length, 1024);
   assert.equal(wanted.length, 20);
   assert.equal(pairs.takeWaitingFrames(peer(0)).length, 52);
-  assert.equal(pairs.nextTimeout()?.atMs, 3_000);
+  assert.equal(pairs.nextTimeoutMs(), 3_000);
   pairs.handleTimeout(3_000);
   assert.equal(counters.drops[DropReason.noPairKey], 1024 - 52);
   assert.equal(pairs.takeWaitingFrames(peer(1)).length, 0);

@@ -13,8 +13,11 @@ test('the address conflict check always schedules its timer in the future, even 
   for (let startMs = 0.1; startMs < 100_000; startMs *= 1.01) {
     const check = new AddressConflictCheck();
     for (let nowMs = startMs; !check.update(inputs, nowMs); ) {
-      const atMs = check.nextTimeout()?.atMs ?? nowMs;
-      assert.ok(atMs > nowMs, `the timer stays at ${nowMs} after a start at ${startMs}`);
+      const atMs = check.nextTimeoutMs();
+      assert.ok(
+        atMs > nowMs && atMs !== Infinity,
+        `the timer stays at ${nowMs} after a start at ${startMs}`,
+      );
       nowMs = atMs;
     }
   }

@@ -210,13 +210,15 @@ export class AllocatorReplay {
         return errorOf(() => allocator.free(ident, parseIpv4(text('address')), now));
       case 'delete':
         return errorOf(() => allocator.freeAll(ident, now));
-      case 'tick':
+      case 'tick': {
         this.#nowMs += 1000 * ((step['clock_advanced_s'] as number) || 0);
-        this.#nowMs = Math.max(this.#nowMs, allocator.nextTimeout()?.atMs ?? 0);
+        const dueMs = allocator.nextTimeoutMs();
+        if (dueMs !== Infinity) this.#nowMs = Math.max(this.#nowMs, dueMs);
         host.book.handleLivenessCheck(new Set(), this.#nowMs);
         applyRegistryActions(host, this.#nowMs);
         allocator.handleTimeout(this.#nowMs);
         return undefined;
+      }
       case 'receive':
         return this.#receive(allocator, step);
       case 'receive_periodic': {

@@ -91,6 +91,7 @@ function setUp(remembered: readonly PeerName[] = [], hasKeys = true, random = ne
       mesh.handleTimeout(nowMs);
       shuttle();
     },
+    hasWorkDue: (): boolean => mesh.nextTimeoutMs() <= nowMs,
     /** Connects another peer and returns whether it is admitted. */
     call: (name: PeerName): boolean => {
       const caller = new Connection(
@@ -251,11 +252,11 @@ test('a multi-megabyte topology update closes the session if any of its chunks i
   // chunk.
   const payload = encodeTopology([...peers, own]);
   for (const isDamaged of [false, true]) {
-    const { sendMessage, pass, mesh, isClosed } = setUp([], false);
+    const { sendMessage, pass, hasWorkDue, mesh, isClosed } = setUp([], false);
     if (isDamaged) payload.fill(255, payload.length - 100);
     sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
     let parts = 0;
-    for (; mesh.nextTimeout()?.reason === 'next chunk of a large gossip message'; parts++) {
+    for (; hasWorkDue(); parts++) {
       if (parts === 0) assert.equal(mesh.topology.peers.size, 2);
       pass(30);
     }

@@ -38,15 +38,15 @@ test('the listener accepts a burst of inbound connections immediately, then one 
   let entered = 0;
   while (gate.take(1000) !== null) entered++;
   assert.equal(entered, ACCEPT_RATE_LIMIT_BURST);
-  const next = gate.nextTimeout(1000);
-  assert.equal(next?.atMs, 1000 + ACCEPT_INTERVAL_MS);
+  const atMs = gate.nextTimeoutMs(1000);
+  assert.equal(atMs, 1000 + ACCEPT_INTERVAL_MS);
   assert.equal(
     gate.take(1000 + ACCEPT_INTERVAL_MS)?.connection.connId,
     ACCEPT_RATE_LIMIT_BURST + 1,
   );
   assert.equal(gate.remove(ACCEPT_RATE_LIMIT_BURST + 2), true);
   assert.equal(gate.take(2000)?.connection.connId, ACCEPT_RATE_LIMIT_BURST + 3);
-  assert.equal(gate.nextTimeout(2000), null);
+  assert.equal(gate.nextTimeoutMs(2000), Infinity);
 });
 
 test('a rate-limited connection is accepted on time even if its delay is not a whole number of milliseconds', () => {
@@ -57,7 +57,8 @@ test('a rate-limited connection is accepted on time even if its delay is not a w
     gate.add(inbound(i));
     nowMs += random.float();
     if (gate.take(nowMs) !== null) continue;
-    nowMs = gate.nextTimeout(nowMs)?.atMs ?? assert.fail('no connection is queued');
+    nowMs = gate.nextTimeoutMs(nowMs);
+    assert.notEqual(nowMs, Infinity, 'no connection is queued');
     assert.notEqual(gate.take(nowMs), null, `at ${nowMs}`);
   }
 });
@@ -328,10 +329,10 @@ test('inbound connections that send nothing are limited in number and time out',
     300 - closed <= MAX_INBOUND_HANDSHAKES + MAX_QUEUED_CONNECTIONS,
     `${closed} were closed`,
   );
-  for (let next = mesh.nextTimeout(); next !== null && next.atMs < nowMs + 20_000; ) {
-    mesh.handleTimeout(next.atMs);
+  for (let atMs = mesh.nextTimeoutMs(); atMs < nowMs + 20_000; ) {
+    mesh.handleTimeout(atMs);
     poll();
-    next = mesh.nextTimeout();
+    atMs = mesh.nextTimeoutMs();
   }
   const ids = new Set(actions.flatMap((a) => (a.type === 'close' ? [a.connId] : [])));
   assert.equal(ids.size, 300, 'all connections close after the header deadline');

@@ -51,7 +51,7 @@ class Host {
   run(forMs: number): void {
     const endMs = this.nowMs + forMs;
     for (;;) {
-      const { atMs } = this.table.nextTimeout();
+      const atMs = this.table.nextTimeoutMs();
       if (atMs > endMs) break;
       this.nowMs = Math.max(this.nowMs, atMs);
       this.table.handleTimeout(this.nowMs);

@@ -191,7 +191,7 @@ class Network {
     const untilMs = this.nowMs + durationMs;
     for (;;) {
       const running = [this.a, this.b].filter((end) => !end.isStalled);
-      const wakeUps = running.map((end) => end.paths.nextTimeout()?.atMs ?? untilMs);
+      const wakeUps = running.map((end) => end.paths.nextTimeoutMs());
       this.nowMs = Math.max(this.nowMs, Math.min(untilMs, ...wakeUps));
       for (const end of [this.a, this.b]) if (end.workloads === 'send') this.#sendFrame(end);
       for (const end of running) {
@@ -477,7 +477,7 @@ test('after its control connection closes, a kernel data path is kept until it t
   network.run(STALE_VXLAN_ROUTE_TIMEOUT_MS + 10_000);
   assert.equal(b.tables.routes.size, 0);
   assert.equal(b.tables.pairs.size, 0);
-  assert.equal(b.paths.nextTimeout(), null);
+  assert.equal(b.paths.nextTimeoutMs(), Infinity);
 });
 
 test('a kernel data path that breaks together with its connection gives way to another route', () => {

@@ -13,7 +13,7 @@ test('an idle VXLAN tunnel sends a heartbeat when a delayed liveness reply arriv
   path.handleControl(FastPathControlMessageType.heard, Uint8Array.of(5, 0), 0);
   path.handleTimeout(0);
   while (path.pollAction() !== null);
-  assert.equal(path.nextTimeout(), null);
+  assert.equal(path.nextTimeoutMs(), Infinity);
   path.handleControl(FastPathControlMessageType.alive, new Uint8Array(0), 300);
   path.handleTimeout(300);
   assert.deepEqual(path.pollAction(), { type: 'send-heartbeat', frameBytes: 1280 });

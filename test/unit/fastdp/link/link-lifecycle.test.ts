@@ -104,9 +104,9 @@ const probedEndpoints = (link: LinkLifecycle): string[] =>
   );
 
 const runTo = (link: LinkLifecycle, untilMs: number): void => {
-  for (let next = link.nextTimeout(); next !== null && next.atMs <= untilMs; ) {
-    link.handleTimeout(next.atMs);
-    next = link.nextTimeout();
+  for (let atMs = link.nextTimeoutMs(); atMs <= untilMs; ) {
+    link.handleTimeout(atMs);
+    atMs = link.nextTimeoutMs();
   }
 };
 
@@ -249,7 +249,7 @@ test('a link fails 60 s after the last heartbeat', () => {
   lifecycle.handleTimeout(90_000);
   const [failed] = actions(lifecycle);
   assert.equal(failed?.type === 'failed' && failed.code, 'heartbeat-timeout');
-  assert.equal(lifecycle.nextTimeout(), null);
+  assert.equal(lifecycle.nextTimeoutMs(), Infinity);
   lifecycle.handleControl(1, new Uint8Array(0), 90_001);
   hear(lifecycle, at(6783), 90_001);
   assert.deepEqual(types(lifecycle), []);

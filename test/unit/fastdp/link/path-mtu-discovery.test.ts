@@ -46,9 +46,9 @@ class Path {
         }
       }
       if (tests.length > 0) continue;
-      const next = this.pmtu.nextTimeout();
-      if (next === null || next.atMs > endMs) break;
-      this.nowMs = Math.max(this.nowMs, next.atMs);
+      const atMs = this.pmtu.nextTimeoutMs();
+      if (atMs > endMs) break;
+      this.nowMs = Math.max(this.nowMs, atMs);
       this.pmtu.handleTimeout(this.nowMs);
     }
     this.nowMs = endMs;
@@ -269,7 +269,8 @@ test('the PMTU state machine stays within bounds and terminates for any input se
         else if (kind === 'start') pmtu.start(nowMs);
         else if (kind === 'path') pmtu.handlePathChange(nowMs);
         else {
-          nowMs = Math.max(nowMs, pmtu.nextTimeout()?.atMs ?? nowMs);
+          const dueMs = pmtu.nextTimeoutMs();
+          if (dueMs !== Infinity) nowMs = Math.max(nowMs, dueMs);
           pmtu.handleTimeout(nowMs);
         }
         for (let tests = 0; pmtu.pollProbeSize() !== 0; tests++) assert.ok(tests < 40);
@@ -278,7 +279,7 @@ test('the PMTU state machine stays within bounds and terminates for any input se
       }
       let steps = 0;
       while (pmtu.state !== 'verified' && pmtu.state !== 'idle' && steps++ < 500) {
-        nowMs = pmtu.nextTimeout()?.atMs as number;
+        nowMs = pmtu.nextTimeoutMs();
         pmtu.handleTimeout(nowMs);
       }
       assert.ok(steps < 500, 'the search terminates without replies');

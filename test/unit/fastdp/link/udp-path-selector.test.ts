@@ -30,7 +30,7 @@ test('a request for probes does not postpone the search for a path', () => {
   selector.start(0);
   traffic.datagramsReceived += 1;
   selector.handleControl(LinkControlMessageType.wanted, new Uint8Array(0), 10);
-  assert.equal(selector.nextTimeout()?.atMs, 40);
+  assert.equal(selector.nextTimeoutMs(), 40);
 });
 
 test('a probe from another address does not move a working path', () => {

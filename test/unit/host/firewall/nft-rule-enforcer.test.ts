@@ -40,8 +40,12 @@ function createFixture(): Fixture {
     events,
     nowMs: 1000,
     next: () => {
-      for (let due = self.enforcer.nextTimeout(); due !== null; due = self.enforcer.nextTimeout()) {
-        self.nowMs = Math.max(self.nowMs, due.atMs);
+      for (
+        let dueMs = self.enforcer.nextTimeoutMs();
+        dueMs !== Infinity;
+        dueMs = self.enforcer.nextTimeoutMs()
+      ) {
+        self.nowMs = Math.max(self.nowMs, dueMs);
         const action = self.enforcer.pollAction(self.nowMs);
         if (action !== null) return action;
       }
@@ -68,7 +72,7 @@ test('nftables rules from before a restart are kept until the router has finishe
   const r = createFixture();
   r.enforcer.handleTablesFound(true, r.nowMs);
   r.enforcer.handleChange(r.nowMs);
-  assert.equal(r.enforcer.nextTimeout()?.reason, 'check');
+  assert.equal(r.enforcer.isCheckNext, true);
   r.enforcer.handleSynced(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
 });
@@ -107,7 +111,7 @@ test('a continuous stream of changes does not postpone the next nftables transac
   // Changes made while a transaction is in flight go into the next transaction.
   r.wanted = 9;
   r.enforcer.handleChange(2010);
-  assert.equal(r.enforcer.nextTimeout(), null);
+  assert.equal(r.enforcer.nextTimeoutMs(), Infinity);
   r.enforcer.handleApplied(2020);
   assert.equal(r.enforcer.isSettled, false);
   assert.deepEqual(r.enforcer.pollAction(2020), { kind: 'apply', change: '4 to 9' });
@@ -191,7 +195,7 @@ test('the router reads the checksum of its nftables rules only after they have b
   const reads: number[] = [];
   let changedMs = 0;
   const step = (endMs: number): void => {
-    while ((r.enforcer.nextTimeout()?.atMs ?? endMs) < endMs) {
+    while (r.enforcer.nextTimeoutMs() < endMs) {
       const action = r.next();
       if (action?.kind === 'apply') r.enforcer.handleApplied(r.nowMs);
       if (action?.kind !== 'read') continue;

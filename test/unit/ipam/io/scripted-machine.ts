@@ -173,8 +173,8 @@ export class ScriptedAllocator implements IpamStateMachine {
 
   handleTimeout(): void {}
 
-  nextTimeout(): null {
-    return null;
+  nextTimeoutMs(): number {
+    return Infinity;
   }
 
   pollAction(): IpamAction | null {

@@ -32,7 +32,8 @@ function rig(): Rig {
     sinkCalls,
     nowMs: 0,
     next: () => {
-      self.nowMs = Math.max(self.nowMs, self.reflector.nextTimeout()?.atMs ?? self.nowMs);
+      const dueMs = self.reflector.nextTimeoutMs();
+      if (dueMs !== Infinity) self.nowMs = Math.max(self.nowMs, dueMs);
       return self.reflector.pollAction(self.nowMs);
     },
   };
@@ -59,7 +60,7 @@ function watching(): Rig {
 test('the Kubernetes reflector combines a paginated list into one snapshot and then watches from its resource version', () => {
   const r = rig();
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
-  assert.equal(r.reflector.nextTimeout(), null);
+  assert.equal(r.reflector.nextTimeoutMs(), Infinity);
   r.reflector.handlePage(page(500, 'more'), r.nowMs);
   assert.deepEqual(r.sinkCalls, []);
   assert.equal(r.reflector.isSynced, false);

@@ -23,8 +23,6 @@ const B = '7a:00:00:00:00:0b';
 const C = '7a:00:00:00:00:0c';
 const D = '7a:00:00:00:00:0d';
 const KEY = 'kube-peers.weave.works/';
-/** A time later than any timeout under test. */
-const LATER_MS = 3_600_000;
 
 /**
  * Builds the ConfigMap annotations. If `former` is empty, the result matches what Weave Net 2
@@ -71,7 +69,8 @@ class Rig {
 
   /** Advances the clock to the next timeout and returns the resulting action. */
   next(): AddressReclaimAction | null {
-    this.nowMs = Math.max(this.nowMs, this.membership.nextTimeout()?.atMs ?? 0);
+    const dueMs = this.membership.nextTimeoutMs();
+    if (dueMs !== Infinity) this.nowMs = Math.max(this.nowMs, dueMs);
     this.membership.handleTimeout(this.nowMs);
     return this.membership.pollAction();
   }
@@ -85,7 +84,8 @@ class Rig {
   }
 
   get isIdle(): boolean {
-    return (this.membership.nextTimeout()?.atMs ?? 0) > this.nowMs + 60_000;
+    const dueMs = this.membership.nextTimeoutMs();
+    return dueMs !== Infinity && dueMs > this.nowMs + 60_000;
   }
 }
 
@@ -263,7 +263,7 @@ describe('address reclamation', () => {
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
     rig.membership.handleNodeLookup('uid', rig.nowMs);
     rig.membership.handleNodes(byName(['node-a', 'node-b']), rig.nowMs);
-    assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 60_000);
+    assert.ok(rig.membership.nextTimeoutMs() <= rig.nowMs + 60_000);
     const replaced = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-b' };
     const withdrawn = annotations(replaced);
     assert.deepEqual(rig.read(annotations(replaced, { [B]: A })), {
@@ -279,10 +279,7 @@ describe('address reclamation', () => {
     const marks = annotations(replaced, { [B]: A });
     other.handleRecord({ annotations: marks, resourceVersion: '1', uid: UID }, 10_000);
     assert.equal(other.pollAction(), null);
-    assert.ok(
-      (other.nextTimeout()?.atMs ?? LATER_MS) <= 70_000,
-      'the next check is scheduled soon',
-    );
+    assert.ok(other.nextTimeoutMs() <= 70_000, 'the next check is scheduled soon');
     other.handleTimeout(70_000);
     assert.equal(other.pollAction()?.kind, 'read');
     other.handleRecord({ annotations: withdrawn, resourceVersion: '1', uid: UID }, 70_000);
@@ -324,12 +321,12 @@ describe('address reclamation', () => {
     assert.match(rig.membership.problem ?? '', /not been listed yet/);
     assert.ok(rig.isIdle);
     rig.membership.handleNodes(byName(['node-a', 'node-b']), rig.nowMs);
-    assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
+    assert.ok(rig.membership.nextTimeoutMs() <= rig.nowMs + 5_000);
     assert.equal(rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' })), null);
     rig.membership.handleNodes(byName(['node-a', 'node-b', 'node-c']), rig.nowMs);
     assert.ok(rig.isIdle, 'a new node does not trigger a check');
     rig.membership.handleNodes(byName(['node-a', 'node-c']), rig.nowMs);
-    assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
+    assert.ok(rig.membership.nextTimeoutMs() <= rig.nowMs + 5_000);
   });
 
   it("reclaiming a node's addresses is retried with backoff while the router refuses to remove the peer", () => {
@@ -341,10 +338,10 @@ describe('address reclamation', () => {
       rig.membership.handleNodeLookup(null, rig.nowMs);
       assert.equal(rig.next()?.kind, 'remove');
       rig.membership.handleFailure('the peer is alive', rig.nowMs);
-      waits.push((rig.membership.nextTimeout()?.atMs ?? 0) - rig.nowMs);
+      waits.push(rig.membership.nextTimeoutMs() - rig.nowMs);
     }
     assert.match(rig.membership.problem ?? '', /alive/);
-    assert.ok((waits[0] ?? LATER_MS) < 1_000);
+    assert.ok((waits[0] ?? Infinity) < 1_000);
     assert.ok(waits.every((wait, index) => wait >= (waits[index - 1] ?? 0) && wait <= 60_000));
   });
 
@@ -371,7 +368,7 @@ describe('address reclamation', () => {
       /"node-b" has the same peer name.*disk was cloned/,
     );
     assert.equal(clone.membership.nameConflict, clone.membership.problem);
-    const waitMs = (clone.membership.nextTimeout()?.atMs ?? 0) - clone.nowMs;
+    const waitMs = clone.membership.nextTimeoutMs() - clone.nowMs;
     assert.ok(waitMs <= 60_000, 'rechecks soon, as the other node may have left');
     const renamed = new AddressRangeReclaimer(
       { peer: A, node: 'node-a' },

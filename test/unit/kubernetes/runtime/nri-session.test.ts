@@ -164,7 +164,7 @@ test("the NRI plugin replies before the runtime's deadline and never rejects a p
   session.handleBytes(fromHex(RUNTIME.run), 100);
   take(session);
   // The runtime's timeout is two seconds.
-  assert.deepEqual(session.nextTimeout(), { atMs: 1500, reason: 'answer' });
+  assert.equal(session.nextTimeoutMs(), 1500);
   session.handleTimeout(1499);
   assert.deepEqual(take(session), []);
   session.handleTimeout(1500);
@@ -180,7 +180,7 @@ test("the NRI plugin replies before the runtime's deadline and never rejects a p
   take(session);
   session.handleTimeout(4400);
   assert.match(String(take(session)[0]), /0702000a/);
-  assert.equal(session.nextTimeout(), null);
+  assert.equal(session.nextTimeoutMs(), Infinity);
 });
 
 test('closes the NRI connection on a malformed message or a registration timeout', () => {

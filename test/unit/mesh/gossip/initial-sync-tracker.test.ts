@@ -59,10 +59,10 @@ test('during the initial gossip sync, updates are relayed only to legacy peers a
   sender.compareDigests(null);
   assert.equal(gossip.takeNextMessage(OTHER), null);
   assert.equal(gossip.takeNextMessage(LEGACY)?.channel, 'state');
-  assert.equal(gossip.nextTimeout(100)?.atMs, 600);
+  assert.equal(gossip.nextTimeoutMs(100), 600);
   gossip.handleTimeout(600);
   assert.equal(gossip.takeNextMessage(OTHER)?.channel, 'digests');
-  assert.equal(gossip.nextTimeout(600), null);
+  assert.equal(gossip.nextTimeoutMs(600), Infinity);
 });
 
 test('gossip relaying resumes after 30 seconds even if the initial sync never finishes', () => {

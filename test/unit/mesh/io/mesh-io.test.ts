@@ -170,7 +170,7 @@ test('after a process stall, pending socket data is read before timeouts fire', 
     connect() {},
     handleSocketClosed() {},
     pollAction: () => null,
-    nextTimeout: () => ({ atMs, reason: 'read deadline' }),
+    nextTimeoutMs: () => atMs,
     handleAccepted: () => events.push('accepted'),
     handleBytes: () => events.push('bytes'),
     handleTimeout: () => {

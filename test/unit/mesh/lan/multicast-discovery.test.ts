@@ -79,7 +79,7 @@ describe('LAN neighbour discovery', () => {
     const times: number[] = [];
     let nowMs = 0;
     while (nowMs < 60_000) {
-      nowMs = neighbours.nextTimeout().atMs;
+      nowMs = neighbours.nextTimeoutMs();
       neighbours.handleTimeout(nowMs, 1_790_000_000_000 + nowMs);
       const action = neighbours.pollAction();
       assert.equal(action?.type, 'announce');

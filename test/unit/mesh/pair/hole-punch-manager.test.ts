@@ -87,9 +87,9 @@ class Host {
 
   run(nowMs: number): void {
     this.nowMs = nowMs;
-    for (let next = this.links.nextTimeout(); next !== null && next.atMs <= nowMs; ) {
-      this.links.handleTimeout(next.atMs);
-      next = this.links.nextTimeout();
+    for (let atMs = this.links.nextTimeoutMs(); atMs <= nowMs; ) {
+      this.links.handleTimeout(atMs);
+      atMs = this.links.nextTimeoutMs();
     }
   }
 }
@@ -330,7 +330,7 @@ test('an idle direct link closes after five minutes and stops its keepalives', (
   assert.equal(a.links.peersWithOpenLink.size, 1);
   a.run(5 * MINUTE);
   assert.equal(a.links.peersWithOpenLink.size, 0);
-  assert.equal(a.links.nextTimeout(), null);
+  assert.equal(a.links.nextTimeoutMs(), Infinity);
 });
 
 test('when one host closes a direct link, the other host stops sending over that link', () => {

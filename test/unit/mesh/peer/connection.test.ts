@@ -153,7 +153,7 @@ test('a connection closes if the protocol header takes over 10 s to arrive, even
   rig.advanceTo(10_000);
   assert.equal(rig.reason?.code, 'protocol-header-timeout');
   assert.match(rig.reason.text, /^read tcp 192.0.2.1:40000->192.0.2.2:6783: i\/o timeout/);
-  assert.equal(rig.connection.nextTimeout(), null);
+  assert.equal(rig.connection.nextTimeoutMs(), Infinity);
 });
 
 test('a connection closes if the handshake is not complete within 60 s of the protocol header', () => {
@@ -214,7 +214,8 @@ test('only one heartbeat is sent after the process resumes from a suspend', () =
   a.connection.handleTimeout(a.nowMs);
   a.collect();
   assert.equal(a.writes.length, 1);
-  assert.ok(a.connection.nextTimeout()!.atMs > 100_000);
+  const dueMs = a.connection.nextTimeoutMs();
+  assert.ok(dueMs > 100_000 && dueMs !== Infinity);
 });
 
 test('empty messages and messages with unknown tags are counted but not delivered', () => {

@@ -97,7 +97,7 @@ test("configured peers are dialled immediately, and their port defaults to the l
     '[fe80::1]:7000 direct',
   ]);
   assert.deepEqual(dialer.configuredTargets(), ['a', 'b:9', 'c']);
-  assert.equal(dialer.nextTimeout(), null);
+  assert.equal(dialer.nextTimeoutMs(), Infinity);
 });
 
 test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, with jitter', () => {
@@ -108,7 +108,7 @@ test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, wi
   for (let attempt = 0; attempt < 30; attempt++) {
     assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
     dialer.handleAttemptFailed('10.0.0.1:6783', REFUSED, nowMs);
-    const delayMs = dialer.nextTimeout()!.atMs - nowMs;
+    const delayMs = dialer.nextTimeoutMs() - nowMs;
     assert.ok(delayMs >= intervalMs / 2 && delayMs < intervalMs * 1.5, `${delayMs}`);
     intervalMs = Math.min(intervalMs * 1.5, MAX_UNREACHABLE_BACKOFF_MS);
     dialer.handleTimeout(nowMs + delayMs - 1);
@@ -128,7 +128,7 @@ test('the dial backoff grows to 6 minutes for a host that accepts TCP but reject
   for (let attempt = 0; attempt < 30; attempt++) {
     assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
     dialer.handleEnded('10.0.0.1:6783', ENDED, null, nowMs);
-    delayMs = dialer.nextTimeout()!.atMs - nowMs;
+    delayMs = dialer.nextTimeoutMs() - nowMs;
     nowMs += delayMs;
     dialer.handleTimeout(nowMs);
   }
@@ -195,7 +195,7 @@ test('a peer is redialled immediately if its session lasted over a minute, and w
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
   dialer.handleEnded('10.0.0.1:6783', ENDED, null, 60_002);
   assert.deepEqual(dials(dialer), []);
-  const delayMs = dialer.nextTimeout()!.atMs - 60_002;
+  const delayMs = dialer.nextTimeoutMs() - 60_002;
   assert.ok(delayMs >= 1000 && delayMs < 3000);
 });
 
@@ -335,7 +335,7 @@ test('when a connection is not needed, the dialer suspends retries to a configur
     dialer.targets().map(({ address, state }) => [address, state]),
     [['10.0.0.1:6783', 'suspended']],
   );
-  assert.equal(dialer.nextTimeout(), null);
+  assert.equal(dialer.nextTimeoutMs(), Infinity);
   world.connections.pop();
   dialer.refreshTargets(10_000);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
@@ -359,7 +359,7 @@ test('replacing or forgetting configured peers stops retries but keeps existing 
   dialer.forget(['c', 'unheard of'], 100_001);
   dialer.handleAttemptFailed('10.0.0.3:6783', REFUSED, 100_002);
   assert.deepEqual(dialer.targets(), []);
-  assert.equal(dialer.nextTimeout(), null);
+  assert.equal(dialer.nextTimeoutMs(), Infinity);
 });
 
 test("when gossip reports an inbound connection, discovery dials its source IP address on the local router's port", () => {
@@ -478,8 +478,8 @@ function simulate(seed: number): void {
       dueAtMs.set(address, typeof tryAtMs === 'number' ? tryAtMs : nowMs);
     }
     const wakeUps = [...busy.values()];
-    const timer = dialer.nextTimeout();
-    if (timer !== null) wakeUps.push(timer.atMs);
+    const atMs = dialer.nextTimeoutMs();
+    if (atMs !== Infinity) wakeUps.push(atMs);
     assert.ok(wakeUps.length > 0, `seed ${seed}: nothing left to wait for`);
     nowMs = Math.max(nowMs, Math.min(...wakeUps));
     dialer.handleTimeout(nowMs);
@@ -504,7 +504,7 @@ test('concurrent dial attempts are limited for discovered addresses but not for 
   dialer.refreshTargets(0);
   const first = dials(dialer);
   assert.equal(first.length, MAX_CONCURRENT_DISCOVERY_DIALS);
-  assert.equal(dialer.nextTimeout(), null, 'no timer for targets waiting for a dial slot');
+  assert.equal(dialer.nextTimeoutMs(), Infinity, 'no timer for targets waiting for a dial slot');
   dialer.connect([item('a', '10.0.0.1')], false, 1);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
   const seen = new Set(first);
@@ -542,7 +542,7 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
   );
   for (let i = 0; i < 1000; i++) dialer.refreshTargets(0);
   assert.ok(scans <= 2, `${scans} scans of all peers`);
-  const dueMs = dialer.nextTimeout()?.atMs ?? assert.fail('the last change was lost');
+  const dueMs = dialer.nextTimeoutMs();
   assert.ok(dueMs > 0 && dueMs < 100, `${dueMs}`);
   dialer.handleTimeout(dueMs);
   assert.ok(scans > 2);
@@ -577,7 +577,7 @@ test('the dial backoff also grows if a host with two addresses rejects the sessi
       assert.equal(dials(dialer).length, 1);
       dialer.handleEnded(key, wrongPassword, null, nowMs, address);
     }
-    delayMs = dialer.nextTimeout()!.atMs - nowMs;
+    delayMs = dialer.nextTimeoutMs() - nowMs;
     nowMs += delayMs;
     dialer.handleTimeout(nowMs);
   }

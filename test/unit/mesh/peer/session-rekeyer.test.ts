@@ -98,8 +98,8 @@ test('both ends of a session derive the same new key every three minutes', () =>
   const seen = new Set<string>();
   for (let round = 1; round <= 3; round++) {
     const nowMs = round * REKEY_INTERVAL_MS;
-    assert.deepEqual(initiatorSide.machine.nextTimeout(), { atMs: nowMs, reason: 'session rekey' });
-    assert.equal(responderSide.machine.nextTimeout(), null);
+    assert.equal(initiatorSide.machine.nextTimeoutMs(), nowMs);
+    assert.equal(responderSide.machine.nextTimeoutMs(), Infinity);
     initiatorSide.machine.handleTimeout(nowMs - 1);
     assert.equal(initiatorSide.sent.length, 0);
     exchange(initiatorSide, responderSide, round + 1, nowMs);

@@ -10,7 +10,7 @@ import {
 
 /** Creates a stub session whose connection has only the members that the session table uses. */
 function session(connId: number): Session & { readonly connection: { bufferedBytes: number } } {
-  const connection = { bufferedBytes: 0, nextTimeout: () => null };
+  const connection = { bufferedBytes: 0, nextTimeoutMs: () => Infinity };
   return {
     connId,
     outbound: false,

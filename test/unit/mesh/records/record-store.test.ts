@@ -83,10 +83,10 @@ class Host {
   pass(ms: number): void {
     this.book.scheduleRecheck();
     const endMs = this.#world.nowMs + ms;
-    for (let next = this.book.nextTimeout(); next !== null && next.atMs <= endMs; ) {
-      this.#world.nowMs = Math.max(this.#world.nowMs, next.atMs);
+    for (let atMs = this.book.nextTimeoutMs(); atMs <= endMs; ) {
+      this.#world.nowMs = Math.max(this.#world.nowMs, atMs);
       this.book.handleTimeout(this.#world.nowMs);
-      next = this.book.nextTimeout();
+      atMs = this.book.nextTimeoutMs();
     }
     this.#world.nowMs = endMs;
   }
@@ -176,7 +176,7 @@ test("a replicated record is used only while its publisher is in the topology an
   world.present.delete(ALICE);
   bob.pass(40_000);
   assert.equal(bob.pages().length, 0);
-  assert.equal(bob.book.nextTimeout(), null);
+  assert.equal(bob.book.nextTimeoutMs(), Infinity);
 });
 
 test('a replicated record becomes invalid when its publisher changes its signing key', () => {

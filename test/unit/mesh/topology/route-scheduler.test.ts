@@ -36,12 +36,12 @@ function createScheduler(count: number, width: number, clock?: Clock) {
 test('routing tables for a small topology are recalculated on demand without delay', () => {
   const { scheduler, tables } = createScheduler(5, 2);
   scheduler.requestRecalculation(1000);
-  assert.equal(scheduler.nextTimeout()?.atMs, 1000 + ROUTE_RECALCULATION_DELAY_MS);
+  assert.equal(scheduler.nextTimeoutMs(), 1000 + ROUTE_RECALCULATION_DELAY_MS);
   assert.equal(scheduler.upToDateRoutes(1000), scheduler.routes);
   assert.equal(tables(), 1);
   scheduler.requestRecalculation(1000);
   assert.notEqual(scheduler.upToDateRoutes(1000), null, 'an immediate second request is served');
-  assert.equal(scheduler.nextTimeout(), null);
+  assert.equal(scheduler.nextTimeoutMs(), Infinity);
 });
 
 test('route recalculation is throttled in a large topology that keeps changing', () => {
@@ -51,8 +51,8 @@ test('route recalculation is throttled in a large topology that keeps changing',
     scheduler.requestRecalculation(nowMs);
     if (scheduler.upToDateRoutes(nowMs) === null) refused++;
     scheduler.routesForGossip(nowMs);
-    const next = scheduler.nextTimeout();
-    if (next !== null && next.atMs <= nowMs) scheduler.handleTimeout(nowMs);
+    const atMs = scheduler.nextTimeoutMs();
+    if (atMs <= nowMs) scheduler.handleTimeout(nowMs);
   }
   assert.ok(tables() >= 5 && tables() <= 11, `${tables()} tables in a second`);
   assert.ok(refused > 900);

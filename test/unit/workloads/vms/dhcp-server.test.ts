@@ -51,7 +51,7 @@ function ask(
   listen('too early');
   server.handleTimeout(500);
   listen('later');
-  assert.equal(server.nextTimeout(), null);
+  assert.equal(server.nextTimeoutMs(), Infinity);
   return actions;
 }
 
