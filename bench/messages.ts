@@ -15,14 +15,13 @@ import { encodeDnsNameEntries } from '../dns/name-replicator.js';
 import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/message-codec.js';
 import * as trust from '../mesh/members/trust-record.js';
 import * as hostRecords from '../mesh/records/signed-record.js';
-import { encodeCompactTopology } from '../mesh/topology/compact-topology-codec.js';
 import { encodeTopology } from '../mesh/topology/legacy-topology-codec.js';
 import { type FullHost, makeFullHost } from '../test/sim/world/machines.js';
 import { fixedGossipData } from '../test/sim/world/malicious-member.js';
 import { SeededRandom } from '../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../test/sim/world/sim-network.js';
 import { hostKeyOf, networkPassword } from '../test/support/members.js';
-import { entry, link, linkMap } from '../test/support/topology.js';
+import { encodeCompactTopology, entry, link, linkMap } from '../test/support/topology.js';
 import { alignColumns } from './report/table.js';
 
 const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];

@@ -510,22 +510,6 @@ export type LocalConflictStatus = Pick<
   'stranded' | 'duplicates' | 'moved' | 'conflict'
 >;
 
-/** Values of the IPAM gauge metrics. The first six fields correspond to metrics of Weave Net 2. */
-export interface IpamGauges {
-  readonly localUsed: number;
-  readonly max: number;
-  /** Number of peers that own ranges but are not in the topology. */
-  readonly unreachableCount: number;
-  /** Percentage of the allocation range that unreachable peers own, from 0 to 100. */
-  readonly unreachablePercentage: number;
-  readonly pendingAllocates: number;
-  readonly pendingClaims: number;
-  readonly conflicts: number;
-  readonly stranded: number;
-  readonly duplicates: number;
-  readonly ringEntries: number;
-}
-
 /**
  * The allocator's state machine. It is declared as an interface so that API tests can substitute a
  * fake allocator.
@@ -649,7 +633,6 @@ export interface IpamStateMachine extends GossipChannel {
 
   status(nowMs: number): IpamStatus;
   localConflicts(): LocalConflictStatus;
-  gauges(): IpamGauges;
   /** Event counters for metrics, keyed by a stable name. */
   readonly counters: Readonly<Record<string, number>>;
   /**

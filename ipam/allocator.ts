@@ -29,7 +29,6 @@ import {
   IPAM_CHANNEL,
   type IpamAction,
   type IpamDeps,
-  type IpamGauges,
   type IpamOptions,
   type IpamRequestId,
   type IpamSnapshot,
@@ -43,7 +42,6 @@ import {
   type UnmanagedAddressStatus,
 } from './allocator-types.js';
 import {
-  buildIpamGauges,
   buildIpamStatus,
   buildLocalConflictStatus,
   describeAddressConflict,
@@ -504,10 +502,6 @@ export class Allocator implements IpamStateMachine {
 
   localConflicts(): LocalConflictStatus {
     return buildLocalConflictStatus(this.#statusInputs());
-  }
-
-  gauges(): IpamGauges {
-    return buildIpamGauges(this.#statusInputs());
   }
 
   get isCheckingConflicts(): boolean {

@@ -13,7 +13,6 @@ import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
 import {
   type AddressInPeerRangeStatus,
   type DuplicateAddressStatus,
-  type IpamGauges,
   type IpamOptions,
   type IpamStatus,
   type LocalConflictStatus,
@@ -92,31 +91,6 @@ export function buildLocalConflictStatus(inputs: IpamStatusInputs): LocalConflic
     duplicates: listDuplicates(inputs),
     moved: listShared(inputs).filter((duplicate) => isMigration(duplicate, inputs)),
     conflict: describeAddressConflict(inputs),
-  };
-}
-
-export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
-  const { options, peers, allocationState, requests } = inputs;
-  const { ring, space, allocations, conflicts } = allocationState;
-  const unreachable = new Set<PeerName>();
-  let lost = 0;
-  for (const range of ring.ranges()) {
-    if (peers.knownPeers.has(range.peer)) continue;
-    unreachable.add(range.peer);
-    lost += rangeSize(range);
-  }
-  const universe = cidrSize(options.universe);
-  return {
-    localUsed: space.usedCount,
-    max: universe,
-    unreachableCount: unreachable.size,
-    unreachablePercentage: (100 * lost) / universe,
-    pendingAllocates: requests.allocateRequests.size,
-    pendingClaims: requests.claimRequests.size,
-    conflicts: conflicts.size,
-    stranded: allocations.addressesInPeerRanges.size,
-    duplicates: listDuplicates(inputs).length,
-    ringEntries: ring.entries.length,
   };
 }
 

@@ -16,11 +16,11 @@ import { encodeTrustRecordList } from '../../mesh/members/trust-record.js';
 import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
 import { RecordStore } from '../../mesh/records/record-store.js';
 import { encodeSignedRecords, type SignedRecord } from '../../mesh/records/signed-record.js';
-import { encodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { HashRings } from '../../mesh/topology/link-selector.js';
 import { type PeerLink, PeerTable } from '../../mesh/topology/peer-table.js';
 import { TOPOLOGY_CHANNEL, TopologyChannel } from '../../mesh/topology/topology-channel.js';
 import { systemRandom } from '../../sys/random.js';
+import { encodeCompactTopology } from '../../test/support/topology.js';
 import { SimulatedAllocators } from './simulated-allocators.js';
 import {
   createMember,

@@ -84,10 +84,6 @@ export class RelayOnlyGossipChannel implements PartialGossipChannel {
     this.name = name;
   }
 
-  get seenHashCount(): number {
-    return this.#seenAtMsByHash.size;
-  }
-
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): OpaqueGossipData | null {
     const digest = createHash('sha256').update(payload).digest('base64');
     if (nowMs - (this.#seenAtMsByHash.get(digest) ?? -Infinity) <= RELAY_DEDUP_WINDOW_MS)

@@ -203,12 +203,6 @@ export class CompactTopologyWriter {
   }
 }
 
-export function encodeCompactTopology(updates: Iterable<TopologyEntryUpdate>): Uint8Array {
-  const writer = new CompactTopologyWriter();
-  for (const update of updates) writer.write(update);
-  return writer.finish();
-}
-
 /**
  * Decodes a compact topology update.
  * @param isKnown Returns true if an entry can be skipped, given its header. Most updates arrive

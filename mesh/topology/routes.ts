@@ -7,12 +7,7 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import {
-  type AdjacencyGraph,
-  LinkGraphBuilder,
-  type LinkGraphs,
-  type TopologyView,
-} from './link-graph.js';
+import type { AdjacencyGraph, LinkGraphs } from './link-graph.js';
 
 export type { PeerRoutingInput, TopologyView } from './link-graph.js';
 
@@ -23,15 +18,6 @@ const UNREACHED = -1;
  * Each neighbour is represented by one bit of a 32-bit integer.
  */
 const NEIGHBOURS_AT_ONCE = 31;
-
-/** Computes the routes for a topology. Reusing `reader` across calls makes later calls faster. */
-export function computeRoutes(
-  view: TopologyView,
-  self: PeerName,
-  reader: LinkGraphBuilder = new LinkGraphBuilder(),
-): Routes {
-  return new Routes(reader.read(view, self), self);
-}
 
 /** An immutable set of routing tables. The tables for gossip are computed on first use. */
 export class Routes {

@@ -3,12 +3,17 @@ import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Dialer } from '../../mesh/peer/dialer.js';
-import { encodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.js';
 import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { PeerTable } from '../../mesh/topology/peer-table.js';
-import { computeRoutes } from '../../mesh/topology/routes.js';
-import { entry, link, linkMap, seededRandom } from '../support/topology.js';
+import {
+  computeRoutes,
+  encodeCompactTopology,
+  entry,
+  link,
+  linkMap,
+  seededRandom,
+} from '../support/topology.js';
 import type { FuzzTarget } from './target.js';
 
 const SELF = 1 as PeerName;

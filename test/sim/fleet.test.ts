@@ -164,7 +164,7 @@ class Fleet {
 
 function measureStorage({ node, allocator }: FleetHost): typeof STORAGE_LIMITS {
   return {
-    ringEntries: allocator.machine.gauges().ringEntries,
+    ringEntries: allocator.machine.status(node.network.nowMs).entries.length,
     ipamBytes: JSON.stringify(allocator.disk).length,
     trustRecords: node.members.store.records.size,
     membersBytes: JSON.stringify(node.members.state()).length,

@@ -31,7 +31,6 @@ function endOf(world: IpamWorld): string[] {
   const { journal, nowMs } = world;
   const states = world.up.flatMap((host) => [
     ...showStatus(`host${host.name}`, host.status()),
-    ...showStatus(`host${host.name}`, host.allocator?.gauges() ?? {}),
     ...showStatus(`host${host.name}`, host.allocator?.counters ?? {}),
     ...ipamCheckLines(host.allocator, nowMs),
   ]);

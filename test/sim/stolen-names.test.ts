@@ -15,10 +15,9 @@ import {
   signTrustRecord,
 } from '../../mesh/members/trust-record.js';
 import { encodePeerNameMessage } from '../../mesh/peer/peer-name-conflict-resolver.js';
-import { encodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
-import { entry, link, linkMap } from '../support/topology.js';
+import { encodeCompactTopology, entry, link, linkMap } from '../support/topology.js';
 import { converge } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';

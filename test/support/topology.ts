@@ -1,7 +1,13 @@
 /** Builds and compares topology entries in tests. */
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
+import {
+  CompactTopologyWriter,
+  type TopologyEntryUpdate,
+} from '../../mesh/topology/compact-topology-codec.js';
+import { LinkGraphBuilder, type TopologyView } from '../../mesh/topology/link-graph.js';
 import type { PeerEntry, PeerLink } from '../../mesh/topology/peer-entry.js';
+import { Routes } from '../../mesh/topology/routes.js';
 
 /** A peer as described in the test vectors. */
 export interface VectorPeer {
@@ -87,4 +93,19 @@ export function seededRandom(seed: number): Random {
       (BigInt(Math.floor(next() * 2 ** 32)) << 32n) | BigInt(Math.floor(next() * 2 ** 32)),
     float: next,
   };
+}
+
+/** Computes the routes for a topology. Reusing `reader` across calls makes later calls faster. */
+export function computeRoutes(
+  view: TopologyView,
+  self: PeerName,
+  reader: LinkGraphBuilder = new LinkGraphBuilder(),
+): Routes {
+  return new Routes(reader.read(view, self), self);
+}
+
+export function encodeCompactTopology(updates: Iterable<TopologyEntryUpdate>): Uint8Array {
+  const writer = new CompactTopologyWriter();
+  for (const update of updates) writer.write(update);
+  return writer.finish();
 }

@@ -61,6 +61,7 @@ import {
 } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
+import { encodeCompactTopology } from '../support/topology.js';
 import { loadVectors, projectRoot } from '../support/vectors.js';
 
 // biome-ignore lint/suspicious/noExplicitAny: each format has its own fields, and a wrong one fails
@@ -286,9 +287,9 @@ function topology(input: Input): object {
       changedLinks: links,
     },
   ] as const;
-  const both = changes.encodeCompactTopology(updates);
+  const both = encodeCompactTopology(updates);
   assert.deepEqual(changes.decodeCompactTopology(both), updates);
-  return { complete: changes.encodeCompactTopology([updates[0]]), complete_then_changes: both };
+  return { complete: encodeCompactTopology([updates[0]]), complete_then_changes: both };
 }
 
 function datagram(input: Input): object {

@@ -33,10 +33,7 @@ import {
   encodePeerNameMessage,
 } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import {
-  decodeCompactTopology,
-  encodeCompactTopology,
-} from '../../mesh/topology/compact-topology-codec.js';
+import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { decodeTopology, encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
@@ -46,6 +43,7 @@ import { decodePodPortsRecord } from '../../policy/network-policy/pod-ports-reco
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
 import { decodeContainerSummaries } from '../../workloads/containers/container-summary.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
+import { encodeCompactTopology } from '../support/topology.js';
 import { dhcpRequest } from '../support/traffic/dhcp.js';
 import { projectRoot } from '../support/vectors.js';
 

@@ -15,9 +15,8 @@ import type {
   PartialGossipChannel,
 } from '../../../mesh/gossip-channel.js';
 import { encodeSignedRecords, signRecord } from '../../../mesh/records/signed-record.js';
-import { encodeCompactTopology } from '../../../mesh/topology/compact-topology-codec.js';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { entry, link, linkMap } from '../../support/topology.js';
+import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.js';
 import type { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';
 

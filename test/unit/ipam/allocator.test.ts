@@ -22,7 +22,7 @@ test('an address claimed before the IPAM ring exists stays reserved after the ri
   rig.pass(20 * SECOND);
   assert.equal(rig.allocate(1, 'c2'), '10.0.0.2');
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.1', '10.0.0.2']);
-  assert.equal(rig.get(1).allocator.gauges().stranded, 0);
+  assert.equal(rig.get(1).allocator.status(rig.nowMs).stranded.length, 0);
 });
 
 test('an address found in use at startup is released when its workload is removed', () => {
@@ -80,7 +80,7 @@ test('a cancelled allocation fails immediately, even while waiting for consensus
   const text = 'Allocate request for c1 cancelled';
   const expected = { status: 'failed', code: 'ipam-cancelled', text };
   assert.deepEqual(rig.get(1).results.get(id), expected);
-  assert.equal(allocator.gauges().pendingAllocates, 0);
+  assert.equal(allocator.status(rig.nowMs).pendingAllocates.length, 0);
 });
 
 test('an allocation result reports whether the address was newly allocated', () => {
@@ -139,7 +139,7 @@ test('the IPAM ring and the allocated addresses are saved together and restored 
   assert.equal(disk?.ring.entries.length, 1);
   const again = rig.add(1, disk);
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.1']);
-  assert.equal(again.allocator.gauges().localUsed, 1);
+  assert.equal(again.allocator.status(rig.nowMs).activeAddresses, 1);
 });
 
 test('persisted IPAM state for a different peer name or range is neither used nor overwritten', () => {
@@ -205,14 +205,14 @@ test('an address claimed while the owner of its range is unreachable is reported
   rig.down.clear();
   rig.pass(10 * SECOND);
   const { allocator } = rig.get(1);
-  assert.equal(allocator.gauges().duplicates, 1);
+  assert.equal(allocator.status(rig.nowMs).duplicates.length, 1);
   assert.match(
     ipamCheckLines(allocator, rig.nowMs).join(),
     /10\.0\.0\.128 is in use twice: here by c1, and at .*host2.* by d1/,
   );
   rig.free(2, 'd1', '10.0.0.128');
   rig.pass(120 * SECOND);
-  assert.equal(allocator.gauges().stranded, 0);
+  assert.equal(allocator.status(rig.nowMs).stranded.length, 0);
 });
 
 test('a lost Paxos proposal is retransmitted within one second', () => {

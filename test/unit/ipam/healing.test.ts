@@ -53,7 +53,7 @@ for (const originals of [[], [1]]) {
     rig.gossip();
     rig.pass(20 * SECOND);
     const { allocator } = rig.get(2);
-    assert.equal(allocator.gauges().conflicts, 0);
+    assert.equal(allocator.status(rig.nowMs).conflicts.length, 0);
     assert.deepEqual(rig.ringOf(2), rig.ringOf(1));
     // One of its two addresses is returned to it. The other is reported as a duplicate.
     const { stranded, duplicates } = allocator.status(rig.nowMs);
@@ -84,7 +84,7 @@ test('no addresses are allocated from a range that both this host and a legacy p
   const payload = encodeIpamState({ ...state, ring: theirs, v3: null });
   allocator.onGossip(payload, rig.get(1).name, rig.nowMs);
   rig.drain(rig.get(2));
-  assert.equal(allocator.gauges().conflicts, 1);
+  assert.equal(allocator.status(rig.nowMs).conflicts.length, 1);
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
   assert.match(ipamCheckLines(allocator, rig.nowMs).join(' '), /disputed .*runs Weave Net 2/);
   assert.equal(rig.allocate(2, 'waits'), null, 'allocation waits until the ranges are reconfirmed');
@@ -295,9 +295,11 @@ test('IPAM status shows how long a range owner has been unreachable and how many
   rig.get(1).allocator.handlePeersChanged(rig.nowMs);
   rig.pass(12 * MINUTE);
   const { allocator } = rig.get(1);
-  const gauges = allocator.gauges();
-  assert.equal(gauges.unreachableCount, 1);
-  assert.equal(gauges.unreachablePercentage, 25);
+  const unreachable = allocator.status(rig.nowMs).entries.filter(({ known }) => !known);
+  assert.deepEqual(
+    unreachable.map(({ peer, size }) => [peer, size]),
+    [[2, 64]],
+  );
   assert.match(
     ipamCheckLines(allocator, rig.nowMs).join(),
     /owns 64 addresses \(25\.0 %.*for 12 min/,

@@ -10,7 +10,6 @@ import { MAX_PEERS } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
-import { encodeCompactTopology } from '../../../mesh/topology/compact-topology-codec.js';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
 import type { PeerEntry } from '../../../mesh/topology/peer-entry.js';
 import { PeerTable } from '../../../mesh/topology/peer-table.js';
@@ -18,7 +17,7 @@ import { newMesh } from '../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { SimChannel } from '../../sim/world/sim-channel.js';
 import { hostKeyOf } from '../../support/members.js';
-import { entry, link, linkMap } from '../../support/topology.js';
+import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.js';
 
 const localName = 1 as PeerName;
 const remoteName = 2 as PeerName;

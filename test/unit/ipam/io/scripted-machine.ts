@@ -9,7 +9,6 @@ import type {
   AllocateAddressRequest,
   ClaimAddressRequest,
   IpamAction,
-  IpamGauges,
   IpamSnapshot,
   IpamStateMachine,
   IpamStatus,
@@ -186,10 +185,6 @@ export class ScriptedAllocator implements IpamStateMachine {
   }
 
   localConflicts(): never {
-    throw new Error('not scripted');
-  }
-
-  gauges(): IpamGauges {
     throw new Error('not scripted');
   }
 

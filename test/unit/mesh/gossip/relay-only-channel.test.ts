@@ -35,9 +35,10 @@ test('broadcasts on an unknown gossip channel are relayed without deduplication'
 
 test('the deduplication cache for an unknown gossip channel holds a bounded number of hashes', () => {
   const channel = new RelayOnlyGossipChannel('x');
-  for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++)
-    channel.onGossip(encodeUtf8(`${i}`), UNKNOWN_PEER, i);
-  assert.equal(channel.seenHashCount, MAX_SEEN_PAYLOAD_HASHES);
+  const gossip = (i: number) => channel.onGossip(encodeUtf8(`${i}`), UNKNOWN_PEER, 0);
+  for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++) gossip(i);
+  assert.equal(gossip(100), null);
+  assert.notEqual(gossip(99), null, 'the oldest 100 hashes were evicted');
 });
 
 test('merging gossip for an unknown channel concatenates a limited number of payloads and leaves the inputs unchanged', () => {

@@ -8,12 +8,18 @@ import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeCompactTopology,
-  encodeCompactTopology,
   type TopologyEntryUpdate,
 } from '../../../../mesh/topology/compact-topology-codec.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { forSeeds, type SeededRandom } from '../../../sim/world/seeded-random.js';
-import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
+import {
+  comparable,
+  encodeCompactTopology,
+  entry,
+  link,
+  linkMap,
+  seededRandom,
+} from '../../../support/topology.js';
 
 const OWNER = 1 as PeerName;
 const READER = 900 as PeerName;

@@ -9,12 +9,8 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/p
 import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import { LinkGraphBuilder } from '../../../../mesh/topology/link-graph.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
-import {
-  computeRoutes,
-  type PeerRoutingInput,
-  type TopologyView,
-} from '../../../../mesh/topology/routes.js';
-import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
+import type { PeerRoutingInput, TopologyView } from '../../../../mesh/topology/routes.js';
+import { computeRoutes, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface Link {
