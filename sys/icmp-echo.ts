@@ -1,16 +1,16 @@
 /** Sends ICMP echo requests over a raw IPv4 socket. Source: raw(7), RFC 792. */
 import { randomInt } from 'node:crypto';
 import { readSync } from 'node:fs';
-import { type Ip, ipBytes, ipFromBytes } from '../core/ip.js';
+import { type Ip, ipFromBytes } from '../core/ip.js';
+import { SocketAddress } from '../core/socket-address.js';
 import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from './socket-options.js';
 
 const IPPROTO_ICMP = 1;
 const ECHO_REPLY = 0;
 const ECHO_REQUEST = 8;
 const ECHO_BYTES = 8;
-const SOCKADDR_IN_BYTES = 16;
 /**
  * Maximum number of packets to read in one call to `readReplies`. A limit is needed because a raw
  * socket receives all of the host's incoming ICMP traffic.
@@ -38,8 +38,7 @@ export class IcmpEchoSocket {
     packet.view.setUint16(2, 0xffff - (ECHO_REQUEST << 8) - this.#id);
     packet.view.setUint16(4, this.#id);
     const to = new NativeMemory(SOCKADDR_IN_BYTES);
-    to.setShort(0, AF_INET);
-    to.bytes.set(ipBytes(address), 4);
+    to.setSocketAddress(0, SocketAddress.of({ ip: address, port: 0 }));
     libc.sendto(this.#fd, packet.bytes, ECHO_BYTES, 0, to.bytes, SOCKADDR_IN_BYTES);
   }
 

@@ -2,7 +2,8 @@
  * Opens IPv4 sockets synchronously, so that they can be opened inside another network namespace.
  * Node binds and connects its own sockets in a later tick. Source: socket(2), ip(7).
  */
-import { type Endpoint, formatEndpoint, ipBytes } from '../core/ip.js';
+import { type Endpoint, formatEndpoint } from '../core/ip.js';
+import { SocketAddress } from '../core/socket-address.js';
 import { checkSyscall, Errno, errno, libc } from './libc.js';
 import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
 import {
@@ -32,10 +33,8 @@ export function openInetSocket(
   const type = (transport === 'udp' ? SOCK_DGRAM : SOCK_STREAM) | SOCK_CLOEXEC | SOCK_NONBLOCK;
   const fd = checkSyscall(libc.socket(AF_INET, type, 0), 'socket', transport);
   const address = new NativeMemory(SOCKADDR_IN_BYTES);
-  const encode = ({ ip, port }: Endpoint): Uint8Array => {
-    address.setShort(0, AF_INET);
-    address.view.setUint16(2, port);
-    address.bytes.set(ipBytes(ip), 4);
+  const encode = (endpoint: Endpoint): Uint8Array => {
+    address.setSocketAddress(0, SocketAddress.of(endpoint));
     return address.bytes;
   };
   try {

@@ -4,7 +4,8 @@ import { NativeMemory } from './native-memory.js';
 
 export const POLLIN = 1;
 export const POLLOUT = 4;
-const ENTRY_BYTES = 8;
+/** The size of `struct pollfd`. */
+export const POLL_ENTRY_BYTES = 8;
 
 /**
  * A fixed-size pollfd array. Each slot watches one descriptor, or is unused if the descriptor is
@@ -16,15 +17,15 @@ export class PollSet {
 
   constructor(fds: readonly number[]) {
     this.#slotCount = fds.length;
-    this.#memory = new NativeMemory(fds.length * ENTRY_BYTES);
+    this.#memory = new NativeMemory(fds.length * POLL_ENTRY_BYTES);
     for (let slot = 0; slot < fds.length; slot++) this.setSlot(slot, fds[slot] as number);
   }
 
   /** Sets the descriptor and events of a slot. A descriptor of −1 disables the slot. */
   setSlot(slot: number, fd: number, events: number = POLLIN): void {
-    this.#memory.setInt(slot * ENTRY_BYTES, fd);
-    this.#memory.setShort(slot * ENTRY_BYTES + 4, events);
-    this.#memory.setShort(slot * ENTRY_BYTES + 6, 0);
+    this.#memory.setInt(slot * POLL_ENTRY_BYTES, fd);
+    this.#memory.setShort(slot * POLL_ENTRY_BYTES + 4, events);
+    this.#memory.setShort(slot * POLL_ENTRY_BYTES + 6, 0);
   }
 
   /**
@@ -36,13 +37,13 @@ export class PollSet {
     if (ready >= 0) return ready;
     if (errno() !== Errno.EINTR) checkSyscall(ready, 'poll');
     for (let slot = 0; slot < this.#slotCount; slot++) {
-      this.#memory.setShort(slot * ENTRY_BYTES + 6, 0);
+      this.#memory.setShort(slot * POLL_ENTRY_BYTES + 6, 0);
     }
     return 0;
   }
 
   /** Returns the events (`revents`) that the last wait reported for a slot. */
   readyEvents(slot: number): number {
-    return this.#memory.getShort(slot * ENTRY_BYTES + 6);
+    return this.#memory.getShort(slot * POLL_ENTRY_BYTES + 6);
   }
 }

@@ -6,6 +6,7 @@
  */
 import { checkSyscall, declareAsyncCFunction, Errno, errno, libc, type Pointer } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
+import { POLL_ENTRY_BYTES, POLLIN } from '../poll.js';
 import {
   SO_RCVBUF,
   SO_RCVBUFFORCE,
@@ -37,8 +38,6 @@ const RECEIVE_BYTES = 256 * 1024;
 const RECEIVE_BUFFER_BYTES = 8 * 1024 * 1024;
 /** Size of the socket send buffer, which limits the size of an nftables transaction. */
 const SEND_BUFFER_BYTES = 8 * 1024 * 1024;
-const POLLIN = 1;
-const POLL_ENTRY_BYTES = 8;
 
 const poll = declareAsyncCFunction<[fds: Pointer, count: number, timeoutMs: number]>(
   'int poll(void*, ulong, int)',

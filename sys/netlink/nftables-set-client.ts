@@ -12,19 +12,15 @@ import type {
   NftSetElement,
   NftSetElementInfo,
 } from '../../core/nftables-types.js';
-import { sysError } from '../libc.js';
-import { NetlinkEventSocket } from './netlink-event-socket.js';
+import { Netlink } from './netlink.js';
+import { NETLINK_NETFILTER, NetlinkEventSocket } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_CREATE,
   NLM_F_DUMP,
-  NLM_F_DUMP_INTR,
   NLM_F_REQUEST,
-  NLMSG_DONE,
-  NLMSG_ERROR,
   parseAttributeList,
   parseNetlinkAttributes,
-  parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
 import {
@@ -43,21 +39,27 @@ const MESSAGE_DELETE_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 14;
 const ATTRIBUTE = { table: 1, set: 2, elements: 3 } as const;
 const ELEMENT = { key: 1, timeout: 4, userdata: 6, expression: 7 } as const;
 const COUNTER_PACKETS = 2;
-const MAX_ATTEMPTS = 5;
 
 export class NftablesSetClient {
   readonly #socket = NetlinkEventSocket.open([]);
+  readonly #dumpSocket: Netlink;
   readonly #family: number;
 
   /**
-   * Opens a netfilter socket in the calling thread's network namespace.
+   * Opens the netfilter sockets in the calling thread's network namespace.
    * @param family The address family of the tables, such as 7 for `bridge`.
    */
   constructor(family: number) {
     this.#family = family;
+    try {
+      this.#dumpSocket = new Netlink(NETLINK_NETFILTER);
+    } catch (error) {
+      this.#socket.close();
+      throw error;
+    }
   }
 
-  /** The socket's netlink port ID, which identifies its changes in nftables events. */
+  /** The netlink port ID that identifies this client's changes in nftables events. */
   get portId(): number {
     return this.#socket.portId;
   }
@@ -101,39 +103,18 @@ export class NftablesSetClient {
    * @throws {SysError} `ENOENT` if the set does not exist.
    */
   listElements(set: string, table: string): NftSetElementInfo[] {
-    for (let attempt = 1; ; attempt++) {
-      const request = new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
+    const request = (): NetlinkWriter =>
+      new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
         .u8(this.#family, 0, 0, 0)
         .attributeText(ATTRIBUTE.table, table)
         .attributeText(ATTRIBUTE.set, set);
-      this.#socket.send(request.finish(attempt));
-      const { elements, isInterrupted } = this.#receiveDump(`set ${set} of ${table}`);
-      if (!isInterrupted || attempt === MAX_ATTEMPTS) return elements;
-    }
-  }
-
-  /**
-   * Reads a netlink dump of set elements. The non-blocking socket needs no polling here, because
-   * the kernel queues the next part of a dump while the previous part is being read.
-   */
-  #receiveDump(what: string): { elements: NftSetElementInfo[]; isInterrupted: boolean } {
-    const elements: NftSetElementInfo[] = [];
-    let isInterrupted = false;
-    for (;;) {
-      const received = this.#socket.receive();
-      if (!(received instanceof Uint8Array)) return { elements, isInterrupted: true };
-      for (const { type, flags, body } of parseNetlinkMessages(Buffer.from(received))) {
-        isInterrupted ||= (flags & NLM_F_DUMP_INTR) !== 0;
-        if (type === NLMSG_DONE) return { elements, isInterrupted };
-        if (type === NLMSG_ERROR) {
-          throw sysError('nftables', what, -body.readInt32LE(0));
-        }
-        elements.push(...parseElements(body));
-      }
-    }
+    return this.#dumpSocket
+      .dump(request, `list set ${set} of ${table}`)
+      .flatMap(({ body }) => parseElements(body));
   }
 
   close(): void {
+    this.#dumpSocket.close();
     this.#socket.close();
   }
 
