@@ -6,7 +6,7 @@
  * Source: docs/weave-net-2/host-network.md 3.
  */
 
-import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import {
   BUNDLED_LIBC_DIRECTORY,
@@ -40,6 +40,7 @@ import {
   removeNetnsResolvConf,
   resolveHostPath,
 } from '../core/io/netns-resolv-conf.js';
+import { readLinkOrNull } from '../core/io/tolerant-read.js';
 import type { NftChainInfo } from '../core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
@@ -242,7 +243,7 @@ export const createCniPluginRemover = (directory: string): RemovableHostResource
       directory,
       (name) =>
         [...CNI_PLUGIN_NAMES, BUNDLED_LIBC_DIRECTORY].includes(name) ||
-        [name, linkTarget(join(directory, name))].some(
+        [name, readLinkOrNull(join(directory, name)) ?? ''].some(
           (file) =>
             file.startsWith(CNI_PLUGIN_FILE_PREFIX) ||
             file.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX),
@@ -268,14 +269,6 @@ const filesIn = (directory: string, isManaged: (name: string) => boolean): strin
         .filter(isManaged)
         .map((name) => join(directory, name))
     : [];
-
-function linkTarget(path: string): string {
-  try {
-    return readlinkSync(path);
-  } catch {
-    return '';
-  }
-}
 
 /**
  * Error codes that indicate a missing kernel feature. If the feature is missing, there is nothing

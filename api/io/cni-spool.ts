@@ -2,6 +2,7 @@
  * Queues CNI DEL requests on disk while the router is down. The plugin writes one file per
  * attachment. The router later executes the request and deletes the file.
  */
+
 import { createHash } from 'node:crypto';
 import {
   closeSync,
@@ -9,7 +10,6 @@ import {
   mkdirSync,
   openSync,
   readdirSync,
-  readFileSync,
   renameSync,
   rmSync,
   writeFileSync,
@@ -17,6 +17,8 @@ import {
 import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
 import { fsyncIfSupported } from '../../core/io/replace-file.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
+import { parseJsonOrNull } from '../../core/parse-json.js';
 
 const EXTENSION = '.json';
 
@@ -83,11 +85,7 @@ export function listSpooledRequests(spoolDir: string): string[] {
 
 /** Reads a spooled request. Returns null if the file is missing or is not valid JSON. */
 export function readSpooledRequest(path: string): unknown {
-  try {
-    return JSON.parse(readFileSync(path, 'utf8'));
-  } catch {
-    return null;
-  }
+  return parseJsonOrNull(readTextOrNull(path) ?? '');
 }
 
 /** Deletes a spooled request if it still exists. */

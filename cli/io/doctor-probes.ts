@@ -8,7 +8,7 @@ import {
   StateFileName,
 } from '../../api/host-resource-names.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/slow-link-connect-options.js';
-import { errorCode } from '../../core/errors.js';
+import { readTextIfExists } from '../../core/io/tolerant-read.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
 import type { ConnectionError } from '../../health/connection-problems.js';
@@ -21,16 +21,7 @@ const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;
 
 const read = (path: string): string => readFileSync(path, 'utf8').trim();
-
-/** Reads a file, or returns null if it does not exist. Any other error is thrown. */
-function readIfExists(path: string): string | null {
-  try {
-    return read(path);
-  } catch (error) {
-    if (errorCode(error) === 'ENOENT') return null;
-    throw error;
-  }
-}
+const readIfExists = (path: string): string | null => readTextIfExists(path)?.trim() ?? null;
 
 /**
  * Returns the contents of the kernel's socket tables for the given protocols, such as /proc/net/tcp

@@ -1,6 +1,7 @@
 /** Lists the IP addresses at which new hosts may reach this host, for `weave join-token`. */
-import { readFileSync } from 'node:fs';
+
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 import { type Ip, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
 import { parseStableIpv6Addresses } from '../../core/stable-ipv6-addresses.js';
 import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
@@ -19,15 +20,9 @@ export interface ProcNetFileContents {
 }
 
 export function detectUnderlayAddresses(): Ip[] {
-  const read = (name: keyof ProcNetFileContents): string => {
-    try {
-      return readFileSync(`/proc/net/${name}`, 'utf8');
-    } catch {
-      // Treat an unreadable file as empty. An address can still be chosen without the routing
-      // tables.
-      return '';
-    }
-  };
+  // Treat an unreadable file as empty. An address can still be chosen without the routing tables.
+  const read = (name: keyof ProcNetFileContents): string =>
+    readTextOrNull(`/proc/net/${name}`) ?? '';
   const tables = {
     route: read('route'),
     ipv6_route: read('ipv6_route'),

@@ -1,11 +1,7 @@
 /** Identifies the current boot of the kernel. Source: random(4). */
-import { readFileSync } from 'node:fs';
+import { readTextOrNull } from './tolerant-read.js';
 
 /** Returns the kernel's boot ID, or `unknown` if it cannot be read. */
 export function readKernelBootId(): string {
-  try {
-    return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim();
-  } catch {
-    return 'unknown';
-  }
+  return readTextOrNull('/proc/sys/kernel/random/boot_id')?.trim() ?? 'unknown';
 }

@@ -1,5 +1,5 @@
 /** Detects that a link has flapped or was replaced, even if that happened between two polls. */
-import { readFileSync } from 'node:fs';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 
 /**
  * Returns how often a host interface has gained or lost carrier, or null if it does not exist. A
@@ -17,11 +17,8 @@ export const readInterfaceIndex = (interfaceName: string): number | null =>
   readAttribute(interfaceName, 'ifindex');
 
 function readAttribute(interfaceName: string, attribute: string): number | null {
-  try {
-    return Number(readFileSync(`/sys/class/net/${interfaceName}/${attribute}`, 'utf8'));
-  } catch {
-    return null;
-  }
+  const text = readTextOrNull(`/sys/class/net/${interfaceName}/${attribute}`);
+  return text === null ? null : Number(text);
 }
 
 /**

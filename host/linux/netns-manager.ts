@@ -2,6 +2,7 @@
  * Implements `NetnsManager` using procfs, /run/netns and `setns`. Source: namespaces(7),
  * ip-netns(8).
  */
+
 import {
   closeSync,
   constants,
@@ -14,6 +15,7 @@ import {
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorCode, isResourceExhaustion, RequestError } from '../../core/errors.js';
 import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 import { readIptablesLegacyFilter } from '../../sys/iptables-legacy-filter.js';
 import { libc } from '../../sys/libc.js';
 import { getNetnsId } from '../../sys/netlink/netns-id.js';
@@ -106,10 +108,10 @@ function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string
 
 function readTables(): KernelTableUsage {
   const numberIn = (key: string): number | null => {
-    const text = tryRead(`/proc/sys/net/${key}`);
+    const text = readTextOrNull(`/proc/sys/net/${key}`);
     return text === null ? null : Number(text);
   };
-  const statistics = tryRead('/proc/thread-self/net/stat/arp_cache');
+  const statistics = readTextOrNull('/proc/thread-self/net/stat/arp_cache');
   return {
     neighbourOverflows: statistics === null ? null : parseNeighbourOverflows(statistics),
     maxNeighbours: numberIn('ipv4/neigh/default/gc_thresh3'),
@@ -118,24 +120,12 @@ function readTables(): KernelTableUsage {
   };
 }
 
-function tryRead(path: string): string | null {
-  try {
-    return readFileSync(path, 'utf8');
-  } catch {
-    return null;
-  }
-}
-
 /**
  * Returns the names of the iptables-legacy tables. Returns an empty list if the /proc file that
  * lists them is missing or unreadable.
  */
 function readLegacyTables(): string[] {
-  try {
-    return readFileSync('/proc/thread-self/net/ip_tables_names', 'utf8').split('\n');
-  } catch {
-    return [];
-  }
+  return readTextOrNull('/proc/thread-self/net/ip_tables_names')?.split('\n') ?? [];
 }
 
 function ownNetns(): NetnsHandle {
@@ -190,11 +180,7 @@ function nameOf(dirs: readonly string[], inode: number): string | null {
 
 /** Returns the container IDs in a process's cgroup paths. Source: cgroups(7). */
 function listContainerIds(cgroupFile: string): string[] {
-  try {
-    return [...new Set(readFileSync(cgroupFile, 'utf8').match(/[0-9a-f]{64}/g))];
-  } catch {
-    return [];
-  }
+  return [...new Set(readTextOrNull(cgroupFile)?.match(/[0-9a-f]{64}/g))];
 }
 
 /**

@@ -3,10 +3,12 @@
  * credentials.
  * Source: Kubernetes API concepts; API conventions, "Response Status Kind".
  */
+
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import * as z from 'zod';
 import { errorCode, WeaveError } from '../../core/errors.js';
+import { parseJsonOrNull } from '../../core/parse-json.js';
 import {
   type ApiServerConnectionConfig,
   loadApiServerConnectionConfig,
@@ -159,13 +161,9 @@ export class KubernetesClient {
 }
 
 function failureText(status: number, permission: string, body: string): string {
-  let message = '';
-  try {
-    message = statusSchema.parse(JSON.parse(body)).message ?? '';
-  } catch {
-    // The response body is not a Kubernetes Status object, so it probably came from an HTTP proxy.
-    // In that case the error message contains only the HTTP status code.
-  }
+  // A body that is not a Kubernetes Status object probably came from an HTTP proxy. In that case
+  // the error message contains only the HTTP status code.
+  const message = statusSchema.safeParse(parseJsonOrNull(body)).data?.message ?? '';
   const hint =
     status === 403
       ? `this service account is not allowed to ${permission}; check its RBAC role`

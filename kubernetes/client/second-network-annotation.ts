@@ -6,7 +6,9 @@
  * The addresses are deliberately not reported in an annotation. Any user who can edit a pod can
  * change its annotations, and could then claim another pod's address to bypass network policies.
  */
+
 import * as z from 'zod';
+import { parseJsonOrNull } from '../../core/parse-json.js';
 
 /**
  * The key of the annotation with which a pod requests Weave Net as an additional network. The same
@@ -66,9 +68,5 @@ export const buildPodNotConnectedCondition = (problem: string): PodCondition => 
 export function parsePodInterfaces(conditions: readonly PodCondition[]): readonly PodInterface[] {
   const condition = conditions.find(({ type }) => type === POD_NETWORK_ANNOTATION);
   if (condition?.status !== 'True') return [];
-  try {
-    return interfacesSchema.parse(JSON.parse(condition.message ?? ''));
-  } catch {
-    return [];
-  }
+  return interfacesSchema.safeParse(parseJsonOrNull(condition.message ?? '')).data ?? [];
 }

@@ -3,7 +3,9 @@
  * ConfigMap, the password Secret, other Node objects and this node's own status.
  * Source: docs/weave-net-2/kubernetes.md 4, 7.
  */
+
 import * as z from 'zod';
+import { parseJsonOrNull } from '../../core/parse-json.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';
@@ -271,11 +273,7 @@ export class ClusterApi {
 
 /** Parses the rotation annotation. Returns null if it is absent or malformed. */
 function parseRotationNote(text: string | undefined): RotationNote | null {
-  try {
-    return text === undefined ? null : rotationNoteSchema.parse(JSON.parse(text));
-  } catch {
-    return null;
-  }
+  return rotationNoteSchema.safeParse(parseJsonOrNull(text ?? '')).data ?? null;
 }
 
 async function orNull<T>(status: number, call: () => Promise<T>): Promise<T | null> {

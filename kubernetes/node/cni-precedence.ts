@@ -5,8 +5,10 @@
  * stops at the first one and then has no network.
  * Source: CNI specification 1.1.0 section 1; containerd; CRI-O.
  */
+
 import * as z from 'zod';
 import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../api/cni-conflist.js';
+import { parseJsonOrNull } from '../../core/parse-json.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;
 /** Matches CNI meta-plugins, which delegate to other CNI configurations such as Weave Net's. */
@@ -83,10 +85,6 @@ export const hasOtherCniConfig = (files: readonly CniConfigFile[]): boolean =>
  * invalid.
  */
 function firstPlugin(text: string): string | null {
-  try {
-    const { type, plugins } = configSchema.parse(JSON.parse(text));
-    return plugins?.[0]?.type ?? type ?? null;
-  } catch {
-    return null;
-  }
+  const config = configSchema.safeParse(parseJsonOrNull(text)).data;
+  return config?.plugins?.[0]?.type ?? config?.type ?? null;
 }

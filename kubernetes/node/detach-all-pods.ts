@@ -5,11 +5,13 @@
  * keep forwarding a host port to a pod that no longer exists.
  * Source: containernetworking/cni, libcni/api.go.
  */
+
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import * as z from 'zod';
 import { CNI_PLUGIN_NAMES } from '../../api/cni-conflist.js';
 import { errorText, WeaveError } from '../../core/errors.js';
+import { parseJsonOrNull } from '../../core/parse-json.js';
 import type { HostCommandRunner } from './host-command-runner.js';
 
 /**
@@ -79,15 +81,6 @@ export async function detachAllPods(
     'uninstall-incomplete',
     `failed to remove the firewall rules of pods (${errors.join('; ')}); fix the cause, or reboot the node to clear the rules`,
   );
-}
-
-/** Returns null for a file that is not valid JSON, such as one truncated by a power loss. */
-function parseJsonOrNull(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return null;
-  }
 }
 
 /**

@@ -12,8 +12,10 @@
  *
  * The volume outlives the container, so the pod's next process can read the file.
  */
+
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 
 /** Why the node is not ready while no router is running. */
 export const ROUTER_STARTING = 'the router is starting';
@@ -35,7 +37,7 @@ export class ReadinessFile {
 
   constructor(path = PATH) {
     this.#path = path;
-    const [, state = '', standby] = readOrEmpty(path).split('\n');
+    const [, state = '', standby] = (readTextOrNull(path) ?? '').split('\n');
     this.#state = state;
     this.#isStandby = standby === STANDBY;
   }
@@ -89,14 +91,6 @@ export class ReadinessFile {
       // Ignoring the error is safe. The kubelet's readiness probe fails if the file is missing,
       // empty or expired.
     }
-  }
-}
-
-function readOrEmpty(path: string): string {
-  try {
-    return readFileSync(path, 'utf8');
-  } catch {
-    return '';
   }
 }
 

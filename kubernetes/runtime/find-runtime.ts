@@ -1,7 +1,9 @@
 /** Locates the socket of the container runtime that started this container. */
+
 import { existsSync, readFileSync, readlinkSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { WeaveError } from '../../core/errors.js';
+import { readLinkOrNull } from '../../core/io/tolerant-read.js';
 
 const MAX_LINKS = 40;
 /**
@@ -60,12 +62,4 @@ export function resolveInRoot(root: string, path: string): string {
     else [at, rest] = [target.startsWith('/') ? '/' : at, [...target.split('/'), ...next]];
   }
   return join(root, at);
-}
-
-function readLinkOrNull(path: string): string | null {
-  try {
-    return readlinkSync(path);
-  } catch {
-    return null;
-  }
 }

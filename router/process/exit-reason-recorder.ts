@@ -4,9 +4,11 @@
  * it would have no chance to write a reason during a crash. A controlled exit replaces this with
  * the real reason.
  */
+
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type RouterExitRecord, StateFileName } from '../../api/host-resource-names.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 
 const KILLED = 'the process was killed or crashed, or the host lost power';
 /**
@@ -20,13 +22,10 @@ const START_TIME_FIELD = 19;
  * process has exited.
  */
 function identify(pid: number): string | null {
-  try {
-    const stat = readFileSync(`/proc/${pid}/stat`, 'utf8');
-    const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
-    return fields[0] === 'Z' ? null : `${pid} ${fields[START_TIME_FIELD]}`;
-  } catch {
-    return null;
-  }
+  const stat = readTextOrNull(`/proc/${pid}/stat`);
+  if (stat === null) return null;
+  const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+  return fields[0] === 'Z' ? null : `${pid} ${fields[START_TIME_FIELD]}`;
 }
 
 export class ExitReasonRecorder {

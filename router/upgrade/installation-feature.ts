@@ -2,12 +2,14 @@
  * Adds the state of the installation to the status report. The files are read for each report, so
  * that `weave status` is correct immediately after `systemctl enable` or an upgrade.
  */
-import { readFileSync, statSync } from 'node:fs';
+
+import { statSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
 import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
 import { findOptionHiddenFromService } from '../../api/host-resource-names.js';
 import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../api/io/service-unit.js';
 import type { RouterFeature } from '../../api/router-feature.js';
+import { readOrNull, readTextOrNull } from '../../core/io/tolerant-read.js';
 import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 import { assessInstallation, type SettingsCheck } from './installation-problems.js';
 import type { SuccessorProcess } from './successor-process.js';
@@ -23,8 +25,7 @@ export interface InstallationDeps {
 
 /** Reports whether this process belongs to `weave.service`. */
 export const isRunByService = (): boolean =>
-  readOrNull(() => readFileSync('/proc/self/cgroup', 'utf8'))?.includes(`/${SERVICE_UNIT}\n`) ??
-  false;
+  readTextOrNull('/proc/self/cgroup')?.includes(`/${SERVICE_UNIT}\n`) ?? false;
 
 export function createInstallationFeature(
   { passwordFile }: LoadedConfig,
@@ -80,13 +81,4 @@ function listSettings(action: StartupAction): unknown {
   if (action.kind !== 'run') return null;
   const { options, password, config } = action.loaded;
   return { ...options, 'take-over': null, resume: null, password, peers: config.peers };
-}
-
-/** Returns null if a file is missing or inaccessible, which must not prevent the status report. */
-function readOrNull<T>(read: () => T): T | null {
-  try {
-    return read();
-  } catch {
-    return null;
-  }
 }

@@ -5,9 +5,11 @@
  * be started by socket activation.
  * Source: systemd.socket(5), docker.socket.
  */
+
 import { execFile } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync, realpathSync } from 'node:fs';
+import { existsSync, readdirSync, realpathSync } from 'node:fs';
 import { basename, join } from 'node:path';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 
 const UNIT = 'docker.service';
 const PROCESS = /^dockerd/;
@@ -67,20 +69,12 @@ function hasDockerProcess(root: string): boolean {
  * string if the file cannot be read. Source: proc(5).
  */
 function newestPid(root: string): string {
-  try {
-    return readFileSync(join(root, '/proc/loadavg'), 'utf8').trim().split(' ').at(-1) ?? '';
-  } catch {
-    return '';
-  }
+  return readTextOrNull(join(root, '/proc/loadavg'))?.trim().split(' ').at(-1) ?? '';
 }
 
 /** Returns a process's command name, or an empty string if there is no such process. */
 function commandOf(pid: string, root: string): string {
-  try {
-    return readFileSync(join(root, '/proc', pid, 'comm'), 'utf8').trim();
-  } catch {
-    return '';
-  }
+  return readTextOrNull(join(root, '/proc', pid, 'comm'))?.trim() ?? '';
 }
 
 /** Returns the `ActiveState` of Docker's systemd unit, or an empty string if it is unavailable. */

@@ -1,7 +1,8 @@
 /** Finds the namespaces and containers that are attached, but missing from `workloads.json`. */
-import { readFileSync } from 'node:fs';
+
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../core/container-types.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
@@ -36,11 +37,7 @@ export const describeLostSettings = (id: string): Problem =>
  */
 function hasLostSettings({ port, spec }: StoredWorkload): boolean {
   if (spec !== null || !port?.startsWith(WORKLOAD_VETH_NAME_PREFIX)) return false;
-  try {
-    const alias = readFileSync(`/sys/class/net/${port}/ifalias`, 'utf8').trim();
-    return alias !== '' && !alias.startsWith(CNI_ATTACHMENT_ID_PREFIX);
-  } catch {
-    // The port has just been deleted.
-    return false;
-  }
+  // The file is missing if the port has just been deleted.
+  const alias = readTextOrNull(`/sys/class/net/${port}/ifalias`)?.trim() ?? '';
+  return alias !== '' && !alias.startsWith(CNI_ATTACHMENT_ID_PREFIX);
 }
