@@ -8,6 +8,7 @@ import {
   StateFileName,
 } from '../../api/host-resource-names.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/slow-link-connect-options.js';
+import { readSockets, SocketState } from '../../core/io/socket-table.js';
 import { readTextIfExists } from '../../core/io/tolerant-read.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
@@ -22,16 +23,6 @@ const PEER_TIMEOUT_MS = 5000;
 
 const read = (path: string): string => readFileSync(path, 'utf8').trim();
 const readIfExists = (path: string): string | null => readTextIfExists(path)?.trim() ?? null;
-
-/**
- * Returns the contents of the kernel's socket tables for the given protocols, such as /proc/net/tcp
- * and /proc/net/tcp6. The IPv6 files do not exist if IPv6 is disabled.
- * Source: proc_net(5).
- */
-const readSocketTables = (...protocols: readonly string[]): string =>
-  protocols
-    .flatMap((name) => [read(`/proc/net/${name}`), readIfExists(`/proc/net/${name}6`) ?? ''])
-    .join('\n');
 
 export const hostInspector: Omit<HostInspector, 'configErrors'> = {
   hasTun: () => existsSync('/dev/net/tun'),
@@ -58,15 +49,13 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
     return { exists: true, isUp, mtu: Number(read(`/sys/class/net/${BRIDGE}/mtu`)) };
   },
 
-  /**
-   * Searches the kernel's socket tables for a socket bound to the mesh port. State 0A is a
-   * listening TCP socket, and state 07 is an unconnected UDP socket.
-   */
-  isMeshPortInUse() {
-    const hex = DEFAULT_MESH_PORT.toString(16).toUpperCase().padStart(4, '0');
-    const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
-    return local.test(readSocketTables('tcp', 'udp'));
-  },
+  /** Looks for a listening TCP socket or an unconnected UDP socket on the mesh port. */
+  isMeshPortInUse: () =>
+    [...readSockets('tcp'), ...readSockets('udp')].some(
+      ({ state, localPort }) =>
+        localPort === DEFAULT_MESH_PORT &&
+        (state === SocketState.listening || state === SocketState.closed),
+    ),
 
   /**
    * Checks the global forwarding sysctl, and those of the bridge and of the uplink, on which
@@ -102,11 +91,12 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
   /** Returns the ports of TCP sockets that listen on the wildcard address. */
   listeningPorts(family) {
     // A socket bound to `::` also accepts IPv4 connections.
-    const any = family === 6 ? '0{32}' : '0+';
-    const listening = new RegExp(`^ *\\d+: ${any}:([0-9A-F]{4}) 0+:0000 0A `, 'gm');
-    const ports = [...readSocketTables('tcp').matchAll(listening)].map(([, port = '']) =>
-      Number.parseInt(port, 16),
-    );
+    const wildcards = family === 6 ? ['::'] : ['::', '0.0.0.0'];
+    const ports = readSockets('tcp')
+      .filter(
+        (socket) => socket.state === SocketState.listening && wildcards.includes(socket.localIp()),
+      )
+      .map(({ localPort }) => localPort);
     return [...new Set(ports)].filter((port) => port !== DEFAULT_MESH_PORT).sort((a, b) => a - b);
   },
 

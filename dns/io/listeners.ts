@@ -8,10 +8,9 @@
  * server then also listens on a fallback port for as long as another program has the usual one.
  */
 
-import { readFileSync } from 'node:fs';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { errorCode } from '../../core/errors.js';
-import { ipBytes, parseIp } from '../../core/ip.js';
+import { readSocketsOrNone } from '../../core/io/socket-table.js';
 import { describeBindError } from '../../core/listen-address.js';
 import type { Logger } from '../../core/log.js';
 import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.js';
@@ -21,8 +20,6 @@ import {
   type DnsUdpQueryHandler,
   listenForDnsOverUdp,
 } from './udp-listener.js';
-
-const UDP_SOCKET_TABLES = ['udp', 'udp6'].map((name) => `/proc/net/${name}`);
 
 export interface DnsListenOptions {
   /**
@@ -227,27 +224,10 @@ const isPortInUse = (failed: ReadonlyMap<string, string>): boolean =>
  * Reads the kernel's UDP socket tables, and returns a function that tests whether `port` is taken
  * on a given IPv4 address. If a socket is bound to the wildcard address, the port is considered
  * taken on every address.
- *
- * The tables list addresses in hexadecimal and in host byte order, which is assumed to be
- * little-endian.
- * Source: proc_net(5).
  */
 function portsInUse(port: number): (address: string) => boolean {
-  const end = `:${port.toString(16).toUpperCase().padStart(4, '0')}`;
-  const bound = UDP_SOCKET_TABLES.flatMap((file) => {
-    try {
-      return readFileSync(file, 'utf8').split('\n');
-    } catch {
-      return [];
-    }
-  }).flatMap((line) => {
-    const local = line.trim().split(/\s+/)[1] ?? '';
-    return local.endsWith(end) ? [local.slice(0, -end.length)] : [];
-  });
-  return (address) => {
-    const hex = Buffer.from(ipBytes(parseIp(address)).reverse())
-      .toString('hex')
-      .toUpperCase();
-    return bound.some((local) => /^0+$/.test(local) || local === hex);
-  };
+  const bound = readSocketsOrNone('udp')
+    .filter(({ localPort }) => localPort === port)
+    .map((socket) => socket.localIp());
+  return (address) => bound.some((ip) => ip === '0.0.0.0' || ip === '::' || ip === address);
 }

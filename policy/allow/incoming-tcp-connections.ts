@@ -1,16 +1,10 @@
-/**
- * Reads the TCP connections of a network namespace from /proc.
- * Source: proc_net(5).
- */
-import { existsSync, readFileSync } from 'node:fs';
-import { endianness } from 'node:os';
-import { type Ip, ipFromBytes } from '../../core/ip.js';
+/** Lists the incoming TCP connections of a network namespace. */
+
+import { readSockets, SocketState } from '../../core/io/socket-table.js';
+import { readOrNull } from '../../core/io/tolerant-read.js';
+import type { Ip } from '../../core/ip.js';
 import type { NetnsManager } from '../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../host/linux/run-inside-netns.js';
-
-const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
-const ESTABLISHED = '01';
-const LISTENING = '0A';
 
 /**
  * Returns the established connections to listening ports in a network namespace.
@@ -20,42 +14,15 @@ export function listIncomingTcpConnections(
   path: string | null,
   netns: NetnsManager,
 ): { from: Ip; to: Ip; port: number }[] {
-  const rows = readTables(path, netns)
-    .flatMap((text) => text.trim().split('\n').slice(1))
-    .map((line) => {
-      const [, local = '', remote = '', state] = line.trim().split(/\s+/);
-      return { local, remote, state, port: Number.parseInt(local.slice(-4), 16) };
-    });
+  const target = { ...netns.host, path: path ?? netns.host.path };
+  // The namespace disappears when its workload exits.
+  const sockets = readOrNull(() => runInsideNetns(target, () => readSockets('tcp'))) ?? [];
   const listeningPorts = new Set(
-    rows.flatMap(({ state, port }) => (state === LISTENING ? port : [])),
+    sockets.flatMap(({ state, localPort }) => (state === SocketState.listening ? localPort : [])),
   );
-  return rows
-    .filter(({ state, port }) => state === ESTABLISHED && listeningPorts.has(port))
-    .map(({ local, remote, port }) => ({
-      from: parseProcAddress(remote),
-      to: parseProcAddress(local),
-      port,
-    }));
-}
-
-function readTables(path: string | null, netns: NetnsManager): string[] {
-  const read = (): string[] => FILES.filter(existsSync).map((file) => readFileSync(file, 'latin1'));
-  try {
-    return runInsideNetns({ ...netns.host, path: path ?? netns.host.path }, read);
-  } catch {
-    // The namespace has disappeared because the workload just exited.
-    return [];
-  }
-}
-
-/**
- * Parses the IP address from an `ADDRESS:PORT` field of /proc/net/tcp or /proc/net/tcp6, such as
- * `0100007F:0016`. The kernel prints the address in hexadecimal, as 32-bit words in host byte
- * order.
- */
-function parseProcAddress(text: string): Ip {
-  const bytes = Buffer.from(text.slice(0, -5), 'hex');
-  if (endianness() === 'LE') bytes.swap32();
-  const isMapped = bytes.toString('hex').startsWith(`${'0'.repeat(20)}ffff`);
-  return ipFromBytes(isMapped ? bytes.subarray(12) : bytes);
+  return sockets
+    .filter(
+      ({ state, localPort }) => state === SocketState.established && listeningPorts.has(localPort),
+    )
+    .map((socket) => ({ from: socket.remoteIp(), to: socket.localIp(), port: socket.localPort }));
 }

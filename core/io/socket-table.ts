@@ -1,0 +1,56 @@
+/**
+ * Reads the kernel's TCP and UDP socket tables for the network namespace of the calling thread.
+ * Source: proc_pid_net(5), `/proc/net/tcp`.
+ */
+import { readFileSync } from 'node:fs';
+import { endianness } from 'node:os';
+import { type Ip, ipFromBytes } from '../ip.js';
+import { readOrNull, readTextIfExists } from './tolerant-read.js';
+
+/** Socket states. An unconnected UDP socket is `closed`. Source: include/net/tcp_states.h. */
+export const SocketState = { established: 1, closed: 7, listening: 10 } as const;
+
+/** One socket. Its addresses are parsed on demand, because a table can be very large. */
+export interface SocketEntry {
+  readonly state: number;
+  readonly uid: number;
+  readonly localPort: number;
+  localIp(): Ip;
+  remoteIp(): Ip;
+}
+
+/** Matches the slot, local endpoint, remote endpoint, state, three other columns, and UID. */
+const ROW = /^ *\d+: (\w+):(\w{4}) (\w+):\w{4} (\w\w)(?: +\S+){3} +(\d+) /gm;
+
+/** Parses the contents of one or more socket tables. */
+export function parseSocketTable(text: string): SocketEntry[] {
+  return Array.from(
+    text.matchAll(ROW),
+    ([, local = '', port = '', remote = '', state = '', uid]) => ({
+      state: Number.parseInt(state, 16),
+      uid: Number(uid),
+      localPort: Number.parseInt(port, 16),
+      localIp: () => parseAddress(local),
+      remoteIp: () => parseAddress(remote),
+    }),
+  );
+}
+
+/**
+ * Returns the IPv4 and IPv6 sockets of a protocol.
+ * @throws If a table cannot be read. The IPv6 table may be missing, because IPv6 can be disabled.
+ */
+export function readSockets(protocol: 'tcp' | 'udp'): SocketEntry[] {
+  const path = `/proc/thread-self/net/${protocol}`;
+  return parseSocketTable(readFileSync(path, 'utf8') + (readTextIfExists(`${path}6`) ?? ''));
+}
+
+/** Like `readSockets`, but returns an empty list instead of throwing. */
+export const readSocketsOrNone = (protocol: 'tcp' | 'udp'): SocketEntry[] =>
+  readOrNull(() => readSockets(protocol)) ?? [];
+
+/** Parses an address, which the kernel prints as hexadecimal 32-bit words in host byte order. */
+function parseAddress(hex: string): Ip {
+  const bytes = Buffer.from(hex, 'hex');
+  return ipFromBytes(endianness() === 'LE' ? bytes.swap32() : bytes);
+}
