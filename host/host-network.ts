@@ -47,7 +47,7 @@ const MAX_WAITING_CALLS = 256;
 export interface HostNetworkOptions {
   readonly bridge: string;
   /** The names of Docker's bridges (`--docker-bridge`). */
-  readonly dockerBridges?: readonly string[];
+  readonly dockerBridges: readonly string[];
   readonly tapName: string;
   /** The value of `--mtu`. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
   readonly mtu: number | null;
@@ -64,9 +64,9 @@ export interface HostNetworkOptions {
   readonly portSecurity: PortSecurityOptions;
   /** Whether bridged packets between workloads must traverse netfilter. */
   readonly needsBridgeNetfilter: boolean;
-  readonly isKubernetesNode?: boolean;
+  readonly isKubernetesNode: boolean;
   /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
-  readonly trustedSubnets?: readonly Cidr[];
+  readonly trustedSubnets: readonly Cidr[];
 }
 
 export interface HostRepairCounters {
@@ -142,7 +142,7 @@ export class HostNetwork {
     };
     this.portSecurity = new PortSecurity(options.portSecurity, deps, this.nftTables, onPortRepair);
     this.#exposures = new ExposedAddressManager(
-      { store: options.exposureStore, isKubernetesNode: options.isKubernetesNode ?? false },
+      { store: options.exposureStore, isKubernetesNode: options.isKubernetesNode },
       this.#bridge,
       deps,
     );
@@ -152,8 +152,8 @@ export class HostNetwork {
         apiPorts,
         meshPort,
         dnsPort,
-        dockerBridges: options.dockerBridges ?? [],
-        trustedSubnets: options.trustedSubnets ?? [],
+        dockerBridges: options.dockerBridges,
+        trustedSubnets: options.trustedSubnets,
         expectNpc: options.portSecurity.expectNpc,
       },
       {

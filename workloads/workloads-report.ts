@@ -29,19 +29,19 @@ export interface WorkloadsStatus {
   /** The status of the name service, or null if it is disabled. */
   readonly dns: DnsReportInput | null;
   readonly dhcp: string | null;
-  readonly vmProblems?: readonly Problem[];
+  readonly vmProblems: readonly Problem[];
   /** The names of the bridge ports that Weave Net did not create. */
-  readonly externalPorts?: readonly string[];
+  readonly externalPorts: readonly string[];
   /** The hosts that have a name on the overlay. */
   readonly hosts: readonly HostDnsNameEntry[];
-  readonly containers?: readonly ListedContainer[];
+  readonly containers: readonly ListedContainer[];
   readonly ownAddress: OwnAddress;
 }
 
 export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
-  const { ipam, dns, hosts, externalPorts = [], containers = [] } = status;
+  const { ipam, dns, hosts, externalPorts, containers } = status;
   return {
-    problems: [...(ipam?.problems ?? []), ...(status.vmProblems ?? [])],
+    problems: [...(ipam?.problems ?? []), ...status.vmProblems],
     legacySections: {
       IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
       DNS: dns === null ? undefined : buildDnsReport(dns),

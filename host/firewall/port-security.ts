@@ -38,8 +38,8 @@ export interface PortSecurityOptions {
   readonly checksPods: boolean;
   /** Whether new pods are isolated until their network policies are applied (`--expect-npc`). */
   readonly expectNpc: boolean;
-  /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). Defaults to false. */
-  readonly allowsIpv6Routers?: boolean;
+  /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). */
+  readonly allowsIpv6Routers: boolean;
 }
 
 /**
@@ -249,7 +249,7 @@ export class PortSecurity {
       hasClosedPorts:
         ports.some(({ isClosed }) => isClosed) || this.#lastTrafficCheckMs < this.#penaltyEndMs,
       isForPods: this.#options.expectNpc,
-      allowsIpv6Routers: this.#options.allowsIpv6Routers ?? false,
+      allowsIpv6Routers: this.#options.allowsIpv6Routers,
     };
   }
 

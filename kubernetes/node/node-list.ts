@@ -97,8 +97,6 @@ export class NodeList implements ReflectorSink {
    */
   #nodes = new Map<string, KnownNode>();
   #isComplete = false;
-  /** The number of objects that were ignored because they were malformed. */
-  skippedNodeCount = 0;
 
   constructor(events: NodeListEvents) {
     this.#events = events;
@@ -183,8 +181,7 @@ export class NodeList implements ReflectorSink {
 
   remove(object: unknown): void {
     const parsed = nodeSchema.safeParse(object);
-    if (!parsed.success) this.skippedNodeCount += 1;
-    else if (this.#nodes.delete(parsed.data.metadata.name)) this.#events.onChange();
+    if (parsed.success && this.#nodes.delete(parsed.data.metadata.name)) this.#events.onChange();
   }
 
   setFailure(reason: string | null): void {
@@ -197,10 +194,7 @@ export class NodeList implements ReflectorSink {
    */
   #upsert(object: unknown): boolean {
     const parsed = nodeSchema.safeParse(object);
-    if (!parsed.success) {
-      this.skippedNodeCount += 1;
-      return false;
-    }
+    if (!parsed.success) return false;
     const { metadata } = parsed.data;
     const internalIps = nodeAddresses(parsed.data, 'InternalIP');
     const external = nodeAddresses(parsed.data, 'ExternalIP');

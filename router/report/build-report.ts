@@ -44,7 +44,7 @@ export interface ReportInput extends DataPlaneReportInput {
   /**
    * The parts of the status report that the individual features, such as DNS and IPAM, contribute.
    */
-  readonly sections?: readonly ReportSection[];
+  readonly sections: readonly ReportSection[];
   readonly isReady: boolean;
   /** The result of the readiness probe. If omitted, it has passed. */
   readonly readiness?: HealthProbeResult;
@@ -79,10 +79,7 @@ export function buildReport(input: ReportInput): RouterStatusReport {
     const Unmatched = explainUnmatchedRules(extras.Rules.Unmatched, report);
     extras.Rules = { ...extras.Rules, Unmatched };
   }
-  const reported = [
-    ...input.problems,
-    ...(input.sections ?? []).flatMap(({ problems = [] }) => problems),
-  ];
+  const reported = [...input.problems, ...input.sections.flatMap(({ problems = [] }) => problems)];
   const problems = addReadiness(assembleProblems(report, reported), input.readiness).map(
     escapeProblem,
   );
@@ -112,7 +109,7 @@ const escapeProblem = ({ subject, message, fix, code, severity }: Problem): Prob
  * `part`, from all of those sections and merges the values into a single object.
  */
 function merged<Part extends keyof ReportSection>(
-  { sections = [] }: ReportInput,
+  { sections }: ReportInput,
   part: Part,
 ): NonNullable<ReportSection[Part]> {
   return Object.assign({}, ...sections.map((section) => section[part]));

@@ -170,7 +170,9 @@ test("a pod's veth is added back to the bridge, with its firewall rules, if it i
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
-  const network = await rig.up({ portSecurity: { checksPods: true, expectNpc: false } });
+  const network = await rig.up({
+    portSecurity: { checksPods: true, expectNpc: false, allowsIpv6Routers: false },
+  });
   await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   const [pod] = await network.attachments();

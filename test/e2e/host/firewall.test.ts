@@ -688,7 +688,9 @@ test('leftover Weave Net 2 policy rules are removed once the new policy table is
   // A similar rule that belongs to the user, which must be kept.
   await iptables('-A', 'FORWARD', '-i', 'up1', '-o', 'weave', '-j', 'DROP');
   for (const rule of LEGACY_POLICY_RULES) await iptables(...rule.split(' '));
-  const network = await rig.up({ portSecurity: { checksPods: false, expectNpc: true } });
+  const network = await rig.up({
+    portSecurity: { checksPods: false, expectNpc: true, allowsIpv6Routers: false },
+  });
   await network.interfaceManager.attach(site.workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.equal(await rig.pings(site.external, '10.2.1.1'), false);

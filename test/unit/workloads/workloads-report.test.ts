@@ -30,7 +30,10 @@ function reportOf(changed: Partial<WorkloadsStatus>): RouterStatusReport {
     ipam: null,
     dns: null,
     dhcp: null,
+    vmProblems: [],
+    externalPorts: [],
     hosts: [],
+    containers: [],
     ownAddress: describeHostAddress([], null),
   };
   return buildReport(

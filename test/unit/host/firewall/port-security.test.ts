@@ -62,7 +62,7 @@ class Fixture {
     this.#t.after(() => deps.netns.host.close());
     const adapted = { ...deps, nft: { ...deps.nft, ...overrides } };
     this.#writer = new NftTableManager(adapted);
-    const options = { checksPods: true, expectNpc: true };
+    const options = { checksPods: true, expectNpc: true, allowsIpv6Routers: false };
     const security = new PortSecurity(options, adapted, this.#writer, () => {
       this.repairs += 1;
     });

@@ -133,7 +133,6 @@ test('the node list never throws on arbitrary JSON from the API server', () => {
       for (const value of values) list.set(value);
       for (const value of values) list.remove(value);
       assert.equal(list.uids.size, 0);
-      assert.ok(list.skippedNodeCount <= values.length * 3);
     }),
   );
 });

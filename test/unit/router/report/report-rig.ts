@@ -112,6 +112,7 @@ export const dataPlane: DataPlaneStatus = {
 
 export function sampleReportInput(changed: Partial<ReportInput> = {}): ReportInput {
   return {
+    sections: [],
     isReady: true,
     version: '3.0.0',
     port: 6783,
