@@ -4,19 +4,10 @@
  */
 
 import { createHash } from 'node:crypto';
-import {
-  closeSync,
-  existsSync,
-  mkdirSync,
-  openSync,
-  readdirSync,
-  renameSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs';
+import { existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
-import { fsyncIfSupported } from '../../core/io/replace-file.js';
+import { writeAndRenameSync } from '../../core/io/replace-file.js';
 import { readTextOrNull } from '../../core/io/tolerant-read.js';
 import { parseJsonOrNull } from '../../core/parse-json.js';
 
@@ -36,8 +27,11 @@ export function createSpoolDirectory(spoolDir: string): void {
  * @param key The attachment ID. A later request with the same key replaces this request.
  */
 export function spoolRequest(spoolDir: string, key: string, request: unknown): void {
+  const path = requestPath(spoolDir, key);
   try {
-    store(spoolDir, key, request);
+    // Include the PID in the temporary file name, because two plugin processes may spool a request
+    // for the same attachment concurrently.
+    writeAndRenameSync(`${path}.${process.pid}`, path, JSON.stringify(request), 0o600);
   } catch (error) {
     if (errorCode(error) !== 'ENOENT') throw error;
   }
@@ -49,27 +43,6 @@ const requestPath = (spoolDir: string, key: string): string =>
 /** Reports whether a request is queued for the attachment with the ID `key`. */
 export const hasSpooledRequest = (spoolDir: string, key: string): boolean =>
   existsSync(requestPath(spoolDir, key));
-
-function store(spoolDir: string, key: string, request: unknown): void {
-  const path = requestPath(spoolDir, key);
-  // Include the PID in the temporary file name, because two plugin processes may spool a request
-  // for the same attachment concurrently.
-  const tempPath = `${path}.${process.pid}`;
-  const file = openSync(tempPath, 'w', 0o600);
-  try {
-    writeFileSync(file, JSON.stringify(request));
-    fsyncIfSupported(file);
-  } finally {
-    closeSync(file);
-  }
-  renameSync(tempPath, path);
-  const directory = openSync(spoolDir, 'r');
-  try {
-    fsyncIfSupported(directory);
-  } finally {
-    closeSync(directory);
-  }
-}
 
 /** Returns the paths of the spooled requests, or an empty list if the directory is missing. */
 export function listSpooledRequests(spoolDir: string): string[] {

@@ -3,16 +3,8 @@
  * On Kubernetes nodes, the Weave Net pod installs a faster plugin instead.
  * Source: docs/weave-net-2/cli.md 4 "setup", 7.
  */
-import {
-  chmodSync,
-  existsSync,
-  mkdirSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs';
+
+import { existsSync, mkdirSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { CNI_PLUGIN_NAMES, CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
 import {
@@ -21,6 +13,7 @@ import {
   updateConflist,
 } from '../../api/cni-conflist-update.js';
 import { resolvePackageFile } from '../../core/io/package-file.js';
+import { replaceFileSync } from '../../core/io/replace-file.js';
 import type { CniInstallResult } from '../host-actions.js';
 
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.cjs. */
@@ -60,7 +53,7 @@ export function installCniPlugin(
   const outdated = CNI_PLUGIN_NAMES.map((name) => join(binDir, name)).filter(
     (path) => !isCurrentScript(path),
   );
-  for (const path of outdated) replace(path, SCRIPT, 0o755);
+  for (const path of outdated) replaceFileSync(path, SCRIPT, 0o755);
   const installed = `Installed the weave-net CNI plugin in ${binDir}`;
   if (!existsSync(confDir)) {
     const note = `${installed}. ${confDir} does not exist, so no configuration was written.`;
@@ -72,7 +65,7 @@ export function installCniPlugin(
   const path = join(confDir, CONFLIST_FILE);
   const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
   const text = updateConflist(existing, settings);
-  if (text !== existing) replace(path, text, 0o644);
+  if (text !== existing) replaceFileSync(path, text, 0o644);
   const notes = [`${installed}; its configuration is ${path}.`];
   const problems = findConflistProblems(text, settings);
   if (problems !== null) {
@@ -90,16 +83,4 @@ function isCurrentScript(path: string): boolean {
   const stats = statSync(path, { throwIfNoEntry: false });
   if (stats?.size !== Buffer.byteLength(SCRIPT) || (stats.mode & 0o777) !== 0o755) return false;
   return readFileSync(path, 'utf8') === SCRIPT;
-}
-
-/**
- * Replaces a file atomically, because a container runtime may read it at any time. The temporary
- * file has the suffix `.new`, which runtimes ignore.
- */
-function replace(path: string, text: string, mode: number): void {
-  const temporary = `${path}.new`;
-  rmSync(temporary, { force: true });
-  writeFileSync(temporary, text);
-  chmodSync(temporary, mode);
-  renameSync(temporary, path);
 }

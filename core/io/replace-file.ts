@@ -27,18 +27,6 @@ function allowUnsynced(error: unknown): void {
 const UNSUPPORTED: ReadonlySet<string> = new Set(['EINVAL', 'ENOSYS', 'ENOTSUP', 'EOPNOTSUPP']);
 
 /**
- * Calls fsync on a file or directory descriptor. Does nothing if the file system does not support
- * fsync.
- */
-export function fsyncIfSupported(file: number): void {
-  try {
-    fsyncSync(file);
-  } catch (error) {
-    allowUnsynced(error);
-  }
-}
-
-/**
  * Returns the path of the temporary file that is written and then renamed to `path`. The name ends
  * in `.new` so that container runtimes do not load a half-written CNI configuration file.
  *
@@ -83,25 +71,37 @@ export async function syncDirectory(path: string): Promise<void> {
   }
 }
 
-/** Synchronous version of `replaceFile`. The file is readable only by its owner. */
-export function replaceFileSync(path: string, content: string | Uint8Array): void {
-  const directory = dirname(path);
-  const temporary = temporaryFor(path);
-  mkdirSync(directory, { recursive: true, mode: 0o700 });
+/** Synchronous version of `replaceFile`. */
+export function replaceFileSync(path: string, content: string | Uint8Array, mode = 0o600): void {
+  mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  writeAndRenameSync(temporaryFor(path), path, content, mode);
+}
+
+/** Durably replaces `path` by way of `temporary`. Their common directory must exist. */
+export function writeAndRenameSync(
+  temporary: string,
+  path: string,
+  content: string | Uint8Array,
+  mode: number,
+): void {
   rmSync(temporary, { force: true });
   synced(temporary, 'wx', (file) => {
-    fchmodSync(file, 0o600);
+    fchmodSync(file, mode);
     writeFileSync(file, content);
   });
   renameSync(temporary, path);
-  synced(directory, 'r', () => {});
+  synced(dirname(path), 'r', () => {});
 }
 
 function synced(path: string, flags: string, work: (file: number) => void): void {
   const file = openSync(path, flags, 0o600);
   try {
     work(file);
-    fsyncIfSupported(file);
+    try {
+      fsyncSync(file);
+    } catch (error) {
+      allowUnsynced(error);
+    }
   } finally {
     closeSync(file);
   }

@@ -6,7 +6,7 @@ import { BlockList, isIPv4 } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import { isIpv6 } from '../../core/ip.js';
 import { InterfaceChangeMonitor } from '../../sys/netlink/route-change-monitor.js';
-import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
 
 export interface LocalAddress {
   readonly address: string;
@@ -63,8 +63,7 @@ function readAddresses(): readonly LocalAddress[] {
  * @param known The addresses that Node has already listed.
  */
 function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddress[] {
-  const netlink = new RouteNetlink();
-  try {
+  return withRouteNetlink((netlink) => {
     const others = netlink
       .addresses()
       .filter(({ address, isGlobal }) => isGlobal && !known.has(address));
@@ -84,9 +83,7 @@ function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddr
         },
       ];
     });
-  } finally {
-    netlink.close();
-  }
+  });
 }
 
 /**

@@ -14,7 +14,7 @@ import { errorCode } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import { createUnderlayPath } from '../../core/socket-address.js';
 import { NativeMemory } from '../../sys/native-memory.js';
-import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
@@ -82,18 +82,8 @@ function untested(error: unknown): string {
   return `self-test could not be run (${errorCode(error)})`;
 }
 
-/** Runs `action` with a netlink socket in the test's namespace. */
-function withNetlink(action: (netlink: RouteNetlink) => void): void {
-  const netlink = new RouteNetlink();
-  try {
-    action(netlink);
-  } finally {
-    netlink.close();
-  }
-}
-
 function testUdp(offloads: OffloadStateTracker): void {
-  withNetlink((netlink) => netlink.setUp(netlink.link('lo').index));
+  withRouteNetlink((netlink) => netlink.setUp(netlink.link('lo').index));
   for (const address of LOOPBACKS.filter(isUsable)) {
     verifyUdpOffloads(offloads, {
       sendWithoutGro: (sent) => exchangeDatagrams(address, sent, true, false),
@@ -167,7 +157,7 @@ function testTap(offloads: OffloadStateTracker, devices: TapDevice[]): void {
   const writer = new TapWriter(writing, memory, allOffloads, new DataPlaneCounters());
   const plain = open('wtest-plain', new OffloadStateTracker(['tap-checksum']));
   const segmenting = open('wtest-cutting', new OffloadStateTracker());
-  withNetlink((netlink) => {
+  withRouteNetlink((netlink) => {
     netlink.addBridge({ name: BRIDGE, mac: '02:00:00:00:ff:ff', mtu: 1500 });
     const bridge = netlink.link(BRIDGE).index;
     for (const name of ports) {

@@ -26,7 +26,7 @@ import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { createCniConfigRemover } from '../../host/removable-resources.js';
-import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
 import { CniPluginDirectory } from './cni-plugin-directory.js';
@@ -90,15 +90,6 @@ const mountedDirectories = (
   pluginDirectoryOnHost,
   configDirectory: join(hostRoot, 'etc/cni/net.d'),
 });
-
-function withRoutes(work: (netlink: RouteNetlink) => void): void {
-  const netlink = new RouteNetlink();
-  try {
-    work(netlink);
-  } finally {
-    netlink.close();
-  }
-}
 
 /** The name prefix of a pod's host-side veth, both in this version and in Weave Net 2. */
 const POD_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}pl`;
@@ -352,7 +343,7 @@ export class NodeFileManager {
 
   /** Removes all addresses from the bridge, except its IPv6 link-local address. */
   clearBridge(): void {
-    withRoutes((netlink) => {
+    withRouteNetlink((netlink) => {
       const bridge = netlink.links().find(({ name }) => name === DEFAULT_BRIDGE_NAME)?.index;
       const isAutoconfigured = (cidr: Cidr): boolean => isIpv6(cidr.address) && isLinkLocal(cidr);
       const next = () =>
@@ -369,7 +360,7 @@ export class NodeFileManager {
 
   /** Deletes the bridge and all `vethwe*` interfaces, including the TAP and VXLAN devices. */
   removeInterfaces(): void {
-    withRoutes((netlink) => {
+    withRouteNetlink((netlink) => {
       const next = () =>
         netlink
           .links()

@@ -15,7 +15,7 @@ import { DgramAsPromised } from 'dgram-as-promised';
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import type { Ip } from '../../core/ip.js';
-import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
 
 const PORT = 5351;
 const PROTOCOLS = { udp: 1, tcp: 2 } as const;
@@ -147,11 +147,8 @@ function parseResponse(response: Uint8Array, operation: number): number | null |
 }
 
 function defaultGateway(): Ip | null {
-  const netlink = new RouteNetlink();
-  try {
+  return withRouteNetlink((netlink) => {
     const routes = netlink.routes(4).filter(({ destination }) => destination.prefixLength === 0);
     return routes.find(({ gateway }) => gateway !== null)?.gateway ?? null;
-  } finally {
-    netlink.close();
-  }
+  });
 }

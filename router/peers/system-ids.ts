@@ -2,7 +2,7 @@
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
-import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { SystemIds } from './derive-peer-name.js';
 import type { MachineFingerprint } from './host-key-machine-binding.js';
 
@@ -48,17 +48,14 @@ export function readMachineFingerprint(hostRoot: string): MachineFingerprint {
  * the same addresses on them. A container has no NIC, so its links to other namespaces are used.
  */
 function listNicAddresses(): string[] {
-  const netlink = new RouteNetlink();
-  try {
+  return withRouteNetlink((netlink) => {
     const links = netlink.links().filter(({ mac }) => /[^0:]/.test(mac));
     const nics = links.filter(({ kind }) => kind === '');
     const uplinks = links.filter(
       ({ masterIndex, peerNetnsId }) => masterIndex === 0 && peerNetnsId !== null,
     );
     return (nics.length > 0 ? nics : uplinks).map(({ mac }) => mac).sort();
-  } finally {
-    netlink.close();
-  }
+  });
 }
 
 /** Returns the hostname, which can change while the router is running. */

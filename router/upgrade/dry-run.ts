@@ -17,7 +17,7 @@ import { RouterClient } from '../../api/router-client.js';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { getAddressBitLength, type Ip, isLinkLocal } from '../../core/ip.js';
-import { listLocalAddresses, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { listLocalAddresses, withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PASSWORD_ENV_VAR_NAME } from '../options/load-password.js';
 
@@ -132,17 +132,14 @@ function spawnIsolated(
 }
 
 function addLoopbackAddresses(addresses: readonly Ip[]): void {
-  const netlink = new RouteNetlink();
-  try {
+  withRouteNetlink((netlink) => {
     const { index } = netlink.link('lo');
     netlink.setUp(index);
     for (const address of new Set(addresses)) {
       if (isLinkLocal({ address }) || /^(127\.|::1$)/.test(address)) continue;
       netlink.addAddress(index, { address, prefixLength: getAddressBitLength(address) });
     }
-  } finally {
-    netlink.close();
-  }
+  });
 }
 
 /**

@@ -716,13 +716,21 @@ function macBytes(mac: number): Uint8Array {
 }
 
 /**
- * Returns all IP addresses in this network namespace, including those of interfaces that are down.
+ * Calls `work` with a netlink socket in the calling thread's network namespace, and then closes the
+ * socket. `work` must be synchronous.
  */
-export function listLocalAddresses(family?: Family): Ip[] {
+export function withRouteNetlink<T>(work: (netlink: RouteNetlink) => T): T {
   const netlink = new RouteNetlink();
   try {
-    return netlink.addresses(family).map(({ address }) => address);
+    return work(netlink);
   } finally {
     netlink.close();
   }
+}
+
+/**
+ * Returns all IP addresses in this network namespace, including those of interfaces that are down.
+ */
+export function listLocalAddresses(family?: Family): Ip[] {
+  return withRouteNetlink((netlink) => netlink.addresses(family).map(({ address }) => address));
 }

@@ -9,7 +9,7 @@ import { silentLogger } from '../../../core/log.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
 import { NativeMemory } from '../../../sys/native-memory.js';
-import { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../bpf-map-layout.js';
@@ -42,12 +42,9 @@ export function testKernelForwarding(): string | null {
 function test(): string | null {
   const tap = Tap.open({ name: TAP });
   try {
-    const netlink = new RouteNetlink();
-    try {
+    withRouteNetlink((netlink) => {
       for (const name of ['lo', TAP]) netlink.setUp(netlink.link(name).index);
-    } finally {
-      netlink.close();
-    }
+    });
     const options = { name: VXLAN, udpPort: PORT, tapName: TAP, mayReuseMaps: false };
     const device = VxlanDevice.open(options, silentLogger);
     try {

@@ -8,7 +8,11 @@ import type { Logger } from '../../../core/log.js';
 import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../sys/bpf/bpf.js';
 import { Errno, libc, sysError } from '../../../sys/libc.js';
 import { hasErrno } from '../../../sys/netlink/netlink.js';
-import { type NetlinkLink, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
+import {
+  type NetlinkLink,
+  RouteNetlink,
+  withRouteNetlink,
+} from '../../../sys/netlink/rtnetlink.js';
 import {
   attachProgram,
   detachProgram,
@@ -206,15 +210,12 @@ export class VxlanDevice {
       this.bindTap();
       return 'the eBPF programs of the kernel fast path were detached';
     }
-    const netlink = new RouteNetlink();
-    try {
+    return withRouteNetlink((netlink) => {
       const { mtu } = netlink.link(this.#options.name);
       if (mtu === VXLAN_MTU) return null;
       netlink.setMtu(this.interfaceIndex, VXLAN_MTU);
       return `the MTU of the VXLAN device was changed to ${mtu}`;
-    } finally {
-      netlink.close();
-    }
+    });
   }
 
   /** Closes the map descriptors. The kernel keeps forwarding frames. */
@@ -229,15 +230,12 @@ export class VxlanDevice {
  * deleted VXLAN device.
  */
 export function removeVxlanDevice(name: string, tapName: string): void {
-  const netlink = new RouteNetlink();
-  try {
+  withRouteNetlink((netlink) => {
     const link = findLink(netlink, name);
     if (link !== null) netlink.deleteLink(link.index);
     const tap = libc.ifNameToIndex(tapName);
     if (tap !== 0) detachProgram(tap, 'in', INJECT);
-  } finally {
-    netlink.close();
-  }
+  });
 }
 
 /**
