@@ -1,5 +1,6 @@
 /** Runs an external program in a network namespace, with limits on time and output. */
 import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { closeSync } from 'node:fs';
 import { WeaveError } from '../../core/errors.js';
 import { openMemoryFile } from '../../sys/memory-file.js';
@@ -42,40 +43,42 @@ const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
  * Runs a program and returns its result, even if the exit code is non-zero.
  * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long` or `tool-failed`.
  */
-export function runProgram(run: RunProgramOptions): Promise<ProgramResult> {
-  return new Promise((resolve, reject) => {
-    const child = start(run);
-    if (child.pid !== undefined) run.onStart?.(child.pid);
-    const stdout = collect(child, child.stdout);
-    const stderr = collect(child, child.stderr);
-    let failure: WeaveError | null = null;
-    const timer = setTimeout(() => {
-      failure = new WeaveError(
-        'tool-timeout',
-        `"${run.program}" did not finish within ${TIMEOUT_MS / 1000} s`,
-      );
-      child.kill('SIGKILL');
-    }, TIMEOUT_MS);
-    child.on('error', (error: NodeJS.ErrnoException) => {
-      clearTimeout(timer);
-      reject(startError(run, error));
+export async function runProgram(run: RunProgramOptions): Promise<ProgramResult> {
+  const child = start(run);
+  if (child.pid !== undefined) run.onStart?.(child.pid);
+  let failure: WeaveError | undefined;
+  const kill = (code: string, message: string): void => {
+    failure ??= new WeaveError(code, message);
+    child.kill('SIGKILL');
+  };
+  const collect = (stream: NodeJS.ReadableStream | null): (() => string) => {
+    const chunks: Buffer[] = [];
+    let size = 0;
+    stream?.on('data', (chunk: Buffer) => {
+      size += chunk.length;
+      if (size <= MAX_OUTPUT_BYTES) chunks.push(chunk);
+      else kill('tool-output-too-long', `the output of "${run.program}" exceeded the size limit`);
     });
-    child.on('close', (exitCode, signal) => {
-      clearTimeout(timer);
-      if (failure === null && (stdout.isFull() || stderr.isFull())) {
-        failure = new WeaveError(
-          'tool-output-too-long',
-          `the output of "${run.program}" exceeded the size limit`,
-        );
-      }
-      if (failure === null && exitCode === null) {
-        failure = new WeaveError('tool-failed', `"${run.program}" was killed by ${signal}`);
-      }
-      if (failure !== null) reject(failure);
-      else
-        resolve({ exitCode: exitCode ?? -1, stdout: stdout.text(), stderr: stderr.text().trim() });
-    });
-  });
+    return () => Buffer.concat(chunks).toString('utf8');
+  };
+  const stdout = collect(child.stdout);
+  const stderr = collect(child.stderr);
+  // The `timeout` option of `spawn` would leave its timer running if the program cannot be started.
+  const timer = setTimeout(() => {
+    kill('tool-timeout', `"${run.program}" did not finish within ${TIMEOUT_MS / 1000} s`);
+  }, TIMEOUT_MS);
+  try {
+    await once(child, 'close');
+  } catch (error) {
+    throw startError(run, error as NodeJS.ErrnoException);
+  } finally {
+    clearTimeout(timer);
+  }
+  if (failure !== undefined) throw failure;
+  if (child.exitCode === null) {
+    throw new WeaveError('tool-failed', `"${run.program}" was killed by ${child.signalCode}`);
+  }
+  return { exitCode: child.exitCode, stdout: stdout(), stderr: stderr().trim() };
 }
 
 /** Spawns the program. The child inherits the network namespace of the calling thread. */
@@ -103,23 +106,4 @@ function startError(
     `the program "${program}" was not found; install it (Debian and Ubuntu: package ` +
       `${debianPackage})`,
   );
-}
-
-interface CollectedOutput {
-  text(): string;
-  isFull(): boolean;
-}
-
-function collect(child: ChildProcess, stream: NodeJS.ReadableStream | null): CollectedOutput {
-  const chunks: Buffer[] = [];
-  let size = 0;
-  stream?.on('data', (chunk: Buffer) => {
-    size += chunk.length;
-    if (size <= MAX_OUTPUT_BYTES) chunks.push(chunk);
-    else child.kill('SIGKILL');
-  });
-  return {
-    text: () => Buffer.concat(chunks).toString('utf8'),
-    isFull: () => size > MAX_OUTPUT_BYTES,
-  };
 }

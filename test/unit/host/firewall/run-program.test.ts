@@ -23,6 +23,10 @@ test('runProgram tolerates a child that ignores its input but fails if the child
   await assert.rejects(of('sh', ['-c', 'kill -9 $$']), /killed by SIGKILL/);
 });
 
+test('runProgram kills a child whose output exceeds the limit', async () => {
+  await assert.rejects(of('cat', ['/dev/zero']), { code: 'tool-output-too-long' });
+});
+
 test('the error for a missing command names the package to install', async (t) => {
   const path = process.env['PATH'];
   t.after(() => {
