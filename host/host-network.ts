@@ -18,7 +18,7 @@ import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
-import { ExternalPortRestorer, type ExternalPortStore } from './bridge/external-port-restorer.js';
+import { ExternalPortRestorer } from './bridge/external-port-restorer.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
 import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
 import { HostFirewall } from './firewall/host-firewall.js';
@@ -36,10 +36,10 @@ import { listRemovableHostResources, removeLeftoverResources } from './removable
 import {
   ExposedAddressManager,
   type ExposedAddressRecord,
-  type ExposedAddressStore,
 } from './routes/exposed-address-manager.js';
 import { HostRouteManager } from './routes/host-route-manager.js';
 import { Ipv6ForwardingChecker } from './routes/ipv6-forwarding-checker.js';
+import type { HostStore } from './state.js';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
@@ -59,8 +59,7 @@ export interface HostNetworkOptions {
   readonly meshPort: number;
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
-  readonly exposureStore: ExposedAddressStore;
-  readonly externalPortStore: ExternalPortStore;
+  readonly store: HostStore;
   readonly portSecurity: PortSecurityOptions;
   /** Whether bridged packets between workloads must traverse netfilter. */
   readonly needsBridgeNetfilter: boolean;
@@ -135,14 +134,14 @@ export class HostNetwork {
       neighbours: () => this.#firewall.neighbours,
     });
     this.ipv6Forwarding = new Ipv6ForwardingChecker(deps);
-    this.#externalPortRestorer = new ExternalPortRestorer(options.externalPortStore, deps);
+    this.#externalPortRestorer = new ExternalPortRestorer(options.store, deps);
     this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, deps);
     const onPortRepair = (): void => {
       this.#counters.portRepairs += 1;
     };
     this.portSecurity = new PortSecurity(options.portSecurity, deps, this.nftTables, onPortRepair);
     this.#exposures = new ExposedAddressManager(
-      { store: options.exposureStore, isKubernetesNode: options.isKubernetesNode },
+      { store: options.store, isKubernetesNode: options.isKubernetesNode },
       this.#bridge,
       deps,
     );

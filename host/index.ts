@@ -133,15 +133,6 @@ function networkOptions(
     needsBridgeNetfilter: expectNpc || config.kubernetes?.isSecondNetwork === false,
     isKubernetesNode: config.kubernetes !== null,
     trustedSubnets: config.trustedSubnets,
-    exposureStore: {
-      // Read the stored addresses on every call instead of caching them. During an upgrade, the old
-      // router process can still change them until it hands over.
-      read: () => store.state.exposures,
-      write: (exposures) => store.update({ exposures: [...exposures] }),
-    },
-    externalPortStore: {
-      read: () => store.state.externalPorts,
-      write: (externalPorts) => store.update({ externalPorts }),
-    },
+    store,
   };
 }

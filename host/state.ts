@@ -1,6 +1,8 @@
 /** The host network's section of `state.json`. */
+
 import * as z from 'zod';
 import { parseCidr } from '../core/ip.js';
+import type { StoredState } from '../core/stored-state.js';
 
 export const hostStateSchema = z.object({
   /**
@@ -32,6 +34,12 @@ export const hostStateSchema = z.object({
 });
 
 export type StoredHostState = z.infer<typeof hostStateSchema>;
+
+/**
+ * Access to the host network's keys. Read `state` on every use instead of caching it, because
+ * during an upgrade the old router process can still change it until it hands over.
+ */
+export type HostStore = Pick<StoredState<StoredHostState>, 'state' | 'update'>;
 
 /**
  * Returns a copy of the stored state that omits invalid addresses, which a manual edit may have

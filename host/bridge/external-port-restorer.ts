@@ -10,21 +10,14 @@ import { createFault, type Problem } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWeaveBridgePort } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { StoredHostState } from '../state.js';
-
-type StoredPorts = StoredHostState['externalPorts'];
-
-export interface ExternalPortStore {
-  read(): StoredPorts;
-  write(ports: StoredPorts): void;
-}
+import type { HostStore } from '../state.js';
 
 export class ExternalPortRestorer {
-  readonly #store: ExternalPortStore;
+  readonly #store: HostStore;
   readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'env'>;
   readonly #bootId = readKernelBootId();
 
-  constructor(store: ExternalPortStore, deps: Pick<HostDeps, 'ip' | 'netns' | 'env'>) {
+  constructor(store: HostStore, deps: Pick<HostDeps, 'ip' | 'netns' | 'env'>) {
     this.#store = store;
     this.#deps = deps;
   }
@@ -35,9 +28,9 @@ export class ExternalPortRestorer {
    */
   repair(bridge: LinkState, links: readonly LinkState[]): boolean {
     const { ip, netns, env } = this.#deps;
-    const stored = this.#store.read();
+    const stored = this.#store.state.externalPorts;
     const orphans = stored.filter(({ bridgeIndex }) => bridgeIndex !== bridge.index);
-    const ports: StoredPorts = [];
+    const ports: typeof stored = [];
     const problems: Problem[] = [];
     let isRepaired = false;
     for (const link of links.filter(({ name }) => !isWeaveBridgePort(name))) {
@@ -63,7 +56,8 @@ export class ExternalPortRestorer {
       }
     }
     env.health.set('detached ports', problems);
-    if (JSON.stringify(ports) !== JSON.stringify(stored)) this.#store.write(ports);
+    if (JSON.stringify(ports) !== JSON.stringify(stored))
+      this.#store.update({ externalPorts: ports });
     return isRepaired;
   }
 }

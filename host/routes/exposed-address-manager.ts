@@ -18,6 +18,7 @@ import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { HostStore } from '../state.js';
 
 /**
  * Maximum number of overlay addresses that the host may have. Each address adds firewall rules to
@@ -43,26 +44,14 @@ export interface ExposedAddressRecord {
 }
 
 /**
- * Persistent storage for the host's overlay addresses. The router keeps the bridge's addresses in
- * sync with the stored list.
- */
-export interface ExposedAddressStore {
-  /**
-   * Returns the stored addresses, or null if this host has never been assigned an overlay address.
-   */
-  read(): readonly ExposedAddressRecord[] | null;
-  /** Replaces the stored addresses. The caller flushes them to disk before it reports success. */
-  write(exposures: readonly ExposedAddressRecord[]): void;
-}
-
-/**
  * A function that checks whether an address can be assigned to the bridge. It returns null if the
  * address can be assigned, or otherwise a message that explains the conflict.
  */
 export type AddressConflictChecker = (cidr: Cidr) => string | null;
 
 export interface ExposedAddressManagerOptions {
-  readonly store: ExposedAddressStore;
+  /** The stored addresses. The caller flushes them to disk before it reports success. */
+  readonly store: HostStore;
   readonly isKubernetesNode: boolean;
 }
 
@@ -106,7 +95,7 @@ export class ExposedAddressManager {
   adopt(isLegacyBridge: boolean): void {
     const { log } = this.#deps.env;
     const { bridge } = this.#bridge.requireLink();
-    const stored = isLegacyBridge ? null : this.#options.store.read();
+    const stored = isLegacyBridge ? null : this.#options.store.state.exposures;
     // Weave Net 2 gives a Kubernetes node an address automatically. On other hosts, assume that the
     // operator ran `weave expose`, and may rely on routing through this host.
     const open = isLegacyBridge && !this.#options.isKubernetesNode;
@@ -124,7 +113,7 @@ export class ExposedAddressManager {
       });
     }
     if (isLegacyBridge || (stored === null && found.length > 0))
-      this.#options.store.write(this.list());
+      this.#options.store.update({ exposures: [...this.list()] });
     const { ip, netns, ipv6Mapping } = this.#deps;
     const { stale } = ipv6Mapping.diffDerived(
       bridge.addresses,
@@ -177,7 +166,7 @@ export class ExposedAddressManager {
       else this.#exposures.set(key, before);
       throw error;
     }
-    this.#options.store.write(this.list());
+    this.#options.store.update({ exposures: [...this.list()] });
     try {
       await netns.announceAddresses(netns.host, bridge.name);
     } catch (error) {
@@ -215,7 +204,7 @@ export class ExposedAddressManager {
       );
     }
     const wasExposed = this.#exposures.delete(formatCidr(cidr));
-    this.#options.store.write(this.list());
+    this.#options.store.update({ exposures: [...this.list()] });
     return wasExposed || present.length > 0;
   }
 

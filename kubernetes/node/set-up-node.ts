@@ -101,20 +101,6 @@ export async function setUpNode(
 }
 
 /**
- * Performs node setup when Weave Net runs as a secondary pod network. In that mode, setup only
- * waits until the router can safely allocate pod addresses, and changes nothing on the node.
- */
-export async function setUpSecondNetwork(
-  deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
-    readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
-    readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListedReason' | 'nameConflict'>;
-  },
-): Promise<void> {
-  await waitUntilSafeToAllocate(deps);
-  deps.log.info('the second network is ready for pods');
-}
-
-/**
  * Returns an error message if IP allocation is blocked because too few nodes run Weave Net, or null
  * otherwise. Before the first allocation, a majority of all nodes must agree on how to divide the
  * address range. That majority may never be reached if the cluster still has Node objects for
@@ -127,8 +113,11 @@ export function explainMissingQuorum(ipam: IpamStatusReport | null): string | nu
 }
 
 /** Waits until it is safe for the router to allocate addresses to pods. */
-async function waitUntilSafeToAllocate(
-  deps: Parameters<typeof setUpSecondNetwork>[0],
+export async function waitUntilSafeToAllocate(
+  deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
+    readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
+    readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListedReason' | 'nameConflict'>;
+  },
 ): Promise<void> {
   const { router, cluster } = deps;
   await waitForCondition('the router is ready', deps, () => router.notReadyReason());

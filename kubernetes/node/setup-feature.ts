@@ -14,7 +14,7 @@ import type { SecondNetworkController } from '../second-network/second-network-c
 import type { NodeComponents } from './node-components.js';
 import { NodeMaintenance } from './node-maintenance.js';
 import type { NodeRouterServices } from './router-services.js';
-import { explainMissingQuorum, setUpNode, setUpSecondNetwork } from './set-up-node.js';
+import { explainMissingQuorum, setUpNode, waitUntilSafeToAllocate } from './set-up-node.js';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
@@ -84,7 +84,8 @@ export class SetupFeature {
   ): Promise<void> {
     const { membership, env } = this.#components;
     const { health, log } = env;
-    await setUpSecondNetwork({ router: this, cluster: membership, log, sleep: this.#sleep });
+    await waitUntilSafeToAllocate({ router: this, cluster: membership, log, sleep: this.#sleep });
+    log.info('the second network is ready for pods');
     const host = await this.#components.nodeFiles;
     this.#aborter.signal.throwIfAborted();
     const install = async (): Promise<void> => {

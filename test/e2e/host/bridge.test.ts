@@ -3,6 +3,7 @@
  *
  * @tools tcpdump
  */
+
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
@@ -16,9 +17,10 @@ import { NativeMemory } from '../../../sys/native-memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';
+import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
-import { HostFixture, hasErrorCode, memoryExposureStore, PEER_MAC, run } from './rig.js';
+import { HostFixture, hasErrorCode, PEER_MAC, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
 
@@ -223,7 +225,7 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
   await run('ip', '-n', a, 'addr', 'add', '10.2.1.1/24', 'dev', 'ethwe');
   await rig.ip('addr', 'add', '10.2.1.100/24', 'dev', 'weave');
   // The exposure store is empty, as if the host was rolled back to Weave Net 2 and exposed there.
-  const network = await rig.up({ exposureStore: memoryExposureStore([]) });
+  const network = await rig.up({ store: memoryHostStore([]) });
   await assert.rejects(linkOf(rig, 'vethwe-bridge'), /does not exist/);
   await assert.rejects(linkOf(rig, 'vethwe-pcap'), /does not exist/);
   assert.match(await linkOf(rig, 'weave'), new RegExp(`mtu 65521 .*${PEER_MAC}`));

@@ -8,10 +8,11 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../core/ip.js';
+import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
-import { HostFixture, hasErrorCode, memoryExposureStore, run } from './rig.js';
+import { HostFixture, hasErrorCode, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
 const EXPOSED = '10.2.1.100/24';
@@ -301,8 +302,8 @@ test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic betwe
 test('a reboot restores the addresses added by weave expose, but not those removed by weave hide', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const exposureStore = memoryExposureStore(null);
-  const first = await rig.up({ exposureStore });
+  const store = memoryHostStore(null);
+  const first = await rig.up({ store });
   await first.expose(EXPOSED, { masquerade: false });
   await first.expose('10.3.1.1/24', { masquerade: true, automatic: true });
   const records = first.exposures();
@@ -316,29 +317,29 @@ test('a reboot restores the addresses added by weave expose, but not those remov
       ...(change === 'up' ? ['up'] : []),
     );
     await rig.inside(rig.host, 'nft', 'flush ruleset');
-    const next = await rig.up({ exposureStore });
+    const next = await rig.up({ store });
     assert.deepEqual(next.exposures(), records);
     assert.deepEqual(await rig.addresses(rig.host, 'weave'), [EXPOSED, '10.3.1.1/24']);
     assert.equal(await rig.rules(), rules);
   }
   const { cidr } = records[0] as (typeof records)[number];
-  await (await rig.up({ exposureStore })).hide(cidr);
+  await (await rig.up({ store })).hide(cidr);
   await rig.ip('link', 'del', 'weave');
-  await rig.up({ exposureStore });
+  await rig.up({ store });
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), ['10.3.1.1/24']);
 });
 
 test('an exposed host address is not restored if another interface is using its subnet', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const exposureStore = memoryExposureStore(null);
-  await (await rig.up({ exposureStore })).expose(EXPOSED, { masquerade: true });
+  const store = memoryHostStore(null);
+  await (await rig.up({ store })).expose(EXPOSED, { masquerade: true });
   // Simulate moving the host to a site whose LAN uses the same subnet.
   await rig.ip('link', 'del', 'weave');
   await rig.ip('link', 'add', 'site', 'type', 'veth', 'peer', 'name', 'cable');
   await rig.ip('addr', 'add', '10.2.1.7/24', 'dev', 'site');
   await rig.ip('link', 'set', 'site', 'up');
-  const network = await rig.up({ exposureStore });
+  const network = await rig.up({ store });
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), []);
   assert.match(
     problemLines(rig.health).join(),
@@ -356,7 +357,7 @@ test('weave hide clears the warning about an address that could not be restored'
   await rig.ip('link', 'add', 'site', 'up', 'type', 'veth', 'peer', 'name', 'cable');
   await rig.ip('addr', 'add', '10.2.1.7/24', 'dev', 'site');
   const stored = { cidr: EXPOSED, masquerade: true, automatic: false, open: false };
-  const network = await rig.up({ exposureStore: memoryExposureStore([stored]) });
+  const network = await rig.up({ store: memoryHostStore([stored]) });
   assert.match(problemLines(rig.health).join(), /cannot restore an exposed address/);
   await network.hide(EXPOSED);
   await network.reconcile();
@@ -366,10 +367,10 @@ test('weave hide clears the warning about an address that could not be restored'
 test('the router does not manage an address that another program added to the bridge', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const exposureStore = memoryExposureStore(null);
-  const network = rig.network({ exposureStore });
+  const store = memoryHostStore(null);
+  const network = rig.network({ store });
   // The previous router exposes an address just before handing over.
-  await (await rig.up({ exposureStore })).expose(EXPOSED, { masquerade: true });
+  await (await rig.up({ store })).expose(EXPOSED, { masquerade: true });
   // Add a floating IP, as keepalived does on the active host.
   const [, prefix] = EXPOSED.split('/');
   const moving = `10.3.1.1/${prefix}`;
@@ -583,7 +584,7 @@ test('an overlay address appears only after the rules that isolate it, also at b
   const rig = await HostFixture.create(t);
   const saved = [{ cidr: EXPOSED, masquerade: false, automatic: true, open: false }];
   const unguarded: string[] = [];
-  const network = rig.network({ exposureStore: memoryExposureStore(saved) }, [], (deps) => ({
+  const network = rig.network({ store: memoryHostStore(saved) }, [], (deps) => ({
     ...deps,
     nft: {
       ...deps.nft,

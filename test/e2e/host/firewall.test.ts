@@ -12,6 +12,7 @@ import { type TestContext, test } from 'node:test';
 import { parseIp } from '../../../core/ip.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
+import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import {
@@ -25,7 +26,7 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import { waitFor } from '../../support/wait.js';
-import { HostFixture, memoryExposureStore, PEER_MAC, run } from './rig.js';
+import { HostFixture, PEER_MAC, run } from './rig.js';
 
 const EXPOSED = '10.2.1.100/24';
 
@@ -389,7 +390,7 @@ test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP'
   );
   assert.equal(await network.reconcile(), false);
   const rules = await rig.rules();
-  await rig.up({ exposureStore: memoryExposureStore(network.exposures()) });
+  await rig.up({ store: memoryHostStore(network.exposures()) });
   assert.equal(await rig.rules(), rules);
   await network.tearDown();
   assert.equal(await iptables('-S'), before);

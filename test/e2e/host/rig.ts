@@ -2,6 +2,7 @@
  * Test fixture for host networking: one host and its workloads, each in a separate network
  * namespace. The test process stays in its own namespace, and runs commands inside the others.
  */
+
 import { execFile } from 'node:child_process';
 import type { TestContext } from 'node:test';
 import { promisify } from 'node:util';
@@ -14,14 +15,11 @@ import { createHostDeps } from '../../../host/create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
-import type {
-  ExposedAddressRecord,
-  ExposedAddressStore,
-} from '../../../host/routes/exposed-address-manager.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WorkloadConnector } from '../../../workloads/registry/workload-connector.js';
 import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-interface-manager.js';
 import { newHealth, testEnv } from '../../support/env.js';
+import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { generousTimeoutMs } from '../../support/wait.js';
 
 const execute = promisify(execFile);
@@ -115,8 +113,7 @@ export class HostFixture {
       trustedSubnets: [],
       portSecurity: { checksPods: false, expectNpc: false, allowsIpv6Routers: false },
       needsBridgeNetfilter: false,
-      exposureStore: memoryExposureStore(null),
-      externalPortStore: { read: () => [], write: () => {} },
+      store: memoryHostStore(null),
     };
     const network = new FixtureNetwork({ ...defaults, ...options }, adapt(deps));
     this.#networks.push(network);
@@ -192,19 +189,6 @@ export class HostFixture {
     for (const deps of this.#deps) deps.netns.host.close();
     for (const name of this.#netns) await run('ip', 'netns', 'del', name).catch(() => {});
   }
-}
-
-/** Returns an in-memory exposure store that initially contains `stored`. */
-export function memoryExposureStore(
-  stored: readonly ExposedAddressRecord[] | null,
-): ExposedAddressStore {
-  let exposures = stored;
-  return {
-    read: () => exposures,
-    write: (changed) => {
-      exposures = changed;
-    },
-  };
 }
 
 /** Runs a program and returns its stdout. Throws if the program fails. */

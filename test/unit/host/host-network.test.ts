@@ -1,4 +1,5 @@
 /** Tests how the host's addresses and firewall survive failures, against the real kernel. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { WeaveError } from '../../../core/errors.js';
@@ -10,6 +11,7 @@ import type { HostDeps } from '../../../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../support/env.js';
+import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns } from '../../support/requirements.js';
 import { addNetns } from '../sys/netns-lab.js';
@@ -38,8 +40,7 @@ function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []
       apiPorts: [],
       meshPort: 6783,
       dnsPort: null,
-      exposureStore: { read: () => stored, write: () => {} },
-      externalPortStore: { read: () => [], write: () => {} },
+      store: memoryHostStore(stored),
       dockerBridges: [],
       isKubernetesNode: false,
       trustedSubnets: [],

@@ -1,13 +1,12 @@
 /** Tests how a port that cannot return to a recreated bridge is reported and retried. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Problem } from '../../../../core/problem.js';
-import {
-  ExternalPortRestorer,
-  type ExternalPortStore,
-} from '../../../../host/bridge/external-port-restorer.js';
+import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.js';
 import type { HostDeps } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
+import { memoryHostStore } from '../../../support/fakes/host-store.js';
 
 const link = (name: string, index: number, master: string | null = null) =>
   ({
@@ -21,7 +20,6 @@ const link = (name: string, index: number, master: string | null = null) =>
   }) as unknown as LinkState;
 
 test('a port that cannot be reattached is a fault until a later attempt succeeds', () => {
-  let stored: ReturnType<ExternalPortStore['read']> = [];
   let problems: readonly Problem[] = [];
   let isBusy = true;
   const changes: unknown[] = [];
@@ -42,12 +40,7 @@ test('a port that cannot be reattached is a fault until a later attempt succeeds
       },
     },
   } as unknown as HostDeps;
-  const store: ExternalPortStore = {
-    read: () => stored,
-    write(ports) {
-      stored = ports;
-    },
-  };
+  const store = memoryHostStore(null);
   const restorer = new ExternalPortRestorer(store, deps);
   restorer.repair(link('weave', 2), [link('tap1', 5, 'weave')]);
   assert.equal(problems.length, 0);
