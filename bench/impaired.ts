@@ -2,7 +2,7 @@
  * Measures TCP throughput over an emulated link with packet loss, delay and reordering. The link is
  * also measured without an overlay, which shows the limits of the emulator and of TCP itself.
  */
-import { errorText } from '../core/errors.js';
+import { errorText } from '../lib/core/errors.js';
 import type { Impairments } from '../test/support/lab/impairments.js';
 import { waitReachable } from './measure/latency.js';
 import type { BenchmarkOverlayDeps } from './measure/measure-system.js';

@@ -5,14 +5,15 @@
  * simulated host that runs the real state machines. The result is the CPU time of the longest
  * processing step.
  */
-import { ByteWriter, encodeUtf8 } from '../core/bytes.js';
-import { SigningKey } from '../core/crypto/host-key.js';
-import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
-import type { Ipv4 } from '../core/numeric-ipv4.js';
-import type { PeerName } from '../core/peer-name.js';
+
 import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
 import { encodeDnsNameEntries } from '../dns/name-replicator.js';
 import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/message-codec.js';
+import { ByteWriter, encodeUtf8 } from '../lib/core/bytes.js';
+import { SigningKey } from '../lib/core/crypto/host-key.js';
+import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../lib/core/limits.js';
+import type { Ipv4 } from '../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import * as trust from '../mesh/members/trust-record.js';
 import * as hostRecords from '../mesh/records/signed-record.js';
 import { encodeTopology } from '../mesh/topology/legacy-topology-codec.js';

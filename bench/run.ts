@@ -8,7 +8,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { errorText } from '../core/errors.js';
+import { errorText } from '../lib/core/errors.js';
 import {
   benchmarkImpairedLinks,
   evaluateImpairedTargets,

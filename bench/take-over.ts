@@ -8,7 +8,7 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
-import { setThreadNice } from '../sys/cpu-scheduling.js';
+import { setThreadNice } from '../lib/sys/cpu-scheduling.js';
 import { PASSWORD, startMesh } from '../test/support/e2e.js';
 import type { Host } from '../test/support/lab/host.js';
 import { type BackgroundProcess, Lab } from '../test/support/lab/lab.js';

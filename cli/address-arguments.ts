@@ -10,7 +10,7 @@ import {
   ADDRESS_SPEC_PATTERN,
   type AddressesReply,
   type AddressSpec,
-} from '../api/workload-endpoints.js';
+} from '../lib/api/workload-endpoints.js';
 import type { ChangeOutcome } from './command-interface.js';
 import { CommandUsageError } from './exit-codes-and-errors.js';
 

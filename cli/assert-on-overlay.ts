@@ -1,11 +1,11 @@
 /** Detects the addresses that `weave ping` and `weave trace` cannot probe. */
 
-import { PING_ENDPOINT } from '../api/ping-endpoint.js';
-import type { RouterStatusReport } from '../api/status-report.js';
-import { WorkloadEndpoints } from '../api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../core/container-types.js';
-import { cidrContains, isIpv6, parseCidr, parseIp } from '../core/ip.js';
-import type { ResolvedEndpoint } from '../health/find-endpoint.js';
+import { PING_ENDPOINT } from '../lib/api/ping-endpoint.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
+import { EXTERNAL_ADDRESS_ID } from '../lib/core/container-types.js';
+import { cidrContains, isIpv6, parseCidr, parseIp } from '../lib/core/ip.js';
+import type { ResolvedEndpoint } from '../lib/health/find-endpoint.js';
 import type { CommandContext } from './command-interface.js';
 import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
 

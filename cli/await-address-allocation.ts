@@ -1,8 +1,8 @@
 /** Tells the user why a request is blocked when address allocation takes a long time. */
 
-import { ApiResponseError, RouterUnreachableError } from '../api/transport.js';
-import { WorkloadEndpoints } from '../api/workload-endpoints.js';
-import { formatProblem } from '../core/problem.js';
+import { ApiResponseError, RouterUnreachableError } from '../lib/api/transport.js';
+import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
+import { formatProblem } from '../lib/core/problem.js';
 import type { CommandContext } from './command-interface.js';
 
 /**

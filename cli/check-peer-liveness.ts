@@ -1,7 +1,7 @@
 /** Brings the router's view of the other hosts up to date before a command reports on them. */
-import { joinLabels } from '../api/host-labels.js';
-import { LIVENESS_ENDPOINT } from '../api/peer-liveness-endpoint.js';
-import { ApiResponseError } from '../api/transport.js';
+import { joinLabels } from '../lib/api/host-labels.js';
+import { LIVENESS_ENDPOINT } from '../lib/api/peer-liveness-endpoint.js';
+import { ApiResponseError } from '../lib/api/transport.js';
 import type { CommandContext } from './command-interface.js';
 
 const MAX_NAMED_HOSTS = 5;

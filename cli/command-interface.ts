@@ -1,6 +1,6 @@
 /** Defines the type of a `weave` command module, and the context that its handler receives. */
 import type { Argv, CommandModule } from 'yargs';
-import type { RouterClient } from '../api/router-client.js';
+import type { RouterClient } from '../lib/api/router-client.js';
 import type { HostActions } from './host-actions.js';
 
 export const joinLines = (lines: readonly string[]): string =>

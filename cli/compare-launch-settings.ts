@@ -1,5 +1,5 @@
 /** Decides what `weave launch` has to change about a router that is already running. */
-import type { RequestedSettings, RouterSettings } from '../api/settings-endpoint.js';
+import type { RequestedSettings, RouterSettings } from '../lib/api/settings-endpoint.js';
 import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
 
 const STOP_FIRST = "run 'weave stop' first";

@@ -1,7 +1,11 @@
 /** Says which workload `weave ping` and `weave trace` test when several have the given name. */
-import { joinLabels } from '../api/host-labels.js';
-import type { RouterStatusReport } from '../api/status-report.js';
-import { formatHostLabel, type Replica, type ResolvedEndpoint } from '../health/find-endpoint.js';
+import { joinLabels } from '../lib/api/host-labels.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import {
+  formatHostLabel,
+  type Replica,
+  type ResolvedEndpoint,
+} from '../lib/health/find-endpoint.js';
 
 const MAX_NAMED_REPLICAS = 5;
 

@@ -1,7 +1,7 @@
 /** Exit codes, and the exceptions that carry them. Source: docs/weave-net-2/cli.md 2. */
-import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../api/transport.js';
-import { DecodeError, RequestError } from '../core/errors.js';
-import { HostsFileError } from '../core/etc-hosts/container-entries.js';
+import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../lib/api/transport.js';
+import { DecodeError, RequestError } from '../lib/core/errors.js';
+import { HostsFileError } from '../lib/core/etc-hosts/container-entries.js';
 
 export const EXIT_CODES = {
   ok: 0,

@@ -1,8 +1,8 @@
 /** Formats the list of join tokens, and the advice for replacing a revoked token. */
-import { joinLabels } from '../api/host-labels.js';
-import type { ListedJoinToken } from '../api/join/join-endpoints.js';
-import type { RevokedJoinToken } from '../api/membership-endpoints.js';
-import { formatLocalTime } from '../api/overview-format.js';
+import { joinLabels } from '../lib/api/host-labels.js';
+import type { ListedJoinToken } from '../lib/api/join/join-endpoints.js';
+import type { RevokedJoinToken } from '../lib/api/membership-endpoints.js';
+import { formatLocalTime } from '../lib/api/overview-format.js';
 import { formatTable } from './format-table.js';
 
 const COLUMNS = ['ID', 'ROLE', 'STATE', 'EXPIRES', 'USES', 'MEMBERS'] as const;

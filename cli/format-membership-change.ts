@@ -1,13 +1,13 @@
 /** Formats the preview and the result of `weave remove` and `weave password rotate`. */
-import { joinLabels } from '../api/host-labels.js';
+import { joinLabels } from '../lib/api/host-labels.js';
 import type {
   ListedEntry,
   ListedHost,
   MembersChangeResult,
   MembersChangeSummary,
   RotationSummary,
-} from '../api/membership-endpoints.js';
-import { formatLocalTime } from '../api/overview-format.js';
+} from '../lib/api/membership-endpoints.js';
+import { formatLocalTime } from '../lib/api/overview-format.js';
 import { describeTokenReplacement } from './format-join-tokens.js';
 import { formatTable } from './format-table.js';
 

@@ -3,11 +3,11 @@
  * cleaning up after it. Tests substitute a fake implementation.
  */
 
-import type { JoinTokenReply, NetworkWideOptions } from '../api/join/join-endpoints.js';
-import type { LaunchPlan, RequestedSettings } from '../api/settings-endpoint.js';
-import type { ContainerHostsFile } from '../core/etc-hosts/container-entries.js';
-import type { Family } from '../core/ip.js';
-import type { ConnectionError } from '../health/connection-problems.js';
+import type { JoinTokenReply, NetworkWideOptions } from '../lib/api/join/join-endpoints.js';
+import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
+import type { ContainerHostsFile } from '../lib/core/etc-hosts/container-entries.js';
+import type { Family } from '../lib/core/ip.js';
+import type { ConnectionError } from '../lib/health/connection-problems.js';
 
 export interface LaunchRequest {
   /** Command-line options for `weaver`, the router executable. They never contain secrets. */

@@ -2,8 +2,8 @@
  * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
  * a later `weave launch` starts the router with the same settings.
  */
-import { findOptionHiddenFromService } from '../api/host-resource-names.js';
-import { NETWORK_WIDE_OPTION_NAMES } from '../api/join/join-endpoints.js';
+import { findOptionHiddenFromService } from '../lib/api/host-resource-names.js';
+import { NETWORK_WIDE_OPTION_NAMES } from '../lib/api/join/join-endpoints.js';
 import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
 
 /**

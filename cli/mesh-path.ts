@@ -5,11 +5,11 @@
  * Source: docs/weave-net-2/wire-protocol.md 7.
  */
 
-import type { PeerStatusReport, RouterStatusReport } from '../api/status-report.js';
-import { isConnectionOverTcp, isTcpForced } from '../health/connection-problems.js';
-import { formatHostLabel } from '../health/find-endpoint.js';
-import { isUnencryptedConnection } from '../health/host-health.js';
-import { lossPercentOf } from '../health/packet-loss.js';
+import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
+import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
+import { formatHostLabel } from '../lib/health/find-endpoint.js';
+import { isUnencryptedConnection } from '../lib/health/host-health.js';
+import { lossPercentOf } from '../lib/health/packet-loss.js';
 
 /** One hop between two adjacent hosts. */
 export interface PathHop {

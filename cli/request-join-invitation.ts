@@ -4,10 +4,10 @@ import {
   JOIN_TOKEN_ENDPOINT,
   type JoinTokenReply,
   type JoinTokenRequest,
-} from '../api/join/join-endpoints.js';
-import type { MembershipReport } from '../api/status-report.js';
-import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
-import { formatTargetHost, replaceTargetPort } from '../core/peer-target-address.js';
+} from '../lib/api/join/join-endpoints.js';
+import type { MembershipReport } from '../lib/api/status-report.js';
+import { DEFAULT_MESH_PORT } from '../lib/core/mesh-ports.js';
+import { formatTargetHost, replaceTargetPort } from '../lib/core/peer-target-address.js';
 import type { CommandContext } from './command-interface.js';
 import { shellQuote } from './shell-quote.js';
 

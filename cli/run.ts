@@ -2,9 +2,9 @@
  * Runs a command line: lets yargs dispatch it, and converts failures to messages and exit codes.
  * Source: docs/weave-net-2/cli.md 1, 2.
  */
-import { RouterClient } from '../api/router-client.js';
-import type { RouterApiTransport } from '../api/transport.js';
-import { escapeTerminalOutput } from '../core/truncate-and-escape.js';
+import { RouterClient } from '../lib/api/router-client.js';
+import type { RouterApiTransport } from '../lib/api/transport.js';
+import { escapeTerminalOutput } from '../lib/core/truncate-and-escape.js';
 import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
 import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.js';

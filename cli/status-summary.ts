@@ -3,14 +3,14 @@
  * the problems. It shows the same data as the web dashboard.
  */
 
-import { formatLocalRole } from '../api/host-labels.js';
-import type { HealthLevel } from '../api/host-state.js';
-import type { HostStatusSummary, NetworkOverview } from '../api/network-overview.js';
-import { formatLatency, formatOpenSubnet, HOST_STATE_LABELS } from '../api/overview-format.js';
-import type { RouterStatusReport } from '../api/status-report.js';
-import { compareSeverities } from '../core/problem.js';
-import { escapeUnprintable } from '../core/truncate-and-escape.js';
-import { formatProblemLines } from '../health/problem-list.js';
+import { formatLocalRole } from '../lib/api/host-labels.js';
+import type { HealthLevel } from '../lib/api/host-state.js';
+import type { HostStatusSummary, NetworkOverview } from '../lib/api/network-overview.js';
+import { formatLatency, formatOpenSubnet, HOST_STATE_LABELS } from '../lib/api/overview-format.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { compareSeverities } from '../lib/core/problem.js';
+import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
+import { formatProblemLines } from '../lib/health/problem-list.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './format-table.js';
 

@@ -1,10 +1,10 @@
 /** Waits for the router's first connection after `weave launch` or `weave join`. */
 
-import { RouterUnreachableError } from '../api/transport.js';
-import { areaOf } from '../core/problem.js';
-import { isConnectionOverTcp } from '../health/connection-problems.js';
-import { HOST_AREA, isUnencryptedConnection } from '../health/host-health.js';
-import { formatProblemLines, problemsOf } from '../health/problem-list.js';
+import { RouterUnreachableError } from '../lib/api/transport.js';
+import { areaOf } from '../lib/core/problem.js';
+import { isConnectionOverTcp } from '../lib/health/connection-problems.js';
+import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
+import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
 import type { CommandContext } from './command-interface.js';
 
 const POLL_MS = 200;

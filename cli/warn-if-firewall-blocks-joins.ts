@@ -1,7 +1,7 @@
 /** Warns the user who is about to add hosts if this host's firewall would turn them away. */
-import { FirewallProbeEndpoints } from '../api/firewall-probe-endpoints.js';
-import { ApiResponseError } from '../api/transport.js';
-import { formatProblemLines } from '../health/problem-list.js';
+import { FirewallProbeEndpoints } from '../lib/api/firewall-probe-endpoints.js';
+import { ApiResponseError } from '../lib/api/transport.js';
+import { formatProblemLines } from '../lib/health/problem-list.js';
 import type { CommandContext } from './command-interface.js';
 import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks.js';
 

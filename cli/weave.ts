@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /** Entry point of the `weave` command. See README.md in this directory. */
-import { runBundle } from '../core/io/code-cache.js';
+import { runBundle } from '../lib/core/io/code-cache.js';
 import { hideSecretsInProcessArguments } from './io/hide-secret-arguments.js';
 
 hideSecretsInProcessArguments();

@@ -8,7 +8,7 @@
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
 import { type Answer, encode } from 'dns-packet';
-import { type Random, randomIntBelow } from '../core/random.js';
+import { type Random, randomIntBelow } from '../lib/core/random.js';
 import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,

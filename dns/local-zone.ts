@@ -6,9 +6,9 @@
  */
 
 import type { Answer } from 'dns-packet';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
-import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
-import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/container-types.js';
+import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../lib/core/domain-name.js';
+import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../lib/core/ip.js';
 import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js';
 import type { DnsNameTable } from './name-table.js';
 import { withoutDerivedRecords } from './omit-derived-aaaa-records.js';

@@ -3,9 +3,9 @@
  * a version. Entries are immutable, so a newer version replaces the whole object.
  * Source: docs/weave-net-2/weavedns.md 2, 4.3.
  */
-import { parseIpv4 } from '../core/numeric-ipv4.js';
-import type { PeerName } from '../core/peer-name.js';
-import { toSafeWord } from '../core/untrusted-text.js';
+import { parseIpv4 } from '../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import { toSafeWord } from '../lib/core/untrusted-text.js';
 import type { DnsRecordData } from './record-data.js';
 
 /**

@@ -9,11 +9,11 @@
  *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
 
-import type { Clock } from '../core/clock.js';
-import { canonicalizeDomainName, isWithinDomain } from '../core/domain-name.js';
-import { RequestError } from '../core/errors.js';
-import type { LogFields } from '../core/log.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { Clock } from '../lib/core/clock.js';
+import { canonicalizeDomainName, isWithinDomain } from '../lib/core/domain-name.js';
+import { RequestError } from '../lib/core/errors.js';
+import type { LogFields } from '../lib/core/log.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import type { HostNameGuard } from './host-name-guard.js';
 import {
   computeNameEntryKey,

@@ -11,9 +11,16 @@
  * the HEX_ID marker followed by 32 bytes. Weave Net 2 peers publish no signed records, so their
  * names are accepted unsigned (legacy/nameserver-gossip-channel.ts).
  */
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8, fromHex, toHex } from '../core/bytes.js';
-import { DecodeError } from '../core/errors.js';
-import type { PeerName } from '../core/peer-name.js';
+import {
+  ByteReader,
+  ByteWriter,
+  decodeUtf8,
+  encodeUtf8,
+  fromHex,
+  toHex,
+} from '../lib/core/bytes.js';
+import { DecodeError } from '../lib/core/errors.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';
 import {
   computeNameEntryKey,

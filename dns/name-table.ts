@@ -5,8 +5,8 @@
  * Source: docs/weave-net-2/weavedns.md 2, 4.3, 5.
  */
 
-import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../core/domain-name.js';
-import type { PeerName } from '../core/peer-name.js';
+import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../lib/core/domain-name.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import type { HostNameGuard } from './host-name-guard.js';
 import {
   computeNameEntryKey,

@@ -3,7 +3,7 @@
  * depending on what is wrong. Source: RFC 1035 4.1, RFC 6891, RFC 9619 (one question).
  */
 import { decode } from 'dns-packet';
-import { canonicalizeDomainName } from '../core/domain-name.js';
+import { canonicalizeDomainName } from '../lib/core/domain-name.js';
 
 export const DNS_HEADER_BYTES = 12;
 /** Maximum size of a UDP response to a client that does not use EDNS (RFC 1035). */

@@ -7,10 +7,10 @@
  *   SRV    10 60 8080 web.weave.local. priority, weight, port, target (RFC 2782)
  */
 
-import { parseHostName, toFullyQualifiedName } from '../core/domain-name.js';
-import { DecodeError } from '../core/errors.js';
-import { parseIp } from '../core/ip.js';
-import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
+import { parseHostName, toFullyQualifiedName } from '../lib/core/domain-name.js';
+import { DecodeError } from '../lib/core/errors.js';
+import { parseIp } from '../lib/core/ip.js';
+import { truncateForErrorMessage } from '../lib/core/truncate-and-escape.js';
 
 export const DNS_RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
 export type DnsRecordType = (typeof DNS_RECORD_TYPES)[number];

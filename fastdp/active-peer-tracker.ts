@@ -3,7 +3,7 @@
  * peers directly. Multicast traffic marks a peer as active only if it is a steady stream
  * (outbound/multicast-link-selector.ts). Broadcasts never mark a peer as active.
  */
-import type { PeerName } from '../core/peer-name.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.js';
 
 export class ActivePeerTracker {

@@ -2,7 +2,7 @@
  * Data plane counters, updated by the pipeline stages. The counters are 64-bit floating-point
  * numbers, so they do not wrap around.
  */
-import type { PeerName } from '../core/peer-name.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import type { LinkTraffic } from '../mesh/overlay-transport.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';

@@ -10,13 +10,16 @@ import {
   type AeadCiphers,
   MAX_BATCH_DATAGRAMS,
   type Secretbox,
-} from '../core/crypto/datagram-ciphers.js';
-import { type Logger, silentLogger } from '../core/log.js';
-import type { Mac } from '../core/mac.js';
-import type { MulticastMembershipQuery, MulticastSnoopingEvent } from '../core/multicast-group.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { SocketAddress } from '../core/socket-address.js';
-import { TokenBucket } from '../core/token-bucket.js';
+} from '../lib/core/crypto/datagram-ciphers.js';
+import { type Logger, silentLogger } from '../lib/core/log.js';
+import type { Mac } from '../lib/core/mac.js';
+import type {
+  MulticastMembershipQuery,
+  MulticastSnoopingEvent,
+} from '../lib/core/multicast-group.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { SocketAddress } from '../lib/core/socket-address.js';
+import { TokenBucket } from '../lib/core/token-bucket.js';
 import type {
   ForwardingTables,
   LinkTraffic,

@@ -4,8 +4,8 @@
  * arrays. All methods are called on the data plane thread and never block.
  */
 
-import type { Family } from '../core/ip.js';
-import type { UnderlayPath } from '../core/socket-address.js';
+import type { Family } from '../lib/core/ip.js';
+import type { UnderlayPath } from '../lib/core/socket-address.js';
 
 /** Describes a failed send. `errno` is a positive Linux error number. */
 export interface SendFailure {

@@ -6,8 +6,8 @@
  * The first router in a loop receives the frame twice, on different links. A workload's
  * retransmission arrives on the same link as the original, so the two cases can be told apart.
  */
-import { ETHERNET_HEADER_BYTES } from '../core/limits.js';
-import type { PeerName } from '../core/peer-name.js';
+import { ETHERNET_HEADER_BYTES } from '../lib/core/limits.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import { DataViewCache } from './packet/checksum.js';
 import { type Frame, FrameKind } from './packet/frame.js';
 import { findTransportProtocol, TCP } from './packet/transport-protocol.js';

@@ -3,7 +3,7 @@
  * pipeline needs only one lookup per frame.
  * Source: docs/weave-net-2/wire-protocol.md 12.3, 12.4.
  */
-import type { PeerName } from '../core/peer-name.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import type { ForwardingTables, SealingPolicy } from '../mesh/overlay-transport.js';
 import type { Link } from './link/link.js';
 import { readU16, readU32, readU48 } from './packet/datagram-layout.js';

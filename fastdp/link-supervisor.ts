@@ -2,12 +2,12 @@
  * Owns the data plane's links. It creates and removes them, runs their timers, and performs the
  * actions that their state machines queue. Workload frames do not pass through this module.
  */
-import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
-import { errorText, WeaveError } from '../core/errors.js';
-import { ipFamily, parseIp } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { SocketAddress } from '../core/socket-address.js';
+import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
+import { errorText, WeaveError } from '../lib/core/errors.js';
+import { ipFamily, parseIp } from '../lib/core/ip.js';
+import type { Logger } from '../lib/core/log.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { SocketAddress } from '../lib/core/socket-address.js';
 import type {
   LinkTraffic,
   TransportConnectionParams,

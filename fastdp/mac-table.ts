@@ -10,9 +10,9 @@
  * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
  * from addresses that were not learnt are still forwarded.
  */
-import type { Mac } from '../core/mac.js';
-import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/token-bucket.js';
+import type { Mac } from '../lib/core/mac.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import { TokenBucket } from '../lib/core/token-bucket.js';
 import type { FlappingMac, MacTableEntryStatus } from './status.js';
 
 export interface MacTableOptions {

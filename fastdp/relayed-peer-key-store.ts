@@ -4,9 +4,9 @@
  * every three minutes while there is traffic. A peer's keys are wiped after five minutes without
  * traffic.
  */
-import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/token-bucket.js';
+import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import { TokenBucket } from '../lib/core/token-bucket.js';
 import type { PairKey } from '../mesh/overlay-transport.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';

@@ -2,8 +2,8 @@
  * MAC table access for a lane. The primary thread owns the table. A lane reads a shared copy of the
  * table, and tells the primary thread which source addresses it has seen.
  */
-import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/token-bucket.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import { TokenBucket } from '../lib/core/token-bucket.js';
 import type { MacLookup } from './mac-table.js';
 
 /** Read-only access to the primary data plane's MAC table. */

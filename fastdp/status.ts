@@ -2,8 +2,8 @@
  * Types for a snapshot of the data plane's state. They are plain data so that they can be sent
  * between threads.
  */
-import type { Mac } from '../core/mac.js';
-import type { PeerName } from '../core/peer-name.js';
+import type { Mac } from '../lib/core/mac.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 
 export interface MacTableEntryStatus {
   readonly mac: Mac;

@@ -1,10 +1,10 @@
 /** Creates the dependencies that `HostNetwork` uses on a real host. */
-import { DEFAULT_BRIDGE_NAME } from '../api/host-resource-names.js';
-import type { ContainerEngines } from '../core/container-types.js';
-import type { Env } from '../core/env.js';
-import type { Cidr } from '../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
-import { DEFAULT_MTU, IPV6_MIN_MTU } from '../core/limits.js';
+import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
+import type { ContainerEngines } from '../lib/core/container-types.js';
+import type { Env } from '../lib/core/env.js';
+import type { Cidr } from '../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../lib/core/ipv6-mapping.js';
+import { DEFAULT_MTU, IPV6_MIN_MTU } from '../lib/core/limits.js';
 import { nftTool } from './firewall/nft-tool.js';
 import { kernelPacketTracer } from './firewall/packet-tracer.js';
 import type { HostDeps } from './linux/host-deps.js';

@@ -6,14 +6,14 @@
  * Source: docs/weave-net-2/host-network.md.
  */
 
-import type { PacketVerdict, ProbePacket } from '../api/firewall-probe-endpoints.js';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../core/cidr-validation.js';
-import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
-import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
-import { IPV6_MIN_MTU } from '../core/limits.js';
-import { formatMac, type Mac, parseMac } from '../core/mac.js';
-import { createWarning, fixByRunning } from '../core/problem.js';
-import { formatSetMtuCommand } from '../health/problem-list.js';
+import type { PacketVerdict, ProbePacket } from '../lib/api/firewall-probe-endpoints.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
+import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
+import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
+import { IPV6_MIN_MTU } from '../lib/core/limits.js';
+import { formatMac, type Mac, parseMac } from '../lib/core/mac.js';
+import { createWarning, fixByRunning } from '../lib/core/problem.js';
+import { formatSetMtuCommand } from '../lib/health/problem-list.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';

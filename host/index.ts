@@ -2,14 +2,14 @@
  * The entry point of the host network feature, which manages the bridge, the firewall and the
  * host's overlay addresses.
  */
-import type { RouterFeature } from '../api/router-feature.js';
-import type { ContainerEngines } from '../core/container-types.js';
-import type { Env } from '../core/env.js';
-import type { Cidr } from '../core/ip.js';
-import type { ListenAddress } from '../core/listen-address.js';
-import type { Mac } from '../core/mac.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { StoredState } from '../core/stored-state.js';
+import type { RouterFeature } from '../lib/api/router-feature.js';
+import type { ContainerEngines } from '../lib/core/container-types.js';
+import type { Env } from '../lib/core/env.js';
+import type { Cidr } from '../lib/core/ip.js';
+import type { ListenAddress } from '../lib/core/listen-address.js';
+import type { Mac } from '../lib/core/mac.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { StoredState } from '../lib/core/stored-state.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import { createHostDeps } from './create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from './host-network.js';

@@ -1,8 +1,8 @@
 /** The Prometheus metrics of the bridge ports. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { RouterStatusReport } from '../api/status-report.js';
-import type { CollectorFactory } from '../core/metrics.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import type { CollectorFactory } from '../lib/core/metrics.js';
 
 export function registerHostMetrics(
   registry: Registry,

@@ -2,8 +2,8 @@
  * Defines the command-line options of the host network and builds their configuration. The options
  * are split into several tables because `--help` lists them under different headings.
  */
-import { DEFAULT_BRIDGE_NAME } from '../api/host-resource-names.js';
-import { DEFAULT_MTU } from '../core/limits.js';
+import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
+import { DEFAULT_MTU } from '../lib/core/limits.js';
 import {
   createOptionSchema,
   enumOptionSchema,
@@ -12,7 +12,7 @@ import {
   integerRangeSchema,
   type ParsedOptions,
   valueOption,
-} from '../core/option-spec.js';
+} from '../lib/core/option-spec.js';
 
 /**
  * The parser for `--weave-bridge`, which accepts only the default bridge name. The option exists

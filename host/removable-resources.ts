@@ -15,7 +15,7 @@ import {
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
-} from '../api/cni-conflist.js';
+} from '../lib/api/cni-conflist.js';
 import {
   ALLOW_RULES_NFT_TABLE,
   BRIDGE_PORT_NFT_TABLE,
@@ -26,22 +26,22 @@ import {
   NFT_TABLE,
   NPC_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../api/host-resource-names.js';
-import { errorCode, errorText, WeaveError } from '../core/errors.js';
+} from '../lib/api/host-resource-names.js';
+import { errorCode, errorText, WeaveError } from '../lib/core/errors.js';
 import {
   HOSTS_FILE,
   listManagedHostsLines,
   replaceManagedHostsLines,
-} from '../core/etc-hosts/host-entries.js';
-import { editFile, readRegularFileOrNull } from '../core/io/edit-file.js';
+} from '../lib/core/etc-hosts/host-entries.js';
+import { editFile, readRegularFileOrNull } from '../lib/core/io/edit-file.js';
 import {
   findHostRootForNetns,
   listManagedResolvConfs,
   removeNetnsResolvConf,
   resolveHostPath,
-} from '../core/io/netns-resolv-conf.js';
-import { readLinkOrNull } from '../core/io/tolerant-read.js';
-import type { NftChainInfo } from '../core/nftables-types.js';
+} from '../lib/core/io/netns-resolv-conf.js';
+import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
+import type { NftChainInfo } from '../lib/core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';

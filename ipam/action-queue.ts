@@ -2,8 +2,8 @@
  * Queues the allocator's output actions. A pending `persist` action is always returned first,
  * because replies and messages depend on the state being stored.
  */
-import type { LogFields } from '../core/log.js';
-import type { PeerName } from '../core/peer-name.js';
+import type { LogFields } from '../lib/core/log.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
 import type {
   AddressInPeerRangeStatus,

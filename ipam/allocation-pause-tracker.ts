@@ -10,7 +10,7 @@
  *               and this peer has been unable to reach a majority for T/2.
  *    cloned     Another live host may have the same peer name, and therefore the same ranges.
  */
-import type { PeerName } from '../core/peer-name.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import type { AllocationPauseReason } from './allocator-types.js';
 
 export interface AllocationPauseInputs {

@@ -10,12 +10,12 @@
  * Source: docs/weave-net-2/ipam.md 7, 8, 10 to 13, 16, 17.
  */
 
-import type { LogFields } from '../core/log.js';
-import type { Mac } from '../core/mac.js';
-import type { Ipv4, NumericIpv4Cidr } from '../core/numeric-ipv4.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { Problem } from '../core/problem.js';
-import type { Random } from '../core/random.js';
+import type { LogFields } from '../lib/core/log.js';
+import type { Mac } from '../lib/core/mac.js';
+import type { Ipv4, NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { Problem } from '../lib/core/problem.js';
+import type { Random } from '../lib/core/random.js';
 import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
 import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.js';
 

@@ -10,11 +10,11 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { RequestError } from '../core/errors.js';
-import { formatMac } from '../core/mac.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/numeric-ipv4.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { Problem } from '../core/problem.js';
+import { RequestError } from '../lib/core/errors.js';
+import { formatMac } from '../lib/core/mac.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { Problem } from '../lib/core/problem.js';
 import type { DigestSyncState, GossipData } from '../mesh/gossip-channel.js';
 import { IpamActionQueue } from './action-queue.js';
 import { AddressConflictCheck } from './address-conflict-check.js';

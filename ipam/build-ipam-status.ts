@@ -3,10 +3,10 @@
  * docs/weave-net-2/ipam.md 17.
  */
 
-import { formatMac } from '../core/mac.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
-import { escapeUnprintable } from '../core/truncate-and-escape.js';
+import { formatMac } from '../lib/core/mac.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
+import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
+import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/pending-requests.js';
 import type { AllocationPauseTracker } from './allocation-pause-tracker.js';

@@ -1,16 +1,16 @@
 /** Lists every IPAM problem and blocked request, with its cause and a suggested fix. */
 
-import { formatDuration } from '../core/duration.js';
-import { formatMac } from '../core/mac.js';
+import { formatDuration } from '../lib/core/duration.js';
+import { formatMac } from '../lib/core/mac.js';
 import {
   formatIpv4,
   formatIpv4Cidr,
   type Ipv4,
   type NumericIpv4Cidr,
-} from '../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { createFault, createWarning, type Problem } from '../core/problem.js';
-import { escapeUnprintable } from '../core/truncate-and-escape.js';
+} from '../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { createFault, createWarning, type Problem } from '../lib/core/problem.js';
+import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
 import type { IpamStatus } from './allocator-types.js';
 import {
   countFreeSpace,

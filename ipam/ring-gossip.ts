@@ -2,8 +2,8 @@
  * Handles the IPAM states, handshakes and space requests that peers send.
  * Source: docs/weave-net-2/ipam.md 8.
  */
-import { ProtocolError } from '../core/errors.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
+import { ProtocolError } from '../lib/core/errors.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
 import type { IpamActionQueue } from './action-queue.js';
 import type { AllocationState } from './allocation/allocation-state.js';

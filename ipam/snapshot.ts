@@ -2,9 +2,9 @@
  * Converts the allocator's state to and from the snapshot stored on disk. Source:
  * docs/weave-net-2/ipam.md 11.
  */
-import { DecodeError, ProtocolError } from '../core/errors.js';
-import type { Ipv4 } from '../core/numeric-ipv4.js';
-import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
+import { DecodeError, ProtocolError } from '../lib/core/errors.js';
+import type { Ipv4 } from '../lib/core/numeric-ipv4.js';
+import { type PeerName, peerNameFromNumber } from '../lib/core/peer-name.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type {
   IpamSnapshot,

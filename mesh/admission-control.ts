@@ -8,10 +8,10 @@
  *   handshake ─> certificate check ─> name check ─> admission rules ─> onAdmit
  *                    └────────────────────┴───────────────┴──────────> refused
  */
-import { equalBytes } from '../core/bytes.js';
-import { DecodeError } from '../core/errors.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
+import { equalBytes } from '../lib/core/bytes.js';
+import { DecodeError } from '../lib/core/errors.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { truncateForErrorMessage } from '../lib/core/truncate-and-escape.js';
 import { CONTROL_TAG } from './control-message.js';
 import { MembershipExchange, type MembershipRejection } from './members/membership-exchange.js';
 import type { NetworkMembership } from './members/network-membership.js';

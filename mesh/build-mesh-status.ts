@@ -1,7 +1,7 @@
 /** Builds the mesh status for `weave status`, `weave report` and metrics. */
-import { formatDuration } from '../core/duration.js';
-import { formatCidr } from '../core/ip.js';
-import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
+import { formatDuration } from '../lib/core/duration.js';
+import { formatCidr } from '../lib/core/ip.js';
+import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import type { ForcedTcpList } from './forced-tcp.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { MeshCounters } from './mesh-counters.js';

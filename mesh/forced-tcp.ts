@@ -3,8 +3,8 @@
  * to TCP is in session-transport-manager.ts.
  * Source: docs/protocol.md 9.8.
  */
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { createWarning, type Problem } from '../core/problem.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { createWarning, type Problem } from '../lib/core/problem.js';
 import type { MeshOptions } from './mesh-types.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import type { AdmittedSession, SessionTable } from './peer/session-table.js';

@@ -4,8 +4,8 @@
  * is computed lazily.
  */
 
-import type { PeerName } from '../core/peer-name.js';
-import type { Problem } from '../core/problem.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { Problem } from '../lib/core/problem.js';
 import type { TransportAttributes } from './overlay-transport.js';
 import type { HolePunchFailure } from './pair/hole-punch-manager.js';
 

@@ -2,11 +2,11 @@
  * Types for configuring the mesh state machine, and for the I/O actions that it asks its caller to
  * perform.
  */
-import type { Clock } from '../core/clock.js';
-import type { Cidr, Ip } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { Random } from '../core/random.js';
+import type { Clock } from '../lib/core/clock.js';
+import type { Cidr, Ip } from '../lib/core/ip.js';
+import type { Logger } from '../lib/core/log.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { Random } from '../lib/core/random.js';
 import type { Gossip, GossipDeps } from './gossip/gossip.js';
 import type { MemberKeyring, SignatureVerifier } from './members/keyring.js';
 import type { NetworkMembership } from './members/network-membership.js';

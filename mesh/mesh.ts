@@ -14,9 +14,9 @@
  * through a `MeshEvent`, and `#dispatch` lists the consequences of each event.
  */
 import { strict as assert } from 'node:assert';
-import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
-import type { PeerName } from '../core/peer-name.js';
-import { RateLimitedLog } from '../core/rate-limited-log.js';
+import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import { RateLimitedLog } from '../lib/core/rate-limited-log.js';
 import type { SessionAdmissionMeshView } from './admission-control.js';
 import { buildMeshStatus } from './build-mesh-status.js';
 import { CONTROL_TAG } from './control-message.js';

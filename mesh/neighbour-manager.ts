@@ -2,9 +2,9 @@
  * Manages this router's neighbours: which peers to dial (peer/dialer.ts), which connections to
  * close as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
  */
-import { formatEndpoint, parseEndpointIp } from '../core/ip.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { Random } from '../core/random.js';
+import { formatEndpoint, parseEndpointIp } from '../lib/core/ip.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { Random } from '../lib/core/random.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
 import { listAlternativeEndpoints } from './pair/nat-candidates.js';

@@ -10,14 +10,14 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { wipeBytes } from '../core/bytes.js';
-import { DecodeError } from '../core/errors.js';
-import { parseEndpointIp } from '../core/ip.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import type { Problem } from '../core/problem.js';
-import type { Random } from '../core/random.js';
-import type { RateLimitedLog } from '../core/rate-limited-log.js';
-import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
+import { wipeBytes } from '../lib/core/bytes.js';
+import { DecodeError } from '../lib/core/errors.js';
+import { parseEndpointIp } from '../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import type { Problem } from '../lib/core/problem.js';
+import type { Random } from '../lib/core/random.js';
+import type { RateLimitedLog } from '../lib/core/rate-limited-log.js';
+import { truncateForErrorMessage } from '../lib/core/truncate-and-escape.js';
 import {
   AdmissionControl,
   type AdmissionEvent,

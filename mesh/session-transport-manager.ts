@@ -7,7 +7,7 @@
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
-import { parseEndpoint } from '../core/ip.js';
+import { parseEndpoint } from '../lib/core/ip.js';
 import { CONTROL_TAG } from './control-message.js';
 import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.js';
 import type { MeshOptions } from './mesh-types.js';

@@ -9,9 +9,9 @@
  *
  * Transports may report events synchronously or later. `pollAction` returns the results.
  */
-import { MAX_DATAGRAM_BYTES } from '../core/limits.js';
-import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/token-bucket.js';
+import { MAX_DATAGRAM_BYTES } from '../lib/core/limits.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import { TokenBucket } from '../lib/core/token-bucket.js';
 import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
 import type {
   ForwardingTables,

@@ -4,12 +4,15 @@
  * times slower than later ones. A router that is about to replace a running router does this
  * warm-up while the old router is still forwarding, which shortens the pause in traffic.
  */
-import type { Clock } from '../core/clock.js';
-import { HOST_KEY_SEED_BYTES, HostKey } from '../core/crypto/host-key.js';
-import { generateNetworkPassword, parseNetworkPassword } from '../core/crypto/network-password.js';
-import { silentLogger } from '../core/log.js';
-import { peerNameFromNumber } from '../core/peer-name.js';
-import type { Random } from '../core/random.js';
+import type { Clock } from '../lib/core/clock.js';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../lib/core/crypto/host-key.js';
+import {
+  generateNetworkPassword,
+  parseNetworkPassword,
+} from '../lib/core/crypto/network-password.js';
+import { silentLogger } from '../lib/core/log.js';
+import { peerNameFromNumber } from '../lib/core/peer-name.js';
+import type { Random } from '../lib/core/random.js';
 import { NetworkMembership } from './members/network-membership.js';
 import { Mesh } from './mesh.js';
 import type { MeshOptions } from './mesh-types.js';

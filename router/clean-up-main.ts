@@ -3,21 +3,22 @@
  * interfaces and firewall rules, that a stopped router has left on this host. With `--remove`, it
  * removes them instead, and prints a line for each resource that it could not remove.
  */
-import { DEFAULT_BRIDGE_NAME } from '../api/host-resource-names.js';
-import { systemClock } from '../core/clock.js';
-import { errorText } from '../core/errors.js';
-import { HealthTracker } from '../core/health-tracker.js';
-import { findHostRootForNetns } from '../core/io/netns-resolv-conf.js';
-import { Scheduler } from '../core/io/scheduler.js';
-import { silentLogger as log } from '../core/log.js';
-import { removeLeftoverDockerNetworks } from '../docker/index.js';
+
+import { removeLeftoverDockerNetworks } from '../features/docker/index.js';
 import {
   createHostDeps,
   describeLeftoverResources,
   listRemovableHostResources,
   removeLeftoverResources,
 } from '../host/index.js';
-import { systemRandom } from '../sys/random.js';
+import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
+import { systemClock } from '../lib/core/clock.js';
+import { errorText } from '../lib/core/errors.js';
+import { HealthTracker } from '../lib/core/health-tracker.js';
+import { findHostRootForNetns } from '../lib/core/io/netns-resolv-conf.js';
+import { Scheduler } from '../lib/core/io/scheduler.js';
+import { silentLogger as log } from '../lib/core/log.js';
+import { systemRandom } from '../lib/sys/random.js';
 import { createContainerEngines } from '../workloads/index.js';
 
 const health = new HealthTracker({ clock: systemClock, log });

@@ -3,8 +3,9 @@
  * take-over, the new settings are checked in two ways: by starting a temporary test router (a dry
  * run), and by making test connections to peers. This file provides both checks.
  */
-import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
+
 import type { HostFeature } from '../host/index.js';
+import { isUnprivilegedRelay } from '../lib/core/io/router-requirements.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
 import { warmUpMesh } from '../mesh/warm-up.js';
 import type { RouterDeps, RouterInstanceContext } from './instance-context.js';

@@ -1,8 +1,9 @@
 /** Inspects the host's network at startup and chooses the local peer name. */
-import { formatMac, type Mac } from '../core/mac.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
+
+import { listPodNamesBySandboxId } from '../features/kubernetes/index.js';
 import { createHostNetworkFeature, type HostFeature } from '../host/index.js';
-import { listPodNamesBySandboxId } from '../kubernetes/index.js';
+import { formatMac, type Mac } from '../lib/core/mac.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
 import type { RouterInstanceContext } from './instance-context.js';
 import { choosePeerName } from './peers/choose-peer-name.js';

@@ -2,15 +2,16 @@
  * Defines the router's dependencies, and the context object that all of its features share. The
  * features are created in router-instance.ts.
  */
-import type { RouterFeature } from '../api/router-feature.js';
-import type { RunningSettings } from '../api/settings-endpoint.js';
-import type { Env } from '../core/env.js';
-import type { HealthTracker } from '../core/health-tracker.js';
-import type { Logger } from '../core/log.js';
-import type { Random } from '../core/random.js';
-import type { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
-import type { KubernetesNode } from '../kubernetes/index.js';
-import type { MembershipStore } from '../membership/index.js';
+
+import type { KubernetesNode } from '../features/kubernetes/index.js';
+import type { MembershipStore } from '../features/membership/index.js';
+import type { RouterFeature } from '../lib/api/router-feature.js';
+import type { RunningSettings } from '../lib/api/settings-endpoint.js';
+import type { Env } from '../lib/core/env.js';
+import type { HealthTracker } from '../lib/core/health-tracker.js';
+import type { Logger } from '../lib/core/log.js';
+import type { Random } from '../lib/core/random.js';
+import type { ShutdownCoordinator } from '../lib/core/shutdown-coordinator.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { IdentityChange } from './peers/change-identity.js';
 import type { StateStore } from './state/state-store.js';

@@ -1,5 +1,5 @@
 /** Locks and loads the state files that the router keeps across restarts. */
-import { removeStateFiles } from '../api/io/state-files.js';
+import { removeStateFiles } from '../lib/api/io/state-files.js';
 import type { RouterInstanceContext } from './instance-context.js';
 import { adoptJoinedPeerName } from './peers/change-identity.js';
 import { assertNoPeerNameConflict } from './peers/peer-name-conflict.js';

@@ -3,21 +3,21 @@
  * signal.
  */
 import { hostname } from 'node:os';
-import { DEFAULT_DB_PREFIX } from '../api/default-addresses-and-paths.js';
-import { hasStoredMembership, readPendingJoin } from '../api/join/io/pending-join.js';
-import type { LaunchPlan, RequestedSettings } from '../api/settings-endpoint.js';
-import { systemClock } from '../core/clock.js';
-import { errorCode, WeaveError } from '../core/errors.js';
-import { HealthTracker } from '../core/health-tracker.js';
-import { readPackageVersion } from '../core/io/package-file.js';
-import { findUnmetRouterRequirement } from '../core/io/router-requirements.js';
-import { Scheduler } from '../core/io/scheduler.js';
-import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
-import { disableCoreDumps } from '../sys/core-dumps.js';
-import { LogFile } from '../sys/log-file.js';
-import { systemRandom } from '../sys/random.js';
+import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
+import { DEFAULT_DB_PREFIX } from '../lib/api/default-addresses-and-paths.js';
+import { hasStoredMembership, readPendingJoin } from '../lib/api/join/io/pending-join.js';
+import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
+import { systemClock } from '../lib/core/clock.js';
+import { errorCode, WeaveError } from '../lib/core/errors.js';
+import { HealthTracker } from '../lib/core/health-tracker.js';
+import { readPackageVersion } from '../lib/core/io/package-file.js';
+import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.js';
+import { Scheduler } from '../lib/core/io/scheduler.js';
+import { type Logger, SwitchableLogger, silentLogger } from '../lib/core/log.js';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { disableCoreDumps } from '../lib/sys/core-dumps.js';
+import { LogFile } from '../lib/sys/log-file.js';
+import { systemRandom } from '../lib/sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
 import { describeOptions } from './options/describe-options.js';
 import { readLocalFile } from './options/read-local-file.js';
@@ -133,7 +133,7 @@ async function run(first: LoadedConfig): Promise<void> {
       const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
       const hasSuccessorDied = await started.handOver();
       // In Kubernetes, the restarted container takes the node back
-      // (kubernetes/node/standby-failover-monitor.ts).
+      // (features/kubernetes/node/standby-failover-monitor.ts).
       if (!hasSuccessorDied || node !== null) return exit();
       clearTimeout(timeout);
       log.error('the new router process died during the take-over; restarting the current router');
@@ -234,7 +234,7 @@ async function describeRequest(loaded: LoadedConfig, plan: LaunchPlan): Promise<
   const { config, password, passwordFile, givenOptions } = loaded;
   const { dbPrefix, nickname, peers } = config;
   const name = await findPeerName(loaded);
-  const { MembershipStore } = await import('../membership/index.js');
+  const { MembershipStore } = await import('../features/membership/index.js');
   const base = { clock: systemClock, random: systemRandom, log: silentLogger };
   const health = new HealthTracker(base);
   const env = { ...base, health, scheduler: new Scheduler(health) };

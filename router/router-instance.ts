@@ -18,31 +18,31 @@
  */
 
 import { resolve } from 'node:path';
-import type { ResetReply } from '../api/router-client.js';
-import type { RouterFeature } from '../api/router-feature.js';
-import { createCniFeature } from '../cni/index.js';
-import { cniStoreSection } from '../cni/state.js';
-import { setEd25519Backend } from '../core/crypto/host-key.js';
-import { type Cidr, FAMILIES } from '../core/ip.js';
-import { formatPeerName } from '../core/peer-name.js';
-import { createDashboard, subscribeToPeerRtts } from '../dashboard/index.js';
-import { createDockerFeature, preloadDockerModules } from '../docker/index.js';
-import { dockerStateSection } from '../docker/state.js';
-import { startExitNodeFeature } from '../gateway/exit-node/index.js';
-import { startLanGateway } from '../gateway/lan/index.js';
-import type { HostFeature } from '../host/index.js';
-import { watchCluster } from '../kubernetes/index.js';
-import { startMembership, startRejoining } from '../membership/index.js';
-import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
-import { createMulticastFeature } from '../multicast/index.js';
+import { createDashboard, subscribeToPeerRtts } from '../features/dashboard/index.js';
+import { createDockerFeature, preloadDockerModules } from '../features/docker/index.js';
+import { dockerStateSection } from '../features/docker/state.js';
+import { startExitNodeFeature } from '../features/gateway/exit-node/index.js';
+import { startLanGateway } from '../features/gateway/lan/index.js';
+import { watchCluster } from '../features/kubernetes/index.js';
+import { createNetworkPolicyFeature } from '../features/kubernetes/network-policy/index.js';
+import { startMembership, startRejoining } from '../features/membership/index.js';
+import { createMulticastFeature } from '../features/multicast/index.js';
 import {
   type AllowRulesFeature,
   assertNoSavedRules,
   createRuleEnforcement,
   startAllowRulesFeature,
-} from '../policy/allow/index.js';
-import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
-import { loadEd25519Backend } from '../sys/crypto/ed25519.js';
+} from '../features/rules/index.js';
+import type { HostFeature } from '../host/index.js';
+import type { ResetReply } from '../lib/api/router-client.js';
+import type { RouterFeature } from '../lib/api/router-feature.js';
+import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
+import { type Cidr, FAMILIES } from '../lib/core/ip.js';
+import { formatPeerName } from '../lib/core/peer-name.js';
+import { loadEd25519Backend } from '../lib/sys/crypto/ed25519.js';
+import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
+import { createCniFeature } from '../workloads/cni/index.js';
+import { cniStoreSection } from '../workloads/cni/state.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,

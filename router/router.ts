@@ -2,11 +2,12 @@
  * Manages the router's lifecycle: start, stop, and restart with a new peer name or host
  * key. The components are assembled in router-instance.ts.
  */
-import { systemClock } from '../core/clock.js';
-import { errorText, WeaveError } from '../core/errors.js';
-import { Scheduler } from '../core/io/scheduler.js';
-import { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
-import { type ConfiguredPassword, MembershipStore } from '../membership/index.js';
+
+import { type ConfiguredPassword, MembershipStore } from '../features/membership/index.js';
+import { systemClock } from '../lib/core/clock.js';
+import { errorText, WeaveError } from '../lib/core/errors.js';
+import { Scheduler } from '../lib/core/io/scheduler.js';
+import { ShutdownCoordinator } from '../lib/core/shutdown-coordinator.js';
 import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {

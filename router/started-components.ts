@@ -1,15 +1,15 @@
 /** The results of the startup steps in router-instance.ts. Each is passed to the next step. */
 
-import type { CniFeature } from '../cni/index.js';
-import type { Dashboard, RttExchange } from '../dashboard/index.js';
-import type { DockerFeature } from '../docker/index.js';
-import type { ExitNodeFeature } from '../gateway/exit-node/index.js';
-import type { LanGateway } from '../gateway/lan/index.js';
+import type { Dashboard, RttExchange } from '../features/dashboard/index.js';
+import type { DockerFeature } from '../features/docker/index.js';
+import type { ExitNodeFeature } from '../features/gateway/exit-node/index.js';
+import type { LanGateway } from '../features/gateway/lan/index.js';
+import type { NetworkPolicyFeature } from '../features/kubernetes/network-policy/index.js';
+import type { MembershipFeature } from '../features/membership/index.js';
+import type { MulticastFeature } from '../features/multicast/index.js';
+import type { RuleEnforcement } from '../features/rules/index.js';
 import type { HostFeature } from '../host/index.js';
-import type { MembershipFeature } from '../membership/index.js';
-import type { MulticastFeature } from '../multicast/index.js';
-import type { RuleEnforcement } from '../policy/allow/index.js';
-import type { NetworkPolicyFeature } from '../policy/network-policy/index.js';
+import type { CniFeature } from '../workloads/cni/index.js';
 import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
 import type { RouterHttpApi } from './http/index.js';

@@ -3,9 +3,10 @@
  * rules that other CNI plugins created for Weave Net pods, and all state. The bridge and the
  * router's own firewall rules are removed separately, by `weave reset --force`.
  */
-import { systemClock } from '../core/clock.js';
-import { errorCode, errorText } from '../core/errors.js';
-import { uninstallNode } from '../kubernetes/index.js';
+
+import { uninstallNode } from '../features/kubernetes/index.js';
+import { systemClock } from '../lib/core/clock.js';
+import { errorCode, errorText } from '../lib/core/errors.js';
 import { parseStartupAction } from './options/router-config.js';
 import { createLogger } from './process/create-logger.js';
 import { writeToStandardError } from './process/standard-error.js';

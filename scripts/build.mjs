@@ -33,11 +33,11 @@ const SETTINGS = ['tsconfig.json', 'package-lock.json', 'scripts/build.mjs'];
 const PROGRAMS = {
   weave: 'cli/weave.js',
   weaver: 'router/main.js',
-  'weave-net': 'cni/plugin/weave-net.cjs',
+  'weave-net': 'workloads/cni/plugin/weave-net.cjs',
 };
 
 /** The dashboard's directory. It is compiled separately, against the browser's type definitions. */
-const DASHBOARD = 'dashboard/browser';
+const DASHBOARD = 'features/dashboard/browser';
 
 function sources() {
   const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
@@ -107,7 +107,7 @@ export function build() {
   return true;
 }
 
-/** Writes the file from which the programs read their version; see core/io/package-file.ts. */
+/** Writes the file from which the programs read their version; see lib/core/io/package-file.ts. */
 function saveVersion(version) {
   const file = join(dist, 'version');
   if (existsSync(file) && readFileSync(file, 'utf8') === `${version}\n`) return;

@@ -74,7 +74,7 @@ const FOR_NODE = {
   logLevel: 'warning',
 } as const satisfies BuildOptions;
 
-// Each of these bundles is one function, which core/io/code-cache.ts calls. Unlike a module, a
+// Each of these bundles is one function, which lib/core/io/code-cache.ts calls. Unlike a module, a
 // function can have a code cache on Node 20.
 for (const { path, source, lazySources } of CACHED_BUNDLES) {
   const warmUp = lazySources.map((lazy) => `if (isWarmUp) await import('./${lazy}');`).join('');
@@ -134,8 +134,8 @@ await build({
 // Bundle the CNI plugin, which is copied to Kubernetes nodes as one file. Node starts a CommonJS
 // program faster than an ES module.
 await build({
-  entryPoints: [join(root, 'cni/plugin/weave-net.ts')],
-  outfile: join(dist, 'cni/plugin/weave-net.cjs'),
+  entryPoints: [join(root, 'workloads/cni/plugin/weave-net.ts')],
+  outfile: join(dist, 'workloads/cni/plugin/weave-net.cjs'),
   bundle: true,
   platform: 'node',
   format: 'cjs',
@@ -143,10 +143,12 @@ await build({
   logLevel: 'warning',
 });
 
-// Bundle the dashboard; see dashboard/README.md.
+// Bundle the dashboard; see features/dashboard/README.md.
 await build({
-  entryPoints: ['app.tsx', 'style.css'].map((file) => join(root, 'dashboard/browser', file)),
-  outdir: join(dist, 'dashboard/browser'),
+  entryPoints: ['app.tsx', 'style.css'].map((file) =>
+    join(root, 'features/dashboard/browser', file),
+  ),
+  outdir: join(dist, 'features/dashboard/browser'),
   bundle: true,
   format: 'esm',
   target: 'es2022',
@@ -154,8 +156,8 @@ await build({
   logLevel: 'warning',
 });
 copyFileSync(
-  join(root, 'dashboard/browser/index.html'),
-  join(dist, 'dashboard/browser/index.html'),
+  join(root, 'features/dashboard/browser/index.html'),
+  join(dist, 'features/dashboard/browser/index.html'),
 );
 
 // For `npm run coverage`, run the router and the CLI from their separate modules. In a bundle, code

@@ -16,8 +16,6 @@ import {
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { shellQuote } from '../cli/shell-quote.js';
-import { errorText } from '../core/errors.js';
-import { parseProgramOptions } from '../core/io/program-options.js';
 import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
 import {
   buildReleaseManifest,
@@ -27,6 +25,8 @@ import {
   toAssetName,
   writeChecksums,
 } from '../deploy/package/release-files.js';
+import { errorText } from '../lib/core/errors.js';
+import { parseProgramOptions } from '../lib/core/io/program-options.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);

@@ -1,11 +1,12 @@
 /** Runs `weave` commands for `npm start` and `npm stop`, when `weave` is not on the PATH. */
-import { createHttpTransport } from '../api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../api/router-address.js';
-import { RouterClient } from '../api/router-client.js';
+
 import type { CommandContext } from '../cli/command-interface.js';
 import { toCliCommandError } from '../cli/exit-codes-and-errors.js';
 import { createHostActions } from '../cli/io/create-host-actions.js';
 import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
+import { createHttpTransport } from '../lib/api/io/http-transport.js';
+import { listCandidateApiAddresses } from '../lib/api/router-address.js';
+import { RouterClient } from '../lib/api/router-client.js';
 
 /**
  * Creates the context for running `weave` commands from a source checkout.

@@ -4,19 +4,19 @@
  */
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
+import { dispatchCommand } from '../cli/command-line-parser.js';
+import { reset, stop } from '../cli/commands/stop.js';
+import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
 import {
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_DB_PREFIX,
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
-} from '../api/default-addresses-and-paths.js';
-import { StateFileName } from '../api/host-resource-names.js';
-import { readServiceUnit } from '../api/io/service-unit.js';
-import { dispatchCommand } from '../cli/command-line-parser.js';
-import { reset, stop } from '../cli/commands/stop.js';
-import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
-import { errorCode } from '../core/errors.js';
+} from '../lib/api/default-addresses-and-paths.js';
+import { StateFileName } from '../lib/api/host-resource-names.js';
+import { readServiceUnit } from '../lib/api/io/service-unit.js';
+import { errorCode } from '../lib/core/errors.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const args = process.argv.slice(2);

@@ -7,7 +7,7 @@
  */
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import { encodeCodeCache, getCodeCachePath, runBundle } from '../core/io/code-cache.js';
+import { encodeCodeCache, getCodeCachePath, runBundle } from '../lib/core/io/code-cache.js';
 
 const [path = ''] = process.argv.splice(2, 1);
 for (const name of readdirSync(dirname(path)))

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { test } from 'node:test';
-import { StateFileName } from '../api/host-resource-names.js';
+import { StateFileName } from '../lib/api/host-resource-names.js';
 import { REFERENCE_PAGES } from '../scripts/reference/pages.js';
 import { projectRoot } from './support/vectors.js';
 

@@ -1,11 +1,12 @@
 /**
- * Checks the conventions of the source tree that Biome cannot express. Biome checks the layers,
- * cycles between files and the purity of protocol logic (`.biome/import-rules.jsonc`).
+ * Checks the conventions of the source tree that Biome cannot express. Biome checks for cycles
+ * between files, and the purity of protocol logic (`.biome/sans-io.jsonc`).
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
+import { mayImport } from './import-rules.js';
 import { projectRoot } from './support/vectors.js';
 
 const GENERATED_DIRECTORIES = ['node_modules', 'dist', 'dist-packages'];
@@ -32,18 +33,51 @@ function assertNone(violations: readonly string[]): void {
   if (violations.length > 0) assert.fail(`The rule is violated by:\n${violations.join('\n')}`);
 }
 
+/** The relative imports of the product's files, with both paths from the project's root. */
+const imports = files
+  .filter(({ path }) => isProduct(path))
+  .flatMap(({ path, text }) =>
+    [...text.matchAll(/(?:from |import\(?\s*)'(\.[^']+\.js)'/g)].map(([, specifier = '']) => ({
+      path,
+      imported: join(dirname(path), specifier),
+    })),
+  );
+
+test('every import follows the rules in import-rules.ts', () => {
+  const wrong = imports.filter(({ path, imported }) => !mayImport(path, imported));
+  assertNone(wrong.map(({ path, imported }) => `${path} imports ${imported}`));
+});
+
+test('a feature can be imported by neither another feature nor the layers below it', () => {
+  const features = readdirSync(join(projectRoot, 'features'))
+    .filter((name) => name !== 'README.md')
+    .map((name) => `features/${name}`);
+  assert.ok(features.length > 1);
+  for (const feature of features) {
+    for (const importer of [...features, 'workloads', 'host', 'mesh', 'lib/core', 'cli']) {
+      const isAllowed = mayImport(`${importer}/a.ts`, `${feature}/index.js`);
+      assert.equal(isAllowed, importer === feature, `${importer} -> ${feature}`);
+    }
+    assert.ok(mayImport('router/a.ts', `${feature}/index.js`));
+    assert.ok(!mayImport('router/a.ts', `${feature}/internal.js`));
+  }
+});
+
+test('the diagram in ARCHITECTURE.md names every top-level directory and feature', () => {
+  const [, diagram = ''] = readFileSync(join(projectRoot, 'ARCHITECTURE.md'), 'utf8').split('```');
+  const inside = ['features', 'lib'].flatMap((name) => readdirSync(join(projectRoot, name)));
+  const expected = [...directories, ...inside.filter((name) => name !== 'README.md')];
+  assert.deepEqual(diagram.match(/[a-z]+(?=\/)/g)?.sort(), expected.sort());
+});
+
 test('the entries of a source directory, subdirectories included, have no import cycles', () => {
   // An import connects two entries of the deepest directory that contains both files.
-  const edges = files
-    .filter(({ path }) => isProduct(path))
-    .flatMap(({ path, text }) =>
-      [...text.matchAll(/(?:from |import\(?\s*)'(\.[^']+)\.js'/g)].map(([, specifier = '']) => {
-        const from = path.replace(/\.tsx?$/, '.js').split('/');
-        const to = join(dirname(path), `${specifier}.js`).split('/');
-        const depth = from.findIndex((name, index) => name !== to[index]) + 1;
-        return { from: from.slice(0, depth).join('/'), to: to.slice(0, depth).join('/'), path };
-      }),
-    );
+  const edges = imports.map(({ path, imported }) => {
+    const from = path.replace(/\.tsx?$/, '.js').split('/');
+    const to = imported.split('/');
+    const depth = from.findIndex((name, index) => name !== to[index]) + 1;
+    return { from: from.slice(0, depth).join('/'), to: to.slice(0, depth).join('/'), path };
+  });
   const successors = new Map<string, Set<string>>();
   for (const { from, to } of edges) {
     successors.set(from, (successors.get(from) ?? new Set<string>()).add(to));
@@ -57,22 +91,17 @@ test('the entries of a source directory, subdirectories included, have no import
   assertNone(inCycles.map(({ from, to, path }) => `${from} -> ${to}, in ${path}`));
 });
 
-test('the import rules cover every source directory, and name only files that exist', () => {
-  const rules = readFileSync(join(projectRoot, '.biome/import-rules.jsonc'), 'utf8');
-  const covered = [...rules.matchAll(/"includes": \["\{?([a-z,]+)\}?\/\*\*"\]/g)].flatMap(
-    ([, names = '']) => names.split(','),
-  );
-  const exempt = [...covered, 'docs', 'examples'];
-  assertNone(directories.filter((name) => isProduct(name) && !exempt.includes(name)));
+test('the list of sans-IO code names only files that exist', () => {
+  const rules = readFileSync(join(projectRoot, '.biome/sans-io.jsonc'), 'utf8');
   const named = [...rules.matchAll(/"!?([a-z][\w/.-]*(?:\.ts|\/))\**"/g)];
   assertNone(named.flatMap(([, path = '']) => (existsSync(join(projectRoot, path)) ? [] : [path])));
 });
 
-test('no code can obtain the address of a buffer, except sys/native-memory.ts', () => {
+test('no code can obtain the address of a buffer, except lib/sys/native-memory.ts', () => {
   const rules = [
-    { pattern: /koffi\.(address|view|alloc)\b|as MachineCode/, owner: 'sys/native-memory.ts' },
+    { pattern: /koffi\.(address|view|alloc)\b|as MachineCode/, owner: 'lib/sys/native-memory.ts' },
     // koffi does not keep the arguments of an asynchronous call alive.
-    { pattern: /\.async\b/, owner: 'sys/libc.ts' },
+    { pattern: /\.async\b/, owner: 'lib/sys/libc.ts' },
     // Any other import would hide the calls above from this test.
     { pattern: /(?<!^import koffi from )'koffi'/m, owner: 'scripts/bundle.ts' },
   ];
@@ -103,8 +132,9 @@ test('every file has a header comment', () => {
   assertNone(wrong.map(({ path }) => path));
 });
 
-test('every top-level source directory has a README', () => {
-  const sources = directories.filter((name) => name !== 'docs');
+test('every top-level source directory and every feature has a README', () => {
+  const features = files.flatMap(({ path }) => /^features\/[^/]+/.exec(path) ?? []);
+  const sources = [...new Set([...directories, ...features])].filter((name) => name !== 'docs');
   assertNone(sources.filter((name) => !existsSync(join(projectRoot, name, 'README.md'))));
 });
 

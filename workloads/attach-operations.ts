@@ -6,7 +6,7 @@ import type {
   EtcHostsSpec,
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
-} from '../api/workload-endpoints.js';
+} from '../lib/api/workload-endpoints.js';
 
 export interface AttachOptions {
   readonly multicastRoute: boolean;

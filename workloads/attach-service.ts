@@ -6,25 +6,25 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { parseCniAttachmentId } from '../api/cni-endpoint.js';
-import type {
-  AddressesReply,
-  ExposedAddressInfo,
-  WorkloadAttachmentInfo,
-} from '../api/workload-endpoints.js';
-import { isContainerId } from '../core/container-types.js';
-import type { Env } from '../core/env.js';
-import { errorCode, RequestError } from '../core/errors.js';
-import { findWritableHostRoot, writeNetnsResolvConf } from '../core/io/netns-resolv-conf.js';
-import { singleFlight } from '../core/io/single-flight.js';
-import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
-import { formatMac } from '../core/mac.js';
-import { formatProblem } from '../core/problem.js';
-import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
 import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
+import { parseCniAttachmentId } from '../lib/api/cni-endpoint.js';
+import type {
+  AddressesReply,
+  ExposedAddressInfo,
+  WorkloadAttachmentInfo,
+} from '../lib/api/workload-endpoints.js';
+import { isContainerId } from '../lib/core/container-types.js';
+import type { Env } from '../lib/core/env.js';
+import { errorCode, RequestError } from '../lib/core/errors.js';
+import { findWritableHostRoot, writeNetnsResolvConf } from '../lib/core/io/netns-resolv-conf.js';
+import { singleFlight } from '../lib/core/io/single-flight.js';
+import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../lib/core/ip.js';
+import { formatMac } from '../lib/core/mac.js';
+import { formatProblem } from '../lib/core/problem.js';
+import type { StoredState } from '../lib/core/stored-state.js';
 import { parseAddressArguments } from './addresses/address-arguments.js';
 import { AddressAssigner } from './addresses/address-assigner.js';
 import type { AddressService } from './addresses/address-service.js';

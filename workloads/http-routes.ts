@@ -4,25 +4,25 @@
  */
 
 import * as z from 'zod';
-import { ApiPath } from '../api/http-paths.js';
+import { ApiPath } from '../lib/api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
   MAX_ATTACH_TARGET_LENGTH,
   MAX_DNS_NAMES_PER_REQUEST,
-} from '../api/limits.js';
-import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workload-endpoints.js';
-import { parseHostName } from '../core/domain-name.js';
-import { errorText, RequestError } from '../core/errors.js';
-import type { HttpRequest } from '../core/http/io/http-routes.js';
+} from '../lib/api/limits.js';
+import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
+import { parseHostName } from '../lib/core/domain-name.js';
+import { errorText, RequestError } from '../lib/core/errors.js';
+import type { HttpRequest } from '../lib/core/http/io/http-routes.js';
 import {
   createGetRoute,
   createPostRoute,
   parseBooleanParameter,
   type Route,
   sendText,
-} from '../core/http/io/route-helpers.js';
-import { formatCidr, parseCidr } from '../core/ip.js';
-import type { Problem } from '../core/problem.js';
+} from '../lib/core/http/io/route-helpers.js';
+import { formatCidr, parseCidr } from '../lib/core/ip.js';
+import type { Problem } from '../lib/core/problem.js';
 import { createIpamApiRoutes } from './addresses/http-routes.js';
 import type { IpamOperations } from './addresses/ipam-operations.js';
 import type { AttachOperations } from './attach-operations.js';

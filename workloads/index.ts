@@ -11,14 +11,15 @@
  *   serve                   after the control API has started listening
  *   finishStart             after the Docker and CNI services have started
  */
-import type { RouterFeature } from '../api/router-feature.js';
-import type { Env } from '../core/env.js';
-import { type Cidr, parseCidr } from '../core/ip.js';
-import type { PeerName } from '../core/peer-name.js';
-import type { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
-import type { StoredState } from '../core/stored-state.js';
+
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
+import type { RouterFeature } from '../lib/api/router-feature.js';
+import type { Env } from '../lib/core/env.js';
+import { type Cidr, parseCidr } from '../lib/core/ip.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { ShutdownCoordinator } from '../lib/core/shutdown-coordinator.js';
+import type { StoredState } from '../lib/core/stored-state.js';
 import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { Mesh } from '../mesh/mesh.js';

@@ -2,8 +2,9 @@
  * The options that `--help` lists under "Workloads". The IPAM and DNS options are defined in
  * addresses/options.ts and names/options.ts.
  */
-import { flagOption, type ParsedOptions } from '../core/option-spec.js';
+
 import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';
+import { flagOption, type ParsedOptions } from '../lib/core/option-spec.js';
 
 export const workloadOptions = {
   ...bridgeOptions,

@@ -1,6 +1,6 @@
 /** The section of `state.json` that records the IPAM allocation range. */
 import * as z from 'zod';
-import { parseCidr } from '../core/ip.js';
+import { parseCidr } from '../lib/core/ip.js';
 
 export const storedIpamRangeSchema = z.object({
   /** The allocation range in effect. See `resolveEffectiveIpamConfig`. */

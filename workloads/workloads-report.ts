@@ -1,12 +1,12 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
 
-import type { ReportSection } from '../api/router-feature.js';
-import type { ContainerReport, ExtendedStatusReport } from '../api/status-report.js';
-import { parseCidr } from '../core/ip.js';
-import { formatPeerName } from '../core/peer-name.js';
-import type { Problem } from '../core/problem.js';
-import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
+import type { ReportSection } from '../lib/api/router-feature.js';
+import type { ContainerReport, ExtendedStatusReport } from '../lib/api/status-report.js';
+import { parseCidr } from '../lib/core/ip.js';
+import { formatPeerName } from '../lib/core/peer-name.js';
+import type { Problem } from '../lib/core/problem.js';
+import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
 import type { HostAddressAssigner } from './addresses/host-address-assigner.js';
 import {
   buildExtendedIpamReport,

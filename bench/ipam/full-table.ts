@@ -6,15 +6,15 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { systemClock } from '../../core/clock.js';
-import { silentLogger } from '../../core/log.js';
-import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
 import { IpamClient } from '../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
-import { systemRandom } from '../../sys/random.js';
+import { systemClock } from '../../lib/core/clock.js';
+import { silentLogger } from '../../lib/core/log.js';
+import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { systemRandom } from '../../lib/sys/random.js';
 import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
 import { median } from '../report/statistics.js';
 

@@ -4,7 +4,7 @@
  * tests still run.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorText } from '../../core/errors.js';
+import { errorText } from '../../lib/core/errors.js';
 import { type BenchOptions, selectTestDurations, type TestDurations } from '../options.js';
 import {
   type BenchMetricKey,

@@ -14,15 +14,15 @@
  * All commands print a JSON report on exit. `count` also prints `ready` once it is listening, and
  * exits when the traffic stops.
  */
-import { parseIp } from '../../core/ip.js';
-import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
-import { checkSyscall, libc } from '../../sys/libc.js';
-import { NativeMemory } from '../../sys/native-memory.js';
-import { PollSet } from '../../sys/poll.js';
-import { setIntSocketOption } from '../../sys/socket-options.js';
-import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
-import { SendBatch } from '../../sys/udp/send-batch.js';
-import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+import { parseIp } from '../../lib/core/ip.js';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
+import { checkSyscall, libc } from '../../lib/sys/libc.js';
+import { NativeMemory } from '../../lib/sys/native-memory.js';
+import { PollSet } from '../../lib/sys/poll.js';
+import { setIntSocketOption } from '../../lib/sys/socket-options.js';
+import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
+import { SendBatch } from '../../lib/sys/udp/send-batch.js';
+import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 
 const BATCH = 64;
 /** The interval at which a rate-limited sender wakes up to send the datagrams that are due. */

@@ -6,8 +6,8 @@
  *   network-process SIZE ROUTER_NAME ROUTER_IP
  */
 import { createServer } from 'node:net';
-import { parseNetworkPassword } from '../../core/crypto/network-password.js';
-import { parsePeerName } from '../../core/peer-name.js';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
+import { parsePeerName } from '../../lib/core/peer-name.js';
 import { MEMBER_PORT } from './simulated-member.js';
 import { SimulatedNetwork } from './simulated-network.js';
 

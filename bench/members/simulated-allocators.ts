@@ -2,9 +2,7 @@
  * Answers IPAM messages on behalf of all simulated members. The members share one copy of the IPAM
  * ring, because running a real allocator for each member would need quadratic time and memory.
  */
-import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+
 import { IPAM_CHANNEL, type RingEntry, type RingState } from '../../ipam/allocator-types.js';
 import {
   decodeIpamState,
@@ -20,6 +18,9 @@ import { IpamSignatures } from '../../ipam/peers/message-signatures.js';
 import { computeRingId, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
 import { IpamGossipUpdate } from '../../ipam/ring-gossip.js';
 import type { AddressRange } from '../../ipam/space/address-range.js';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import {
   ADDRESSES_PER_MEMBER,

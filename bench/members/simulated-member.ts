@@ -1,13 +1,13 @@
 /** Defines the identity, addresses, names and signed records of each simulated member. */
 
 import { createHash } from 'node:crypto';
-import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
-import { HostKey } from '../../core/crypto/host-key.js';
-import { readPackageVersion } from '../../core/io/package-file.js';
-import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { encodeDnsNameEntries } from '../../dns/name-replicator.js';
+import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import { HostKey } from '../../lib/core/crypto/host-key.js';
+import { readPackageVersion } from '../../lib/core/io/package-file.js';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   HOST_RECORD_TYPE,
   type SignedRecord,

@@ -4,9 +4,9 @@
  * are replaced with channels that all simulated members share.
  */
 import type { Socket } from 'node:net';
-import { systemClock } from '../../core/clock.js';
-import { DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { systemClock } from '../../lib/core/clock.js';
+import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipMessage } from '../../mesh/control-message.js';
 import { Gossip, type GossipDeps } from '../../mesh/gossip/gossip.js';
 import {

@@ -5,10 +5,11 @@
  */
 import type { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { systemClock } from '../../core/clock.js';
-import type { NetworkPassword } from '../../core/crypto/network-password.js';
-import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { IPAM_CHANNEL } from '../../ipam/allocator-types.js';
+import { systemClock } from '../../lib/core/clock.js';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import { systemRandom } from '../../lib/sys/random.js';
 import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import type { JoinGrant } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
@@ -19,7 +20,6 @@ import { encodeSignedRecords, type SignedRecord } from '../../mesh/records/signe
 import { HashRings } from '../../mesh/topology/link-selector.js';
 import { type PeerLink, PeerTable } from '../../mesh/topology/peer-table.js';
 import { TOPOLOGY_CHANNEL, TopologyChannel } from '../../mesh/topology/topology-channel.js';
-import { systemRandom } from '../../sys/random.js';
 import { encodeCompactTopology } from '../../test/support/topology.js';
 import { SimulatedAllocators } from './simulated-allocators.js';
 import {

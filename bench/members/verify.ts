@@ -1,5 +1,5 @@
 /** Checks that the router under test has a complete and correct view of the simulated network. */
-import type { RouterStatusReport } from '../../api/status-report.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { listNamesOf, RULES } from './simulated-member.js';
 
 /**

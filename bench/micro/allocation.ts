@@ -10,9 +10,9 @@ import { spawnSync } from 'node:child_process';
 import { PerformanceObserver } from 'node:perf_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import { parseIp } from '../../core/ip.js';
-import { SocketAddress } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
+import { parseIp } from '../../lib/core/ip.js';
+import { SocketAddress } from '../../lib/core/socket-address.js';
 import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { DiscardingTapPort, InMemoryDatagramPort } from './ports.js';
 import {

@@ -3,13 +3,13 @@
  * enough for idle benchmark peers that only need to establish a connection.
  */
 import { createSocket, type Socket } from 'node:dgram';
-import { systemClock } from '../../core/clock.js';
-import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { type Family, parseIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
+import { systemClock } from '../../lib/core/clock.js';
+import type { AeadFactory, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
+import { type Family, parseIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
 import type {
   ForwardingTables,
   OverlayTransport,

@@ -2,7 +2,7 @@
  * Benchmarks the handling of a received frame after decryption. The frame is either written to the
  * local bridge or relayed to another neighbour.
  */
-import type { PeerName } from '../../core/peer-name.js';
+
 import { InboundFrameDispatcher } from '../../fastdp/inbound/frame-dispatcher.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
 import type { Link } from '../../fastdp/link/link.js';
@@ -10,6 +10,7 @@ import {
   ENCAPSULATION_HEADER_BYTES,
   writeEncapsulationHeader,
 } from '../../fastdp/packet/datagram-layout.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   BENCH_LOCAL_PEER,
   BENCH_REMOTE_PEER,

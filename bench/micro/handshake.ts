@@ -3,10 +3,14 @@
  * Measures the CPU time of a protocol 3 handshake, of its ML-KEM operations, and of rejecting a
  * wrong password. Prints the results in milliseconds as a JSON object.
  */
-import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
-import { generateKemKeyPair, kemDecapsulate, kemEncapsulate } from '../../core/crypto/ml-kem.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { systemRandom } from '../../sys/random.js';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import {
+  generateKemKeyPair,
+  kemDecapsulate,
+  kemEncapsulate,
+} from '../../lib/core/crypto/ml-kem.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { systemRandom } from '../../lib/sys/random.js';
 import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.js';
 import { membersOf } from '../../test/support/members.js';
 import type { HandshakeCost } from './run.js';

@@ -6,11 +6,11 @@
  *   peers-child ROUTER_IP NETWORK COUNT    peers have the addresses NETWORK.1 to NETWORK.COUNT
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { HostKey } from '../../core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../core/crypto/network-password.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { HostKey } from '../../lib/core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { systemRandom } from '../../lib/sys/random.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { systemRandom } from '../../sys/random.js';
 import { startBenchmarkPeer } from './start-peer.js';
 
 /**

@@ -2,11 +2,12 @@
  * In-memory replacements for the UDP socket and TAP device that the data plane uses. They make no
  * system calls and don't allocate per packet.
  */
-import type { Family } from '../../core/ip.js';
-import type { UnderlayPath } from '../../core/socket-address.js';
+
 import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/datagram-builder.js';
-import { NativeMemory } from '../../sys/native-memory.js';
+import type { Family } from '../../lib/core/ip.js';
+import type { UnderlayPath } from '../../lib/core/socket-address.js';
+import { NativeMemory } from '../../lib/sys/native-memory.js';
 
 const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;

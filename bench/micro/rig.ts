@@ -3,8 +3,6 @@
  * neighbour, with a fake UDP socket and TAP device that discard all output.
  */
 
-import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { ActivePeerTracker } from '../../fastdp/active-peer-tracker.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.js';
@@ -18,9 +16,11 @@ import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.js';
 import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
+import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
 import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
-import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
 
 export const BENCH_LOCAL_PEER = 0x8200_0000_0001 as PeerName;

@@ -1,16 +1,16 @@
 /** Runs a peer with a full control plane, and a data plane without a TAP device. */
-import { systemClock } from '../../core/clock.js';
-import { parseIp } from '../../core/ip.js';
-import { silentLogger } from '../../core/log.js';
+import { systemClock } from '../../lib/core/clock.js';
+import { parseIp } from '../../lib/core/ip.js';
+import { silentLogger } from '../../lib/core/log.js';
+import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
+import { systemRandom } from '../../lib/sys/random.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.js';
-import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../sys/crypto/secretbox.js';
-import { systemRandom } from '../../sys/random.js';
 import { DgramOverlay } from './dgram-overlay.js';
 
 const PORT = 6783;

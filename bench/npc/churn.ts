@@ -9,13 +9,20 @@
  * - Connections that were established before the first policy was created stay open.
  */
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
-import { parseIp } from '../../core/ip.js';
+import { ClusterState } from '../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import {
+  compileNodeRuleset,
+  PolicyCompiler,
+} from '../../features/kubernetes/network-policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+import {
+  parseNamespace,
+  parsePod,
+  parsePolicy,
+} from '../../features/kubernetes/network-policy/compiler/parse-objects.js';
+import type { Ruleset } from '../../features/kubernetes/network-policy/compiler/ruleset.js';
 import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
-import { ClusterState } from '../../policy/compiler/cluster-state.js';
-import { compileNodeRuleset, PolicyCompiler } from '../../policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../policy/compiler/evaluate-connection.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse-objects.js';
-import type { Ruleset } from '../../policy/compiler/ruleset.js';
+import { parseIp } from '../../lib/core/ip.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';

@@ -2,8 +2,9 @@
  * Runs a router with its network policy controller on the first host of a `PolicyBridges` test
  * network. The controller talks to a fake Kubernetes API server.
  */
-import { PolicyEndpoints } from '../../api/network-policy-endpoints.js';
-import type { NetworkPolicyReport } from '../../policy/network-policy/status-report.js';
+
+import type { NetworkPolicyReport } from '../../features/kubernetes/network-policy/status-report.js';
+import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
 import { Host } from '../../test/support/lab/host.js';
 import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';

@@ -8,10 +8,10 @@
  */
 import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../core/io/program-options.js';
-import { NetlinkEventSocket, waitReadable } from '../../sys/netlink/netlink-event-socket.js';
-import { parseNetlinkMessages } from '../../sys/netlink/netlink-message.js';
-import { withNetns } from '../../sys/netns.js';
+import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { NetlinkEventSocket, waitReadable } from '../../lib/sys/netlink/netlink-event-socket.js';
+import { parseNetlinkMessages } from '../../lib/sys/netlink/netlink-message.js';
+import { withNetns } from '../../lib/sys/netns.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';

@@ -4,9 +4,9 @@
  * network are simulated.
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { addNames, SimAllocator } from '../../test/sim/world/machines.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../../test/sim/world/sim-network.js';

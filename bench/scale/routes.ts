@@ -1,5 +1,5 @@
 /** Measures the CPU time to recompute routes after one link changes in a large mesh. */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { LinkGraphBuilder, type PeerRoutingInput } from '../../mesh/topology/link-graph.js';
 import { Routes } from '../../mesh/topology/routes.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';

@@ -9,8 +9,8 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../core/io/program-options.js';
-import { MAX_PEERS } from '../../core/limits.js';
+import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
 import { describeMachine, formatMachineSummary } from '../machine.js';
 import { drawScaleChart } from './chart.js';
 import { formatScaleTable } from './figures.js';

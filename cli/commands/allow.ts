@@ -6,17 +6,17 @@ import {
   formatDeniedTraffic,
   type RuleFileReply,
   type UnmatchedRule,
-} from '../../api/allow-and-route-endpoints.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { errorText } from '../../core/errors.js';
+} from '../../lib/api/allow-and-route-endpoints.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { errorText } from '../../lib/core/errors.js';
 import {
   explainMissingName,
   explainUnmatchedRules,
   listAbsentHosts,
-} from '../../health/absent-hosts.js';
-import { assessHostHealth } from '../../health/host-health.js';
-import { formatProblemLines } from '../../health/problem-list.js';
-import { findRulesAcrossSubnets } from '../../health/shared-subnets.js';
+} from '../../lib/health/absent-hosts.js';
+import { assessHostHealth } from '../../lib/health/host-health.js';
+import { formatProblemLines } from '../../lib/health/problem-list.js';
+import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
 import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {

@@ -3,14 +3,14 @@
  * Source: docs/weave-net-2/cli.md 3, 4.
  */
 
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
-import { errorText } from '../../core/errors.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
+import { errorText } from '../../lib/core/errors.js';
 import {
   addHostsFileEntries,
   type ContainerHostsFile,
   removeHostsFileEntries,
-} from '../../core/etc-hosts/container-entries.js';
+} from '../../lib/core/etc-hosts/container-entries.js';
 import {
   ADDRESS_HELP,
   addressFromCidr,

@@ -1,7 +1,7 @@
 /** `weave bugreport` collects diagnostic information in a single file, with secrets removed. */
 
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { formatProblem } from '../../core/problem.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { value } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { toCliCommandError } from '../exit-codes-and-errors.js';

@@ -5,11 +5,11 @@
 
 import { isIPv6 } from 'node:net';
 import type { Argv } from 'yargs';
-import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
-import { parseHostName } from '../../core/domain-name.js';
-import { findAttachments } from '../../health/find-endpoint.js';
+import { type ContainerDnsRecord, isFeatureDisabledError } from '../../lib/api/router-client.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/container-types.js';
+import { parseHostName } from '../../lib/core/domain-name.js';
+import { findAttachments } from '../../lib/health/find-endpoint.js';
 import { list, required, singleValue } from '../argument-types.js';
 import {
   type ArgsOf,

@@ -1,9 +1,9 @@
 /** `weave doctor` checks this host and its connections, and suggests a fix for each problem. */
 
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
-import { getTargetPortOrDefault, parseTargetAddress } from '../../core/peer-target-address.js';
-import { compareSeverities, type Problem } from '../../core/problem.js';
-import { formatProblemLines } from '../../health/problem-list.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import { compareSeverities, type Problem } from '../../lib/core/problem.js';
+import { formatProblemLines } from '../../lib/health/problem-list.js';
 import { optional } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';

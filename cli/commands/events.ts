@@ -1,6 +1,6 @@
 /** `weave events` lists recent events in the network. */
-import { OverviewEndpoints } from '../../api/network-overview.js';
-import { formatEventSuffix, formatLocalTime } from '../../api/overview-format.js';
+import { OverviewEndpoints } from '../../lib/api/network-overview.js';
+import { formatEventSuffix, formatLocalTime } from '../../lib/api/overview-format.js';
 import { defineCommand, printResult } from '../command-interface.js';
 
 export const events = defineCommand({

@@ -3,8 +3,8 @@
  * Source: docs/weave-net-2/cli.md 3, 4.
  */
 
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { parseHostName } from '../../core/domain-name.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { parseHostName } from '../../lib/core/domain-name.js';
 import {
   ADDRESS_HELP,
   REMOVE_ADDRESS_HELP,

@@ -1,8 +1,8 @@
 /** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
-import type { TextChangeReply } from '../../api/router-client.js';
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { formatProblem } from '../../core/problem.js';
+import type { TextChangeReply } from '../../lib/api/router-client.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { flag, list } from '../argument-types.js';
 import { awaitAddressAllocation } from '../await-address-allocation.js';
 import { defineChangeCommand, defineCommand, printResult } from '../command-interface.js';

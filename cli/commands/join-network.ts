@@ -3,29 +3,29 @@
  * the token's role, with a running router. Each step is skipped if its result already holds, so the
  * command can be repeated after a success or an interruption.
  */
-import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import {
   JOIN_ENDPOINT,
   type JoinStanding,
   NETWORK_WIDE_OPTION_NAMES,
   type NetworkWideOptions,
   STATUS_BY_TRANSIENT_JOIN_ERROR,
-} from '../../api/join/join-endpoints.js';
+} from '../../lib/api/join/join-endpoints.js';
 import {
   compareTokenWithMembership,
   isForUnencryptedNetwork,
-} from '../../api/join/repeated-join.js';
-import { parseJoinToken } from '../../api/join/token.js';
-import type { RequestedSettings } from '../../api/settings-endpoint.js';
-import { ApiResponseError } from '../../api/transport.js';
-import { toHex } from '../../core/bytes.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+} from '../../lib/api/join/repeated-join.js';
+import { parseJoinToken } from '../../lib/api/join/token.js';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
+import { ApiResponseError } from '../../lib/api/transport.js';
+import { toHex } from '../../lib/core/bytes.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   parseTargetAddress,
   parseTargetHost,
   replaceTargetPort,
-} from '../../core/peer-target-address.js';
-import { problemsOf } from '../../health/problem-list.js';
+} from '../../lib/core/peer-target-address.js';
+import { problemsOf } from '../../lib/health/problem-list.js';
 import type { CommandContext } from '../command-interface.js';
 import {
   CliCommandError,

@@ -2,20 +2,20 @@
  * Implements the two commands that add a host to a network. On an existing host, `weave join-token`
  * prints a `weave join` command line with that host's addresses and a token. The user then runs
  * that line on the new host. The token is passed on stdin because command-line arguments are
- * visible to all local users. The protocol is in api/join/exchange.ts.
+ * visible to all local users. The protocol is in lib/api/join/exchange.ts.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import {
   MAX_ISSUER_ADDRESSES,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   REMOVE_AFTER_SECONDS,
-} from '../../api/join/join-endpoints.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { nameSuffixOf } from '../../core/domain-name.js';
-import { parseDuration } from '../../core/duration.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
-import { getTargetPortOrDefault, parseTargetAddress } from '../../core/peer-target-address.js';
+} from '../../lib/api/join/join-endpoints.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { nameSuffixOf } from '../../lib/core/domain-name.js';
+import { parseDuration } from '../../lib/core/duration.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
 import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';

@@ -5,15 +5,19 @@
  * Source: docs/weave-net-2/cli.md 4 "launch".
  */
 
-import { DEFAULT_LOG_PATH } from '../../api/default-addresses-and-paths.js';
+import { DEFAULT_LOG_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import {
   type LaunchPlan,
   type RequestedSettings,
   type RunningSettings,
   SETTINGS_ENDPOINT,
-} from '../../api/settings-endpoint.js';
-import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
-import { normalizeTargetAddress } from '../../core/peer-target-address.js';
+} from '../../lib/api/settings-endpoint.js';
+import {
+  ApiErrorStatus,
+  ApiResponseError,
+  RouterUnreachableError,
+} from '../../lib/api/transport.js';
+import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
 import { list, optional } from '../argument-types.js';
 import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { listSettingsToApply } from '../compare-launch-settings.js';

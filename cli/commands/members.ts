@@ -5,15 +5,15 @@
  */
 
 import type { Argv } from 'yargs';
-import { quoteNickname } from '../../api/host-labels.js';
+import { quoteNickname } from '../../lib/api/host-labels.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   type ChangeMembersRequest,
   type MembersChangePreview,
   RENAME_HOST_ENDPOINT,
-} from '../../api/membership-endpoints.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { parseDuration } from '../../core/duration.js';
+} from '../../lib/api/membership-endpoints.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { parseDuration } from '../../lib/core/duration.js';
 import { flag, list, required, value } from '../argument-types.js';
 import {
   type ArgsOf,

@@ -1,5 +1,5 @@
 /** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
-import { PolicyEndpoints } from '../../api/network-policy-endpoints.js';
+import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.js';
 import { optional, required } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 

@@ -6,16 +6,16 @@ import {
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingTarget,
-} from '../../api/ping-endpoint.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { DEFAULT_MTU } from '../../core/limits.js';
-import { describeAbsentHosts, listAbsentHosts } from '../../health/absent-hosts.js';
+} from '../../lib/api/ping-endpoint.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { DEFAULT_MTU } from '../../lib/core/limits.js';
+import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/absent-hosts.js';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
-} from '../../health/find-endpoint.js';
-import { formatSetMtuCommand, suggestWorkloadMtu } from '../../health/problem-list.js';
+} from '../../lib/health/find-endpoint.js';
+import { formatSetMtuCommand, suggestWorkloadMtu } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';

@@ -4,17 +4,17 @@
  * Source: docs/weave-net-2/cli.md 5.
  */
 
-import type { RouterStatusReport } from '../../api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { SHORT_CONTAINER_ID_LENGTH } from '../../core/container-types.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
 import {
   findAttachments,
   formatHostLabel,
   isPod,
   workloadDisplayName,
-} from '../../health/find-endpoint.js';
-import { listWorkloads } from '../../health/list-workloads.js';
+} from '../../lib/health/find-endpoint.js';
+import { listWorkloads } from '../../lib/health/list-workloads.js';
 import { list } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {

@@ -6,14 +6,14 @@ import type {
   AdvertisedRouteInfo,
   LanRouteChangeRequest,
   RouteGatewayInfo,
-} from '../../api/allow-and-route-endpoints.js';
+} from '../../lib/api/allow-and-route-endpoints.js';
 import {
   EXIT_ROUTE,
   formatReturnRouteAdvice,
   LanRouteEndpoints,
-} from '../../api/allow-and-route-endpoints.js';
-import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../api/exit-node-endpoints.js';
-import { formatProblem } from '../../core/problem.js';
+} from '../../lib/api/allow-and-route-endpoints.js';
+import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../lib/api/exit-node-endpoints.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { flag, required, value } from '../argument-types.js';
 import {
   type ChangeOutcome,

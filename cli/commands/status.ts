@@ -1,7 +1,7 @@
 /** `weave status [VIEW]` prints the state of the network. Source: docs/weave-net-2/cli.md 5. */
-import { OverviewEndpoints } from '../../api/network-overview.js';
-import type { RouterClient } from '../../api/router-client.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
+import { OverviewEndpoints } from '../../lib/api/network-overview.js';
+import type { RouterClient } from '../../lib/api/router-client.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import { flag } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';

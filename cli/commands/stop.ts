@@ -1,9 +1,9 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/weave-net-2/cli.md 4 "stop, reset". */
 
-import { LIST_JOIN_TOKENS_ENDPOINT } from '../../api/join/join-endpoints.js';
-import { errorText } from '../../core/errors.js';
-import { isRevokedStatus } from '../../health/connection-problems.js';
-import { getMembershipState } from '../../health/host-health.js';
+import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
+import { errorText } from '../../lib/core/errors.js';
+import { isRevokedStatus } from '../../lib/health/connection-problems.js';
+import { getMembershipState } from '../../lib/health/host-health.js';
 import { flag } from '../argument-types.js';
 import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';

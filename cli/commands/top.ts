@@ -2,21 +2,21 @@
  * `weave top` shows a live view of each host's latency, loss and throughput, and of dropped frames.
  */
 
-import { HEALTH_LEVELS } from '../../api/host-state.js';
+import { HEALTH_LEVELS } from '../../lib/api/host-state.js';
 import {
   type HostStatusSummary,
   type NetworkOverview,
   OverviewEndpoints,
   type TrafficFlowSummary,
-} from '../../api/network-overview.js';
+} from '../../lib/api/network-overview.js';
 import {
   computeThroughput,
   formatBitRate,
   formatLatency,
   HOST_STATE_LABELS,
   type ThroughputRates,
-} from '../../api/overview-format.js';
-import { formatProblem } from '../../core/problem.js';
+} from '../../lib/api/overview-format.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { numberValue } from '../argument-types.js';
 import { defineCommand } from '../command-interface.js';
 import { formatTable } from '../format-table.js';

@@ -1,33 +1,33 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
-import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/allow-and-route-endpoints.js';
-import { FirewallProbeEndpoints } from '../../api/firewall-probe-endpoints.js';
+import { AllowRuleEndpoints, LanRouteEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
+import { FirewallProbeEndpoints } from '../../lib/api/firewall-probe-endpoints.js';
 import {
   type Delivery,
   PolicyEndpoints,
   type PolicyExplanationReply,
   type PortSpec,
   parsePort,
-} from '../../api/network-policy-endpoints.js';
-import { PING_ENDPOINT } from '../../api/ping-endpoint.js';
-import { isFeatureDisabledError } from '../../api/router-client.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
-import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { cidrContains, isIpv6, parseCidr, parseIp } from '../../core/ip.js';
-import { createSkippedCheck, type Problem } from '../../core/problem.js';
+} from '../../lib/api/network-policy-endpoints.js';
+import { PING_ENDPOINT } from '../../lib/api/ping-endpoint.js';
+import { isFeatureDisabledError } from '../../lib/api/router-client.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { ApiResponseError, RouterUnreachableError } from '../../lib/api/transport.js';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { cidrContains, isIpv6, parseCidr, parseIp } from '../../lib/core/ip.js';
+import { createSkippedCheck, type Problem } from '../../lib/core/problem.js';
 import {
   describeAbsentHost,
   describeAbsentHosts,
   listAbsentHosts,
-} from '../../health/absent-hosts.js';
+} from '../../lib/health/absent-hosts.js';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
-} from '../../health/find-endpoint.js';
-import { chooseSharedSubnet } from '../../health/shared-subnets.js';
+} from '../../lib/health/find-endpoint.js';
+import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';

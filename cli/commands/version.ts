@@ -2,7 +2,7 @@
  * `weave version` prints the version of the running router, or the installed version if none is
  * running.
  */
-import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
+import { ApiResponseError, RouterUnreachableError } from '../../lib/api/transport.js';
 import { defineCommand, printResult } from '../command-interface.js';
 
 export const version = defineCommand({

@@ -4,15 +4,15 @@ import {
   formatDeniedTraffic,
   type RuleTargetProbeResult,
   type UnmatchedRule,
-} from '../../api/allow-and-route-endpoints.js';
-import { joinLabels } from '../../api/host-labels.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
+} from '../../lib/api/allow-and-route-endpoints.js';
+import { joinLabels } from '../../lib/api/host-labels.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   createFault,
   createPassedCheck,
   createSkippedCheck,
   type Problem,
-} from '../../core/problem.js';
+} from '../../lib/core/problem.js';
 import type { DoctorDataSources } from './data-sources.js';
 
 /** Maximum number of entries of one kind. `weave allow` prints the full lists. */

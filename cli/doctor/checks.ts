@@ -3,18 +3,18 @@
  * A check that throws is reported as `UNKNOWN`.
  */
 
-import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
-import { formatOpenSubnet } from '../../api/overview-format.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { errorText } from '../../core/errors.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+import { DEFAULT_CONFIG_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { formatOpenSubnet } from '../../lib/api/overview-format.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { errorText } from '../../lib/core/errors.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   formatTargetArgument,
   getTargetPortOrDefault,
   parseTargetAddress,
   parseTargetHost,
   replaceTargetPort,
-} from '../../core/peer-target-address.js';
+} from '../../lib/core/peer-target-address.js';
 import {
   areaOf,
   createFault,
@@ -23,10 +23,10 @@ import {
   fixByCommand,
   type Problem,
   removeDuplicateProblems,
-} from '../../core/problem.js';
-import { explainConnectionError } from '../../health/connection-problems.js';
-import { assessHostHealth, HOST_AREA } from '../../health/host-health.js';
-import { explainNotReady, isCutOff, problemsOf } from '../../health/problem-list.js';
+} from '../../lib/core/problem.js';
+import { explainConnectionError } from '../../lib/health/connection-problems.js';
+import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
+import { explainNotReady, isCutOff, problemsOf } from '../../lib/health/problem-list.js';
 import { CliCommandError } from '../exit-codes-and-errors.js';
 import { checkRuleTargets, describeRules } from './allow-rule-checks.js';
 import type { DoctorDataSources } from './data-sources.js';

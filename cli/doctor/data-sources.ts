@@ -4,10 +4,13 @@
  * cannot pass by accident.
  */
 
-import { AllowRuleEndpoints } from '../../api/allow-and-route-endpoints.js';
-import { FirewallProbeEndpoints, type ProbePacket } from '../../api/firewall-probe-endpoints.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
+import { AllowRuleEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
+import {
+  FirewallProbeEndpoints,
+  type ProbePacket,
+} from '../../lib/api/firewall-probe-endpoints.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import type { CommandContext } from '../command-interface.js';
 import { checkRoutes } from './route-checks.js';

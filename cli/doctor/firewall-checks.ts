@@ -8,13 +8,13 @@ import type {
   FirewallDrop,
   PacketVerdict,
   ProbePacket,
-} from '../../api/firewall-probe-endpoints.js';
-import { NFT_TABLE } from '../../api/host-resource-names.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../api/status-report.js';
+} from '../../lib/api/firewall-probe-endpoints.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../../api/workload-endpoints.js';
+} from '../../lib/api/workload-endpoints.js';
 import {
   cidrContains,
   FAMILIES,
@@ -27,18 +27,18 @@ import {
   parseEndpoint,
   parseIp,
   stripPrefixLength,
-} from '../../core/ip.js';
-import { MAX_LANES } from '../../core/limits.js';
-import { getLaneUdpPort } from '../../core/mesh-ports.js';
-import { createFault, createWarning, fixByCommand, type Problem } from '../../core/problem.js';
+} from '../../lib/core/ip.js';
+import { MAX_LANES } from '../../lib/core/limits.js';
+import { getLaneUdpPort } from '../../lib/core/mesh-ports.js';
+import { createFault, createWarning, fixByCommand, type Problem } from '../../lib/core/problem.js';
 import {
   getPeerUdpPort,
   isConnectionOverTcp,
   isFastdpHeartbeatMissing,
   isPeerUnresponsive,
-} from '../../health/connection-problems.js';
-import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
-import { assessHostHealth } from '../../health/host-health.js';
+} from '../../lib/health/connection-problems.js';
+import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
+import { assessHostHealth } from '../../lib/health/host-health.js';
 import type { HostInspector } from '../host-actions.js';
 
 /**

@@ -1,9 +1,9 @@
 /** Asks the router to probe this host's routes, for `weave doctor` and `weave route`. */
 
-import { ExitNodeEndpoints } from '../../api/exit-node-endpoints.js';
-import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check-endpoint.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import type { Problem } from '../../core/problem.js';
+import { ExitNodeEndpoints } from '../../lib/api/exit-node-endpoints.js';
+import { ROUTE_CHECK_ENDPOINT } from '../../lib/api/route-check-endpoint.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { CommandContext } from '../command-interface.js';
 
 /** Returns the results for the LAN routes and the exit node that this host uses. */

@@ -3,9 +3,9 @@
  * Source: docs/weave-net-2/cli.md 4 "reset", docs/weave-net-2/host-network.md.
  */
 import { spawnSync } from 'node:child_process';
-import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
-import { listStateFiles, removeStateFiles } from '../../api/io/state-files.js';
-import { resolvePackageFile } from '../../core/io/package-file.js';
+import { DEFAULT_DB_PREFIX } from '../../lib/api/default-addresses-and-paths.js';
+import { listStateFiles, removeStateFiles } from '../../lib/api/io/state-files.js';
+import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { readConfiguredDbPrefix } from './configured-db-prefix.js';
 

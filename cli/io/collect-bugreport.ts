@@ -3,7 +3,10 @@ import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
-import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../api/default-addresses-and-paths.js';
+import {
+  DEFAULT_CONFIG_PATH,
+  DEFAULT_LOG_PATH,
+} from '../../lib/api/default-addresses-and-paths.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import {
   redactCommandOutput,

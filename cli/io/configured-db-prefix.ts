@@ -1,7 +1,10 @@
 /** Finds the state files of a router that is not running. */
 import { existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
+import {
+  DEFAULT_CONFIG_PATH,
+  DEFAULT_DB_PREFIX,
+} from '../../lib/api/default-addresses-and-paths.js';
 
 /**
  * Returns the `db-prefix` from the host's config file, where `weave launch` saves it, or else the

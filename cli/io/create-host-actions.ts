@@ -7,15 +7,18 @@ import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
-import { createHttpTransport } from '../../api/io/http-transport.js';
-import { removeStateFiles } from '../../api/io/state-files.js';
-import type { RequestedSettings } from '../../api/settings-endpoint.js';
-import { ApiErrorStatus } from '../../api/transport.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/container-types.js';
-import { findContainerHostsFile } from '../../core/etc-hosts/io/container-hosts-file.js';
-import { readPackageVersion, resolvePackageFile } from '../../core/io/package-file.js';
-import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
+import {
+  DEFAULT_CONFIG_PATH,
+  DEFAULT_DB_PREFIX,
+} from '../../lib/api/default-addresses-and-paths.js';
+import { createHttpTransport } from '../../lib/api/io/http-transport.js';
+import { removeStateFiles } from '../../lib/api/io/state-files.js';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
+import { ApiErrorStatus } from '../../lib/api/transport.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/container-types.js';
+import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
+import { readPackageVersion, resolvePackageFile } from '../../lib/core/io/package-file.js';
+import { findUnmetRouterRequirement } from '../../lib/core/io/router-requirements.js';
 import { makePathOptionsAbsolute } from '../absolute-path-options.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';

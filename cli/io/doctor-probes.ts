@@ -6,13 +6,13 @@ import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
   type RouterExitRecord,
   StateFileName,
-} from '../../api/host-resource-names.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/slow-link-connect-options.js';
-import { readSockets, SocketState } from '../../core/io/socket-table.js';
-import { readTextIfExists } from '../../core/io/tolerant-read.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
-import { parseTargetAddress } from '../../core/peer-target-address.js';
-import type { ConnectionError } from '../../health/connection-problems.js';
+} from '../../lib/api/host-resource-names.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../lib/api/io/slow-link-connect-options.js';
+import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
+import { readTextIfExists } from '../../lib/core/io/tolerant-read.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import type { ConnectionError } from '../../lib/health/connection-problems.js';
 import type { HostInspector } from '../host-actions.js';
 import { readConfiguredDbPrefix } from './configured-db-prefix.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';

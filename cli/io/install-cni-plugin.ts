@@ -6,18 +6,22 @@
 
 import { existsSync, mkdirSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import { CNI_PLUGIN_NAMES, CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
+import {
+  CNI_PLUGIN_NAMES,
+  CONFLIST_FILE,
+  LEGACY_CNI_CONFIG_FILE,
+} from '../../lib/api/cni-conflist.js';
 import {
   type ConflistSettings,
   findConflistProblems,
   updateConflist,
-} from '../../api/cni-conflist-update.js';
-import { resolvePackageFile } from '../../core/io/package-file.js';
-import { replaceFileSync } from '../../core/io/replace-file.js';
+} from '../../lib/api/cni-conflist-update.js';
+import { resolvePackageFile } from '../../lib/core/io/package-file.js';
+import { replaceFileSync } from '../../lib/core/io/replace-file.js';
 import type { CniInstallResult } from '../host-actions.js';
 
-/** Path of the compiled plugin, dist/cni/plugin/weave-net.cjs. */
-const PLUGIN = resolvePackageFile(import.meta.url, 'dist/cni/plugin/weave-net.cjs');
+/** Path of the compiled plugin, dist/workloads/cni/plugin/weave-net.cjs. */
+const PLUGIN = resolvePackageFile(import.meta.url, 'dist/workloads/cni/plugin/weave-net.cjs');
 
 /**
  * The shell script that is installed as the CNI plugin and starts Node.js. It uses absolute paths,

@@ -24,15 +24,15 @@ import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
-} from '../../api/default-addresses-and-paths.js';
+} from '../../lib/api/default-addresses-and-paths.js';
 import {
   inInitialNamespace,
   readServiceUnit,
   SERVICE_UNIT as UNIT,
-} from '../../api/io/service-unit.js';
-import type { LaunchPlan } from '../../api/settings-endpoint.js';
-import { errorText } from '../../core/errors.js';
-import { editFile } from '../../core/io/edit-file.js';
+} from '../../lib/api/io/service-unit.js';
+import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
+import { errorText } from '../../lib/core/errors.js';
+import { editFile } from '../../lib/core/io/edit-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { HostActions, LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {

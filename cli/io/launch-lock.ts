@@ -6,7 +6,7 @@
 import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { errorCode } from '../../core/errors.js';
+import { errorCode } from '../../lib/core/errors.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 const NAME = 'weave-launch';

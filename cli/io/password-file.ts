@@ -1,8 +1,8 @@
 /** Writes the network password to a file that only root can read. */
 import { mkdirSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { errorText } from '../../core/errors.js';
-import { replaceFileSync } from '../../core/io/replace-file.js';
+import { errorText } from '../../lib/core/errors.js';
+import { replaceFileSync } from '../../lib/core/io/replace-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 /**

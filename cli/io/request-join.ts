@@ -3,12 +3,12 @@
 import { randomBytes } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
-import { STATUS_BY_TRANSIENT_JOIN_ERROR } from '../../api/join/join-endpoints.js';
-import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join/token.js';
-import type { RequestedSettings } from '../../api/settings-endpoint.js';
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { parsePeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { STATUS_BY_TRANSIENT_JOIN_ERROR } from '../../lib/api/join/join-endpoints.js';
+import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { parsePeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import { CliCommandError, EXIT_CODES, IssuerUnreachableError } from '../exit-codes-and-errors.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { savePassword } from './password-file.js';
@@ -49,10 +49,10 @@ export async function askToJoin(
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
   // Load the crypto modules lazily, because no other command needs them.
-  const { redeemJoinToken } = await import('../../api/join/io/redeem-join-token.js');
-  const { saveJoinHistory } = await import('../../api/join/io/join-history.js');
+  const { redeemJoinToken } = await import('../../lib/api/join/io/redeem-join-token.js');
+  const { saveJoinHistory } = await import('../../lib/api/join/io/join-history.js');
   const { getRoleAfterJoin, removePendingJoin, savePendingJoin } = await import(
-    '../../api/join/io/pending-join.js'
+    '../../lib/api/join/io/pending-join.js'
   );
   const { dbPrefix } = local;
   const applicant = {

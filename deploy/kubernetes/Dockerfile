@@ -26,7 +26,7 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=build /image /opt/weave-net
 # The router copies the CNI plugin to the host, together with Node.
-COPY --from=build /src/dist/cni/plugin/weave-net.cjs /usr/local/lib/weave-net/weave-net
+COPY --from=build /src/dist/workloads/cni/plugin/weave-net.cjs /usr/local/lib/weave-net/weave-net
 COPY --from=reference /reference /usr/local/lib/weave-net/reference
 # Weave Net 2 images have the CLI at /home/weave/weave. launch.sh, init.sh and weave-npc only report
 # that the manifests are out of date.

@@ -8,7 +8,7 @@
 import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { parseProgramOptions } from '../../core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { copyRuntimeFiles } from './build-node-programs.js';
 import { stripNativeCode } from './elf-files.js';
 import { NODE_VERSION, writeCodeCaches } from './executables.js';

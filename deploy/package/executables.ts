@@ -1,7 +1,7 @@
 /** The programs that `npm run package` builds. Paths are relative to `dist/`. */
 import { spawnSync } from 'node:child_process';
 import { join } from 'node:path';
-import { resolvePackageFile } from '../../core/io/package-file.js';
+import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 
 export type Architecture = 'x64' | 'arm64';
 
@@ -16,7 +16,7 @@ export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: st
   { name: 'weaver', entry: 'router/main.js' },
   { name: 'weave', entry: 'cli/weave.js' },
   // `weave setup` installs this CNI plugin on hosts without Kubernetes.
-  { name: 'weave-net', entry: 'cni/plugin/weave-net.cjs' },
+  { name: 'weave-net', entry: 'workloads/cni/plugin/weave-net.cjs' },
 ];
 
 /**

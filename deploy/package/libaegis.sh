@@ -36,6 +36,6 @@ compile() {
   "$compiler" -O3 -fPIC -shared -Ic_src/include "$@" c_src/aegis256/*.c c_src/common/common.c \
     c_src/common/cpu.c -o "$target"
 }
-# sys/crypto/aegis.ts checks that the CPU supports these instructions before loading the library.
+# lib/sys/crypto/aegis.ts checks that the CPU supports these instructions before loading the library.
 compile x64 $x64_cc -maes -mavx
 compile arm64 $arm64_cc -march=armv8-a+crypto

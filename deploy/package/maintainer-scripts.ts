@@ -1,6 +1,6 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
-import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
-import { PACKAGE_HOME } from '../../api/io/service-unit.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { PACKAGE_HOME } from '../../lib/api/io/service-unit.js';
 
 /**
  * A shell condition that is false in a chroot. While an image is built, the network, the router

@@ -6,7 +6,7 @@
 
 import { COMMANDS } from '../../cli/command-list.js';
 import { formatGlobalOptions, listCommandHelp } from '../../cli/help.js';
-import type { OptionSpec } from '../../core/option-spec.js';
+import type { OptionSpec } from '../../lib/core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
 import { optionGroups } from '../../router/options/option-table.js';
 

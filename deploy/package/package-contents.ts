@@ -13,9 +13,9 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
-import { PACKAGE_HOME } from '../../api/io/service-unit.js';
 import { generateCompletionScript } from '../../cli/completion.js';
-import { readPackageVersion } from '../../core/io/package-file.js';
+import { PACKAGE_HOME } from '../../lib/api/io/service-unit.js';
+import { readPackageVersion } from '../../lib/core/io/package-file.js';
 import { listDocumentPaths } from './document-paths.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
 import {

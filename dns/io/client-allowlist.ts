@@ -4,9 +4,9 @@
  */
 import { BlockList, isIPv4 } from 'node:net';
 import { networkInterfaces } from 'node:os';
-import { isIpv6 } from '../../core/ip.js';
-import { InterfaceChangeMonitor } from '../../sys/netlink/route-change-monitor.js';
-import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { isIpv6 } from '../../lib/core/ip.js';
+import { InterfaceChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 
 export interface LocalAddress {
   readonly address: string;

@@ -7,13 +7,13 @@
  * 3. The query is either answered from the local zone or forwarded to the upstream resolvers.
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
-import type { Clock } from '../../core/clock.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { FairQueue } from '../../core/io/fair-queue.js';
-import { PeriodicTask } from '../../core/io/periodic-task.js';
-import type { Cidr } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
-import type { Random } from '../../core/random.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { FairQueue } from '../../lib/core/io/fair-queue.js';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
+import type { Cidr } from '../../lib/core/ip.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { Random } from '../../lib/core/random.js';
 import {
   classifyDnsQuery,
   createDnsErrorResponse,

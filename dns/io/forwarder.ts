@@ -9,10 +9,10 @@
  */
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { Clock } from '../../core/clock.js';
-import { errorCode } from '../../core/errors.js';
-import type { Random } from '../../core/random.js';
-import { randomIntBelow } from '../../core/random.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { errorCode } from '../../lib/core/errors.js';
+import type { Random } from '../../lib/core/random.js';
+import { randomIntBelow } from '../../lib/core/random.js';
 import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,

@@ -8,11 +8,11 @@
  * server then also listens on a fallback port for as long as another program has the usual one.
  */
 
-import { isDockerBridge } from '../../core/docker-bridges.js';
-import { errorCode } from '../../core/errors.js';
-import { readSocketsOrNone } from '../../core/io/socket-table.js';
-import { describeBindError } from '../../core/listen-address.js';
-import type { Logger } from '../../core/log.js';
+import { isDockerBridge } from '../../lib/core/docker-bridges.js';
+import { errorCode } from '../../lib/core/errors.js';
+import { readSocketsOrNone } from '../../lib/core/io/socket-table.js';
+import { describeBindError } from '../../lib/core/listen-address.js';
+import type { Logger } from '../../lib/core/log.js';
 import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.js';
 import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.js';
 import {

@@ -5,7 +5,7 @@
 import { once } from 'node:events';
 import { connect, Socket } from 'node:net';
 import { DgramAsPromised } from 'dgram-as-promised';
-import { WeaveError } from '../../core/errors.js';
+import { WeaveError } from '../../lib/core/errors.js';
 import { DNS_HEADER_BYTES } from '../parse-query.js';
 
 export type DnsTransport = 'udp' | 'tcp';

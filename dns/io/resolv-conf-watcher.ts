@@ -4,10 +4,10 @@
  * yet.
  */
 import { statSync } from 'node:fs';
-import { errorCode, errorText } from '../../core/errors.js';
-import { readRegularFileOrNull } from '../../core/io/edit-file.js';
-import { PeriodicTask } from '../../core/io/periodic-task.js';
-import type { Logger } from '../../core/log.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { readRegularFileOrNull } from '../../lib/core/io/edit-file.js';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
+import type { Logger } from '../../lib/core/log.js';
 import { parseNameServers } from '../resolv-conf.js';
 
 /** Interval for polling the file for changes. */

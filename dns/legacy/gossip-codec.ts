@@ -6,9 +6,9 @@
  *
  * Source: docs/weave-net-2/weavedns.md 4.1.
  */
-import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
-import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
+import { formatIpv4, type Ipv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   compareNameEntriesInWireOrder,
   type DnsGossipMessage,

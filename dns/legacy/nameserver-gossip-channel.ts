@@ -4,10 +4,10 @@
  * entries for those hosts are relayed, but are not added to the local name table.
  * Source: docs/weave-net-2/weavedns.md 4.
  */
-import type { Clock } from '../../core/clock.js';
-import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
-import { splitGobList } from '../../core/gob/split-stream.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
+import { splitGobList } from '../../lib/core/gob/split-stream.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type {
   DigestSyncState,
   GossipChannel,

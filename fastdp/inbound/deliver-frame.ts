@@ -3,8 +3,8 @@
  * bridge, and also forwards broadcasts along the source peer's broadcast tree.
  * Source: docs/weave-net-2/wire-protocol.md 12.2 steps 2 to 4.
  */
-import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { ActivePeerTracker } from '../active-peer-tracker.js';
 import type { DataPlaneCounters } from '../counters.js';
 import type { TapPort } from '../datagram-and-tap-ports.js';

@@ -6,7 +6,7 @@
  * FLOW_CACHE_TTL_MS.
  */
 
-import type { SocketAddress } from '../../core/socket-address.js';
+import type { SocketAddress } from '../../lib/core/socket-address.js';
 import type { Link } from '../link/link.js';
 import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
 import { DataViewCache } from '../packet/checksum.js';

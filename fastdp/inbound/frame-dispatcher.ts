@@ -4,9 +4,9 @@
  * written to the local bridge.
  * Source: docs/weave-net-2/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
 import { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { ForwardingTable } from '../forwarding-table.js';

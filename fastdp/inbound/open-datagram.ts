@@ -4,7 +4,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 10.3 step 2, 10.4, 10.5.
  */
 
-import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
+import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
 import type { SecretboxKeys } from '../keys/secretbox-keys.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';

@@ -3,7 +3,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 10.3.
  */
 
-import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
+import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { ForwardingTable } from '../forwarding-table.js';

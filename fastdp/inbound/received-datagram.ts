@@ -2,7 +2,7 @@
  * Holds the received datagram being processed. The data plane reuses one instance to avoid
  * allocation.
  */
-import { SocketAddress } from '../../core/socket-address.js';
+import { SocketAddress } from '../../lib/core/socket-address.js';
 import { DecryptResult } from '../keys/aead-keys.js';
 import type { Link } from '../link/link.js';
 

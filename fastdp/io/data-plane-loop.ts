@@ -6,18 +6,18 @@
  */
 
 import { performance } from 'node:perf_hooks';
-import type { AeadCiphers, Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { SocketAddress } from '../../core/socket-address.js';
-import { TokenBucket } from '../../core/token-bucket.js';
-import { sleepMicroseconds, yieldCpu } from '../../sys/cpu-scheduling.js';
-import { Epoll } from '../../sys/epoll.js';
-import type { EventFd } from '../../sys/eventfd.js';
-import { errnoName } from '../../sys/libc.js';
-import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
-import type { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { SocketAddress } from '../../lib/core/socket-address.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { sleepMicroseconds, yieldCpu } from '../../lib/sys/cpu-scheduling.js';
+import { Epoll } from '../../lib/sys/epoll.js';
+import type { EventFd } from '../../lib/sys/eventfd.js';
+import { errnoName } from '../../lib/sys/libc.js';
+import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
+import type { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 import { DataPlaneCounters } from '../counters.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';

@@ -8,8 +8,8 @@ import {
   receiveMessageOnPort,
   Worker,
 } from 'node:worker_threads';
-import { errorText } from '../../core/errors.js';
-import type { EventFd } from '../../sys/eventfd.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { EventFd } from '../../lib/sys/eventfd.js';
 import type { DataPlaneWorkerData } from './data-plane.worker.js';
 import { LoopLivenessTimestamp } from './loop-liveness-timestamp.js';
 import { TcpBacklog } from './tcp-backlog.js';

@@ -7,18 +7,18 @@
 // iteration.
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { createForwardingLogger } from '../../core/log.js';
-import { requestShortTimeSlice, setThreadNice } from '../../sys/cpu-scheduling.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { createForwardingLogger } from '../../lib/core/log.js';
+import { requestShortTimeSlice, setThreadNice } from '../../lib/sys/cpu-scheduling.js';
 import {
   loadAesGcmBackend,
   loadAndTestAegisBackend,
   loadChaChaBackend,
-} from '../../sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../sys/crypto/secretbox.js';
-import { EventFd } from '../../sys/eventfd.js';
-import { enterNetns } from '../../sys/netns.js';
-import { ANY_ADDRESS, UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+} from '../../lib/sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
+import { EventFd } from '../../lib/sys/eventfd.js';
+import { enterNetns } from '../../lib/sys/netns.js';
+import { ANY_ADDRESS, UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.js';
 import { LoopLivenessTimestamp } from './loop-liveness-timestamp.js';
 import { runOffloadSelfTest } from './offload-self-test.js';

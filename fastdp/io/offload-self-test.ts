@@ -7,19 +7,19 @@
  *   writing TAP device ── bridge ─┬─ TAP device without offloads
  *                                 └─ TAP device with offloads
  *
- * NICs are not tested here. sys/udp/send-batch.ts detects a NIC that rejects UDP GSO, and
+ * NICs are not tested here. lib/sys/udp/send-batch.ts detects a NIC that rejects UDP GSO, and
  * link/udp-gso-loss-detector.ts detects a NIC that corrupts the datagrams.
  */
-import { errorCode } from '../../core/errors.js';
-import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
-import { createUnderlayPath } from '../../core/socket-address.js';
-import { NativeMemory } from '../../sys/native-memory.js';
-import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import { withNewNetns } from '../../sys/netns.js';
-import { PollSet } from '../../sys/poll.js';
-import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
-import { SendBatch } from '../../sys/udp/send-batch.js';
-import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+import { errorCode } from '../../lib/core/errors.js';
+import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
+import { createUnderlayPath } from '../../lib/core/socket-address.js';
+import { NativeMemory } from '../../lib/sys/native-memory.js';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import { withNewNetns } from '../../lib/sys/netns.js';
+import { PollSet } from '../../lib/sys/poll.js';
+import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
+import { SendBatch } from '../../lib/sys/udp/send-batch.js';
+import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 import { DataPlaneCounters } from '../counters.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import {

@@ -4,14 +4,15 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { WeaveError } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
-import type { Mac } from '../../core/mac.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { Mac } from '../../lib/core/mac.js';
 import type {
   MulticastMembershipQuery,
   MulticastSnoopingEvent,
-} from '../../core/multicast-group.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+} from '../../lib/core/multicast-group.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { EventFd } from '../../lib/sys/eventfd.js';
 import type {
   ForwardingTables,
   LinkTraffic,
@@ -20,7 +21,6 @@ import type {
   TransportConnectionParams,
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
-import { EventFd } from '../../sys/eventfd.js';
 import { combineFrameLoss } from '../link/frame-loss-meter.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';

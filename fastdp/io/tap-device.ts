@@ -2,10 +2,10 @@
  * The data plane's TAP device. Reports when the device goes down or is deleted, and recreates a
  * deleted device. See tap-reader.ts and tap-writer.ts for the handling of frames.
  */
-import { errorCode } from '../../core/errors.js';
-import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
-import { Errno, errnoName } from '../../sys/libc.js';
-import type { NativeMemory } from '../../sys/native-memory.js';
+import { errorCode } from '../../lib/core/errors.js';
+import { Tap, type TapOptions } from '../../lib/sys/ethernet/tap.js';
+import { Errno, errnoName } from '../../lib/sys/libc.js';
+import type { NativeMemory } from '../../lib/sys/native-memory.js';
 import { VNET_HEADER_BYTES } from './offload/vnet-header.js';
 import type { OffloadStateTracker } from './offload-state-tracker.js';
 import type { DataPlaneDeviceEvent } from './thread-messages.js';

@@ -11,9 +11,9 @@
  *
  * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
  */
-import type { PeerName } from '../../core/peer-name.js';
-import { BpfMap, BpfProgram } from '../../sys/bpf/bpf.js';
-import { BpfAssembler } from '../../sys/bpf/bpf-assembler.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { BpfMap, BpfProgram } from '../../lib/sys/bpf/bpf.js';
+import { BpfAssembler } from '../../lib/sys/bpf/bpf-assembler.js';
 import type { MacTableObserver } from '../mac-table.js';
 import { readU48, writeU48 } from '../packet/datagram-layout.js';
 import { TCP, UDP } from '../packet/transport-protocol.js';

@@ -6,7 +6,7 @@
  * flow queue is useful, which is when small frames wait behind the backlog or CoDel has to act.
  */
 import { randomInt } from 'node:crypto';
-import type { NativeMemory } from '../../sys/native-memory.js';
+import type { NativeMemory } from '../../lib/sys/native-memory.js';
 import { FLOW_COUNT, FlowQueue, type QueueCounters } from '../queue/flow-queue.js';
 import { VNET_HEADER_BYTES } from './offload/vnet-header.js';
 

@@ -3,7 +3,7 @@
  * FIFO, so the reader reads faster than the data plane sends. A backlog then forms in the reader's
  * flow queue instead, where it does not delay other flows.
  */
-import type { NativeMemory } from '../../sys/native-memory.js';
+import type { NativeMemory } from '../../lib/sys/native-memory.js';
 import { PUNT_HEADER_BYTES } from '../kernel/bpf-map-layout.js';
 import type { QueueCounters } from '../queue/flow-queue.js';
 import { NO_ENTRY } from '../queue/frame-ring.js';

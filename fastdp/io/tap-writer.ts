@@ -3,7 +3,7 @@
  * UDP socket has a backlog, frames go through a flow queue instead of being written immediately.
  * The loop can then empty the socket, which is a FIFO, and let other flows pass the bulk transfers.
  */
-import { NativeMemory, NativeMemoryCache } from '../../sys/native-memory.js';
+import { NativeMemory, NativeMemoryCache } from '../../lib/sys/native-memory.js';
 import type { TapPort } from '../datagram-and-tap-ports.js';
 import { BufferCopier } from '../packet/buffer-copier.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';

@@ -4,14 +4,14 @@
  * data plane thread sends reports back through the same MessagePort. All messages must support
  * structured cloning.
  */
-import type { Ip } from '../../core/ip.js';
-import type { LogFields, LogLevel } from '../../core/log.js';
-import type { Mac } from '../../core/mac.js';
+import type { Ip } from '../../lib/core/ip.js';
+import type { LogFields, LogLevel } from '../../lib/core/log.js';
+import type { Mac } from '../../lib/core/mac.js';
 import type {
   MulticastMembershipQuery,
   MulticastSnoopingEvent,
-} from '../../core/multicast-group.js';
-import type { PeerName } from '../../core/peer-name.js';
+} from '../../lib/core/multicast-group.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
   LinkTraffic,

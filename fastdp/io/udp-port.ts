@@ -1,11 +1,11 @@
 /** Implements DatagramPort with one pair of UDP sockets per address family. */
-import type { Family } from '../../core/ip.js';
-import type { UnderlayPath } from '../../core/socket-address.js';
-import { Errno } from '../../sys/libc.js';
-import { NativeMemory } from '../../sys/native-memory.js';
-import { RECEIVE_SLOT_BYTES } from '../../sys/udp/receive-batch.js';
-import { SendBatch, type SendCounters } from '../../sys/udp/send-batch.js';
-import { getPathMtu, type UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+import type { Family } from '../../lib/core/ip.js';
+import type { UnderlayPath } from '../../lib/core/socket-address.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { NativeMemory } from '../../lib/sys/native-memory.js';
+import { RECEIVE_SLOT_BYTES } from '../../lib/sys/udp/receive-batch.js';
+import { SendBatch, type SendCounters } from '../../lib/sys/udp/send-batch.js';
+import { getPathMtu, type UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 import type { DatagramPort, SendFailure } from '../datagram-and-tap-ports.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/datagram-builder.js';
 import { TAP_QUEUE_BYTES } from './tap-queue.js';

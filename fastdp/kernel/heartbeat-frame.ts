@@ -12,7 +12,7 @@
  * Weave Net 2 sends zeros in place of MARK and ignores the field.
  * Source: docs/weave-net-2/wire-protocol.md 11.2.
  */
-import { type Ip, isIpv6 } from '../../core/ip.js';
+import { type Ip, isIpv6 } from '../../lib/core/ip.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 
 const VXLAN_HEADER_BYTES = 8;

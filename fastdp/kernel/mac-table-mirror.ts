@@ -7,8 +7,8 @@
  * be restarting. Addresses that were added before this host's router restarted are also kept. In
  * both cases, the address expires after ten minutes without traffic.
  */
-import type { Mac } from '../../core/mac.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Mac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { MacTableEntryStatus } from '../status.js';
 
 /** The kernel's MAC address map, implemented in io/bpf-mac-address-map.ts. */

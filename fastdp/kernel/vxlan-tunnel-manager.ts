@@ -16,9 +16,9 @@
  * neighbour may have been removed from the network. This also applies to connections between
  * trusted subnets. A path does not linger after `weave forget` either.
  */
-import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../lib/core/ip.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
   TransportConnectionParams,

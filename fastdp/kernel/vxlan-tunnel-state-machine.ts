@@ -19,7 +19,7 @@
  *   the path only if the router responds.
  */
 
-import type { Ip } from '../../core/ip.js';
+import type { Ip } from '../../lib/core/ip.js';
 import {
   COUNTER_POLL_INTERVAL_MS,
   FastPathLivenessMonitor,

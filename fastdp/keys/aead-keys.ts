@@ -6,13 +6,13 @@
  *   sender     add(key n + 1) ──▶ use() ──▶ encrypts with key n + 1
  *   receiver   add(key n + 1) ──▶ decrypts with keys n and n + 1
  */
-import { wipeBytes } from '../../core/bytes.js';
+import { wipeBytes } from '../../lib/core/bytes.js';
 import {
   type AeadFactory,
   type AeadOpener,
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
-} from '../../core/crypto/datagram-ciphers.js';
+} from '../../lib/core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
 import {
   AEAD_KEY_EPOCH_OFFSET,

@@ -11,9 +11,9 @@
  * start at zero.
  */
 import { hkdfSync } from 'node:crypto';
-import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
-import type { AeadCiphers, AeadFactory } from '../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
+import type { AeadCiphers, AeadFactory } from '../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { writeU16, writeU48 } from '../packet/datagram-layout.js';
 

@@ -18,9 +18,13 @@
  *   key ‖ salt = HKDF(shared key,
  *                     info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
-import { wipeBytes } from '../../core/bytes.js';
-import type { AeadCiphers, AeadOpener, AeadSealer } from '../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { wipeBytes } from '../../lib/core/bytes.js';
+import type {
+  AeadCiphers,
+  AeadOpener,
+  AeadSealer,
+} from '../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PairKey } from '../../mesh/overlay-transport.js';
 import { DropReason } from '../drop-reason.js';
 import {

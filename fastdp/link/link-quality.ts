@@ -12,7 +12,7 @@
  * that traffic would only move the congestion.
  */
 
-import { nextBackoffMs } from '../../core/backoff.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
 import {
   GOOD_LINK_COST_MS,
   type LinkCost,

@@ -4,12 +4,12 @@
  * Source: docs/weave-net-2/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
-import type { AeadCiphers } from '../../core/crypto/datagram-ciphers.js';
-import { NONCE_BYTES } from '../../core/crypto/nacl-sizes.js';
-import { WeaveError } from '../../core/errors.js';
-import { parseIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { SocketAddress } from '../../core/socket-address.js';
+import type { AeadCiphers } from '../../lib/core/crypto/datagram-ciphers.js';
+import { NONCE_BYTES } from '../../lib/core/crypto/nacl-sizes.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { parseIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { SocketAddress } from '../../lib/core/socket-address.js';
 import type { TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';

@@ -2,8 +2,8 @@
  * Tracks the ports that NATs assign to the two ends of a link. Each end reports the source address
  * that it observes to the other, and probes a new source port before it sends frames to that port.
  */
-import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
-import type { SocketAddress } from '../../core/socket-address.js';
+import { type Endpoint, ipBytes, ipFromBytes } from '../../lib/core/ip.js';
+import type { SocketAddress } from '../../lib/core/socket-address.js';
 import { LinkControlMessageType, type ReachabilityAction } from './reachability-monitor.js';
 
 /**

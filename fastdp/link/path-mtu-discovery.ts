@@ -21,8 +21,8 @@
  * If no probe is acknowledged, the MTU is left unchanged, because the path is down or slow.
  * Timeouts scale with the measured acknowledgement delay.
  */
-import type { Family } from '../../core/ip.js';
-import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js';
+import type { Family } from '../../lib/core/ip.js';
+import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
 import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
 import {
   COMMON_UNDERLAY_MTU,

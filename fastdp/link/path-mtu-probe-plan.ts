@@ -1,5 +1,5 @@
 /** Probe sizes and timeouts for path MTU discovery. */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { OVERSIZED_MTU_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
 
 /**

@@ -6,7 +6,7 @@
  * On a lane, the monitor sends no probes. It only reports the lane's traffic counts, which the mesh
  * passes to the primary data plane thread.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   GOOD_LINK_COST_MS,
   type LinkCost,

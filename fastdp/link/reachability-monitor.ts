@@ -2,8 +2,8 @@
  * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
  * implements it for v3 peers, and `legacy/heartbeat-monitor.ts` for Weave Net 2 peers.
  */
-import { type Endpoint, formatEndpoint } from '../../core/ip.js';
-import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
+import { type Endpoint, formatEndpoint } from '../../lib/core/ip.js';
+import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 
 /**

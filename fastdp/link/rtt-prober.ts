@@ -15,8 +15,8 @@
  * includes the delay of the TCP connection.
  */
 
-import { ByteWriter } from '../../core/bytes.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { readU32 } from '../packet/datagram-layout.js';
 import { Ecn } from '../packet/ecn.js';

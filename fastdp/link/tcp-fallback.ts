@@ -8,7 +8,7 @@
  * fallback is used only while the neighbour responds over TCP, so that traffic is not routed over a
  * link on which both protocols have failed.
  */
-import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import {
   LinkControlMessageType,

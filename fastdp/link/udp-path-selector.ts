@@ -9,7 +9,7 @@
  * When the `SilenceDetector` finds that the path has failed, frames go through a relay while this
  * host probes all candidate addresses again. `NatPortDiscovery` follows changes of NAT mappings.
  */
-import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
+import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
 import { NatPortDiscovery } from './nat-port-discovery.js';
 import {
   describeUdpFailure,

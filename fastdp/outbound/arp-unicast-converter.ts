@@ -15,7 +15,7 @@
  * and duplicate address detection are always flooded. Unicast requests are ordinary frames, so
  * legacy peers forward them too.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import {
   type AddressResolutionMessage,
   type IpAddressMapKey,

@@ -5,7 +5,7 @@
  * Source: RFC 9293 section 3.7.1, RFC 6691, RFC 1624.
  */
 
-import { IPV6_MIN_MTU } from '../../core/limits.js';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import { readU16, writeU16 } from '../packet/datagram-layout.js';
 import { type Frame, FrameKind } from '../packet/frame.js';
 import { TCP } from '../packet/transport-protocol.js';

@@ -8,10 +8,10 @@
  * collected in a fixed pool of datagram builders. Each builder serves one next hop and DF flag.
  */
 
-import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { UnderlayPath } from '../../core/socket-address.js';
+import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
+import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { UnderlayPath } from '../../lib/core/socket-address.js';
 import type { DataPlaneCounters } from '../counters.js';
 import type { DatagramPort } from '../datagram-and-tap-ports.js';
 import { DropReason } from '../drop-reason.js';

@@ -7,7 +7,7 @@
  *
  * Source: docs/protocol.md 10.2.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { readU16, readU32, readU48, writeU32, writeU48 } from '../packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../packet/frame.js';
 

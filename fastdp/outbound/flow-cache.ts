@@ -3,7 +3,7 @@
  * Frames with the same MAC addresses and EtherType as the previous frame skip MAC learning and the
  * route lookup.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
 import { DataViewCache } from '../packet/checksum.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';

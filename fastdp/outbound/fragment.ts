@@ -12,7 +12,7 @@
  * drops such packets if they are too large, whereas this stage lets the underlay fragment the
  * datagram.
  */
-import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { LinkLifecycle } from '../link/link-lifecycle.js';
 import { checksumAdd, checksumFinish } from '../packet/checksum.js';
 import { copyBytes, readU16, writeU16 } from '../packet/datagram-layout.js';

@@ -13,9 +13,9 @@
  * loops while routers disagree about the topology.
  * Source: docs/weave-net-2/wire-protocol.md 12.1 to 12.4, note C15.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { ActivePeerTracker } from '../active-peer-tracker.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';

@@ -1,10 +1,10 @@
 /**
  * Snoops IGMP and MLD messages from local workloads, and queues them for the main thread, which
- * maintains the group membership table (multicast/).
+ * maintains the group membership table (features/multicast/).
  */
-import type { Mac } from '../../core/mac.js';
-import type { MulticastSnoopingEvent } from '../../core/multicast-group.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import type { Mac } from '../../lib/core/mac.js';
+import type { MulticastSnoopingEvent } from '../../lib/core/multicast-group.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { Frame } from '../packet/frame.js';
 import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
 

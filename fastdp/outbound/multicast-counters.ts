@@ -2,8 +2,8 @@
  * Counts the multicast traffic sent by local workloads, for status reports and rate measurement.
  */
 
-import type { Mac } from '../../core/mac.js';
-import { formatMulticastGroup, readMulticastGroup } from '../../core/multicast-group.js';
+import type { Mac } from '../../lib/core/mac.js';
+import { formatMulticastGroup, readMulticastGroup } from '../../lib/core/multicast-group.js';
 import type { Frame } from '../packet/frame.js';
 import { getFrameIpFamily, getMulticastDestinationOffset } from '../packet/igmp-mld.js';
 import type { MulticastStreamStats } from '../status.js';

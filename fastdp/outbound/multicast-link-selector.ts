@@ -14,9 +14,9 @@
  * Groups are identified by MAC address, for both IPv4 and IPv6. Several groups can share a MAC
  * address, so a host may receive more than it needs.
  */
-import type { Mac } from '../../core/mac.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import type { Mac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { ActivePeerTracker } from '../active-peer-tracker.js';
 import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
@@ -78,8 +78,8 @@ export class MulticastLinkSelector {
   readonly #activePeers: ActivePeerTracker;
   /**
    * The MAC addresses of the multicast groups that each remote host subscribes to. A host without
-   * an entry receives all groups. MAX_PAIRS in multicast/group-subscriptions.ts limits the total
-   * size.
+   * an entry receives all groups. MAX_PAIRS in features/multicast/group-subscriptions.ts limits the
+   * total size.
    */
   readonly #subscriptions = new Map<PeerName, ReadonlySet<number>>();
   /** The multicast distribution tree of each source peer. The map is cleared when routes change. */

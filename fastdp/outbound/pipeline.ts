@@ -3,7 +3,7 @@
  * transmit. Relayed frames enter at the forwarding stage.
  * Source: docs/weave-net-2/wire-protocol.md 12.1.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';

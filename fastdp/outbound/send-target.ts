@@ -4,7 +4,7 @@
  * The peer name fields are initialised to null on purpose. If they only ever held numbers, V8 would
  * store them as unboxed doubles and allocate a heap number each time one is read.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Link } from '../link/link.js';
 
 export class SendTarget {

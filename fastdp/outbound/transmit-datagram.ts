@@ -3,7 +3,7 @@
  * current endpoint.
  * Source: docs/weave-net-2/wire-protocol.md 10.1.
  */
-import type { UnderlayPath } from '../../core/socket-address.js';
+import type { UnderlayPath } from '../../lib/core/socket-address.js';
 import type { DatagramPort } from '../datagram-and-tap-ports.js';
 import type { Link } from '../link/link.js';
 

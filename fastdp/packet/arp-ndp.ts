@@ -1,5 +1,5 @@
 /** Parses ARP (RFC 826) and IPv6 neighbour discovery (RFC 4861 4.3, 4.4) requests and replies. */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';
 import { type Frame, FrameKind } from './frame.js';
 

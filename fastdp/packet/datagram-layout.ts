@@ -23,9 +23,9 @@
  * Peer names are 48-bit numbers. Each is read as a 16-bit and a 32-bit integer, to avoid using
  * BigInt on the hot path.
  */
-import type { Family } from '../../core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Family } from '../../lib/core/ip.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { DropReason } from '../drop-reason.js';
 

@@ -1,5 +1,5 @@
 /** Hashes the fields that identify the flow of an Ethernet frame. */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { readU16 } from './datagram-layout.js';
 import { findIpHeader, isIpv4At } from './frame.js';
 import { TCP, UDP } from './transport-protocol.js';

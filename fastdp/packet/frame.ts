@@ -4,7 +4,7 @@
  * allocate.
  * Source: docs/weave-net-2/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';
 
 export const ETHERTYPE_IPV4 = 0x0800;

@@ -7,8 +7,8 @@
  *   IPv4   Ethernet, tags | IP header (20) | 03 04 sum 0000 mtu16 | original IP header, 8 bytes
  *   IPv6   Ethernet, tags | IP header (40) | 02 00 sum mtu32      | original packet, 1280 in total
  */
-import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { checksumAdd, checksumFinish } from './checksum.js';
 import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layout.js';
 import { type Frame, FrameKind } from './frame.js';

@@ -2,8 +2,8 @@
  * Classifies multicast frames, parses IGMP and MLD reports, and builds queries.
  * Source: RFC 1112, 2236, 3376 (IGMPv1 to 3), 2710, 3810 (MLDv1 and 2), 7761 (PIM).
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.js';
 import {
   type IpFamily,
   isSnoopedGroup,
@@ -11,7 +11,7 @@ import {
   type MulticastMembershipReport,
   multicastGroupToBytes,
   readMulticastGroup,
-} from '../../core/multicast-group.js';
+} from '../../lib/core/multicast-group.js';
 import { checksumAdd, checksumFinish } from './checksum.js';
 import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type Frame, FrameKind } from './frame.js';

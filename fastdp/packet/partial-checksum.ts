@@ -10,7 +10,7 @@
  * is hidden, but any 16-bit checksum misses errors at the same rate.
  * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { completeChecksum, DataViewCache } from './checksum.js';
 import { readU16 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './frame.js';

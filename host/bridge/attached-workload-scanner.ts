@@ -5,9 +5,9 @@
  * Source: docs/weave-net-2/cli.md 9 (`ps`).
  */
 
-import { NFT_TABLE } from '../../api/host-resource-names.js';
-import { errorText, isResourceExhaustion } from '../../core/errors.js';
-import { formatCidr } from '../../core/ip.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
+import { formatCidr } from '../../lib/core/ip.js';
 import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../linux/host-deps.js';
 import { type AttachedWorkload, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { Bridge } from './bridge.js';

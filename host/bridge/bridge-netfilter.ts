@@ -6,7 +6,7 @@
  * The option is set on the Weave bridge only, because the `net.bridge.bridge-nf-call-*` sysctls
  * would affect every bridge on the host.
  */
-import { errorText } from '../../core/errors.js';
+import { errorText } from '../../lib/core/errors.js';
 import type { HostDeps } from '../linux/host-deps.js';
 
 const MODULE = 'br_netfilter';

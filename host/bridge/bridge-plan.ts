@@ -3,9 +3,9 @@
  * bridge from a previous run or from Weave Net 2.
  * Source: docs/weave-net-2/host-network.md 1, 2, 3.
  */
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import { WeaveError } from '../../core/errors.js';
-import { DEFAULT_MTU } from '../../core/limits.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { DEFAULT_MTU } from '../../lib/core/limits.js';
 import {
   DOCKER_VETH_NAME_PREFIXES,
   LEGACY_BRIDGE_VETH_NAME,

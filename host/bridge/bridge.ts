@@ -3,9 +3,9 @@
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
 
-import { WeaveError } from '../../core/errors.js';
-import { type Mac, parseMac } from '../../core/mac.js';
-import { createWarning, fixByCommand } from '../../core/problem.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { type Mac, parseMac } from '../../lib/core/mac.js';
+import { createWarning, fixByCommand } from '../../lib/core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP } from '../linux/interface-names.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';

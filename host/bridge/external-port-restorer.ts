@@ -4,9 +4,9 @@
  * stored state. A port that leaves a bridge that still exists was detached on purpose, and is
  * forgotten.
  */
-import { errorText } from '../../core/errors.js';
-import { readKernelBootId } from '../../core/io/boot-id.js';
-import { createFault, type Problem } from '../../core/problem.js';
+import { errorText } from '../../lib/core/errors.js';
+import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import { createFault, type Problem } from '../../lib/core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWeaveBridgePort } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';

@@ -1,7 +1,8 @@
 /** Handles events from the TAP device and the data plane that reads it. */
-import { errorCode, errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
+
 import type { DataPlaneDeviceEvent } from '../../fastdp/io/thread-messages.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
 
 export interface TapEventDeps {
   /** Attaches a newly created TAP device to the bridge. */

@@ -3,11 +3,11 @@
  * so a new pod must not inherit those of an earlier pod with the same address.
  */
 
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import type { Ip } from '../../core/ip.js';
-import { createWarning, type Problem } from '../../core/problem.js';
-import { Conntrack } from '../../sys/netlink/conntrack.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { Ip } from '../../lib/core/ip.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
 
 export class ConntrackFlusher {
   readonly #env: Env;

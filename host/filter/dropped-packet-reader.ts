@@ -3,10 +3,10 @@
  * queues them until they are read, and discards them if the queue overflows.
  */
 
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { createWarning, type Problem } from '../../core/problem.js';
-import { type LoggedPacket, NflogReader } from '../../sys/netlink/nflog-reader.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { type LoggedPacket, NflogReader } from '../../lib/sys/netlink/nflog-reader.js';
 
 /**
  * Maximum number of netlink datagrams to read in one call to `poll`. Each datagram contains about

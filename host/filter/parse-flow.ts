@@ -3,7 +3,7 @@
  * TCP, UDP or SCTP ports.
  * Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
  */
-import { type Ip, ipFromBytes } from '../../core/ip.js';
+import { type Ip, ipFromBytes } from '../../lib/core/ip.js';
 
 /**
  * The number of bytes to capture per packet. This covers an IPv4 header with options, or an IPv6

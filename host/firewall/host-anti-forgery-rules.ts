@@ -1,9 +1,10 @@
 /**
  * Firewall rules that block forged ICMP errors and stop local users from impersonating the router.
  */
-import { formatUniqueSubnets } from '../../core/cidr-validation.js';
-import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
+
 import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { type Cidr, type Family, type Ip, ipBytes } from '../../lib/core/ip.js';
 import type { NftChains } from './nft-table-spec.js';
 
 /**

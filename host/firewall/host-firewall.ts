@@ -5,11 +5,11 @@
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
 
-import { NFT_TABLE } from '../../api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../core/cidr-validation.js';
-import { errorCode, errorText, isResourceExhaustion } from '../../core/errors.js';
-import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
-import { createWarning } from '../../core/problem.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/errors.js';
+import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';

@@ -7,10 +7,10 @@
  * Source: docs/weave-net-2/host-network.md 4, 6, 7; nft(8).
  */
 
-import { NFT_TABLE } from '../../api/host-resource-names.js';
-import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/cidr-validation.js';
-import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
-import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/mesh-ports.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
+import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits.js';

@@ -10,9 +10,9 @@
  * interface.
  */
 
-import { formatUniqueSubnets } from '../../core/cidr-validation.js';
-import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
-import { type Cidr, cidrContains, formatCidr, networkOf } from '../../core/ip.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { isDockerBridge, isPodmanBridge } from '../../lib/core/docker-bridges.js';
+import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { NftChains } from './nft-table-spec.js';
 import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lan-rules.js';

@@ -18,8 +18,8 @@
  * is no saved fingerprint, every change notification triggers a repair.
  */
 
-import { nextBackoffMs } from '../../core/backoff.js';
-import { errorCode, errorText } from '../../core/errors.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */

@@ -3,8 +3,8 @@
  * functions that render its state as rules. nft-rule-enforcer.ts decides when to apply the rules,
  * and this file performs the I/O. The tables remain in the kernel after the process exits.
  */
-import type { Clock } from '../../core/clock.js';
-import { WeaveError } from '../../core/errors.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { WeaveError } from '../../lib/core/errors.js';
 import type { HostDeps, NftTableName } from '../linux/host-deps.js';
 import {
   type NftEnforcerAction,

@@ -4,11 +4,14 @@
  * Source: nft(8).
  */
 
-import { MULTICAST_NETWORK } from '../../core/cidr-validation.js';
-import { errorText, WeaveError } from '../../core/errors.js';
-import { parseCidr } from '../../core/ip.js';
-import { toIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { NETLINK_NETFILTER, NetlinkEventSocket } from '../../sys/netlink/netlink-event-socket.js';
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { parseCidr } from '../../lib/core/ip.js';
+import { toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import {
+  NETLINK_NETFILTER,
+  NetlinkEventSocket,
+} from '../../lib/sys/netlink/netlink-event-socket.js';
 import {
   acceptVerdict,
   counterExpression,
@@ -17,15 +20,15 @@ import {
   matchNetwork,
   matchProtocol,
   NftablesBatch,
-} from '../../sys/netlink/nftables-batch.js';
-import { NftablesChangeMonitor } from '../../sys/netlink/nftables-change-monitor.js';
+} from '../../lib/sys/netlink/nftables-batch.js';
+import { NftablesChangeMonitor } from '../../lib/sys/netlink/nftables-change-monitor.js';
 import {
   hashNftablesTable,
   listNftablesChains,
   readNftablesRules,
-} from '../../sys/netlink/nftables-listing.js';
-import { NftablesSetClient } from '../../sys/netlink/nftables-set-client.js';
-import { withNetns } from '../../sys/netns.js';
+} from '../../lib/sys/netlink/nftables-listing.js';
+import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
+import { withNetns } from '../../lib/sys/netns.js';
 import type { NetnsHandle, NftTableName, NftTool } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/run-inside-netns.js';
 import { type ProgramResult, runProgram } from './run-program.js';

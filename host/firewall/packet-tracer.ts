@@ -1,7 +1,7 @@
 /** Injects packets into the firewall and collects the kernel's trace events for them. */
-import type { NftTraceEvent } from '../../core/nftables-types.js';
-import { injectIngressFrame, sendRawIpPacket } from '../../sys/ethernet/inject-packet.js';
-import { NftablesTraceReader } from '../../sys/netlink/nftables-trace-reader.js';
+import type { NftTraceEvent } from '../../lib/core/nftables-types.js';
+import { injectIngressFrame, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
+import { NftablesTraceReader } from '../../lib/sys/netlink/nftables-trace-reader.js';
 import type { FirewallPacketTracer } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/run-inside-netns.js';
 

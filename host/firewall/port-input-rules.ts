@@ -13,7 +13,7 @@
  * frames that return from the IFB device of a bandwidth limit.
  * Source: `br_handle_frame` in net/bridge/br_input.c; IEEE 802.1Q 8.6.3.
  */
-import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
+import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
 import type { NftChainSpec, NftTableSpec } from './nft-table-spec.js';
 

@@ -28,9 +28,9 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   OVERSIZED_NFLOG_GROUP,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resource-names.js';
-import { DEFAULT_MTU } from '../../core/limits.js';
-import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables-types.js';
+} from '../../lib/api/host-resource-names.js';
+import { DEFAULT_MTU } from '../../lib/core/limits.js';
+import type { NftBaseChainSpec, NftSetElement } from '../../lib/core/nftables-types.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
 import {

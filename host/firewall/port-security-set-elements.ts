@@ -3,10 +3,10 @@
  * written with `nft` or over netlink, and are read back when the router restarts.
  * Source: linux/netfilter/nf_tables.h, nft(8).
  */
-import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resource-names.js';
-import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../core/ip.js';
-import { formatMac, type Mac } from '../../core/mac.js';
-import type { NftSetElement, NftSetElementInfo } from '../../core/nftables-types.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../lib/core/ip.js';
+import { formatMac, type Mac } from '../../lib/core/mac.js';
+import type { NftSetElement, NftSetElementInfo } from '../../lib/core/nftables-types.js';
 
 /** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
 export interface PodBridgePort {

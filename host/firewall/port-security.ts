@@ -5,13 +5,13 @@
  * restart.
  */
 
-import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resource-names.js';
-import type { PortSecurityReport } from '../../api/status-report.js';
-import { errorText, isResourceExhaustion } from '../../core/errors.js';
-import { type Ip, parseCidr } from '../../core/ip.js';
-import { parseMac } from '../../core/mac.js';
-import type { NftSetElementInfo } from '../../core/nftables-types.js';
-import { createWarning } from '../../core/problem.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import type { PortSecurityReport } from '../../lib/api/status-report.js';
+import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
+import { type Ip, parseCidr } from '../../lib/core/ip.js';
+import { parseMac } from '../../lib/core/mac.js';
+import type { NftSetElementInfo } from '../../lib/core/nftables-types.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload } from '../linux/link-state.js';

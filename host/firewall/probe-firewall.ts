@@ -8,12 +8,12 @@ import type {
   FirewallDrop,
   PacketVerdict,
   ProbePacket,
-} from '../../api/firewall-probe-endpoints.js';
+} from '../../lib/api/firewall-probe-endpoints.js';
 import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resource-names.js';
-import { errorText, RequestError } from '../../core/errors.js';
+} from '../../lib/api/host-resource-names.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
 import {
   cidrContains,
   type Family,
@@ -23,9 +23,9 @@ import {
   networkOf,
   parseCidr,
   parseIp,
-} from '../../core/ip.js';
-import type { NftTraceEvent } from '../../core/nftables-types.js';
-import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
+} from '../../lib/core/ip.js';
+import type { NftTraceEvent } from '../../lib/core/nftables-types.js';
+import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
 import {

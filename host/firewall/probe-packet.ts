@@ -5,16 +5,17 @@
  *
  *    prerouting, output: trace ── all other chains ── input, postrouting: drop
  */
-import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resource-names.js';
-import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
-import { parseMac } from '../../core/mac.js';
+
 import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
+import { FIREWALL_PROBE_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../lib/core/ip.js';
+import { parseMac } from '../../lib/core/mac.js';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
  * the IPv6 flow label. A probe with the value `stops` is dropped after the last firewall chain. A
  * probe with the value `leaves` is allowed to leave the host. `ruleTarget` marks the probes of
- * policy/allow/target-probe.ts.
+ * features/rules/target-probe.ts.
  */
 export const PROBE_PACKET_IP_IDS = { stops: 0xbeef, leaves: 0xbef0, ruleTarget: 0xbef1 } as const;
 /**

@@ -2,8 +2,8 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { closeSync } from 'node:fs';
-import { WeaveError } from '../../core/errors.js';
-import { openMemoryFile } from '../../sys/memory-file.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { openMemoryFile } from '../../lib/sys/memory-file.js';
 import type { NetnsHandle } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/run-inside-netns.js';
 

@@ -12,10 +12,10 @@
  * Source: docs/weave-net-2/host-network.md 6, 7; nft(8).
  */
 
-import { NPC_NFT_TABLE } from '../../api/host-resource-names.js';
-import { errorText } from '../../core/errors.js';
-import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
-import { createWarning, type Fix, fixByCommand, type Problem } from '../../core/problem.js';
+import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
+import { createWarning, type Fix, fixByCommand, type Problem } from '../../lib/core/problem.js';
 import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import {

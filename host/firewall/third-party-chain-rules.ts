@@ -4,10 +4,10 @@
  * Source: docs/weave-net-2/host-network.md 6; nft(8).
  */
 
-import { NFT_TABLE } from '../../api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../core/cidr-validation.js';
-import { isDockerBridge } from '../../core/docker-bridges.js';
-import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { isDockerBridge } from '../../lib/core/docker-bridges.js';
+import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { RoutedLanSubnets } from './host-ruleset.js';
 import { matchLocalTransit } from './unmasqueraded-lan-rules.js';

@@ -3,9 +3,9 @@
  * through this host. The rules are built in transit-rules.ts.
  */
 
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
 import { buildTransitTables, TRANSIT_TABLES, type TransitRulesInput } from './transit-rules.js';

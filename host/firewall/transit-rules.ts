@@ -12,9 +12,12 @@
  *                      runs first, because other programs can overwrite marks with CONNMARK.
  *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
  */
-import { OVERLAY_INTERFACE_NAME_PREFIX, TRANSIT_NFT_TABLE } from '../../api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../core/cidr-validation.js';
-import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
+import {
+  OVERLAY_INTERFACE_NAME_PREFIX,
+  TRANSIT_NFT_TABLE,
+} from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { type Cidr, type Family, ipFamily } from '../../lib/core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';

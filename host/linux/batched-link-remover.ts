@@ -4,9 +4,9 @@
  * being deleted are therefore collected into the next batch.
  */
 import { randomInt } from 'node:crypto';
-import { Errno } from '../../sys/libc.js';
-import { hasErrno } from '../../sys/netlink/netlink.js';
-import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
 
 /** The netlink operations needed to delete interfaces. */

@@ -1,5 +1,5 @@
 /** Detects that a link has flapped or was replaced, even if that happened between two polls. */
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 
 /**
  * Returns how often a host interface has gained or lost carrier, or null if it does not exist. A

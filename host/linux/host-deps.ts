@@ -4,11 +4,11 @@
  * Errors carry a stable code.
  */
 
-import type { ContainerEngines } from '../../core/container-types.js';
-import type { Env } from '../../core/env.js';
-import type { Cidr, Endpoint, Family, Ip } from '../../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import type { Mac } from '../../core/mac.js';
+import type { ContainerEngines } from '../../lib/core/container-types.js';
+import type { Env } from '../../lib/core/env.js';
+import type { Cidr, Endpoint, Family, Ip } from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import type { Mac } from '../../lib/core/mac.js';
 import type {
   NftBaseChainSpec,
   NftChainInfo,
@@ -16,8 +16,8 @@ import type {
   NftSetElement,
   NftSetElementInfo,
   NftTraceEvent,
-} from '../../core/nftables-types.js';
-import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
+} from '../../lib/core/nftables-types.js';
+import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
 import type { KernelTableUsage } from './kernel-table-monitor.js';
 import type { LinkState, RouteState } from './link-state.js';
 import type { NetworkConfigChange } from './network-config-change.js';

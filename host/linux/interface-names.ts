@@ -1,6 +1,6 @@
 /**
  * Names of the router's host interfaces. Names shared with other components are in
- * api/host-resource-names.ts. The `vethwe` prefix is the same as in Weave Net 2, so that `weave
+ * lib/api/host-resource-names.ts. The `vethwe` prefix is the same as in Weave Net 2, so that `weave
  * reset` removes the interfaces no matter which version created them.
  * Source: docs/weave-net-2/host-network.md 3.
  */
@@ -8,7 +8,7 @@ import { createHash } from 'node:crypto';
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
 export const MAX_INTERFACE_NAME_LENGTH = 15;

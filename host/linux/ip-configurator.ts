@@ -1,10 +1,10 @@
 /** Implements `IpConfigurator` over netlink. Source: rtnetlink(7). */
 
 import { closeSync, constants, openSync } from 'node:fs';
-import { errorText, WeaveError } from '../../core/errors.js';
-import { Errno } from '../../sys/libc.js';
-import { hasErrno } from '../../sys/netlink/netlink.js';
-import { type NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+import { type NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { BatchedLinkRemover } from './batched-link-remover.js';
 import type { IpConfigurator, NetnsHandle, VethPairSpec } from './host-deps.js';
 import { syncLanRoutes } from './lan-routes.js';

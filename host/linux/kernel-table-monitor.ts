@@ -3,7 +3,7 @@
  * entries keep working but new ones fail, which causes intermittent failures that are hard to
  * diagnose.
  */
-import { createWarning, type Problem } from '../../core/problem.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 
 /**
  * Usage of the neighbour and conntrack tables. A field is null if the kernel does not report it.

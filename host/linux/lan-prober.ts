@@ -1,9 +1,9 @@
 /** Probes IPv4 addresses with ICMP echo and ARP requests, and reads the kernel's ARP cache. */
 import { readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
-import type { Ip } from '../../core/ip.js';
-import { ArpProbeSocket } from '../../sys/ethernet/arp-probe.js';
-import { IcmpEchoSocket } from '../../sys/icmp-echo.js';
+import type { Ip } from '../../lib/core/ip.js';
+import { ArpProbeSocket } from '../../lib/sys/ethernet/arp-probe.js';
+import { IcmpEchoSocket } from '../../lib/sys/icmp-echo.js';
 import type { NetnsHandle } from './host-deps.js';
 import { runInsideNetns } from './run-inside-netns.js';
 

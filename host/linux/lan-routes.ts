@@ -3,8 +3,8 @@
  * this host sends from its underlay address do not use the table. This way, adding a route does not
  * disconnect an administrator who is logged in from one of those LANs.
  */
-import { LAN_ROUTING_TABLE } from '../../api/host-resource-names.js';
-import type { KernelRouteEntry } from '../../sys/netlink/route-messages.js';
+import { LAN_ROUTING_TABLE } from '../../lib/api/host-resource-names.js';
+import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
 import type { LanRoutingPlan, NetnsHandle } from './host-deps.js';
 import {
   createRoutingRule,

@@ -8,14 +8,14 @@
  *
  * Source: tc-tbf(8), tc-mirred(8).
  */
-import { errorText, WeaveError } from '../../core/errors.js';
-import { Errno } from '../../sys/libc.js';
-import { hasErrno } from '../../sys/netlink/netlink.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
 import {
   redirectIngress,
   setTokenBucket,
   type TbfParameters,
-} from '../../sys/netlink/traffic-control.js';
+} from '../../lib/sys/netlink/traffic-control.js';
 import type { BandwidthLimits, NetnsHandle, RateLimit } from './host-deps.js';
 import { deriveIfbName } from './interface-names.js';
 import { runInsideNetns } from './run-inside-netns.js';

@@ -2,7 +2,7 @@
  * Types that describe the state of interfaces and routes. read-links-and-routes.ts reads them from
  * the kernel.
  */
-import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.js';
 
 /** The largest MTU of a TAP device: 65,535 minus the Ethernet header. */
 export const MAX_BRIDGE_MTU = 65521;

@@ -13,13 +13,13 @@ import {
   statSync,
 } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorCode, isResourceExhaustion, RequestError } from '../../core/errors.js';
-import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
-import { readIptablesLegacyFilter } from '../../sys/iptables-legacy-filter.js';
-import { libc } from '../../sys/libc.js';
-import { getNetnsId } from '../../sys/netlink/netns-id.js';
-import { withNetns } from '../../sys/netns.js';
+import { errorCode, isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
+import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
+import { libc } from '../../lib/sys/libc.js';
+import { getNetnsId } from '../../lib/sys/netlink/netns-id.js';
+import { withNetns } from '../../lib/sys/netns.js';
 import type { DiscoveredNetns, NetnsHandle, NetnsManager } from './host-deps.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
 import { runInsideNetns } from './run-inside-netns.js';

@@ -1,7 +1,7 @@
 /**
  * Types that describe changes to interfaces, addresses and routes. ip-configurator.ts applies them.
  */
-import type { Cidr, Ip } from '../../core/ip.js';
+import type { Cidr, Ip } from '../../lib/core/ip.js';
 
 /** Link attributes to set. Omitted attributes are left unchanged. */
 export interface LinkSettings {

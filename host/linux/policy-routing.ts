@@ -11,7 +11,7 @@ import {
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
-} from '../../api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.js';
 import {
   type Cidr,
   FAMILIES,
@@ -19,15 +19,15 @@ import {
   formatCidr,
   ipFamily,
   parseCidr,
-} from '../../core/ip.js';
-import { Errno } from '../../sys/libc.js';
-import { hasErrno } from '../../sys/netlink/netlink.js';
+} from '../../lib/core/ip.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
 import {
   type KernelRouteEntry,
   type RoutingRule,
   RT_TABLE_MAIN,
-} from '../../sys/netlink/route-messages.js';
-import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+} from '../../lib/sys/netlink/route-messages.js';
+import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import type { NetnsHandle } from './host-deps.js';
 import { withNetlink } from './with-netlink.js';
 

@@ -1,9 +1,13 @@
 /** Reads the interfaces and routes of a network namespace over netlink. */
-import type { Family, Ip } from '../../core/ip.js';
-import { Errno } from '../../sys/libc.js';
-import { hasErrno } from '../../sys/netlink/netlink.js';
-import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
-import type { InterfaceAddress, NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { Family, Ip } from '../../lib/core/ip.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
+import type {
+  InterfaceAddress,
+  NetlinkLink,
+  RouteNetlink,
+} from '../../lib/sys/netlink/rtnetlink.js';
 import type { NetnsHandle } from './host-deps.js';
 import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
 import { withNetlink } from './with-netlink.js';

@@ -12,9 +12,9 @@
  *    to RANGE, sent by this host      main      more specific routes only, such as a VPN's
  *    to RANGE, sent by this host      TABLE     default via …
  */
-import { REPLY_ROUTING_TABLE } from '../../api/host-resource-names.js';
-import { type Cidr, networkOf } from '../../core/ip.js';
-import { type RoutingRule, RT_TABLE_MAIN } from '../../sys/netlink/route-messages.js';
+import { REPLY_ROUTING_TABLE } from '../../lib/api/host-resource-names.js';
+import { type Cidr, networkOf } from '../../lib/core/ip.js';
+import { type RoutingRule, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.js';
 import type { NetnsHandle } from './host-deps.js';
 import {
   createRoutingRule,

@@ -1,5 +1,5 @@
 /** Runs code inside a given network namespace. */
-import { withNetns } from '../../sys/netns.js';
+import { withNetns } from '../../lib/sys/netns.js';
 import type { NetnsHandle } from './host-deps.js';
 
 /**

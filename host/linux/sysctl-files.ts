@@ -4,9 +4,9 @@
  */
 
 import { readFileSync, writeFileSync } from 'node:fs';
-import { errorCode } from '../../core/errors.js';
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { createWarning } from '../../core/problem.js';
+import { errorCode } from '../../lib/core/errors.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { SysctlFiles } from './host-deps.js';
 import { runInsideNetns } from './run-inside-netns.js';
 

@@ -9,7 +9,7 @@ import {
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
   UNDERLAY_ROUTING_TABLE,
-} from '../../api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.js';
 import {
   type Cidr,
   cidrContains,
@@ -18,16 +18,16 @@ import {
   getAddressBitLength,
   ipFamily,
   isLinkLocal,
-} from '../../core/ip.js';
-import { MAX_LANES } from '../../core/limits.js';
-import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/mesh-ports.js';
+} from '../../lib/core/ip.js';
+import { MAX_LANES } from '../../lib/core/limits.js';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
 import {
   BUILTIN_ROUTING_TABLE_IDS,
   type KernelRouteEntry,
   type PortRange,
   type RoutingRule,
-} from '../../sys/netlink/route-messages.js';
-import type { NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+} from '../../lib/sys/netlink/route-messages.js';
+import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import type { NetnsHandle, UnderlayRoutingPlan } from './host-deps.js';
 import {
   ANY_ADDRESS,

@@ -1,5 +1,5 @@
 /** Provides a temporary rtnetlink socket in a given network namespace. */
-import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import type { NetnsHandle } from './host-deps.js';
 import { runInsideNetns } from './run-inside-netns.js';
 

@@ -9,11 +9,11 @@ import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
   parseInterfaceCidr,
-} from '../../core/cidr-validation.js';
-import { errorText, RequestError } from '../../core/errors.js';
-import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../core/ip.js';
-import { IPV6_MIN_MTU } from '../../core/limits.js';
-import { createWarning } from '../../core/problem.js';
+} from '../../lib/core/cidr-validation.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib/core/ip.js';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { HostDeps } from '../linux/host-deps.js';

@@ -1,8 +1,8 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
 
 import { LRUCache } from 'lru-cache';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/cidr-validation.js';
-import { errorText } from '../../core/errors.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
+import { errorText } from '../../lib/core/errors.js';
 import {
   type Cidr,
   cidrContains,
@@ -13,9 +13,9 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
-} from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+} from '../../lib/core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { RouteState } from '../linux/link-state.js';
 import type { AddressConflictChecker, ExposedAddressRecord } from './exposed-address-manager.js';

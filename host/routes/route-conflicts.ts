@@ -8,9 +8,9 @@ import {
   type Ip,
   isIpv6,
   networkOf,
-} from '../../core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../core/numeric-ipv4.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+} from '../../lib/core/ip.js';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
 
 /** Maximum number of conflicting routes to report for each network. */

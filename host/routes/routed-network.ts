@@ -1,5 +1,5 @@
 /** Describes a routed network, as the gateway selects it and the access rules filter it. */
-import type { Cidr } from '../../core/ip.js';
+import type { Cidr } from '../../lib/core/ip.js';
 
 /** An external subnet, and the gateways that may forward its packets into the overlay. */
 export interface RoutedNetwork {

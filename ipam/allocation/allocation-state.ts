@@ -9,8 +9,8 @@
  * - It is outside the network's allocation range.
  * Source: docs/weave-net-2/ipam.md 1, 4.4.
  */
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../allocator-types.js';
 import { MAX_RING_ENTRIES } from '../peers/message-codec.js';

@@ -2,8 +2,8 @@
  * Decides how much address space a host receives at a time, from whom, and which addresses. See
  * "Blocks" in ../README.md.
  */
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { RingView } from '../ring/ring.js';
 import {
   type AddressRange,

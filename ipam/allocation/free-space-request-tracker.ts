@@ -7,8 +7,8 @@
  * therefore resent with exponential backoff, from 500 ms up to IPAM_TICK_INTERVAL_MS.
  */
 
-import { nextBackoffMs } from '../../core/backoff.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';
 import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 

@@ -10,9 +10,9 @@ import {
   formatIpv4Cidr,
   type Ipv4,
   type NumericIpv4Cidr,
-} from '../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+} from '../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationPauseTracker } from '../allocation-pause-tracker.js';
 import {

@@ -6,14 +6,19 @@
  * It accepts both IPv4 and derived IPv6 addresses. The state machine only sees the IPv4 addresses.
  */
 import { strict as assert } from 'node:assert';
-import { assertAssignableAddress } from '../../core/cidr-validation.js';
-import type { Clock } from '../../core/clock.js';
-import { errorCode, RequestError } from '../../core/errors.js';
-import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import type { Mac } from '../../core/mac.js';
-import { formatIpv4, fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { formatProblem, type Problem } from '../../core/problem.js';
+import { assertAssignableAddress } from '../../lib/core/cidr-validation.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { errorCode, RequestError } from '../../lib/core/errors.js';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import type { Mac } from '../../lib/core/mac.js';
+import {
+  formatIpv4,
+  fromNumericIpv4Cidr,
+  toIpv4,
+  toIpv4Cidr,
+} from '../../lib/core/numeric-ipv4.js';
+import { formatProblem, type Problem } from '../../lib/core/problem.js';
 import type {
   AllocateAddressRequest,
   ClaimAddressRequest,

@@ -9,11 +9,11 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { nextBackoffMs } from '../../core/backoff.js';
-import type { Clock } from '../../core/clock.js';
-import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
-import { createFault, type Problem } from '../../core/problem.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
+import { createFault, type Problem } from '../../lib/core/problem.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
   AddressInPeerRangeStatus,

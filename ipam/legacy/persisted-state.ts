@@ -3,10 +3,10 @@
  * database file itself is read by router/state/legacy/.
  * Source: docs/weave-net-2/ipam.md 11, appendix B.
  */
-import { DecodeError } from '../../core/errors.js';
-import { GobDecoder, gob } from '../../core/gob/index.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { GobDecoder, gob } from '../../lib/core/gob/index.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../allocator-types.js';
 import { decodeRing } from '../peers/message-codec.js';
 

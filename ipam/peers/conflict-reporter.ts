@@ -1,6 +1,6 @@
 /** Logs and counts ring conflicts and rejected rings, and records those that remain unresolved. */
-import { ProtocolError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { RingView } from '../ring/ring.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';

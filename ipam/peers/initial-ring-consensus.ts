@@ -8,7 +8,7 @@
  * quorums, but two groups can still divide the range independently if they expect too few peers.
  * Source: docs/weave-net-2/ipam.md 9.3, 9.5, 9.6.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { IpamInitMode } from '../allocator-types.js';
 import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
 import { decodeIpamState, encodePaxosVotes } from './message-codec.js';

@@ -2,8 +2,8 @@
  * Presents the local allocation state as other peers are told it, and numbers the claims and
  * handshake messages that carry it.
  */
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { EXPOSED_HOST_OWNER_ID, type IpamMeshView } from '../allocator-types.js';
 import { RING_DISCARD_SCORE_WEIGHTS } from '../ring/choose-ring.js';
 import type { RingView } from '../ring/ring.js';

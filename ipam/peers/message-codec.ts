@@ -8,20 +8,20 @@
  *
  * Weave Net 2 hangs on an unknown unicast type, so handshakes are only sent to known v3 peers.
  */
-import { concatBytes } from '../../core/bytes.js';
-import { SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
-import { DecodeError } from '../../core/errors.js';
+import { concatBytes } from '../../lib/core/bytes.js';
+import { SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.js';
+import { DecodeError } from '../../lib/core/errors.js';
 import {
   createGobValueDecoder,
   GobDecoder,
   GobEncoder,
   gob,
   type ValueOf,
-} from '../../core/gob/index.js';
-import { MAX_PEERS } from '../../core/limits.js';
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
-import { parseReasonCode, toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
+} from '../../lib/core/gob/index.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
+import { parseReasonCode, toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
 import type { RingEntry, RingState } from '../allocator-types.js';
 import { MAX_PAXOS_VOTERS, type PaxosNodeEntry, type PaxosProposalId } from '../ring/paxos.js';
 import { type AddressRange, IPV4_ADDRESS_COUNT } from '../space/address-range.js';

@@ -2,9 +2,9 @@
  * Encodes the local IPAM state, and queues the messages that carry it to peers.
  * Source: docs/weave-net-2/ipam.md 8.
  */
-import { ByteWriter } from '../../core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
-import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { PaxosNodeEntry } from '../ring/paxos.js';
 import { type HandshakePace, isLargeNetwork } from './handshake-queue.js';

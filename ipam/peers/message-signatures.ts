@@ -11,10 +11,10 @@
  *   each range    first address u32 ‖ last address u32
  *   handshake     signer ‖ receiver ‖ the message bytes after the signature
  */
-import { ByteWriter } from '../../core/bytes.js';
-import { isSignedBy } from '../../core/crypto/host-key.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import { isSignedBy } from '../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { IpamDeps } from '../allocator-types.js';
 import {
   HANDSHAKE_SIGNATURE_OFFSETS,

@@ -1,5 +1,5 @@
 /** Counts the votes that decide who keeps an address range that two peers claim. */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PeerHandshakeView } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 

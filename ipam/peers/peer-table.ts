@@ -2,8 +2,8 @@
  * Tracks what the allocator knows about other peers: their nicknames, which of them are v3 peers,
  * how long range owners have been absent, which are revoked, and the automatic takeover delay.
  */
-import { MAX_PEERS } from '../../core/limits.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { IpamMembershipView, IpamMeshView } from '../allocator-types.js';
 
 /**

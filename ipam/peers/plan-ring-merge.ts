@@ -3,7 +3,7 @@
  * the entries that the peers' claims contradict, merges the rest (ring/ring-merge.ts), and returns
  * the consequences. ring-gossip.ts applies them.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { RingEntry, RingState } from '../allocator-types.js';
 import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, type RingView } from '../ring/ring.js';
 import {

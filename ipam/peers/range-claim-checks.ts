@@ -1,5 +1,5 @@
 /** Decides whether to confirm a peer's range claim, and whether to believe a change of owner. */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { isSameRange } from '../space/address-range.js';
 import { subtractRanges } from '../space/local-address-space.js';
 import { RangeSet } from '../space/range-set.js';

@@ -4,7 +4,7 @@
  * range-claim-checks.ts. Only `RangeHandshakeManager` changes it, and all other code gets a
  * `ClaimView`.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   type AddressRange,
   isSameRange,

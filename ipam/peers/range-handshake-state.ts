@@ -2,7 +2,7 @@
  * The progress of the range handshake with one peer: sequence numbers, timers and the peer's
  * answer. Only `RangeHandshakeManager` changes it, and all other code gets a `PeerHandshakeView`.
  */
-import { nextBackoffMs } from '../../core/backoff.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
 import type { RangeHandshakeMessage } from './message-codec.js';
 
 export const HANDSHAKE_BACKOFF = { firstMs: 50, maxMs: 2_000 };

@@ -24,10 +24,10 @@
  * `PeerHandshake` and `TransferLedger`, which other code reads through `RangeEvidence`.
  */
 
-import { MAX_PEERS } from '../../core/limits.js';
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { RingState } from '../allocator-types.js';
 import { findOwnerInRing } from '../ring/ring.js';
 import { type AddressRange, isSameRange } from '../space/address-range.js';

@@ -3,7 +3,7 @@
  * counted (ownership-votes.ts), a ring is chosen (ring-preference.ts) and a merge is planned. Two
  * of its queries discard outdated state when they are called: `isV3Peer` and `mayConfirm`.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { IpamMeshView } from '../allocator-types.js';
 import type { LocalRangesView } from './local-ranges.js';
 import type { IpamSignatures } from './message-signatures.js';

@@ -3,7 +3,7 @@
  * requests that are waiting. Only `RangeHandshakeManager` changes the ledger. Each map holds at
  * most one entry per peer that has a `PeerHandshake`.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { type AddressRange, rangeContains } from '../space/address-range.js';
 import { MIN_DOWNTIME_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
 

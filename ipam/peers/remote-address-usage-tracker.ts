@@ -2,8 +2,8 @@
  * Finds the addresses that are in use both on this host and on another peer. Before an address
  * outside the allocation range is assigned, it also tracks the inquiry whether any peer uses it.
  */
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { AddressRange } from '../space/address-range.js';
 import type { AddressWithOwnerId } from './message-codec.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';

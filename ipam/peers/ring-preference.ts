@@ -2,7 +2,7 @@
  * Decides from the peers' reports which IPAM ring to keep if there are several. ring/choose-ring.ts
  * ranks the rings; this file decides which peers count, and when enough of them have reported.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
 import { isSameRange } from '../space/address-range.js';
 import { isConsistent, matchesRing } from './range-claim-checks.js';

@@ -3,8 +3,8 @@
  * rings that cannot be merged. Conflicts are reported in the status and disputed ranges are
  * excluded from allocation, but connections stay open.
  */
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { RangeConflictStatus } from '../allocator-types.js';
 import type { RingConflict } from '../ring/ring-merge.js';
 import type { AddressRange } from '../space/address-range.js';

@@ -3,10 +3,10 @@
  * takes over the ranges of a dead or revoked peer, and when it leaves the network permanently.
  */
 
-import { formatDuration } from '../../core/duration.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
-import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
+import { formatDuration } from '../../lib/core/duration.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
+import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
 import type { IpamRequestId, PeerRemovalOptions } from '../allocator-types.js';

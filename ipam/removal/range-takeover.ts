@@ -10,8 +10,8 @@
  * The target must have set that option too, because only then does it stop allocating in time.
  * The takeover of a revoked host requires a quorum of the admins instead.
  */
-import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { IpamRequestId, IpamSnapshot } from '../allocator-types.js';
 import {

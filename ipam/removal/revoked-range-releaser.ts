@@ -3,8 +3,8 @@
  * IPAM ring and the trust store, so a release that a crash or a partition interrupts is resumed.
  * The takeover itself is in range-takeover.ts. See "Revoked hosts" in ../README.md.
  */
-import { nextBackoffMs } from '../../core/backoff.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
 import type { RangeTakeover } from './range-takeover.js';
 

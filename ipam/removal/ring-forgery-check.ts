@@ -2,7 +2,7 @@
  * Finds signs of forgery in the IPAM ring, for `weave remove`. Ring entries have Weave Net 2's
  * format, which has neither an author nor a deletion, so they outlast the host that wrote them.
  */
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { IpamStatus } from '../allocator-types.js';
 import { MAX_RING_ENTRIES } from '../peers/message-codec.js';
 import { MAX_RING_ENTRY_VERSION } from '../ring/ring.js';

@@ -8,9 +8,9 @@
  * addresses. A `RingMergePolicy` resolves such conflicts without closing any connection.
  * Source: docs/weave-net-2/ipam.md 4.
  */
-import { ProtocolError } from '../../core/errors.js';
-import { formatIpv4 } from '../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { RingEntry, RingState } from '../allocator-types.js';
 import type { AddressRange } from '../space/address-range.js';
 import { incrementVersion, ringDistance, validateIpamRing } from './ring.js';

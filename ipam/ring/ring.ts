@@ -8,10 +8,10 @@
  * Source: docs/weave-net-2/ipam.md 2.3, 3.
  */
 import { strict as assert } from 'node:assert';
-import { ProtocolError } from '../../core/errors.js';
-import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { RingEntry, RingState } from '../allocator-types.js';
 import {
   type AddressRange,

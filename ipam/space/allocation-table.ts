@@ -4,7 +4,7 @@
  * also holds addresses outside the allocation range.
  * Source: docs/weave-net-2/ipam.md 2.5.
  */
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type OwnedAddresses } from '../allocator-types.js';
 import { type AddressRange, mergeAdjacentRanges, rangeContains } from './address-range.js';
 import { isAddressInRanges } from './local-address-space.js';

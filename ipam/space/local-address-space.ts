@@ -3,7 +3,7 @@
  * keeps the ranges in sync with the ring. Source: docs/weave-net-2/ipam.md 5.
  */
 import { strict as assert } from 'node:assert';
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import {
   type AddressRange,
   findLargestAlignedBlock,

@@ -4,8 +4,8 @@
  * entry expires.
  */
 
-import type { Mac } from '../../core/mac.js';
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
+import type { Mac } from '../../lib/core/mac.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { AddressRange } from './address-range.js';
 
 const AVOID_MS = 10 * 60_000;

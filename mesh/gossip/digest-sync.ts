@@ -33,9 +33,15 @@
  *   whole     nothing more
  *   others    rest: length u8 ‖ channel each
  */
-import { ByteReader, ByteWriter, concatBytes, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
-import { xorHashInto } from '../../core/crypto/digest.js';
-import { DecodeError } from '../../core/errors.js';
+import {
+  ByteReader,
+  ByteWriter,
+  concatBytes,
+  decodeUtf8,
+  encodeUtf8,
+} from '../../lib/core/bytes.js';
+import { xorHashInto } from '../../lib/core/crypto/digest.js';
+import { DecodeError } from '../../lib/core/errors.js';
 import type { DigestSyncState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**

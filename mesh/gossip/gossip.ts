@@ -3,9 +3,9 @@
  * outgoing messages (docs/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
-import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {

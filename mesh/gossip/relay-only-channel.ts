@@ -4,8 +4,8 @@
  * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
 import { createHash } from 'node:crypto';
-import { copyIfBackedByLargeBuffer } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**

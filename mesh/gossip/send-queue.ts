@@ -8,8 +8,8 @@
  *   offerBroadcast ──> [slot per source]     ├─ per channel ─> next() ─> one message
  *   offerUnicast ──> [queue of payloads]     ┘
  */
-import { copyIfBackedByLargeBuffer } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData } from '../gossip-channel.js';
 

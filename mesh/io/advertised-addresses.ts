@@ -5,13 +5,13 @@
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
-import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
+import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
 import {
   IPV6_ADDRESSES_FILE,
   type LocalIpv6Address,
   parseStableIpv6Addresses,
-} from '../../core/stable-ipv6-addresses.js';
-import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
+} from '../../lib/core/stable-ipv6-addresses.js';
+import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
 
 /**
  * One IPv4 and one IPv6 address from the ranges reserved for documentation (RFC 5737, RFC 3849).

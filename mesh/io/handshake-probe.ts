@@ -4,11 +4,11 @@
  * closes the connection, and does not report the probe as an error.
  */
 import { connect } from 'node:net';
-import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
-import { ProtocolError } from '../../core/errors.js';
-import { type Ip, ipFamily, parseEndpoint } from '../../core/ip.js';
-import { UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../../lib/core/crypto/host-key.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import { type Ip, ipFamily, parseEndpoint } from '../../lib/core/ip.js';
+import { UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import { createHandshakeCredentials } from '../members/handshake-credentials.js';
 import { Handshake } from '../peer/handshake.js';
 import { describeRangeMismatch } from '../peer/handshake-features.js';

@@ -3,10 +3,10 @@
  * socket per local address, because receivers dial the source address of an announcement.
  */
 import { DgramAsPromised } from 'dgram-as-promised';
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
-import type { LocalIpv6Address } from '../../core/stable-ipv6-addresses.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { type Ip, isIpv6, parseIpOrNull } from '../../lib/core/ip.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { LocalIpv6Address } from '../../lib/core/stable-ipv6-addresses.js';
 import { listInterfaceAddresses } from './advertised-addresses.js';
 
 /**

@@ -2,12 +2,12 @@
  * Drives the mesh state machine with real sockets and the system clock. It feeds in network events,
  * performs the resulting actions, and keeps a timer for the next timeout.
  */
-import { equalBytes } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { waitAtMost } from '../../core/io/wait-at-most.js';
-import type { Logger } from '../../core/log.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { equalBytes } from '../../lib/core/bytes.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Mesh } from '../mesh.js';
 import type { MeshStatus } from '../mesh-status-types.js';
 import type { MeshAction } from '../mesh-types.js';

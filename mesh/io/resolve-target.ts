@@ -1,15 +1,15 @@
 /** Resolves a user-supplied `host[:port]` target to IP addresses for the dialer. */
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
-import { errorCode, errorText, RequestError } from '../../core/errors.js';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import {
   HOSTS_FILE,
   listManagedHostsLines,
   parseHostsLineNames,
-} from '../../core/etc-hosts/host-entries.js';
-import { readRegularFileOrNull } from '../../core/io/edit-file.js';
-import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
-import { parseTargetAddress } from '../../core/peer-target-address.js';
+} from '../../lib/core/etc-hosts/host-entries.js';
+import { readRegularFileOrNull } from '../../lib/core/io/edit-file.js';
+import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import type { ResolvedTarget } from '../peer/configured-peers.js';
 
 /**

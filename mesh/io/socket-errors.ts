@@ -3,8 +3,8 @@
  * example is `dial tcp :0->192.0.2.1:6783: connect: connection refused`
  * (docs/weave-net-2/http-api.md 7).
  */
-import { WeaveError } from '../../core/errors.js';
-import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../core/ip.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../lib/core/ip.js';
 
 /** Error messages, keyed by Node.js error code. */
 const TEXTS: Readonly<Record<string, string>> = {

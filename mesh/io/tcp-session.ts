@@ -4,12 +4,12 @@
  * one. It closes the socket gracefully, so that the last message is delivered.
  */
 import type { Socket } from 'node:net';
-import { WeaveError } from '../../core/errors.js';
+import { WeaveError } from '../../lib/core/errors.js';
 import {
   getUnacknowledgedBytes,
   limitUnsentBytes,
   readTcpAckState,
-} from '../../sys/tcp-send-queue.js';
+} from '../../lib/sys/tcp-send-queue.js';
 
 /**
  * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is

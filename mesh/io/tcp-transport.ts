@@ -3,7 +3,7 @@
  * table. It is protocol-agnostic and passes all events to the handlers given to `listen`.
  */
 import { connect, createServer, type Server, Socket } from 'node:net';
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
 import {
   type Endpoint,
   formatEndpoint,
@@ -14,10 +14,10 @@ import {
   parseEndpointIp,
   parseIp,
   parseIpOrNull,
-} from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
-import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../sys/socket-options.js';
-import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
+} from '../../lib/core/ip.js';
+import type { Logger } from '../../lib/core/log.js';
+import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../lib/sys/socket-options.js';
+import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
 import type { DialAction } from '../peer/dialer.js';
 import { listAdvertisedAddresses } from './advertised-addresses.js';
 import { HappyEyeballs } from './happy-eyeballs.js';

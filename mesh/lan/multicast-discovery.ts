@@ -3,10 +3,10 @@
  * for this router. When it receives an announcement from a router that is not in the mesh yet, it
  * asks the dialer to connect to that router.
  */
-import { errorCode } from '../../core/errors.js';
-import { formatEndpoint, type Ip } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { errorCode } from '../../lib/core/errors.js';
+import { formatEndpoint, type Ip } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import { LAN_TARGET_PREFIX, type ResolvedTarget } from '../peer/configured-peers.js';
 import { decodeLanAnnouncement, encodeLanAnnouncement } from './lan-announcement.js';
 

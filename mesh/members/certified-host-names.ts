@@ -7,9 +7,13 @@
  * depends only on the certificates, so all hosts agree. Source: docs/protocol.md 5.2.
  */
 
-import { MAX_UNSUFFIXED_LABEL_CHARS, nameSuffixOf, toDnsLabel } from '../../core/domain-name.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
+import {
+  MAX_UNSUFFIXED_LABEL_CHARS,
+  nameSuffixOf,
+  toDnsLabel,
+} from '../../lib/core/domain-name.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
 import type { CertifiedName, HostCertificate } from './trust-record.js';
 
 /** Marks a nickname that imitates a certified name. A certified name never contains a dot. */

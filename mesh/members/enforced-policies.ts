@@ -21,9 +21,9 @@
  */
 
 import * as z from 'zod';
-import type { Logger } from '../../core/log.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import type { NetworkMembership } from './network-membership.js';
 import type { PolicyEntry } from './trust-record.js';
 

@@ -14,10 +14,10 @@
  * that the trusted CA key signed. The peer's own certificate is not stored before the duplicate
  * name check has passed, because it could take the name from a running host.
  */
-import { equalBytes } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { equalBytes } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,

@@ -12,8 +12,8 @@
  *
  * Source: docs/protocol.md 5.4.
  */
-import { ByteReader, ByteWriter, fromHex, toHex } from '../../core/bytes.js';
-import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
+import { ByteReader, ByteWriter, fromHex, toHex } from '../../lib/core/bytes.js';
+import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.js';
 import { decodeTrustRecordList, encodeTrustRecordList, type TrustRecord } from './trust-record.js';
 
 const KINDS = ['hello', 'records', 'accept', 'refuse', 'name-free', 'stored'] as const;

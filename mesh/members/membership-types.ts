@@ -1,8 +1,8 @@
 /** Defines the types of the API for reading and changing the network's membership. */
-import type { HostKey } from '../../core/crypto/host-key.js';
-import type { NetworkPassword } from '../../core/crypto/network-password.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { HostKey } from '../../lib/core/crypto/host-key.js';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { SignatureVerifier } from './keyring.js';
 import type { SerialRange } from './serial-ranges.js';
 import type { PolicyEntry, TrustRecord } from './trust-record.js';

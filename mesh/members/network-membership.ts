@@ -8,18 +8,18 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../core/bytes.js';
-import { type HostKey, isSignedBy, SigningKey } from '../../core/crypto/host-key.js';
+import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
+import { type HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.js';
 import {
   CA_SEED_BYTES,
   formatNetworkPassword,
   type NetworkPassword,
   parseNetworkPassword,
-} from '../../core/crypto/network-password.js';
-import { toDnsLabel } from '../../core/domain-name.js';
-import { DecodeError, RequestError } from '../../core/errors.js';
-import { MAX_PEERS } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
+} from '../../lib/core/crypto/network-password.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
+import { DecodeError, RequestError } from '../../lib/core/errors.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   CertifiedHostNames,
   isConfirmedName,

@@ -6,9 +6,9 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type {
   DigestSyncState,
   GossipData,

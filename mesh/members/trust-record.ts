@@ -33,17 +33,17 @@ import {
   encodeUtf8,
   fromHex,
   toHex,
-} from '../../core/bytes.js';
+} from '../../lib/core/bytes.js';
 import {
   extractX25519PublicKey,
   HOST_KEY_BYTES,
   SIGNATURE_BYTES,
   SIGNING_KEY_BYTES,
   type SigningKey,
-} from '../../core/crypto/host-key.js';
-import { isCertifiableHostName } from '../../core/domain-name.js';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
+} from '../../lib/core/crypto/host-key.js';
+import { isCertifiableHostName } from '../../lib/core/domain-name.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
 import type { CertificateSerial, SerialRange } from './serial-ranges.js';
 

@@ -12,8 +12,8 @@
  * taken its place. The void serials only grow too, so hosts with the same CA key converge
  * regardless of the order in which records arrive.
  */
-import { equalBytes, fromHex } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { equalBytes, fromHex } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
 import { type SerialRange, SerialRanges } from './serial-ranges.js';
 import {

@@ -20,11 +20,17 @@
  * routes.
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
-import { ByteReader, ByteWriter, concatBytes, encodeUtf8, wipeBytes } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import { type Endpoint, type Ip, ipFamily } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import {
+  ByteReader,
+  ByteWriter,
+  concatBytes,
+  encodeUtf8,
+  wipeBytes,
+} from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { type Endpoint, type Ip, ipFamily } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import { CONTROL_TAG } from '../control-message.js';
 import {
   type GossipSender,

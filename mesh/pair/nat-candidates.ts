@@ -9,9 +9,9 @@
  *   address  4 or 16 bytes
  *   port     2 bytes, big-endian
  */
-import type { ByteReader } from '../../core/bytes.js';
-import { ByteWriter } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
+import type { ByteReader } from '../../lib/core/bytes.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
 import {
   cidrContains,
   type Endpoint,
@@ -23,7 +23,7 @@ import {
   isLinkLocal,
   isPrivateAddress,
   parseCidr,
-} from '../../core/ip.js';
+} from '../../lib/core/ip.js';
 
 export interface NatCandidate extends Endpoint {
   /**

@@ -22,13 +22,23 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { ByteReader, ByteWriter, concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
-import { computeHostId, extractX25519PublicKey } from '../../core/crypto/host-key.js';
-import { KeyDerivationLabel, NOISE_KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import {
+  ByteReader,
+  ByteWriter,
+  concatBytes,
+  encodeUtf8,
+  equalBytes,
+} from '../../lib/core/bytes.js';
+import { computeHostId, extractX25519PublicKey } from '../../lib/core/crypto/host-key.js';
+import {
+  KeyDerivationLabel,
+  NOISE_KK_PATTERN,
+  NoiseHandshake,
+} from '../../lib/core/crypto/noise.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,

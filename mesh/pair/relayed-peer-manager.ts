@@ -4,10 +4,10 @@
  * (hole-punch-manager.ts). Keys and direct links both affect forwarding, so this class amends
  * the forwarding tables before they reach the data plane.
  */
-import { parseEndpoint } from '../../core/ip.js';
-import { DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { parseEndpoint } from '../../lib/core/ip.js';
+import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { ForcedTcpList } from '../forced-tcp.js';
 import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';

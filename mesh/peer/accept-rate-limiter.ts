@@ -9,10 +9,10 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { listBusiestSourceEntries } from '../../core/busiest-source.js';
-import { concatBytes } from '../../core/bytes.js';
-import { isIpv6, networkOf, parseEndpoint } from '../../core/ip.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
+import { concatBytes } from '../../lib/core/bytes.js';
+import { isIpv6, networkOf, parseEndpoint } from '../../lib/core/ip.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 
 export const ACCEPT_RATE_LIMIT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;

@@ -4,9 +4,9 @@
  * they keep the same connection.
  * Source: docs/weave-net-2/wire-protocol.md 3.10, 3.11.
  */
-import { isIpv6, parseEndpointIp } from '../../core/ip.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
+import { isIpv6, parseEndpointIp } from '../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
 import type { DataCipher } from '../overlay-transport.js';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,

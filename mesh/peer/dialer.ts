@@ -16,10 +16,10 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
-import { parseEndpointIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { normalizeTargetAddress } from '../../core/peer-target-address.js';
-import type { Random } from '../../core/random.js';
+import { parseEndpointIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
+import type { Random } from '../../lib/core/random.js';
 import type { PeerPresence } from '../records/peer-presence-tracker.js';
 import { listDiallableAddresses } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';

@@ -6,10 +6,10 @@
  *
  * Source: docs/weave-net-2/wire-protocol.md 3.6, 3.7.
  */
-import { ByteWriter } from '../../core/bytes.js';
-import { SECRETBOX_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
-import { ProtocolError } from '../../core/errors.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import { SECRETBOX_OVERHEAD_BYTES } from '../../lib/core/crypto/nacl-sizes.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
 import type { InputBuffer } from './input-buffer.js';
 
 /** The cipher state for each direction of a session. Rekeying replaces both. */

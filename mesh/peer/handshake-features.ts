@@ -3,8 +3,8 @@
  * values are strings.
  * Source: docs/weave-net-2/wire-protocol.md 3.5.
  */
-import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
 import {
   type Endpoint,
   formatCidr,
@@ -12,14 +12,14 @@ import {
   type Ip,
   parseCidr,
   parseEndpoint,
-} from '../../core/ip.js';
+} from '../../lib/core/ip.js';
 import {
   formatPeerName,
   type PeerName,
   parsePeerName,
   UNKNOWN_PEER,
-} from '../../core/peer-name.js';
-import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
+} from '../../lib/core/peer-name.js';
+import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
 import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digest-sync.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,

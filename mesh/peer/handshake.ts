@@ -7,9 +7,9 @@
  * The key exchange then continues in `key-exchange-v3.ts` or `legacy/key-exchange.ts`.
  * Source: docs/weave-net-2/wire-protocol.md 3.2.
  */
-import { concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
-import { ProtocolError } from '../../core/errors.js';
-import type { Random } from '../../core/random.js';
+import { concatBytes, encodeUtf8, equalBytes } from '../../lib/core/bytes.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import type { Random } from '../../lib/core/random.js';
 import type { InputBuffer } from './input-buffer.js';
 import type {
   HandshakeOptions,

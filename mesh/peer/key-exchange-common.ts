@@ -2,8 +2,8 @@
  * Types and helpers shared by the two key exchanges that can follow the protocol header:
  * `key-exchange-v3.ts` (protocol 3) and `legacy/key-exchange.ts` (protocol 2).
  */
-import { ProtocolError } from '../../core/errors.js';
-import type { Random } from '../../core/random.js';
+import { ProtocolError } from '../../lib/core/errors.js';
+import type { Random } from '../../lib/core/random.js';
 import type { HandshakeCredentials } from '../members/handshake-credentials.js';
 import type { FrameCodec } from './frame-codec.js';
 import {

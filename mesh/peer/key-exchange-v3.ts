@@ -8,9 +8,9 @@
  *                             <──────         introduction
  *   introduction              ──────>
  *
- * The last three messages form a Noise handshake (core/crypto/noise.ts), each with a u16be length
- * prefix. The Noise PSK is derived from the network's PSK. The prologue covers everything sent
- * earlier, so tampering with the version headers makes the handshake fail.
+ * The last three messages form a Noise handshake (lib/core/crypto/noise.ts), each with a u16be
+ * length prefix. The Noise PSK is derived from the network's PSK. The prologue covers everything
+ * sent earlier, so tampering with the version headers makes the handshake fail.
  *
  * A PSK derived from a user-chosen password would be open to offline guessing. For such a PSK, the
  * two ends first run CPace, a password-authenticated key exchange. The greetings are then the CPace
@@ -23,18 +23,18 @@
  *
  * Source: docs/protocol.md 4.4.
  */
-import { ByteReader, ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
-import { Cpace, deriveCpaceGenerator, deriveKey } from '../../core/crypto/cpace.js';
-import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
-import { isGuessablePsk } from '../../core/crypto/network-password.js';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { Cpace, deriveCpaceGenerator, deriveKey } from '../../lib/core/crypto/cpace.js';
+import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.js';
+import { isGuessablePsk } from '../../lib/core/crypto/network-password.js';
 import {
   KeyDerivationLabel,
   NOISE_XX_FIRST_MESSAGE_BYTES,
   NOISE_XX_PATTERN,
   NoiseHandshake,
-} from '../../core/crypto/noise.js';
-import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
+} from '../../lib/core/crypto/noise.js';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
 import type { HandshakeCredentials } from '../members/handshake-credentials.js';
 import { createWrongPasswordError, FrameCodec } from './frame-codec.js';
 import { decodeFeatures, encodeFeatures, parseFeatures } from './handshake-features.js';

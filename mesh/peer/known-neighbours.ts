@@ -2,7 +2,7 @@
  * Remembers current and former neighbours and their addresses. The list survives restarts. This
  * lets a host that has lost all its connections redial its neighbours.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PeerPresence } from '../records/peer-presence-tracker.js';
 
 /** Maximum number of neighbours remembered. The oldest is evicted first. */

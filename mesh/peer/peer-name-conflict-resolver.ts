@@ -25,13 +25,13 @@ import {
   decodeUtf8,
   encodeUtf8,
   equalBytes,
-} from '../../core/bytes.js';
-import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
-import { DecodeError } from '../../core/errors.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { createWarning, type Problem } from '../../core/problem.js';
-import { TokenBucket } from '../../core/token-bucket.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
+} from '../../lib/core/bytes.js';
+import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { toSafeLinkAddress } from '../topology/link-address.js';

@@ -13,14 +13,14 @@
  * with the new key immediately after it has sent its last message in the diagram. The receiver
  * therefore always has a key before anything encrypted with that key arrives.
  */
-import { ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
+import { ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
 import {
   KeyDerivationLabel,
   NOISE_KK_PATTERN,
   NoiseHandshake,
   type NoiseOptions,
-} from '../../core/crypto/noise.js';
-import { ProtocolError } from '../../core/errors.js';
+} from '../../lib/core/crypto/noise.js';
+import { ProtocolError } from '../../lib/core/errors.js';
 import type { SessionCiphers } from './frame-codec.js';
 
 /**

@@ -2,8 +2,8 @@
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
  * apply to all sessions combined.
  */
-import type { Endpoint } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Endpoint } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Connection, PeerHandshakeInfo } from './connection.js';
 
 /**

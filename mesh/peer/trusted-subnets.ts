@@ -2,7 +2,7 @@
  * Implements `--trusted-subnets`, which disables data encryption between hosts in the listed
  * subnets.
  */
-import { type Cidr, cidrContains, parseEndpointIp, parseIpOrNull } from '../../core/ip.js';
+import { type Cidr, cidrContains, parseEndpointIp, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerHandshakeInfo } from './connection.js';
 import type { Session } from './session-table.js';
 

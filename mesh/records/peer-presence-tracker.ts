@@ -11,8 +11,8 @@
  *   absent hosts   for each host: peer name 6 ‖ reason 1 (0 forgotten, 1 removed)
  *                  ‖ version of that host's state record 6
  */
-import { ByteReader, ByteWriter } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
 
 /**

@@ -10,12 +10,12 @@
  */
 import { strict as assert } from 'node:assert';
 import { LRUCache } from 'lru-cache';
-import { equalBytes, toHex } from '../../core/bytes.js';
-import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../core/crypto/host-key.js';
-import { DecodeError } from '../../core/errors.js';
-import { MAX_PEERS } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { equalBytes, toHex } from '../../lib/core/bytes.js';
+import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import {
   type DigestSyncState,
   type GossipChannel,

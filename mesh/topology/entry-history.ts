@@ -2,7 +2,7 @@
  * Tracks recent changes to a topology entry, so that up-to-date neighbours can be sent a delta
  * instead of the complete entry.
  */
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   computeTopologyEntryChecksum,
   type TopologyEntryDelta,

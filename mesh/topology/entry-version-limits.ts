@@ -9,8 +9,8 @@
  * The record contains the limit as a 64-bit unsigned integer. If a host has published no record,
  * its limit is HEADROOM. A host's version only gets that high during an attack.
  */
-import { ByteReader, ByteWriter } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
 
 /**

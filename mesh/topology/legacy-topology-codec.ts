@@ -3,11 +3,11 @@
  * peer, a summary and a list of connections. An update with no peers is zero bytes long.
  * Source: docs/weave-net-2/wire-protocol.md 2.3, 6.1.
  */
-import { DecodeError } from '../../core/errors.js';
-import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
-import { MAX_PEERS } from '../../core/limits.js';
-import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../lib/core/peer-name.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { toSafeLinkAddress } from './link-address.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 

@@ -8,8 +8,8 @@
  * and an alternative IPv4 address may follow.
  * Source: docs/weave-net-2/wire-protocol.md 6.1.
  */
-import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 
 type LinkAddress = Pick<PeerLink, 'remoteTcpAddr' | 'outbound'>;

@@ -10,9 +10,9 @@
  * the network stays connected. Until then, two hosts may each avoid a link that the other relies
  * on. Each host restores its link when it receives the other's topology update.
  */
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { RateLimitedLog } from '../../core/rate-limited-log.js';
-import { TokenBucket } from '../../core/token-bucket.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.js';
 import type { RecordPubSub } from '../records/signed-record.js';
 import { describeLinkCost, LinkCostTable } from './link-costs.js';

@@ -5,10 +5,10 @@
  *
  *   peer name u48 ‖ cost in milliseconds u16 ‖ loss in percent u8 ‖ length u8 ‖ reason code
  */
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { parseReasonCode } from '../../core/untrusted-text.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { parseReasonCode } from '../../lib/core/untrusted-text.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
 

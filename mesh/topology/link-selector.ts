@@ -17,8 +17,8 @@
  * it then closes a connection to a peer that it has not selected, even if that peer wants the
  * connection. This keeps the mesh connected regardless of the limit and the join order.
  */
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { PeerEntry } from './peer-entry.js';
 
 /**

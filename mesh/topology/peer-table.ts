@@ -5,12 +5,12 @@
  * real owner then overrides the forgery by publishing a higher version (see
  * entry-version-limits.ts). Source: docs/weave-net-2/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
-import { hashNumbers } from '../../core/crypto/digest.js';
-import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { MAX_PEERS } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
+import { hashNumbers } from '../../lib/core/crypto/digest.js';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import {
   CompactTopologyWriter,
   type DecodedTopologyEntryUpdate,

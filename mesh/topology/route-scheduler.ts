@@ -3,9 +3,9 @@
  * (docs/weave-net-2/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
  * an immediate recalculation.
  */
-import type { Clock } from '../../core/clock.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { Clock } from '../../lib/core/clock.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { GossipRoutes } from '../gossip/gossip.js';
 import type { ForwardingTables } from '../overlay-transport.js';
 import { LinkGraphBuilder, type LinkGraphs } from './link-graph.js';

@@ -5,8 +5,8 @@
  * so each broadcast reaches every peer exactly once.
  * Source: docs/weave-net-2/wire-protocol.md 7.
  */
-import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import type { AdjacencyGraph, LinkGraphs } from './link-graph.js';
 
 export type { PeerRoutingInput, TopologyView } from './link-graph.js';

@@ -3,9 +3,9 @@
  * at send time, so a message always contains the latest versions.
  * Source: docs/weave-net-2/wire-protocol.md 6.4, C31.
  */
-import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { splitGobValues } from '../../core/gob/split-stream.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
+import { splitGobValues } from '../../lib/core/gob/split-stream.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.js';
 import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './compact-topology-codec.js';
 import type { PeerTable, TopologyUpdateResult } from './peer-table.js';

@@ -8,9 +8,9 @@
  *
  * Changes arrive in bursts, so most of this work is debounced.
  */
-import type { Clock } from '../../core/clock.js';
-import type { Ip } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
+import type { Clock } from '../../lib/core/clock.js';
+import type { Ip } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import type { ForwardingTables } from '../overlay-transport.js';
 import { toLinkAddress } from './link-address.js';

@@ -3,13 +3,13 @@
  * adapts to keep the cost low: every frame under light load, and one in thousands at full speed.
  */
 
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import {
   FrameSamplingSocket,
   type FrameSamplingSocketOptions,
-} from '../../sys/frame-sampling-socket.js';
+} from '../../lib/sys/frame-sampling-socket.js';
 import { type Flow, FlowTable } from './flow-table.js';
 
 const READ_INTERVAL_MS = 100;

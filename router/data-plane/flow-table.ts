@@ -1,5 +1,5 @@
 /** Aggregates sampled frames into flows, and estimates the byte rate of each flow. */
-import { ipFromBytes } from '../../core/ip.js';
+import { ipFromBytes } from '../../lib/core/ip.js';
 
 /**
  * Flow rates are measured over consecutive periods of this length. The rates that are reported are

@@ -1,11 +1,11 @@
 /** Derives health warnings from the status of the data plane. */
 
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { formatMac } from '../../core/mac.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { createWarning } from '../../core/problem.js';
 import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { formatMac } from '../../lib/core/mac.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 
 /** Updates the data plane's warnings. `dataPlane` is null if the data plane is not responding. */

@@ -4,14 +4,6 @@
  * unencrypted connections.
  */
 
-import type { RouterFeature } from '../../api/router-feature.js';
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { singleFlight } from '../../core/io/single-flight.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { createWarning } from '../../core/problem.js';
-import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
-import type { StoredState } from '../../core/stored-state.js';
 import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
 import { getDefaultLaneCount, type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
@@ -22,6 +14,14 @@ import {
   handleDeviceEvent,
   VXLAN_DEVICE_NAME,
 } from '../../host/index.js';
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { singleFlight } from '../../lib/core/io/single-flight.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { createWarning } from '../../lib/core/problem.js';
+import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterConfig } from '../options/router-config.js';
 import type { Linger } from '../upgrade/lingering-router.js';

@@ -3,12 +3,13 @@
  * If it can, kernel forwarding is set up. If not, any VXLAN device left by a previous router
  * process is removed.
  */
-import { errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
-import type { PeerName } from '../../core/peer-name.js';
+
 import { testKernelForwarding } from '../../fastdp/kernel/io/forwarding-self-test.js';
 import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/vxlan-device.js';
 import { VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 
 export interface KernelForwardingOptions {
   readonly localPeer: PeerName;

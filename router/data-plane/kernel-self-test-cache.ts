@@ -5,8 +5,8 @@
  */
 
 import { release } from 'node:os';
-import { readKernelBootId } from '../../core/io/boot-id.js';
-import type { StoredState } from '../../core/stored-state.js';
+import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import type { DataPlaneState } from './state.js';
 
 const KERNEL_TESTS = ['offloads', 'forwarding'] as const;

@@ -1,12 +1,12 @@
 /** The Prometheus metrics of the data plane. Source: docs/weave-net-2/metrics.md 4. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { ExtendedStatusReport, RouterStatusReport } from '../../api/status-report.js';
+import type { ExtendedStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   buildLabelledSamples,
   type CollectorFactory,
   type MetricSample,
-} from '../../core/metrics.js';
+} from '../../lib/core/metrics.js';
 
 export function registerDataPlaneMetrics(
   registry: Registry,

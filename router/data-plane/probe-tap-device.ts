@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import { sendGratuitousArp } from '../../sys/ethernet/arp.js';
+import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
 
 const ATTEMPTS = 50;
 const POLL_MS = 20;

@@ -3,14 +3,14 @@
  * the state of kernel forwarding, and sampled flows.
  */
 
-import type { ExtendedStatusReport } from '../../api/status-report.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { toSortedDictionary } from '../../core/report-json.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { FastPathCounters } from '../../fastdp/kernel/io/vxlan-transport.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
+import type { ExtendedStatusReport } from '../../lib/api/status-report.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { toSortedDictionary } from '../../lib/core/report-json.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
 import type { Flow } from './flow-table.js';
 import type { KernelForwarding } from './kernel-forwarding.js';

@@ -3,8 +3,8 @@
  * for an IP address. Without the limit, they could use up all API connections, and commands such as
  * `weave status` would fail.
  */
-import { MAX_WAITING_API_REQUESTS } from '../../api/limits.js';
-import { RequestError } from '../../core/errors.js';
+import { MAX_WAITING_API_REQUESTS } from '../../lib/api/limits.js';
+import { RequestError } from '../../lib/core/errors.js';
 
 export class BlockingRequestLimiter {
   #blockedCount = 0;

@@ -1,6 +1,6 @@
 /** Looks up the user ID of a local TCP client of the API. */
 import type { Socket } from 'node:net';
-import { findTcpSocketOwnerUid } from '../../sys/netlink/socket-owner.js';
+import { findTcpSocketOwnerUid } from '../../lib/sys/netlink/socket-owner.js';
 
 /**
  * Returns the UID of the local process at the other end of a TCP connection. Returns null if the

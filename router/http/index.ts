@@ -2,10 +2,10 @@
  * The entry point of the router's HTTP API. The server code is imported only when the API is
  * started, so that loading it does not delay the first connections to peers.
  */
-import type { Env } from '../../core/env.js';
-import type { Route } from '../../core/http/io/route-helpers.js';
-import { openOptionalListener } from '../../core/io/optional-listeners.js';
-import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
+import type { Env } from '../../lib/core/env.js';
+import type { Route } from '../../lib/core/http/io/route-helpers.js';
+import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
+import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { lookUpClientUid } from './client-uid.js';
 import { ApiRejectionCounters } from './rejection-counters.js';

@@ -5,23 +5,23 @@
  * Source: docs/weave-net-2/http-api.md 1, 9.
  */
 
-import { MAX_BODY_BYTES } from '../../api/limits.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
+import { MAX_BODY_BYTES } from '../../lib/api/limits.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import {
   createRequestListener,
   type HttpResponse,
   type HttpRoute,
   type IncomingHttpMessage,
   type RequestListener,
-} from '../../core/http/io/http-routes.js';
+} from '../../lib/core/http/io/http-routes.js';
 import {
   type ListenerKind,
   type Route,
   rejectUnknownParameters,
   sendJson,
   sendText,
-} from '../../core/http/io/route-helpers.js';
-import type { Logger } from '../../core/log.js';
+} from '../../lib/core/http/io/route-helpers.js';
+import type { Logger } from '../../lib/core/log.js';
 import { BlockingRequestLimiter } from './blocking-request-limiter.js';
 import { checkCrossSiteRequest } from './cross-site-guard.js';
 import type { ApiRejectionCounters } from './rejection-counters.js';

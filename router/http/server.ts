@@ -6,10 +6,10 @@
  * Source: docs/weave-net-2/http-api.md 1, 9.
  */
 
-import type { ListenerKind } from '../../core/http/io/route-helpers.js';
-import { type HttpListener, listen } from '../../core/io/http-listener.js';
-import type { OptionalListenerName } from '../../core/io/optional-listeners.js';
-import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
+import type { ListenerKind } from '../../lib/core/http/io/route-helpers.js';
+import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
+import type { OptionalListenerName } from '../../lib/core/io/optional-listeners.js';
+import { isLoopback, type ListenAddress } from '../../lib/core/listen-address.js';
 import {
   type ApiServerDeps,
   createApiHandler,

@@ -1,7 +1,7 @@
 /** Detects options that would make two of the router's listeners use the same port or socket. */
-import { ConfigError } from '../../core/errors.js';
-import type { ListenAddress } from '../../core/listen-address.js';
-import { countLanePorts } from '../../core/mesh-ports.js';
+import { ConfigError } from '../../lib/core/errors.js';
+import type { ListenAddress } from '../../lib/core/listen-address.js';
+import { countLanePorts } from '../../lib/core/mesh-ports.js';
 import type { OptionName, RouterOptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });

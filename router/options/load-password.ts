@@ -11,9 +11,9 @@
  * (/proc/PID/environ) cannot be overwritten, but only root and the process owner can read it.
  * WEAVE_PASSWORD is deleted from `process.env` so that child processes do not inherit it.
  */
-import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { ConfigError } from '../../core/errors.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { ConfigError } from '../../lib/core/errors.js';
 
 export const PASSWORD_ENV_VAR_NAME = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';

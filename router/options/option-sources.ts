@@ -4,9 +4,9 @@
  * Source: docs/weave-net-2/cli.md 6 (syntax), 7 (variables).
  */
 import { createRequire } from 'node:module';
-import { ConfigError } from '../../core/errors.js';
-import { findClosestWord } from '../../core/find-closest-word.js';
-import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
+import { ConfigError } from '../../lib/core/errors.js';
+import { findClosestWord } from '../../lib/core/find-closest-word.js';
+import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
 import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {

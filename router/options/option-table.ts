@@ -4,6 +4,11 @@
  * Source: docs/weave-net-2/cli.md 6, 7.
  */
 
+import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
+import { dockerOptions } from '../../features/docker/options.js';
+import { networkPolicyOptions } from '../../features/kubernetes/network-policy/options.js';
+import { kubernetesOptions } from '../../features/kubernetes/options.js';
+import { portSecurityOptions, procPathOptions } from '../../host/options.js';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_DB_PREFIX,
@@ -11,12 +16,12 @@ import {
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
-} from '../../api/default-addresses-and-paths.js';
-import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
-import { ipFamily, isIpv6, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
-import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+} from '../../lib/api/default-addresses-and-paths.js';
+import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
+import { ipFamily, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
+import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   absolutePathSchema,
   anyStringSchema,
@@ -32,15 +37,10 @@ import {
   parseSourceNetwork,
   socketPathSchema,
   valueOption,
-} from '../../core/option-spec.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
-import { dockerOptions } from '../../docker/options.js';
-import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
-import { portSecurityOptions, procPathOptions } from '../../host/options.js';
-import { kubernetesOptions } from '../../kubernetes/options.js';
+} from '../../lib/core/option-spec.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
-import { networkPolicyOptions } from '../../policy/network-policy/options.js';
 import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
 import { workloadOptions } from '../../workloads/options.js';

@@ -3,7 +3,7 @@
  * password.
  */
 import { closeSync, fstatSync, lstatSync, openSync, readFileSync, statSync } from 'node:fs';
-import { errorCode } from '../../core/errors.js';
+import { errorCode } from '../../lib/core/errors.js';
 import type { FileReadResult } from './load-password.js';
 
 /** The maximum size of a configuration or password file. */

@@ -4,24 +4,24 @@
  * object, so that the configuration is safe to log.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
-import type { LaunchPlan } from '../../api/settings-endpoint.js';
-import { decodeUtf8 } from '../../core/bytes.js';
-import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
-import { formatHelpTable } from '../../core/help-table.js';
-import { isLoopback } from '../../core/listen-address.js';
-import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
-import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
-import { parseTargetAddress } from '../../core/peer-target-address.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
-import { buildDockerConfig } from '../../docker/options.js';
-import { buildHostConfig } from '../../host/options.js';
+import { buildDockerConfig } from '../../features/docker/options.js';
+import { buildNetworkPolicyConfig } from '../../features/kubernetes/network-policy/options.js';
 import {
   buildKubernetesConfig,
   type KubernetesConfig,
   mergeManifestSettings,
-} from '../../kubernetes/options.js';
-import { buildNetworkPolicyConfig } from '../../policy/network-policy/options.js';
+} from '../../features/kubernetes/options.js';
+import { buildHostConfig } from '../../host/options.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
+import { decodeUtf8 } from '../../lib/core/bytes.js';
+import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../lib/core/errors.js';
+import { formatHelpTable } from '../../lib/core/help-table.js';
+import { isLoopback } from '../../lib/core/listen-address.js';
+import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
+import { formatOptionHelp, type OptionSpec } from '../../lib/core/option-spec.js';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import {
   buildIpamConfig,
   getIpamConfigWarnings,

@@ -3,7 +3,7 @@
  * saves for the next start. Existing comments and other settings are preserved.
  */
 import { createRequire } from 'node:module';
-import type { OptionValueWithSource } from '../../core/option-spec.js';
+import type { OptionValueWithSource } from '../../lib/core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
 
 /**

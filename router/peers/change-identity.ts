@@ -5,11 +5,11 @@
  * was revoked takes only a new key.
  */
 import { rmSync } from 'node:fs';
-import { StateFileName } from '../../api/host-resource-names.js';
-import { readPendingJoin, removePendingJoin } from '../../api/join/io/pending-join.js';
-import type { Env } from '../../core/env.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { StoredState } from '../../core/stored-state.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { readPendingJoin, removePendingJoin } from '../../lib/api/join/io/pending-join.js';
+import type { Env } from '../../lib/core/env.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { toLocallyAdministeredPeerName } from './derive-peer-name.js';
 import { describePeerNameOwner } from './peer-name-conflict.js';

@@ -11,9 +11,9 @@
  * software can change the MAC address. A peer whose name changes loses its IP address ranges.
  * Source: docs/weave-net-2/cli.md 6 "Peer name".
  */
-import { WeaveError } from '../../core/errors.js';
-import { type PeerName, parsePeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { type PeerName, parsePeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import {
   derivePeerName,
   type SystemIds,

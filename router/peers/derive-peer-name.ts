@@ -4,9 +4,9 @@
  * Source: docs/weave-net-2/cli.md 6 "Peer name", docs/weave-net-2/wire-protocol.md 4.1.
  */
 import { createHash } from 'node:crypto';
-import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
-import { WeaveError } from '../../core/errors.js';
-import { type PeerName, peerNameFromBytes } from '../../core/peer-name.js';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { type PeerName, peerNameFromBytes } from '../../lib/core/peer-name.js';
 
 const SALT = '9oBJ0Jmip-';
 

@@ -4,13 +4,13 @@
  * installation ensures that hosts created from the same disk image get different passwords.
  */
 
-import { encodeUtf8 } from '../../core/bytes.js';
-import { generateNetworkPassword } from '../../core/crypto/network-password.js';
-import { errorText, WeaveError } from '../../core/errors.js';
-import { replaceFileSync } from '../../core/io/replace-file.js';
-import { isUnprivilegedRelay } from '../../core/io/router-requirements.js';
-import { formatTargetArgument } from '../../core/peer-target-address.js';
-import type { Random } from '../../core/random.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { generateNetworkPassword } from '../../lib/core/crypto/network-password.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { replaceFileSync } from '../../lib/core/io/replace-file.js';
+import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.js';
+import { formatTargetArgument } from '../../lib/core/peer-target-address.js';
+import type { Random } from '../../lib/core/random.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**

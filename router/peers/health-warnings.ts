@@ -2,13 +2,13 @@
  * Derives health warnings from the status of the mesh. Each warning gives the cause and the fix.
  */
 
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { createWarning, type Problem } from '../../core/problem.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterInfo } from './router-info-exchange.js';
 

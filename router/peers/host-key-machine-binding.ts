@@ -3,7 +3,7 @@
  * trusting a peer. A changed machine has no effect unless there is also a peer name conflict (see
  * mesh/peer/decide-identity-reset.ts), because a restored backup or a new NIC looks the same.
  */
-import type { StoredState } from '../../core/stored-state.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.js';
 import type { PeersState } from './state.js';
 

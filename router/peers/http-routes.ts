@@ -1,26 +1,26 @@
 /** The API routes for managing peers: connect, forget, join tokens, probes and removal. */
 
 import * as z from 'zod';
-import { ApiPath } from '../../api/http-paths.js';
+import { ApiPath } from '../../lib/api/http-paths.js';
 import {
   JOIN_TOKEN_ENDPOINT,
   LIST_JOIN_TOKENS_ENDPOINT,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   REMOVE_AFTER_SECONDS,
   REVOKE_JOIN_TOKEN_ENDPOINT,
-} from '../../api/join/join-endpoints.js';
-import { TOKEN_ID_PATTERN } from '../../api/join/token.js';
-import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
-import { LIVENESS_ENDPOINT, type LivenessReply } from '../../api/peer-liveness-endpoint.js';
+} from '../../lib/api/join/join-endpoints.js';
+import { TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
+import { MAX_PEERS_PER_REQUEST } from '../../lib/api/limits.js';
+import { LIVENESS_ENDPOINT, type LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
 import {
   MAX_PING_BYTES,
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingQuery,
   type PingTarget,
-} from '../../api/ping-endpoint.js';
-import { RequestError } from '../../core/errors.js';
-import type { HttpRequest } from '../../core/http/io/http-routes.js';
+} from '../../lib/api/ping-endpoint.js';
+import { RequestError } from '../../lib/core/errors.js';
+import type { HttpRequest } from '../../lib/core/http/io/http-routes.js';
 import {
   createGetRoute,
   createPostRoute,
@@ -30,7 +30,7 @@ import {
   type Route,
   sendChangeText,
   sendText,
-} from '../../core/http/io/route-helpers.js';
+} from '../../lib/core/http/io/route-helpers.js';
 import type { PeerCommands } from './peer-commands.js';
 
 const joinTokenRequest = z.strictObject({

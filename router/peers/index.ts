@@ -4,15 +4,15 @@
  * different stages of the router's startup.
  */
 
-import type { RouterFeature } from '../../api/router-feature.js';
-import { toDnsLabel } from '../../core/domain-name.js';
-import { readKernelBootId } from '../../core/io/boot-id.js';
 import {
   findForkWarning,
   HostNaming,
   JoinService,
   loadOrCreateHostKey,
-} from '../../membership/index.js';
+} from '../../features/membership/index.js';
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
+import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import {

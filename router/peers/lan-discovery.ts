@@ -3,10 +3,10 @@
  * them.
  */
 
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
-import { isDockerBridge } from '../../core/docker-bridges.js';
-import type { Env } from '../../core/env.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
+import { isDockerBridge } from '../../lib/core/docker-bridges.js';
+import type { Env } from '../../lib/core/env.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { LanDiscoverySockets } from '../../mesh/io/lan-discovery-sockets.js';
 import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';

@@ -1,15 +1,15 @@
 /** The Prometheus metrics of the mesh. Source: docs/weave-net-2/metrics.md 2, 4. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import { HOST_STATES } from '../../api/host-state.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../api/status-report.js';
+import { HOST_STATES } from '../../lib/api/host-state.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   buildLabelledSamples,
   type CollectorFactory,
   type MetricSample,
-} from '../../core/metrics.js';
-import { isConnectionOverTcp } from '../../health/connection-problems.js';
-import { assessHostHealth, levelOf } from '../../health/host-health.js';
+} from '../../lib/core/metrics.js';
+import { isConnectionOverTcp } from '../../lib/health/connection-problems.js';
+import { assessHostHealth, levelOf } from '../../lib/health/host-health.js';
 
 /**
  * Matches the names of the counters for handshake outcomes. The capture group is the outcome, which

@@ -1,5 +1,5 @@
 /** Chooses the oldest protocol version that this router accepts. */
-import { isGuessablePsk } from '../../core/crypto/network-password.js';
+import { isGuessablePsk } from '../../lib/core/crypto/network-password.js';
 import type { RouterConfig } from '../options/router-config.js';
 
 /**

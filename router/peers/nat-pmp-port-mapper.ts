@@ -12,10 +12,10 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { DgramAsPromised } from 'dgram-as-promised';
-import { ByteReader, ByteWriter } from '../../core/bytes.js';
-import type { Env } from '../../core/env.js';
-import type { Ip } from '../../core/ip.js';
-import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
+import type { Env } from '../../lib/core/env.js';
+import type { Ip } from '../../lib/core/ip.js';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 
 const PORT = 5351;
 const PROTOCOLS = { udp: 1, tcp: 2 } as const;

@@ -3,8 +3,8 @@
  * reconnects to its peers immediately instead of waiting for the retry backoff. The netlink socket
  * is polled, because Node's event loop cannot wait on it.
  */
-import { RouteChangeMonitor } from '../../sys/netlink/route-change-monitor.js';
-import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
+import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
+import { listLocalAddresses } from '../../lib/sys/netlink/rtnetlink.js';
 
 /**
  * The minimum number of polls between two calls to `onChange`. The calls are rate-limited because

@@ -1,7 +1,7 @@
 /** Collects the settings that a new host needs to join this network. */
-import type { NetworkWideOptions } from '../../api/join/join-endpoints.js';
-import { formatCidr } from '../../core/ip.js';
-import { deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
+import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
+import { formatCidr } from '../../lib/core/ip.js';
+import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { chooseMinProtocolVersion } from './min-protocol-version.js';
 

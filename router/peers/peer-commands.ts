@@ -4,22 +4,22 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
+import type { JoinService } from '../../features/membership/index.js';
+import { type PeerRemovalResult, removePeer } from '../../features/membership/index.js';
+import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
 import type {
   JoinTokenReply,
   JoinTokenRequest,
   ListedJoinToken,
   RevokeJoinTokenReply,
-} from '../../api/join/join-endpoints.js';
-import type { PingReply, PingTarget } from '../../api/ping-endpoint.js';
-import { errorText } from '../../core/errors.js';
-import { parseEndpointIp } from '../../core/ip.js';
-import { parsePeerName } from '../../core/peer-name.js';
-import { normalizeTargetAddress } from '../../core/peer-target-address.js';
-import type { StoredState } from '../../core/stored-state.js';
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
-import type { JoinService } from '../../membership/index.js';
-import { type PeerRemovalResult, removePeer } from '../../membership/index.js';
+} from '../../lib/api/join/join-endpoints.js';
+import type { PingReply, PingTarget } from '../../lib/api/ping-endpoint.js';
+import { errorText } from '../../lib/core/errors.js';
+import { parseEndpointIp } from '../../lib/core/ip.js';
+import { parsePeerName } from '../../lib/core/peer-name.js';
+import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { AddressService, ArpAddressProber } from '../../workloads/index.js';

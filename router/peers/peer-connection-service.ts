@@ -4,18 +4,18 @@
  * and clock.
  */
 
-import type { Env } from '../../core/env.js';
-import { WeaveError } from '../../core/errors.js';
-import { openOptionalListener } from '../../core/io/optional-listeners.js';
-import { cidrContains, formatCidr, parseEndpointIp } from '../../core/ip.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { parseTargetPort } from '../../core/peer-target-address.js';
-import { randomIntBelow } from '../../core/random.js';
-import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
-import type { StoredState } from '../../core/stored-state.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
+import type { MembershipStore } from '../../features/membership/index.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
-import type { MembershipStore } from '../../membership/index.js';
+import type { Env } from '../../lib/core/env.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
+import { cidrContains, formatCidr, parseEndpointIp } from '../../lib/core/ip.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import { parseTargetPort } from '../../lib/core/peer-target-address.js';
+import { randomIntBelow } from '../../lib/core/random.js';
+import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';

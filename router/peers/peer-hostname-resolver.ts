@@ -4,12 +4,12 @@
  * every minute in case their address changes.
  */
 
-import { nextBackoffMs } from '../../core/backoff.js';
-import { systemClock } from '../../core/clock.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { waitAtMost } from '../../core/io/wait-at-most.js';
-import type { Logger } from '../../core/log.js';
-import { parseTargetAddress } from '../../core/peer-target-address.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import { systemClock } from '../../lib/core/clock.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import type { Logger } from '../../lib/core/log.js';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';

@@ -9,14 +9,14 @@
  * Source: docs/protocol.md 6.3.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { LivenessReply } from '../../api/peer-liveness-endpoint.js';
-import { ByteReader, ByteWriter } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
-import { singleFlight } from '../../core/io/single-flight.js';
-import { waitAtMost } from '../../core/io/wait-at-most.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/token-bucket.js';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
+import type { LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { singleFlight } from '../../lib/core/io/single-flight.js';
+import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type { Mesh } from '../../mesh/mesh.js';
 

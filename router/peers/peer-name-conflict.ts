@@ -3,11 +3,11 @@
  * has the same name. The conflict is detected in mesh/peer/peer-name-conflict-resolver.ts.
  */
 
-import { WeaveError } from '../../core/errors.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { parseTargetHost } from '../../core/peer-target-address.js';
-import { createWarning, type Problem } from '../../core/problem.js';
-import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { parseTargetHost } from '../../lib/core/peer-target-address.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { PeersState } from './state.js';
 

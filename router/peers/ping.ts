@@ -1,11 +1,12 @@
 /** Implements `GET /ping`, which measures the RTT to a neighbour or to an overlay address. */
-import type { PingReply, PingTarget } from '../../api/ping-endpoint.js';
-import { DecodeError, RequestError } from '../../core/errors.js';
-import { isIpv6, parseIp } from '../../core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { formatMac, type Mac } from '../../core/mac.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
+import type { PingReply, PingTarget } from '../../lib/api/ping-endpoint.js';
+import { DecodeError, RequestError } from '../../lib/core/errors.js';
+import { isIpv6, parseIp } from '../../lib/core/ip.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { formatMac, type Mac } from '../../lib/core/mac.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import type { ArpAddressProber } from '../../workloads/index.js';
 
 export interface PingDeps {

@@ -1,10 +1,10 @@
 /** The section of `state.json` that holds this host's identity and its known peers. */
 import * as z from 'zod';
-import { DecodeError } from '../../core/errors.js';
-import { parseEndpoint } from '../../core/ip.js';
-import { parsePeerName } from '../../core/peer-name.js';
-import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
-import { membershipStateSchema } from '../../membership/state.js';
+import { membershipStateSchema } from '../../features/membership/state.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { parseEndpoint } from '../../lib/core/ip.js';
+import { parsePeerName } from '../../lib/core/peer-name.js';
+import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
 
 export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */

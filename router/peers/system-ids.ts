@@ -2,7 +2,7 @@
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
-import { withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import type { SystemIds } from './derive-peer-name.js';
 import type { MachineFingerprint } from './host-key-machine-binding.js';
 

@@ -13,9 +13,9 @@
  */
 
 import { readFileSync } from 'node:fs';
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { KernelLog } from '../../sys/kernel-log.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { KernelLog } from '../../lib/sys/kernel-log.js';
 
 /**
  * The hardware clock (RTC) is read on every Nth poll, where N is this constant. It is not read on

@@ -7,10 +7,10 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { errorText } from '../../core/errors.js';
-import type { HealthTracker } from '../../core/health-tracker.js';
-import type { Logger } from '../../core/log.js';
-import { createWarning } from '../../core/problem.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import type { Logger } from '../../lib/core/log.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 
 /** The options that can be applied without a restart. */

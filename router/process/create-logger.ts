@@ -6,9 +6,9 @@
  * Source: docs/weave-net-2/cli.md 6 "Log line".
  */
 import { createRequire } from 'node:module';
-import type { Clock } from '../../core/clock.js';
-import type { LogFields, Logger, LogThreshold } from '../../core/log.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
+import type { Clock } from '../../lib/core/clock.js';
+import type { LogFields, Logger, LogThreshold } from '../../lib/core/log.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 
 export interface LogOptions {
   readonly level: LogThreshold;

@@ -1,6 +1,6 @@
 /** Turns startup errors into messages for the user. */
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { describeBindError } from '../../core/listen-address.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { describeBindError } from '../../lib/core/listen-address.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { formatResetCommand } from '../state/format-reset-command.js';
 

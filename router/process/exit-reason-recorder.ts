@@ -7,8 +7,8 @@
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { type RouterExitRecord, StateFileName } from '../../api/host-resource-names.js';
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
+import { type RouterExitRecord, StateFileName } from '../../lib/api/host-resource-names.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 
 const KILLED = 'the process was killed or crashed, or the host lost power';
 /**

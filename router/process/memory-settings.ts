@@ -3,8 +3,8 @@
  * process, so they do not depend on how it was started. `npm run bench -- memory` measures them.
  */
 import { setFlagsFromString } from 'node:v8';
-import { PeriodicTask } from '../../core/io/periodic-task.js';
-import { limitMallocArenas, releaseFreeMallocPages } from '../../sys/malloc-tuning.js';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
+import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/malloc-tuning.js';
 
 /**
  * The V8 flags, which apply to all threads. V8 reads these flags during each garbage collection.

@@ -1,6 +1,6 @@
 /** Installs the daemon's handlers for signals and uncaught errors. */
-import { errorCode, errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
 
 /**
  * Installs the handlers for signals and uncaught errors.

@@ -1,6 +1,6 @@
 /** Writes the daemon's log to standard error, with priority prefixes for the systemd journal. */
 import { fstatSync, writeSync } from 'node:fs';
-import type { LogThreshold } from '../../core/log.js';
+import type { LogThreshold } from '../../lib/core/log.js';
 
 /** Syslog priority of each log level. Source: syslog(3). */
 const PRIORITIES: Readonly<Record<LogThreshold, number>> = {

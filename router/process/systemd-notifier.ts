@@ -4,9 +4,9 @@
  * progress.
  * Source: sd_notify(3), sd_watchdog_enabled(3).
  */
-import { errorCode } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
-import { sdNotify } from '../../sys/sd-notify.js';
+import { errorCode } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
+import { sdNotify } from '../../lib/sys/sd-notify.js';
 import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/health-probe-handler.js';
 
 /**

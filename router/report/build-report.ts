@@ -6,7 +6,13 @@
  * Source: docs/weave-net-2/http-api.md 7 (connection states), 8.
  */
 
-import type { ReportSection } from '../../api/router-feature.js';
+import type {
+  DataPlaneStatus,
+  FrameLossCounts,
+  FrameLossStats,
+  RoundTripStats,
+} from '../../fastdp/status.js';
+import type { ReportSection } from '../../lib/api/router-feature.js';
 import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
@@ -16,20 +22,14 @@ import type {
   PeerStatusReport,
   RoundTripTimeReport,
   RouterStatusReport,
-} from '../../api/status-report.js';
-import { formatMac } from '../../core/mac.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { Problem } from '../../core/problem.js';
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../../core/report-json.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
-import type {
-  DataPlaneStatus,
-  FrameLossCounts,
-  FrameLossStats,
-  RoundTripStats,
-} from '../../fastdp/status.js';
-import { explainUnmatchedRules } from '../../health/absent-hosts.js';
-import { assembleProblems, explainNotReady } from '../../health/problem-list.js';
+} from '../../lib/api/status-report.js';
+import { formatMac } from '../../lib/core/mac.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../lib/core/report-json.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { explainUnmatchedRules } from '../../lib/health/absent-hosts.js';
+import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
 import {

@@ -4,12 +4,13 @@
  * `established` state only as long as heartbeats pass over the data path. A host without peers
  * sends a test frame through its TAP device instead.
  */
+
+import { findNetworkRejectionReason } from '../../features/membership/index.js';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
   toConnectionError,
-} from '../../health/connection-problems.js';
-import { findNetworkRejectionReason } from '../../membership/index.js';
+} from '../../lib/health/connection-problems.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 
 export interface HealthProbeResult {

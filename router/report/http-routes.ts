@@ -4,15 +4,15 @@
  * Source: docs/weave-net-2/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
-import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
-import { RequestError } from '../../core/errors.js';
+import { ApiPath, fillPathPlaceholders } from '../../lib/api/http-paths.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
+import { RequestError } from '../../lib/core/errors.js';
 import {
   type HttpRequest,
   type HttpResponse,
   sendResponse,
-} from '../../core/http/io/http-routes.js';
+} from '../../lib/core/http/io/http-routes.js';
 import {
   createGetRoute,
   getParameterValues,
@@ -20,14 +20,14 @@ import {
   STATUS_LISTENER_ROUTE_OPTIONS,
   sendJsonText,
   sendText,
-} from '../../core/http/io/route-helpers.js';
-import { FairQueue } from '../../core/io/fair-queue.js';
-import { splitReportJson } from '../../core/report-json.js';
+} from '../../lib/core/http/io/route-helpers.js';
+import { FairQueue } from '../../lib/core/io/fair-queue.js';
+import { splitReportJson } from '../../lib/core/report-json.js';
 import {
   findEndpoint,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
-} from '../../health/find-endpoint.js';
+} from '../../lib/health/find-endpoint.js';
 import type { HealthProbeHandler, HealthProbeResult } from './health-probe-handler.js';
 import { mapInTimeSlices } from './map-in-time-slices.js';
 import { renderReportTemplate } from './render-go-template.js';

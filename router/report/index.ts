@@ -2,8 +2,8 @@
  * The entry point for the router's monitoring features: the JSON status report (`weave report`),
  * the text output of `weave status`, the Prometheus metrics and the health probes.
  */
-import type { RouterFeature } from '../../api/router-feature.js';
-import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 
 export interface StatusReportingFeature extends RouterFeature {

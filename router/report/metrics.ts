@@ -5,10 +5,14 @@
  * Source: docs/weave-net-2/metrics.md 2, 4.
  */
 import { Counter, Gauge, Registry } from 'prom-client';
-import type { RouterFeature } from '../../api/router-feature.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import type { Logger } from '../../core/log.js';
-import { buildLabelledSamples, type CollectorFactory, collectFrom } from '../../core/metrics.js';
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { Logger } from '../../lib/core/log.js';
+import {
+  buildLabelledSamples,
+  type CollectorFactory,
+  collectFrom,
+} from '../../lib/core/metrics.js';
 import { registerProcessMetrics, startEventLoopDelayGauge } from './process-metrics.js';
 
 export class RouterMetrics {

@@ -1,7 +1,7 @@
 /** The Prometheus metrics of the router process: CPU time, memory, files and the event loop. */
 import { createHistogram } from 'node:perf_hooks';
 import { Counter, collectDefaultMetrics, Gauge, type Registry } from 'prom-client';
-import { PeriodicTask, TICK_MS } from '../../core/io/periodic-task.js';
+import { PeriodicTask, TICK_MS } from '../../lib/core/io/periodic-task.js';
 
 const DAY_MS = 86_400_000;
 

@@ -3,13 +3,13 @@
  * health probes.
  */
 
-import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
-import type { RouterFeature } from '../../api/router-feature.js';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { cacheResult } from '../../core/cache-result.js';
-import type { Env } from '../../core/env.js';
-import { singleFlight } from '../../core/io/single-flight.js';
-import type { NetworkPolicyFeature } from '../../policy/network-policy/index.js';
+import type { NetworkPolicyFeature } from '../../features/kubernetes/network-policy/index.js';
+import { METRICS_CACHE_TTL_MS } from '../../lib/api/limits.js';
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { cacheResult } from '../../lib/core/cache-result.js';
+import type { Env } from '../../lib/core/env.js';
+import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterHttpApi } from '../http/index.js';

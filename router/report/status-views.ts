@@ -10,9 +10,9 @@
  * Source: docs/weave-net-2/http-api.md 7, docs/weave-net-2/cli.md 5 and 10.
  */
 
-import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
-import { buildMulticastStatusRows } from '../../api/multicast-status-rows.js';
-import { formatLocalTime, formatOpenSubnet } from '../../api/overview-format.js';
+import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../lib/api/host-labels.js';
+import { buildMulticastStatusRows } from '../../lib/api/multicast-status-rows.js';
+import { formatLocalTime, formatOpenSubnet } from '../../lib/api/overview-format.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -22,12 +22,12 @@ import type {
   NullableList,
   PodNetworkReport,
   RouterStatusReport,
-} from '../../api/status-report.js';
-import { formatDuration } from '../../core/duration.js';
-import { areaOf, formatProblem, type Problem } from '../../core/problem.js';
-import { HOST_AREA } from '../../health/host-health.js';
-import { lossPercentOf } from '../../health/packet-loss.js';
-import { labelProblem } from '../../health/problem-list.js';
+} from '../../lib/api/status-report.js';
+import { formatDuration } from '../../lib/core/duration.js';
+import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
+import { HOST_AREA } from '../../lib/health/host-health.js';
+import { lossPercentOf } from '../../lib/health/packet-loss.js';
+import { labelProblem } from '../../lib/health/problem-list.js';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A

@@ -15,13 +15,13 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { StateFileName } from '../../api/host-resource-names.js';
-import { listStateFiles } from '../../api/io/state-files.js';
-import { errorText, WeaveError } from '../../core/errors.js';
-import { renameToBackup } from '../../core/io/backup-file.js';
-import { checkStateVersion } from '../../core/io/durable-file.js';
-import type { Logger } from '../../core/log.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { listStateFiles } from '../../lib/api/io/state-files.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { renameToBackup } from '../../lib/core/io/backup-file.js';
+import { checkStateVersion } from '../../lib/core/io/durable-file.js';
+import type { Logger } from '../../lib/core/log.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 
 /** The maximum size of a state file. It is about ten times the size needed for 10,000 hosts. */
 const MAX_BYTES = 256 * 1024 * 1024;

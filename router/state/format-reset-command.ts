@@ -1,7 +1,7 @@
 /** Builds the command that a router suggests when its stored state keeps it from starting. */
 import { resolve } from 'node:path';
-import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
-import { listStateFiles } from '../../api/io/state-files.js';
+import { DEFAULT_DB_PREFIX } from '../../lib/api/default-addresses-and-paths.js';
+import { listStateFiles } from '../../lib/api/io/state-files.js';
 
 const RESET = 'weave reset --force';
 

@@ -10,15 +10,15 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { copyFileSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DRY_RUN_DIRECTORY, StateFileName } from '../../api/host-resource-names.js';
-import { createHttpTransport } from '../../api/io/http-transport.js';
-import { listStateFiles } from '../../api/io/state-files.js';
-import { RouterClient } from '../../api/router-client.js';
-import { decodeUtf8 } from '../../core/bytes.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { getAddressBitLength, type Ip, isLinkLocal } from '../../core/ip.js';
-import { listLocalAddresses, withRouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import { withNewNetns } from '../../sys/netns.js';
+import { DRY_RUN_DIRECTORY, StateFileName } from '../../lib/api/host-resource-names.js';
+import { createHttpTransport } from '../../lib/api/io/http-transport.js';
+import { listStateFiles } from '../../lib/api/io/state-files.js';
+import { RouterClient } from '../../lib/api/router-client.js';
+import { decodeUtf8 } from '../../lib/core/bytes.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { getAddressBitLength, type Ip, isLinkLocal } from '../../lib/core/ip.js';
+import { listLocalAddresses, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import { withNewNetns } from '../../lib/sys/netns.js';
 import { PASSWORD_ENV_VAR_NAME } from '../options/load-password.js';
 
 /**

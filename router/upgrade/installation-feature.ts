@@ -5,11 +5,11 @@
 
 import { statSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
-import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
-import { findOptionHiddenFromService } from '../../api/host-resource-names.js';
-import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../api/io/service-unit.js';
-import type { RouterFeature } from '../../api/router-feature.js';
-import { readOrNull, readTextOrNull } from '../../core/io/tolerant-read.js';
+import { DEFAULT_CONFIG_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { findOptionHiddenFromService } from '../../lib/api/host-resource-names.js';
+import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../lib/api/io/service-unit.js';
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 import { assessInstallation, type SettingsCheck } from './installation-problems.js';
 import type { SuccessorProcess } from './successor-process.js';

@@ -1,14 +1,14 @@
 /** Decides whether the running router is the installed one, and whether it will start at boot. */
-import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
-import type { ServiceUnit } from '../../api/io/service-unit.js';
-import type { InstallationReport } from '../../api/status-report.js';
+import { DEFAULT_CONFIG_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import type { ServiceUnit } from '../../lib/api/io/service-unit.js';
+import type { InstallationReport } from '../../lib/api/status-report.js';
 import {
   createFault,
   createWarning,
   fixByCommand,
   fixByRunning,
   type Problem,
-} from '../../core/problem.js';
+} from '../../lib/core/problem.js';
 
 export interface InstallationFacts {
   readonly runningVersion: string;

@@ -24,8 +24,8 @@
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
-import { errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
 
 /**
  * Maximum time for which the old router keeps forwarding while the new router starts. The limit is

@@ -8,7 +8,7 @@
  * Source: sd_notify(3), MAINPID.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
-import type { Logger } from '../../core/log.js';
+import type { Logger } from '../../lib/core/log.js';
 import {
   movePasswordToEnvironment,
   type UnredactedArgsAndEnv,

@@ -7,14 +7,14 @@
  * forwarding until the new process is ready to open the TAP device (lingering-router.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { createHttpTransport } from '../../api/io/http-transport.js';
-import { RouterClient } from '../../api/router-client.js';
-import { RouterUnreachableError } from '../../api/transport.js';
-import type { Env } from '../../core/env.js';
-import { errorText, WeaveError } from '../../core/errors.js';
-import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
-import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { StateLock } from '../../host/index.js';
+import { createHttpTransport } from '../../lib/api/io/http-transport.js';
+import { RouterClient } from '../../lib/api/router-client.js';
+import { RouterUnreachableError } from '../../lib/api/transport.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.js';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
 import { LingeringRouter } from './lingering-router.js';
 

@@ -1,6 +1,6 @@
 /** Renders the reference of the HTTP API from the routes that the features create. */
 import * as z from 'zod';
-import type { ListenerKind, Route } from '../../core/http/io/route-helpers.js';
+import type { ListenerKind, Route } from '../../lib/core/http/io/route-helpers.js';
 import { optionSpecs } from '../../router/options/option-table.js';
 import { code, codeList, page, table } from './markdown.js';
 import { ROUTE_PURPOSES } from './route-purposes.js';

@@ -18,8 +18,8 @@ const HEADINGS: Readonly<Record<string, string>> = {
   host: 'Workload ports',
   'workloads/addresses': 'Addresses',
   'workloads/names': 'Names',
-  multicast: 'Multicast',
-  'policy/network-policy': 'Network policies',
+  'features/multicast': 'Multicast',
+  'features/kubernetes/network-policy': 'Network policies',
 };
 
 interface MetricDescription {

@@ -1,5 +1,5 @@
 /** Renders the reference of the router's options from the declarations behind `weaver --help`. */
-import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
+import { formatOptionHelp, type OptionSpec } from '../../lib/core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
 import { dashesOf, optionGroups, unsupportedOptions } from '../../router/options/option-table.js';
 import { code, page, plain, table } from './markdown.js';

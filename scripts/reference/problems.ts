@@ -2,7 +2,7 @@
  * Renders the reference of the problem codes. The codes and their severities are read from the
  * calls of `createFault` and `createWarning`, so the descriptions stay out of the router.
  */
-import { CONNECTION_ERRORS } from '../../health/connection-problems.js';
+import { CONNECTION_ERRORS } from '../../lib/health/connection-problems.js';
 import { code, page, table } from './markdown.js';
 import { PROBLEM_MEANINGS } from './problem-meanings.js';
 import { assertAllDescribed, findSources } from './sources.js';
@@ -19,12 +19,12 @@ type CodeAndSeverity = readonly [code: string, severity: string];
 
 /** Lists the codes that are not string literals, by the file that computes them. */
 const COMPUTED_CODES: Readonly<Record<string, (root: string) => CodeAndSeverity[]>> = {
-  'health/connection-problems.ts': () =>
+  'lib/health/connection-problems.ts': () =>
     Object.entries(CONNECTION_ERRORS).map(([key, error]) => [
       'code' in error ? error.code : key,
       'fault',
     ]),
-  'policy/allow/rule-name-tracker.ts': (root) =>
+  'features/rules/rule-name-tracker.ts': (root) =>
     findSources(root, /function formatRuleNameWarning\(/)
       .flatMap(({ text }) => [...text.matchAll(/case '([\w-]+)':/g)])
       .map(([, kind]) => [`rule-name-${kind}`, 'warning']),

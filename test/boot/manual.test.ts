@@ -12,7 +12,7 @@ import assert from 'node:assert/strict';
 import { copyFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { setTimeout } from 'node:timers/promises';
-import type { Problem } from '../../core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { Machine } from '../support/lab/machine.js';
 import { providePackages } from '../support/lab/packages.js';
 import { requireTool } from '../support/requirements.js';

@@ -8,9 +8,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { readPackageVersion } from '../../core/io/package-file.js';
-import type { Problem } from '../../core/problem.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { readPackageVersion } from '../../lib/core/io/package-file.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { Machine } from '../support/lab/machine.js';
 import { buildNextVersion, providePackages } from '../support/lab/packages.js';
 import { waitFor } from '../support/wait.js';

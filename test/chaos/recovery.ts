@@ -16,7 +16,7 @@ export const TIMERS = {
   redial: [10, 'mesh/README.md', 'The retry interval grows to 10 s for unreachable hosts'],
   vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
   idleLink: [50, 'docs/protocol.md', 'every 25 to 40 seconds on an idle link'],
-  lanSurvey: [30, 'gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
+  lanSurvey: [30, 'features/gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   // Linux trusts an ARP entry for up to 45 s, waits 5 s, and then asks three times. Source: arp(7).
   arpExpiry: [53],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],

@@ -2,7 +2,7 @@
 /** Implements `npm run chaos`. See README.md in this directory. */
 import { randomInt } from 'node:crypto';
 import { resolve } from 'node:path';
-import { parseProgramOptions } from '../../core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { isolation } from '../runner/isolation.js';
 import { projectRoot } from '../support/vectors.js';
 import { generateScenario, type Scenario, type StepReference } from './generator.js';

@@ -10,21 +10,24 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
-import { type KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
-import { createEvent } from '../../kubernetes/client/events.js';
+import {
+  type KubernetesApiRequest,
+  KubernetesClient,
+} from '../../features/kubernetes/client/client.js';
+import { createEvent } from '../../features/kubernetes/client/events.js';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
-} from '../../kubernetes/client/second-network-annotation.js';
-import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
-import { podsPath, RolloutApi } from '../../kubernetes/node/rollout-api.js';
+} from '../../features/kubernetes/client/second-network-annotation.js';
+import { ClusterApi } from '../../features/kubernetes/node/cluster-api.js';
+import { podsPath, RolloutApi } from '../../features/kubernetes/node/rollout-api.js';
 import {
   buildEndpointSlices,
   type ServiceEndpointSlice,
-} from '../../kubernetes/second-network/annotated-service-cache.js';
-import { EndpointSliceWriter } from '../../kubernetes/second-network/endpoint-slice-writer.js';
-import { LocalPodCache } from '../../kubernetes/second-network/local-pod-cache.js';
-import { PodApi } from '../../kubernetes/second-network/pod-api.js';
+} from '../../features/kubernetes/second-network/annotated-service-cache.js';
+import { EndpointSliceWriter } from '../../features/kubernetes/second-network/endpoint-slice-writer.js';
+import { LocalPodCache } from '../../features/kubernetes/second-network/local-pod-cache.js';
+import { PodApi } from '../../features/kubernetes/second-network/pod-api.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';

@@ -15,7 +15,7 @@ import { after, type TestContext, test } from 'node:test';
 import {
   type PodInterface,
   parsePodInterfaces,
-} from '../../kubernetes/client/second-network-annotation.js';
+} from '../../features/kubernetes/client/second-network-annotation.js';
 import { Cluster, isReady, manifestText, type PodView } from '../support/cluster/cluster.js';
 import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';

@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { getAddressBitLength, type Ip } from '../../core/ip.js';
+import { getAddressBitLength, type Ip } from '../../lib/core/ip.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { requirePrograms } from '../support/cluster/programs.js';

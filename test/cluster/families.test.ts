@@ -11,7 +11,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type Family, getAddressBitLength, type Ip, ipFamily, parseIp } from '../../core/ip.js';
+import { type Family, getAddressBitLength, type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
 import { buildProgramImage } from '../support/cluster/images.js';

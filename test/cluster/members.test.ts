@@ -11,8 +11,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Problem } from '../../core/problem.js';
-import { decodeClusterRecord } from '../../kubernetes/node/cluster-record.js';
+import { decodeClusterRecord } from '../../features/kubernetes/node/cluster-record.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { CHART, Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { findProgram, requirePrograms } from '../support/cluster/programs.js';

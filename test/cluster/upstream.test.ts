@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { Family } from '../../core/ip.js';
+import type { Family } from '../../lib/core/ip.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.js';
 import { buildProgramImage, buildTestImage, missingTestTools } from '../support/cluster/images.js';

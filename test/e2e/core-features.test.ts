@@ -12,7 +12,7 @@ import { randomBytes } from 'node:crypto';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import dnsPacket from 'dns-packet';
-import { withNetns } from '../../sys/netns.js';
+import { withNetns } from '../../lib/sys/netns.js';
 import { e2e, e2eWithSharedFixture, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.js';
 import type { Host } from '../support/lab/host.js';
 import { WEAVE } from '../support/lab/host.js';

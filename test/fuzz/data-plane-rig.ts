@@ -5,10 +5,6 @@
  *   BEHIND ── REMOTE ── LOCAL ── FAR
  */
 import assert from 'node:assert/strict';
-import { ByteWriter } from '../../core/bytes.js';
-import type { AeadCiphers, Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { UnderlayPath } from '../../core/socket-address.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
@@ -30,6 +26,10 @@ import {
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
 } from '../../fastdp/packet/sealed-frame.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { UnderlayPath } from '../../lib/core/socket-address.js';
 import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import { GuardedBuffer, GuardedPort } from './guarded-ports.js';
 

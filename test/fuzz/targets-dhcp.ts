@@ -1,6 +1,6 @@
 /** Fuzzes the parser for DHCP messages from VMs. */
-import { DecodeError } from '../../core/errors.js';
-import { parseMac } from '../../core/mac.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { parseMac } from '../../lib/core/mac.js';
 import { buildDhcpServerProbe, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import type { FuzzTarget } from './target.js';
 

@@ -1,9 +1,10 @@
 /** Fuzzes peer discovery: LAN announcements and the peer list stored in Kubernetes. */
-import { concatBytes } from '../../core/bytes.js';
-import { parseIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { AddressRangeReclaimer } from '../../kubernetes/node/address-range-reclaimer.js';
-import { encodeClusterRecord } from '../../kubernetes/node/cluster-record.js';
+
+import { AddressRangeReclaimer } from '../../features/kubernetes/node/address-range-reclaimer.js';
+import { encodeClusterRecord } from '../../features/kubernetes/node/cluster-record.js';
+import { concatBytes } from '../../lib/core/bytes.js';
+import { parseIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   deriveLanAnnouncementKey,
   encodeLanAnnouncement,

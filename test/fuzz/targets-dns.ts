@@ -1,9 +1,6 @@
 /** Fuzzes DNS queries, DNS gossip, resolv.conf parsing, and the records for rules and routes. */
 
 import { decode, encode } from 'dns-packet';
-import { DecodeError } from '../../core/errors.js';
-import { parseCidr } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
 import {
   classifyDnsQuery,
   createDnsErrorResponse,
@@ -16,7 +13,10 @@ import { LocalDnsZone } from '../../dns/local-zone.js';
 import { DnsNameRegistry } from '../../dns/name-registry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
-import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
+import { decodeRouteRecord } from '../../features/gateway/lan/route-record.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { parseCidr } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 

@@ -1,8 +1,5 @@
 /** Fuzzes IPAM gossip against a complete allocator that has addresses in use. */
-import { ByteReader } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import { type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+
 import { Allocator } from '../../ipam/allocator.js';
 import type { IpamInitMode } from '../../ipam/allocator-types.js';
 import {
@@ -13,6 +10,10 @@ import {
 } from '../../ipam/peers/message-codec.js';
 import { Ring } from '../../ipam/ring/ring.js';
 import { cidrToRange } from '../../ipam/space/address-range.js';
+import { ByteReader } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 

@@ -3,9 +3,9 @@
  * records reach the trust store, as they would if a stolen admin had signed them.
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { MembershipExchange } from '../../mesh/members/membership-exchange.js';
 import {
   encodeMembershipMessage,

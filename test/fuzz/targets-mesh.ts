@@ -1,11 +1,11 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
-import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../core/bytes.js';
-import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
-import type { X25519KeyPair } from '../../core/crypto/x25519-key-pair.js';
-import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { GobDecoder, gob, type Schema } from '../../core/gob/index.js';
-import { parseIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../lib/core/bytes.js';
+import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../lib/core/crypto/noise.js';
+import type { X25519KeyPair } from '../../lib/core/crypto/x25519-key-pair.js';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
+import { GobDecoder, gob, type Schema } from '../../lib/core/gob/index.js';
+import { parseIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { CONTROL_TAG, decodeGossip, decodeOverlayControl } from '../../mesh/control-message.js';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
 import {

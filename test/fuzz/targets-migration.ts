@@ -1,7 +1,7 @@
 /**
  * Fuzzes the reader for Weave Net 2's database, which must reject corrupt files with a DecodeError.
  */
-import { DecodeError } from '../../core/errors.js';
+import { DecodeError } from '../../lib/core/errors.js';
 import { readLegacyRouterState } from '../../router/state/legacy/decode-state.js';
 import { legacyDatabase } from '../support/original-database.js';
 import type { FuzzTarget } from './target.js';

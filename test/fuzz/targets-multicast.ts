@@ -1,27 +1,28 @@
 /** Fuzzes IGMP and MLD reports from workloads, and multicast group records from peers. */
-import { fromHex } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import type { Mac } from '../../core/mac.js';
-import {
-  type MulticastGroup,
-  multicastGroupToMac,
-  readMulticastGroup,
-} from '../../core/multicast-group.js';
-import type { PeerName } from '../../core/peer-name.js';
+
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import {
   classifyMulticastFrame,
   MulticastFrameKind,
   parseMembershipReports,
 } from '../../fastdp/packet/igmp-mld.js';
-import { RecordStore } from '../../mesh/records/record-store.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import {
   encodeMulticastSubscriptions,
   type MulticastSubscription,
-} from '../../multicast/group-subscriptions.js';
-import { LocalMulticastListenerTable } from '../../multicast/local-listeners.js';
-import { MulticastTable } from '../../multicast/multicast-table.js';
+} from '../../features/multicast/group-subscriptions.js';
+import { LocalMulticastListenerTable } from '../../features/multicast/local-listeners.js';
+import { MulticastTable } from '../../features/multicast/multicast-table.js';
+import { fromHex } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { Mac } from '../../lib/core/mac.js';
+import {
+  type MulticastGroup,
+  multicastGroupToMac,
+  readMulticastGroup,
+} from '../../lib/core/multicast-group.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { RecordStore } from '../../mesh/records/record-store.js';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import type { FuzzTarget } from './target.js';
 
 const SELF = 1 as PeerName;

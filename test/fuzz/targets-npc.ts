@@ -1,19 +1,27 @@
 /** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
-import { DecodeError } from '../../core/errors.js';
-import { parseIp } from '../../core/ip.js';
-import { parseFlow } from '../../host/filter/parse-flow.js';
-import { ClusterState } from '../../policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
-import { parseClusterPolicy } from '../../policy/compiler/parse-cluster-policy.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse-objects.js';
-import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render-ruleset.js';
-import { buildStartupRuleset } from '../../policy/compiler/ruleset.js';
+
+import { ClusterState } from '../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { compileNodeRuleset } from '../../features/kubernetes/network-policy/compiler/compiler.js';
+import { parseClusterPolicy } from '../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+import {
+  parseNamespace,
+  parsePod,
+  parsePolicy,
+} from '../../features/kubernetes/network-policy/compiler/parse-objects.js';
+import {
+  renderRuleset,
+  renderRulesetChange,
+} from '../../features/kubernetes/network-policy/compiler/render-ruleset.js';
+import { buildStartupRuleset } from '../../features/kubernetes/network-policy/compiler/ruleset.js';
 import {
   decodePodPortsRecord,
   encodePodPortsRecord,
-} from '../../policy/network-policy/pod-ports-record.js';
-import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
-import { parseLoggedPackets } from '../../sys/netlink/nflog-reader.js';
+} from '../../features/kubernetes/network-policy/pod-ports-record.js';
+import { parseFlow } from '../../host/filter/parse-flow.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { parseIp } from '../../lib/core/ip.js';
+import { NetlinkWriter } from '../../lib/sys/netlink/netlink-message.js';
+import { parseLoggedPackets } from '../../lib/sys/netlink/nflog-reader.js';
 import type { FuzzTarget } from './target.js';
 
 const START = buildStartupRuleset({ bridge: 'weave', allowMulticast: true });

@@ -3,9 +3,6 @@
  * workload. As in a real router, state persists between inputs.
  */
 import assert from 'node:assert/strict';
-import { ByteWriter, fromHex } from '../../core/bytes.js';
-import { MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../core/peer-name.js';
 import {
   GSO_TCPV4,
   GSO_TCPV6,
@@ -15,13 +12,16 @@ import {
   VnetHeaderOffset,
 } from '../../fastdp/io/offload/vnet-header.js';
 import { readU16, WIRE_PEER_NAME_BYTES, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import type { DataCipher } from '../../mesh/overlay-transport.js';
+import { ByteWriter, fromHex } from '../../lib/core/bytes.js';
+import { MAX_BATCH_DATAGRAMS } from '../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   loadAesGcmBackend,
   loadAndTestAegisBackend,
   loadChaChaBackend,
-} from '../../sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../sys/crypto/secretbox.js';
+} from '../../lib/sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
+import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { loadVectors } from '../support/vectors.js';
 import { buildIpFrame, type IpFrameSpec } from '../unit/fastdp/io/offload/frames.js';
 import { DataPlaneRig, frameRecord, RIG_PEERS, type RigCiphers } from './data-plane-rig.js';

@@ -1,7 +1,7 @@
 /** Fuzzes topology updates against the peer table, route computation and the dialer. */
-import { ByteReader } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ByteReader } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { Dialer } from '../../mesh/peer/dialer.js';
 import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.js';
 import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';

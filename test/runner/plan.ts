@@ -41,7 +41,7 @@ const SLOWEST_TEST_FILES: readonly string[] = [
 const FILES_PER_PROCESS = 25;
 
 /** Matches the files that test settings of a whole process, such as V8's flags and its priority. */
-const CHANGES_PROCESS = /^unit\/(sys|router\/process)\//;
+const CHANGES_PROCESS = /^unit\/(lib\/sys|router\/process)\//;
 
 /** One test process. */
 export interface TestJob {

@@ -1,6 +1,6 @@
 /** Parses the arguments of `npm test`, `npm run test:all` and `npm run verify`. */
 import { parseArgs } from 'node:util';
-import { errorText } from '../../core/errors.js';
+import { errorText } from '../../lib/core/errors.js';
 import { UNDERLAYS } from '../support/lab/underlay.js';
 import type { Suite } from './declarations.js';
 

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';

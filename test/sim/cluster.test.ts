@@ -5,8 +5,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { ClusterWorld } from './world/cluster-world.js';
 import { expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';

@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { SigningKey } from '../../core/crypto/host-key.js';
-import { formatProblem } from '../../core/problem.js';
-import { listMembershipWarnings } from '../../membership/membership-warnings.js';
+import { listMembershipWarnings } from '../../features/membership/membership-warnings.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { SigningKey } from '../../lib/core/crypto/host-key.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { signTrustRecord } from '../../mesh/members/trust-record.js';
 import { networkPassword } from '../support/members.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';

@@ -6,9 +6,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { parseMac } from '../../core/mac.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { parseMac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import {
   EtherType,

@@ -1,9 +1,9 @@
 /** Tests `--force-tcp` between routers with real data planes. Host 1 pings host 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { Ip } from '../../core/ip.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { Ip } from '../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { TcpCapableDataPath } from './world/data-path.js';
 import { KernelPath } from './world/kernel-path.js';
 import { SeededRandom } from './world/seeded-random.js';

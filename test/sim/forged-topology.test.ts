@@ -1,8 +1,8 @@
 /** Tests forged topology entries sent by a malicious member or relayed by a legacy peer. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipChannel } from '../../mesh/gossip-channel.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';

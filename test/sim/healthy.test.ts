@@ -5,8 +5,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../core/peer-name.js';
-import { formatProblem } from '../../core/problem.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { buildReport } from '../../router/report/build-report.js';
 import { sampleReportInput } from '../unit/router/report/report-rig.js';
 import { isConverged } from './world/expect.js';

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
-import { formatProblem } from '../../core/problem.js';
+import { SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
 import {
   encodePeerNameInUseMessage,

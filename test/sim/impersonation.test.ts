@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { formatIpv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { type FullHost, makeFullHost } from './world/machines.js';
 import { MaliciousMember } from './world/malicious-member.js';

@@ -5,8 +5,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
 import { expectIpamConverged } from './world/ipam-final.js';

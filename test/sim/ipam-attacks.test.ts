@@ -5,8 +5,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
 import type { RingEntry } from '../../ipam/allocator-types.js';
 import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/message-codec.js';
 import { IpamSignatures } from '../../ipam/peers/message-signatures.js';
@@ -16,6 +14,8 @@ import {
   mergeAdjacentRanges,
   rangeContains,
 } from '../../ipam/space/address-range.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
 import type { IpamHost } from './world/ipam-host.js';

@@ -1,8 +1,6 @@
 /** Tests that the address range and the IPAM ring last when hosts keep coming and going. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { AllocationState } from '../../ipam/allocation/allocation-state.js';
 import { findPeersWithSurplus, reserveSize } from '../../ipam/allocation/blocks.js';
 import { MAX_RING_ENTRIES } from '../../ipam/peers/message-codec.js';
@@ -13,6 +11,8 @@ import {
 } from '../../ipam/ring/ring.js';
 import { cidrToRange, rangeSize } from '../../ipam/space/address-range.js';
 import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
+import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { IpamRig } from './world/ipam-rig.js';
 import { SeededRandom } from './world/seeded-random.js';

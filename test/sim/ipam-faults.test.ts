@@ -7,8 +7,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
+import { type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';

@@ -5,10 +5,10 @@
  * @suite short
  */
 import { test } from 'node:test';
-import type { Mac } from '../../core/mac.js';
-import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { IpamInitMode } from '../../ipam/allocator-types.js';
+import type { Mac } from '../../lib/core/mac.js';
+import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { assertGolden, showStatus } from '../support/golden.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import type { IpamHost } from './world/ipam-host.js';

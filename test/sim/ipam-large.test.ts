@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { RingEntry } from '../../ipam/allocator-types.js';
 import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/message-codec.js';
 import { rangeContains } from '../../ipam/space/address-range.js';
 import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
+import { type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
 import { expectNoLeakedAddresses } from './world/ipam-final.js';

@@ -5,10 +5,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4Cidr, type NumericIpv4Cidr, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
 import type { IpamInitMode } from '../../ipam/allocator-types.js';
 import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
+import {
+  formatIpv4Cidr,
+  type NumericIpv4Cidr,
+  parseIpv4Cidr,
+} from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { expectIpamConverged, expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';

@@ -1,7 +1,7 @@
 /** Tests that the ranges of revoked hosts are released, and by only one admin. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
+import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';

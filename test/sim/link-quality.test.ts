@@ -6,8 +6,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { LAST_RESORT_COST_MS } from '../../mesh/overlay-transport.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';

@@ -5,9 +5,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../core/ip.js';
-import type { Mac } from '../../core/mac.js';
-import { formatIpv4, type Ipv4, parseIpv4Cidr, toIpv4 } from '../../core/numeric-ipv4.js';
+import type { Ip } from '../../lib/core/ip.js';
+import type { Mac } from '../../lib/core/mac.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr, toIpv4 } from '../../lib/core/numeric-ipv4.js';
 import { type DhcpMessage, DhcpMessageType } from '../../workloads/vms/dhcp-message.js';
 import { type DhcpAction, DhcpServer } from '../../workloads/vms/dhcp-server.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';

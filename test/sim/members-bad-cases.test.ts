@@ -1,8 +1,8 @@
 /** Tests stale hosts, stolen admins and concurrent changes, with the whole mesh. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { networkPassword, removeHosts } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import { listCloseCodes, type MemberNode, MembersWorld } from './world/members-world.js';

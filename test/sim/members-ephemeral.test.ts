@@ -1,11 +1,11 @@
 /** Tests that the membership state stays bounded while ephemeral hosts come and go. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../core/bytes.js';
-import { HOST_KEY_BYTES, SigningKey } from '../../core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../core/crypto/network-password.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { ExpiryService } from '../../membership/expiry-service.js';
+import { ExpiryService } from '../../features/membership/expiry-service.js';
+import { encodeUtf8, toHex } from '../../lib/core/bytes.js';
+import { HOST_KEY_BYTES, SigningKey } from '../../lib/core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { SerialRanges } from '../../mesh/members/serial-ranges.js';

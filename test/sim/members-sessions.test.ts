@@ -3,8 +3,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../mesh/control-message.js';
 import type { MembershipHello } from '../../mesh/members/membership-messages.js';
 import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';

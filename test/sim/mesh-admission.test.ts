@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, equalBytes } from '../../core/bytes.js';
-import { parseCidr } from '../../core/ip.js';
+import { encodeUtf8, equalBytes } from '../../lib/core/bytes.js';
+import { parseCidr } from '../../lib/core/ip.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { converge, isFullMesh } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';

@@ -5,7 +5,7 @@
  * @suite short
  */
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { assertGolden, showStatus } from '../support/golden.js';
 import { formatTopologyView } from './world/expect.js';
 import { SeededRandom } from './world/seeded-random.js';

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { converge } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { WordSetGossip } from './world/sim-channel.js';

@@ -5,15 +5,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Mac } from '../../core/mac.js';
+import { MulticastTable } from '../../features/multicast/multicast-table.js';
+import type { Mac } from '../../lib/core/mac.js';
 import {
   type MulticastGroup,
   multicastGroupToBytes,
   multicastGroupToMac,
   readMulticastGroup,
-} from '../../core/multicast-group.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { MulticastTable } from '../../multicast/multicast-table.js';
+} from '../../lib/core/multicast-group.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { DataPath } from './world/data-path.js';
 import { converge } from './world/expect.js';

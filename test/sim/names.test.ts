@@ -5,12 +5,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../core/peer-name.js';
 import { computeNameEntryKey, isLiveNameEntry } from '../../dns/name-entry.js';
 import {
   type DnsNameRegistry,
   UNREACHABLE_PEER_DNS_RETENTION_MS,
 } from '../../dns/name-registry.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { converge } from './world/expect.js';
 import { addNames } from './world/machines.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';

@@ -7,9 +7,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { formatProblem } from '../../core/problem.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { formatProblem } from '../../lib/core/problem.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isConverged, isFullMesh } from './world/expect.js';

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipData } from '../../mesh/gossip-channel.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';

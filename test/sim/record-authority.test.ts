@@ -1,15 +1,15 @@
 /** Tests whose records take effect, and that nothing from a removed host stays in effect. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { DnsNameTable } from '../../dns/name-table.js';
+import { parseRule } from '../../features/rules/rule.js';
+import { RuleNameTracker } from '../../features/rules/rule-name-tracker.js';
+import { EMPTY_RULE_NAMES } from '../../features/rules/state.js';
+import { createPublisherCheck, toNameEntry } from '../../features/rules/target-record-trust.js';
+import type { Ip } from '../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import { parseRule } from '../../policy/allow/rule.js';
-import { RuleNameTracker } from '../../policy/allow/rule-name-tracker.js';
-import { EMPTY_RULE_NAMES } from '../../policy/allow/state.js';
-import { createPublisherCheck, toNameEntry } from '../../policy/allow/target-record-trust.js';
 import { MemoryState } from '../support/policy-authority.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';

@@ -5,8 +5,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { converge } from './world/expect.js';
 import { MaliciousMember } from './world/malicious-member.js';

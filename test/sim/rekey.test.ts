@@ -1,8 +1,8 @@
 /** Tests rekeying, which happens every three minutes, on connections that are carrying traffic. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import type { PeerName } from '../../core/peer-name.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
 import { DataPath } from './world/data-path.js';

@@ -6,8 +6,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { StoredMembershipState } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { hostKeyOf, networkPassword, removeHosts } from '../support/members.js';

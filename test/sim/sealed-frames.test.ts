@@ -7,10 +7,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { makeVni } from '../../fastdp/kernel/bpf-map-layout.js';
 import { writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';

@@ -7,17 +7,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { silentLogger } from '../../core/log.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { RuleDiagnostics } from '../../policy/allow/rule-diagnostics.js';
+import { RuleDiagnostics } from '../../features/rules/rule-diagnostics.js';
 import {
   createRuleSource,
   listSavedRules,
   type RuleSource,
-} from '../../policy/allow/rule-source.js';
-import { allowRulesStateSchema } from '../../policy/allow/state.js';
+} from '../../features/rules/rule-source.js';
+import { allowRulesStateSchema } from '../../features/rules/state.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { silentLogger } from '../../lib/core/log.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { testEnv } from '../support/env.js';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../support/policy-authority.js';
 import { problemLines } from '../support/problems.js';

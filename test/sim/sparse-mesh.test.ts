@@ -1,7 +1,7 @@
 /** Tests large meshes, in which each host keeps a few connections and opens more on demand. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { HashRings, LINK_IDLE_TIMEOUT_MS } from '../../mesh/topology/link-selector.js';
 import { assertBroadcastsArriveOnce, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';

@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex } from '../../core/bytes.js';
-import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../core/crypto/host-key.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8, fromHex } from '../../lib/core/bytes.js';
+import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import {

@@ -8,9 +8,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../core/bytes.js';
-import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../core/crypto/host-key.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8, toHex } from '../../lib/core/bytes.js';
+import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../mesh/control-message.js';
 import type { MembershipHello, MembershipMessage } from '../../mesh/members/membership-messages.js';
 import {

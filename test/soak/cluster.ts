@@ -12,7 +12,7 @@
  */
 import { loadavg } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { Cluster } from '../support/cluster/cluster.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { requirePrograms } from '../support/cluster/programs.js';

@@ -9,7 +9,7 @@
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { stripPrefixLength } from '../../core/ip.js';
+import { stripPrefixLength } from '../../lib/core/ip.js';
 import { type Cluster, isReady, manifestText, type PodView } from '../support/cluster/cluster.js';
 import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';

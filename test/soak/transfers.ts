@@ -7,7 +7,7 @@
  *
  *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */
-import { parseProgramOptions } from '../../core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.js';
 import { Lab } from '../support/lab/lab.js';
 import { hostsOnLossyLink } from '../support/lab/topologies.js';

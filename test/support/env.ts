@@ -1,10 +1,10 @@
 /** Builds the `Env` of a service under test. */
-import { systemClock } from '../../core/clock.js';
-import type { Env } from '../../core/env.js';
-import { HealthTracker } from '../../core/health-tracker.js';
-import { Scheduler } from '../../core/io/scheduler.js';
-import { type Logger, silentLogger } from '../../core/log.js';
-import { systemRandom } from '../../sys/random.js';
+import { systemClock } from '../../lib/core/clock.js';
+import type { Env } from '../../lib/core/env.js';
+import { HealthTracker } from '../../lib/core/health-tracker.js';
+import { Scheduler } from '../../lib/core/io/scheduler.js';
+import { type Logger, silentLogger } from '../../lib/core/log.js';
+import { systemRandom } from '../../lib/sys/random.js';
 
 export const newHealth = (log: Logger = silentLogger): HealthTracker =>
   new HealthTracker({ clock: systemClock, log });

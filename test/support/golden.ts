@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { toHex } from '../../core/bytes.js';
+import { toHex } from '../../lib/core/bytes.js';
 import { projectRoot } from './vectors.js';
 
 /** Byte strings longer than this are shown as a length and a digest. */

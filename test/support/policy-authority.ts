@@ -1,7 +1,7 @@
 /** Builds the membership state and the `state.json` sections that rules and routes depend on. */
-import { encodeUtf8 } from '../../core/bytes.js';
-import { RequestError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { RequestError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { membersOf } from './members.js';

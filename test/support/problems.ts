@@ -1,9 +1,9 @@
 /** Helpers for tests of the list of problems. */
 
-import type { RouterStatusReport } from '../../api/status-report.js';
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { formatProblem, type Problem } from '../../core/problem.js';
-import { assembleProblems } from '../../health/problem-list.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { formatProblem, type Problem } from '../../lib/core/problem.js';
+import { assembleProblems } from '../../lib/health/problem-list.js';
 
 /** Returns a tracker's problems as `weave status --full` prints them. */
 export const problemLines = (health: HealthTracker): string[] => health.all.map(formatProblem);

@@ -10,8 +10,8 @@
 
 import type { TestContext } from 'node:test';
 import type { FirewallKind } from '../../cli/doctor/firewall-checks.js';
-import type { Fix, Problem } from '../../core/problem.js';
-import { CONNECTION_ERRORS, type ConnectionError } from '../../health/connection-problems.js';
+import type { Fix, Problem } from '../../lib/core/problem.js';
+import { CONNECTION_ERRORS, type ConnectionError } from '../../lib/health/connection-problems.js';
 import { e2e } from './e2e.js';
 import type { Host } from './lab/host.js';
 import { switchedHosts } from './lab/topologies.js';

@@ -5,10 +5,10 @@
 import { spawnSync } from 'node:child_process';
 import { accessSync, constants, existsSync, readFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { findProgram } from '../../core/io/find-program.js';
-import type { Family } from '../../core/ip.js';
-import { BpfMap } from '../../sys/bpf/bpf.js';
-import { loadAegisBackend } from '../../sys/crypto/aegis.js';
+import { findProgram } from '../../lib/core/io/find-program.js';
+import type { Family } from '../../lib/core/ip.js';
+import { BpfMap } from '../../lib/sys/bpf/bpf.js';
+import { loadAegisBackend } from '../../lib/sys/crypto/aegis.js';
 import { assertDeclared } from '../runner/declarations.js';
 import '../runner/isolate.js';
 import { NETWORK_TOOLS } from '../runner/tools.js';

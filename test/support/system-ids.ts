@@ -1,5 +1,5 @@
 /** Builds a host's `SystemIds` from strings. */
-import { encodeUtf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../lib/core/bytes.js';
 import type { SystemIds } from '../../router/peers/derive-peer-name.js';
 
 export function systemIdsOf(machineId: string, hardwareUuid: string, hostName = ''): SystemIds {

@@ -1,6 +1,6 @@
 /** Builds and compares topology entries in tests. */
-import { type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
 import {
   CompactTopologyWriter,
   type TopologyEntryUpdate,

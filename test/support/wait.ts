@@ -1,7 +1,7 @@
 /** Polling and timeout helpers for end-to-end tests. */
 import { availableParallelism, loadavg } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorText } from '../../core/errors.js';
+import { errorText } from '../../lib/core/errors.js';
 
 const POLL_INTERVAL_MS = 50;
 const MAX_INTERVAL_MS = 1000;

@@ -10,27 +10,36 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import {
-  JoinExchange,
-  type JoinTokenIssuer,
-  runJoinInitiator,
-  runJoinResponder,
-} from '../../api/join/exchange.js';
-import { formatJoinToken } from '../../api/join/token.js';
-import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
-import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../core/crypto/network-password.js';
-import { parseEndpoint } from '../../core/ip.js';
-import { readMulticastGroup } from '../../core/multicast-group.js';
-import { type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
 import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
 import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import {
+  decodeMulticastSubscriptions,
+  encodeMulticastSubscriptions,
+} from '../../features/multicast/group-subscriptions.js';
+import {
+  JoinExchange,
+  type JoinTokenIssuer,
+  runJoinInitiator,
+  runJoinResponder,
+} from '../../lib/api/join/exchange.js';
+import { formatJoinToken } from '../../lib/api/join/token.js';
+import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../lib/core/bytes.js';
+import type { Clock } from '../../lib/core/clock.js';
+import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
+import { parseEndpoint } from '../../lib/core/ip.js';
+import { readMulticastGroup } from '../../lib/core/multicast-group.js';
+import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
+import {
+  loadAesGcmBackend,
+  loadAndTestAegisBackend,
+  loadChaChaBackend,
+} from '../../lib/sys/crypto/load-aead.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
 import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digest-sync.js';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
@@ -49,16 +58,7 @@ import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
 import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.js';
 import * as records from '../../mesh/records/signed-record.js';
 import * as changes from '../../mesh/topology/compact-topology-codec.js';
-import {
-  decodeMulticastSubscriptions,
-  encodeMulticastSubscriptions,
-} from '../../multicast/group-subscriptions.js';
 import { RouterInfoExchange } from '../../router/peers/router-info-exchange.js';
-import {
-  loadAesGcmBackend,
-  loadAndTestAegisBackend,
-  loadChaChaBackend,
-} from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
 import { encodeCompactTopology } from '../support/topology.js';

@@ -7,26 +7,30 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { decodeNetworkSecrets } from '../../api/join/exchange.js';
-import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
-import { toDnsLabel } from '../../core/domain-name.js';
-import { WeaveError } from '../../core/errors.js';
-import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { parseWeaveCidrVariable } from '../../docker/legacy/proxied-containers.js';
-import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
+import { parseWeaveCidrVariable } from '../../features/docker/legacy/proxied-containers.js';
+import { decodeRouteRecord } from '../../features/gateway/lan/route-record.js';
+import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-ports-record.js';
+import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
+import { formatPolicyText } from '../../features/membership/member-directory.js';
+import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
+import { decodeRuleFault } from '../../features/rules/rule-faults.js';
+import { decodeRuleNameNotices } from '../../features/rules/rule-name-notices.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
   encodeIpamState,
   encodeIpamUnicast,
 } from '../../ipam/peers/message-codec.js';
-import { parseNetworkAnnotation } from '../../kubernetes/second-network/parse-annotation.js';
-import { formatPolicyText } from '../../membership/member-directory.js';
+import { decodeNetworkSecrets } from '../../lib/api/join/exchange.js';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
 import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/handshake-features.js';
 import {
   decodePeerNameMessage,
@@ -36,10 +40,6 @@ import type { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { decodeTopology, encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
-import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
-import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
-import { decodeRuleNameNotices } from '../../policy/allow/rule-name-notices.js';
-import { decodePodPortsRecord } from '../../policy/network-policy/pod-ports-record.js';
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
 import { decodeContainerSummaries } from '../../workloads/containers/container-summary.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
@@ -93,7 +93,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     },
   ],
   groups: [
-    'multicast/group-subscriptions.ts',
+    'features/multicast/group-subscriptions.ts',
     (s) => decodeMulticastSubscriptions(afterHeader(9, s('router'))),
   ],
   facts: [
@@ -104,9 +104,9 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     'mesh/topology/link-costs.ts',
     (s) => decodeLinkCosts(afterHeader(9, withLength(s('outages')))),
   ],
-  ruleFault: ['policy/allow/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
+  ruleFault: ['features/rules/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
   routes: [
-    'gateway/lan/route-record.ts',
+    'features/gateway/lan/route-record.ts',
     (s) => {
       const saved = { network: LAN, rank: 1, site: 'home', sameLan: [MAC] };
       const offer = {
@@ -123,7 +123,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     },
   ],
   ruleNames: [
-    'policy/allow/rule-name-notices.ts',
+    'features/rules/rule-name-notices.ts',
     (s) => {
       const former = { name: 'db', address: IP };
       const deleted = { name: 'db', data: IP };
@@ -149,7 +149,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
       ),
   ],
   podPorts: [
-    'policy/network-policy/pod-ports-record.ts',
+    'features/kubernetes/network-policy/pod-ports-record.ts',
     (s) => {
       const names = [s('node-1'), s('shop/db')].map((name) => `\0${withLength(name)}`);
       return decodePodPortsRecord(afterHeader(8, `${names.join('')}\0`));
@@ -244,31 +244,34 @@ const DECODERS: readonly Decoder[] = [
       ),
   ],
   [
-    'api/join/exchange.ts',
+    'lib/api/join/exchange.ts',
     (s) => {
       const grant = { psk: '00', caKey: '00', certificate: '00', password: null };
       return decodeNetworkSecrets(json(s, { grant, options: { [s('ipalloc-range')]: LAN } }));
     },
   ],
   [
-    'docker/legacy/proxied-containers.ts',
+    'features/docker/legacy/proxied-containers.ts',
     (s) => parseWeaveCidrVariable([`WEAVE_CIDR=${s('net:default')}`]),
   ],
   [
     'workloads/vms/dhcp-message.ts',
     (s) => parseDhcp(dhcpRequest({ type: DhcpMessageType.discover, mac: MAC, hostName: s('vm') })),
   ],
-  ['kubernetes/second-network/parse-annotation.ts', (s) => parseNetworkAnnotation(s('lan0'))],
+  [
+    'features/kubernetes/second-network/parse-annotation.ts',
+    (s) => parseNetworkAnnotation(s('lan0')),
+  ],
 ];
 
 /** The other files that decode text, by the reason why they need no grammar. */
 const EXEMPT = {
-  'generic codecs': ['core/bytes.ts', 'core/gob/decoder.ts', 'core/gob/wire-types.ts'],
+  'generic codecs': ['lib/core/bytes.ts', 'lib/core/gob/decoder.ts', 'lib/core/gob/wire-types.ts'],
   'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digest-sync.ts'],
   'the password is never printed': [
-    'core/crypto/network-password.ts',
+    'lib/core/crypto/network-password.ts',
     'mesh/members/network-membership.ts',
-    'membership/membership-store.ts',
+    'features/membership/membership-store.ts',
   ],
   'the text comes from root on this host': [
     'ipam/legacy/persisted-state.ts',

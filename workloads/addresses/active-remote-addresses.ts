@@ -1,10 +1,14 @@
 /** Finds the remote addresses that this host currently communicates with. */
 
 import { isIPv4 } from 'node:net';
-import { readSocketsOrNone, type SocketEntry, SocketState } from '../../core/io/socket-table.js';
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
-import { type Ip, parseIp } from '../../core/ip.js';
 import { parseNameServers } from '../../dns/resolv-conf.js';
+import {
+  readSocketsOrNone,
+  type SocketEntry,
+  SocketState,
+} from '../../lib/core/io/socket-table.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { type Ip, parseIp } from '../../lib/core/ip.js';
 
 /** Resolver configuration files. systemd-resolved lists its upstream servers in the second file. */
 const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];

@@ -3,11 +3,11 @@
  * Source: docs/weave-net-2/cli.md 3.
  */
 
-import { parseInterfaceCidr } from '../../core/cidr-validation.js';
-import { RequestError } from '../../core/errors.js';
-import { type Cidr, parseCidr } from '../../core/ip.js';
-import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { parseSubnet } from '../../ipam/space/address-range.js';
+import { parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { type Cidr, parseCidr } from '../../lib/core/ip.js';
+import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 
 export type AddressArgument =
   | { readonly kind: 'exact'; readonly cidr: Cidr }

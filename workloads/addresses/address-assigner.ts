@@ -10,16 +10,17 @@
  * an IPv6-only interface, and the allocator tracks the corresponding IPv4 address.
  * Source: docs/weave-net-2/cli.md 3, 4.
  */
-import type { Env } from '../../core/env.js';
-import { RequestError } from '../../core/errors.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import { toIpv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { SerialQueue } from '../../core/serial-queue.js';
+
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { IpamRequestOptions } from '../../ipam/io/ipam-client.js';
 import { cidrToHostRange, rangeContains } from '../../ipam/space/address-range.js';
+import type { Env } from '../../lib/core/env.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { AttachOptions, ExposeOptions } from '../attach-operations.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadInterfaceManager } from '../registry/workload-interface-manager.js';

@@ -7,13 +7,6 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { Env } from '../../core/env.js';
-import { errorCode, RequestError } from '../../core/errors.js';
-import { type Cidr, cidrContains, formatCidr } from '../../core/ip.js';
-import { formatIpv4, fromNumericIpv4Cidr, type Ipv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
-import type { StoredState } from '../../core/stored-state.js';
-import { explainLocalMemberStatus, isRevokedStatus } from '../../health/connection-problems.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { Allocator } from '../../ipam/allocator.js';
@@ -25,6 +18,18 @@ import {
 import { IpamClient } from '../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, RequestError } from '../../lib/core/errors.js';
+import { type Cidr, cidrContains, formatCidr } from '../../lib/core/ip.js';
+import {
+  formatIpv4,
+  fromNumericIpv4Cidr,
+  type Ipv4,
+  toIpv4Cidr,
+} from '../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
+import { explainLocalMemberStatus, isRevokedStatus } from '../../lib/health/connection-problems.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';

@@ -1,8 +1,5 @@
 /** Finds the overlay addresses that are in use on this host, regardless of who configured them. */
 
-import { type Cidr, type Ip, parseCidr } from '../../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { isWeaveBridgePort } from '../../host/linux/interface-names.js';
@@ -11,6 +8,9 @@ import {
   type ExistingAllocation,
   type IpamSnapshot,
 } from '../../ipam/allocator-types.js';
+import { type Cidr, type Ip, parseCidr } from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { MAX_WORKLOAD_ADDRESSES } from '../registry/workload-connector.js';
 
 export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {

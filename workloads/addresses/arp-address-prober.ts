@@ -6,13 +6,13 @@
  */
 
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
-import type { Env } from '../../core/env.js';
-import { errorText, RequestError } from '../../core/errors.js';
-import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
-import { formatMac, type Mac } from '../../core/mac.js';
-import { createWarning } from '../../core/problem.js';
 import type { HostRouteManager } from '../../host/routes/host-route-manager.js';
-import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
+import { formatMac, type Mac } from '../../lib/core/mac.js';
+import { createWarning } from '../../lib/core/problem.js';
+import { ArpProbeSocket, type ArpReply } from '../../lib/sys/ethernet/arp-probe.js';
 
 /**
  * The default time to wait for a reply to an ARP probe. A host at the same site replies within one

@@ -5,14 +5,14 @@
  * because allocation may have to wait for other hosts.
  */
 
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
-import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { createWarning } from '../../core/problem.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import type { IpamStatus } from '../../ipam/allocator-types.js';
 import { cidrSize } from '../../ipam/space/address-range.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
+import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { ExposeOptions } from '../attach-operations.js';
 
 /**

@@ -5,11 +5,12 @@
  * test/vectors/data/http-api-calls.json.
  */
 
-import { parseCniAttachmentId } from '../../api/cni-endpoint.js';
-import { ApiPath } from '../../api/http-paths.js';
-import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
-import { errorText, RequestError } from '../../core/errors.js';
-import type { HttpRequest, HttpResponse } from '../../core/http/io/http-routes.js';
+import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
+import { parseCniAttachmentId } from '../../lib/api/cni-endpoint.js';
+import { ApiPath } from '../../lib/api/http-paths.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import type { HttpRequest, HttpResponse } from '../../lib/core/http/io/http-routes.js';
 import {
   createClientDisconnectSignal,
   createGetRoute,
@@ -18,10 +19,9 @@ import {
   sendChangeText,
   sendJson,
   sendText,
-} from '../../core/http/io/route-helpers.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
-import { formatIpv4, parseIpv4 } from '../../core/numeric-ipv4.js';
-import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
+} from '../../lib/core/http/io/route-helpers.js';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
+import { formatIpv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';
 import { parseNetwork } from './address-arguments.js';
 import type { IpamOperations } from './ipam-operations.js';
 

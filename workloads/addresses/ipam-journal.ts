@@ -14,10 +14,10 @@ import { constants } from 'node:fs';
 import { type FileHandle, open } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import * as z from 'zod';
-import { errorText } from '../../core/errors.js';
-import { STATE_VERSION } from '../../core/io/durable-file.js';
-import { syncDirectory } from '../../core/io/replace-file.js';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
+import { errorText } from '../../lib/core/errors.js';
+import { STATE_VERSION } from '../../lib/core/io/durable-file.js';
+import { syncDirectory } from '../../lib/core/io/replace-file.js';
 import {
   allocationSchema,
   type IpamSnapshotHeader,

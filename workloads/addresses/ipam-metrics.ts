@@ -4,8 +4,8 @@
  */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { buildLabelledSamples, type CollectorFactory } from '../../core/metrics.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { buildLabelledSamples, type CollectorFactory } from '../../lib/core/metrics.js';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 

@@ -1,6 +1,7 @@
 /** The interface through which the API uses the address allocator. */
-import type { Cidr } from '../../core/ip.js';
+
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import type { Cidr } from '../../lib/core/ip.js';
 
 /**
  * The allocator operations used by the API. Errors that the client can correct are reported as

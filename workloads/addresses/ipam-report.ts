@@ -3,14 +3,14 @@
  * and the fields added in version 3.
  */
 
-import type { ExtendedIpamReport, IpamStatusReport } from '../../api/status-report.js';
-import { formatIpv4, formatIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { formatPeerName } from '../../core/peer-name.js';
-import type { Problem } from '../../core/problem.js';
-import { toSortedDictionary } from '../../core/report-json.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { IpamStatus } from '../../ipam/allocator-types.js';
 import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.js';
+import type { ExtendedIpamReport, IpamStatusReport } from '../../lib/api/status-report.js';
+import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { formatPeerName } from '../../lib/core/peer-name.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { toSortedDictionary } from '../../lib/core/report-json.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 
 export interface IpamReportInput {
   readonly status: IpamStatus;

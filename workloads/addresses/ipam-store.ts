@@ -12,13 +12,13 @@
 
 import { randomUUID } from 'node:crypto';
 import { existsSync, linkSync, readFileSync, renameSync, rmSync, statSync } from 'node:fs';
-import { StateFileName } from '../../api/host-resource-names.js';
-import { errorText, WeaveError } from '../../core/errors.js';
-import { createBackupHardLink, renameToBackup } from '../../core/io/backup-file.js';
-import { DurableFile } from '../../core/io/durable-file.js';
-import type { Logger } from '../../core/log.js';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
 import type { IpamStore } from '../../ipam/io/ipam-runner.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.js';
+import { DurableFile } from '../../lib/core/io/durable-file.js';
+import type { Logger } from '../../lib/core/log.js';
 import { IpamJournal, replayIpamJournal } from './ipam-journal.js';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
 

@@ -1,8 +1,8 @@
 /** Passes the allocator's lasting problems to the health tracker, which logs them. */
 
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { createWarning } from '../../core/problem.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { createWarning } from '../../lib/core/problem.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import type { IpamReportInput } from './ipam-report.js';
 
 const LOGGED_CODES = new Set(['save-failed', 'range-disputed', 'used-twice']);

@@ -3,8 +3,10 @@
  * where it had an equivalent. Source: docs/weave-net-2/ipam.md 2.1, 10.1.
  */
 
-import { parseDuration } from '../../core/duration.js';
-import { ConfigError } from '../../core/errors.js';
+import type { IpamInitMode } from '../../ipam/allocator-types.js';
+import { parseSubnet } from '../../ipam/space/address-range.js';
+import { parseDuration } from '../../lib/core/duration.js';
+import { ConfigError } from '../../lib/core/errors.js';
 import {
   type Cidr,
   cidrsOverlap,
@@ -13,18 +15,16 @@ import {
   isLinkLocal,
   networkOf,
   parseCidr,
-} from '../../core/ip.js';
-import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
-import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
+} from '../../lib/core/ip.js';
+import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
+import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import {
   flagOption,
   optionSchemaFromThrowingParser,
   type ParsedOptions,
   valueOption,
-} from '../../core/option-spec.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { IpamInitMode } from '../../ipam/allocator-types.js';
-import { parseSubnet } from '../../ipam/space/address-range.js';
+} from '../../lib/core/option-spec.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 
 /**
  * The minimum value of `--ipalloc-reclaim-after`. With a shorter timeout, peers that are only

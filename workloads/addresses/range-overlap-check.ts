@@ -1,7 +1,8 @@
 /** Prevents the router from starting if the allocation range overlaps a host route. */
-import { RequestError } from '../../core/errors.js';
-import { formatCidr } from '../../core/ip.js';
+
 import type { HostNetwork } from '../../host/host-network.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { formatCidr } from '../../lib/core/ip.js';
 import type { IpamConfig } from './options.js';
 
 /**

@@ -5,9 +5,9 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { formatCidr, parseCidr } from '../../core/ip.js';
-import { deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import { formatCidr, parseCidr } from '../../lib/core/ip.js';
+import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import type { IpamConfig } from './options.js';
 
 /** The allocation range in effect, as stored on disk. */

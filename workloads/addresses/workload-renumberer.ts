@@ -10,19 +10,19 @@
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import type { ContainerEngines } from '../../core/container-types.js';
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import { formatIpv4 } from '../../core/numeric-ipv4.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import {
   type AddressInPeerRangeStatus,
   EXPOSED_HOST_OWNER_ID,
 } from '../../ipam/allocator-types.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import type { ContainerEngines } from '../../lib/core/container-types.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
 import type { AttachOperations } from '../attach-operations.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 

@@ -2,9 +2,9 @@
  * Lists the attached containers of all hosts. Each host publishes its own in the record store. The
  * records are persistent, so a dead host's containers stay listed until that host is removed.
  */
-import { equalBytes } from '../../core/bytes.js';
-import type { ComposeReplica } from '../../core/compose-labels.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { equalBytes } from '../../lib/core/bytes.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';

@@ -13,12 +13,12 @@ import {
   encodeUtf8,
   fromHex,
   toHex,
-} from '../../core/bytes.js';
-import type { ComposeReplica } from '../../core/compose-labels.js';
-import { CONTAINER_HEALTH_STATES, type ContainerHealth } from '../../core/container-types.js';
-import { DecodeError } from '../../core/errors.js';
-import { formatCidr, ipBytes, ipFromBytes, parseCidr } from '../../core/ip.js';
-import { toSafeWord } from '../../core/untrusted-text.js';
+} from '../../lib/core/bytes.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+import { CONTAINER_HEALTH_STATES, type ContainerHealth } from '../../lib/core/container-types.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { formatCidr, ipBytes, ipFromBytes, parseCidr } from '../../lib/core/ip.js';
+import { toSafeWord } from '../../lib/core/untrusted-text.js';
 
 export interface ContainerSummary {
   /** The full container ID. */

@@ -2,14 +2,15 @@
  * Keeps the summaries of this host's attached containers up to date. An engine event only triggers
  * an inspection, so events and the recovery from missed events share one code path.
  */
-import { parseComposeReplica } from '../../core/compose-labels.js';
-import { isContainerId } from '../../core/container-types.js';
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { createWarning, type Problem } from '../../core/problem.js';
-import { RateLimitedLog } from '../../core/rate-limited-log.js';
-import { SerialQueue } from '../../core/serial-queue.js';
+
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import { parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { isContainerId } from '../../lib/core/container-types.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { ContainerEvent } from '../registry/container-engine-api.js';
 import type { InspectedContainer } from '../registry/container-inspector.js';
 import type { WorkloadListener, WorkloadRegistryRunner } from '../registry/registry-runner.js';

@@ -1,6 +1,7 @@
 /** Chooses which of a name's addresses go into a DNS answer. Access rules never use this. */
-import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
+
 import type { DnsNameEntry } from '../../dns/name-entry.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/container-types.js';
 import type { ContainerDirectory } from './container-directory.js';
 import { isReady } from './container-summary.js';
 

@@ -2,8 +2,8 @@
  * Derives a container's DNS name from its name, hostname and labels.
  * Source: docs/weave-net-2/weavedns.md 10.1, docs/weave-net-2/docker.md 3.
  */
-import type { ContainerInfo } from '../../core/container-types.js';
-import { parseHostName } from '../../core/domain-name.js';
+import type { ContainerInfo } from '../../lib/core/container-types.js';
+import { parseHostName } from '../../lib/core/domain-name.js';
 import { replaceAllGoStyle } from './go-regexp.js';
 import type { ContainerNamingRules } from './options.js';
 

@@ -5,8 +5,8 @@
  */
 
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
-import type { RouterStatusReport } from '../../api/status-report.js';
-import { buildLabelledSamples, type CollectorFactory } from '../../core/metrics.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { buildLabelledSamples, type CollectorFactory } from '../../lib/core/metrics.js';
 
 /** A series that makes the query counter exist before the first query. */
 const NO_QUERIES = { Type: 'A', Rcode: 'NOERROR', Count: 0 };

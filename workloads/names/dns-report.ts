@@ -2,17 +2,18 @@
  * Builds the DNS sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
-import type { DnsStatusReport, ExtendedDnsReport } from '../../api/status-report.js';
-import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { toSortedDictionary } from '../../core/report-json.js';
-import { escapeUnprintable } from '../../core/truncate-and-escape.js';
+
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
 import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,
   isLiveNameEntry,
 } from '../../dns/name-entry.js';
+import type { DnsStatusReport, ExtendedDnsReport } from '../../lib/api/status-report.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/container-types.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { toSortedDictionary } from '../../lib/core/report-json.js';
+import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 
 /** A host that has a DNS name on the overlay. */
 export interface HostDnsNameEntry {

@@ -1,11 +1,11 @@
 /** Derives the warnings of `weave status` from the status of the name service. */
 
-import { joinLabels } from '../../api/host-labels.js';
-import { canonicalizeDomainName, isWithinDomain } from '../../core/domain-name.js';
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { formatPeerName } from '../../core/peer-name.js';
-import { createWarning } from '../../core/problem.js';
 import { isLiveNameEntry } from '../../dns/name-entry.js';
+import { joinLabels } from '../../lib/api/host-labels.js';
+import { canonicalizeDomainName, isWithinDomain } from '../../lib/core/domain-name.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { formatPeerName } from '../../lib/core/peer-name.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { DnsReportInput } from './dns-report.js';
 
 /** Maximum number of names in one warning. */

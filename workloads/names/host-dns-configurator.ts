@@ -3,11 +3,11 @@
  * systemd-resolved sends queries for the overlay's domain to the router's DNS server.
  */
 
-import type { Env } from '../../core/env.js';
-import { formatHostsLine } from '../../core/etc-hosts/host-entries.js';
-import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
 import type { HostNetwork } from '../../host/host-network.js';
+import type { Env } from '../../lib/core/env.js';
+import { formatHostsLine } from '../../lib/core/etc-hosts/host-entries.js';
+import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import type { HostDnsNameEntry } from './dns-report.js';
 import type { HostDnsNameRegistrar } from './host-name-registrar.js';
 import { HostsFile } from './hosts-file.js';

@@ -6,19 +6,19 @@
  * In a network with a password, the nickname is the certified host name, which is already unique.
  */
 
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
+import { isHostAddressEntry } from '../../dns/host-name-guard.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.js';
+import { parseAddressRecord } from '../../dns/record-data.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
 import {
   canonicalizeDomainName,
   isValidHostnameLabel,
   nameSuffixOf,
   toDnsLabel,
-} from '../../core/domain-name.js';
-import type { Logger } from '../../core/log.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { isHostAddressEntry } from '../../dns/host-name-guard.js';
-import type { DnsNameEntry } from '../../dns/name-entry.js';
-import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { parseAddressRecord } from '../../dns/record-data.js';
+} from '../../lib/core/domain-name.js';
+import type { Logger } from '../../lib/core/log.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { HostDnsNameEntry } from './dns-report.js';
 
 export interface HostDnsNameRegistrarDeps {

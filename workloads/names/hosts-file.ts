@@ -5,12 +5,12 @@
  */
 
 import { statSync } from 'node:fs';
-import { errorText } from '../../core/errors.js';
-import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts/host-entries.js';
-import type { HealthTracker } from '../../core/health-tracker.js';
-import { editFile } from '../../core/io/edit-file.js';
-import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolv-conf.js';
-import { createWarning } from '../../core/problem.js';
+import { errorText } from '../../lib/core/errors.js';
+import { HOSTS_FILE, replaceManagedHostsLines } from '../../lib/core/etc-hosts/host-entries.js';
+import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { editFile } from '../../lib/core/io/edit-file.js';
+import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.js';
+import { createWarning } from '../../lib/core/problem.js';
 
 const findOwnHostRoot = (): string | null =>
   findHostRootForNetns(statSync('/proc/self/ns/net').ino);

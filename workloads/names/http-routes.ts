@@ -2,19 +2,7 @@
  * The name service's HTTP routes. Error messages match Weave Net 2.
  * Source: docs/weave-net-2/weavedns.md 11, test/vectors/data/http-api-calls.json.
  */
-import { ApiPath } from '../../api/http-paths.js';
-import { assertAssignableAddress } from '../../core/cidr-validation.js';
-import { parseHostName } from '../../core/domain-name.js';
-import { DecodeError, RequestError } from '../../core/errors.js';
-import type { HttpRequest, HttpResponse } from '../../core/http/io/http-routes.js';
-import {
-  getParameterValues,
-  parseBooleanParameter,
-  type Route,
-  sendChangeText,
-  sendText,
-} from '../../core/http/io/route-helpers.js';
-import { getAddressBitLength, parseIp } from '../../core/ip.js';
+
 import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,
@@ -26,6 +14,19 @@ import {
   parseAddressRecord,
   parseDnsRecordData,
 } from '../../dns/record-data.js';
+import { ApiPath } from '../../lib/api/http-paths.js';
+import { assertAssignableAddress } from '../../lib/core/cidr-validation.js';
+import { parseHostName } from '../../lib/core/domain-name.js';
+import { DecodeError, RequestError } from '../../lib/core/errors.js';
+import type { HttpRequest, HttpResponse } from '../../lib/core/http/io/http-routes.js';
+import {
+  getParameterValues,
+  parseBooleanParameter,
+  type Route,
+  sendChangeText,
+  sendText,
+} from '../../lib/core/http/io/route-helpers.js';
+import { getAddressBitLength, parseIp } from '../../lib/core/ip.js';
 import type { DnsNameOperations } from './dns-name-operations.js';
 
 interface NamePathParams {

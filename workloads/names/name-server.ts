@@ -3,17 +3,17 @@
  * local programs can reach it.
  */
 
-import { cidrListIncludesCidr } from '../../core/cidr-validation.js';
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import type { ResolvConfSettings } from '../../core/io/netns-resolv-conf.js';
-import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
+import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
+import { type Cidr, formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
 import type { ContainerDirectory } from '../containers/container-directory.js';
 import { selectReplicas } from '../containers/select-replicas.js';
 import { createQueryDurationHistogram } from './dns-metrics.js';

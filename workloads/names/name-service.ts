@@ -8,21 +8,6 @@
  *                         └──> host-dns-configurator.ts ──> /etc/hosts, systemd-resolved
  */
 
-import {
-  EXTERNAL_ADDRESS_ID,
-  HOST_DNS_PSEUDO_CONTAINER_ID,
-  isContainerId,
-} from '../../core/container-types.js';
-import { isSingleLabel } from '../../core/domain-name.js';
-import { errorText, RequestError } from '../../core/errors.js';
-import {
-  cidrContains,
-  isIpv6,
-  parseCidr,
-  parseIpOrNull,
-  stripPrefixLength,
-} from '../../core/ip.js';
-import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { HostNameGuard } from '../../dns/host-name-guard.js';
 import { registerDnsReplication } from '../../dns/legacy/nameserver-gossip-channel.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
@@ -31,6 +16,21 @@ import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
+import {
+  EXTERNAL_ADDRESS_ID,
+  HOST_DNS_PSEUDO_CONTAINER_ID,
+  isContainerId,
+} from '../../lib/core/container-types.js';
+import { isSingleLabel } from '../../lib/core/domain-name.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import {
+  cidrContains,
+  isIpv6,
+  parseCidr,
+  parseIpOrNull,
+  stripPrefixLength,
+} from '../../lib/core/ip.js';
+import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { LocalContainerTracker } from '../containers/local-container-tracker.js';

@@ -3,10 +3,10 @@
  * Source: docs/weave-net-2/cli.md 6, docs/weave-net-2/weavedns.md 1, docs/weave-net-2/docker.md 3.
  */
 
-import { canonicalizeDomainName, parseHostName } from '../../core/domain-name.js';
-import { parseDuration } from '../../core/duration.js';
-import { formatCidr, parseIpOrNull } from '../../core/ip.js';
-import { parseListenAddress } from '../../core/listen-address.js';
+import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
+import { parseDuration } from '../../lib/core/duration.js';
+import { formatCidr, parseIpOrNull } from '../../lib/core/ip.js';
+import { parseListenAddress } from '../../lib/core/listen-address.js';
 import {
   absolutePathSchema,
   anyStringSchema,
@@ -17,7 +17,7 @@ import {
   type ParsedOptions,
   parseSourceNetwork,
   valueOption,
-} from '../../core/option-spec.js';
+} from '../../lib/core/option-spec.js';
 import { IDENTITY, validateGoRegexp } from './go-regexp.js';
 import { isPublicSuffix } from './public-suffixes.js';
 

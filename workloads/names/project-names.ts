@@ -3,9 +3,9 @@
  * Every name by which Docker would resolve the container becomes NAME.PROJECT.DOMAIN, so that two
  * projects can each have a service `db`.
  */
-import type { ComposeReplica } from '../../core/compose-labels.js';
-import type { ContainerInfo } from '../../core/container-types.js';
-import { canonicalizeDomainName } from '../../core/domain-name.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+import type { ContainerInfo } from '../../lib/core/container-types.js';
+import { canonicalizeDomainName } from '../../lib/core/domain-name.js';
 import { deriveContainerFqdn, usesQualifiedHostname, validName } from './container-fqdn.js';
 import type { ContainerNamingRules } from './options.js';
 

@@ -11,9 +11,9 @@ import { execFile } from 'node:child_process';
 import { Resolver } from 'node:dns/promises';
 import { readFileSync, readlinkSync } from 'node:fs';
 import { promisify } from 'node:util';
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { createWarning } from '../../core/problem.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { createWarning } from '../../lib/core/problem.js';
 
 /**
  * A symbolic link that exists while systemd-resolved is running. Its target changes whenever the

@@ -1,10 +1,11 @@
 /** Registers each VM's self-reported hostname in the overlay's DNS domain. */
-import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../core/domain-name.js';
-import type { Ip } from '../../core/ip.js';
+
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
+import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../lib/core/domain-name.js';
+import type { Ip } from '../../lib/core/ip.js';
 import { chooseUniqueDnsName, isReservedForHost } from './host-name-registrar.js';
 
 /**

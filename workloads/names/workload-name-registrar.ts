@@ -4,15 +4,16 @@
  * exits.
  * Source: docs/weave-net-2/weavedns.md 10.2, 10.3.
  */
-import { type ComposeReplica, parseComposeReplica } from '../../core/compose-labels.js';
-import { type ContainerInfo, isContainerId } from '../../core/container-types.js';
-import { canonicalizeDomainName, isSingleLabel } from '../../core/domain-name.js';
-import { errorText } from '../../core/errors.js';
-import { stripPrefixLength } from '../../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import type { Logger } from '../../core/log.js';
+
 import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
+import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { type ContainerInfo, isContainerId } from '../../lib/core/container-types.js';
+import { canonicalizeDomainName, isSingleLabel } from '../../lib/core/domain-name.js';
+import { errorText } from '../../lib/core/errors.js';
+import { stripPrefixLength } from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import type { Logger } from '../../lib/core/log.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 import { deriveContainerFqdn, usesQualifiedHostname } from './container-fqdn.js';
 import type { ContainerNamingRules } from './options.js';

@@ -3,7 +3,7 @@
  * Source: Docker Engine API, "Inspect a container", "List containers", "Monitor events".
  */
 import { type ClientRequest, type IncomingMessage, request } from 'node:http';
-import { errorText, WeaveError } from '../../core/errors.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
 
 const TIMEOUT_MS = 5000;
 /**

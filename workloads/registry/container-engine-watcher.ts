@@ -5,10 +5,10 @@
  */
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { nextBackoffMs } from '../../core/backoff.js';
-import type { ContainerState } from '../../core/container-types.js';
-import { errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import type { ContainerState } from '../../lib/core/container-types.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { Logger } from '../../lib/core/log.js';
 import {
   type ContainerEvent,
   getContainerEngineJson,

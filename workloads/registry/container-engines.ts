@@ -3,9 +3,9 @@ import type {
   ContainerEngines,
   RunningContainer,
   SidecarContainer,
-} from '../../core/container-types.js';
-import { RequestError } from '../../core/errors.js';
-import { toSafeWord } from '../../core/untrusted-text.js';
+} from '../../lib/core/container-types.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { getContainerEngineJson } from './container-engine-api.js';
 import { inspectContainer } from './container-inspector.js';
 import { isContainerEngineAvailable } from './engine-availability.js';

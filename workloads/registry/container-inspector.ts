@@ -4,7 +4,7 @@
  */
 import { constants } from 'node:os';
 import * as z from 'zod';
-import type { ContainerHealth, ContainerInfo } from '../../core/container-types.js';
+import type { ContainerHealth, ContainerInfo } from '../../lib/core/container-types.js';
 import { getContainerEngineJson } from './container-engine-api.js';
 import { isContainerEngineAvailable } from './engine-availability.js';
 

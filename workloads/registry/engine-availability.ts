@@ -9,7 +9,7 @@
 import { execFile } from 'node:child_process';
 import { existsSync, readdirSync, realpathSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 
 const UNIT = 'docker.service';
 const PROCESS = /^dockerd/;

@@ -1,10 +1,10 @@
 /** Finds the namespaces and containers that are attached, but missing from `workloads.json`. */
 
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../core/container-types.js';
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
-import { createWarning, type Problem } from '../../core/problem.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
 
 /**
@@ -33,7 +33,7 @@ export const describeLostSettings = (id: string): Problem =>
 
 /**
  * Skips pods, which have no names, and ports without an alias, which Weave Net 2 attached. The
- * Docker plugin reports its own ports (docker/endpoint-monitor.ts).
+ * Docker plugin reports its own ports (features/docker/endpoint-monitor.ts).
  */
 function hasLostSettings({ port, spec }: StoredWorkload): boolean {
   if (spec !== null || !port?.startsWith(WORKLOAD_VETH_NAME_PREFIX)) return false;

@@ -6,22 +6,6 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import { isContainerId } from '../../core/container-types.js';
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import type { ResolvConfSettings } from '../../core/io/netns-resolv-conf.js';
-import {
-  type Cidr,
-  cidrContains,
-  formatCidr,
-  networkOf,
-  parseCidr,
-  parseIp,
-} from '../../core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import { createWarning, fixByCommand, type Problem } from '../../core/problem.js';
-import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import {
   hasFlapped,
@@ -31,6 +15,22 @@ import {
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import { isContainerId } from '../../lib/core/container-types.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  networkOf,
+  parseCidr,
+  parseIp,
+} from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { createWarning, fixByCommand, type Problem } from '../../lib/core/problem.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,

@@ -7,14 +7,14 @@
  *                                               └──> reattach restarted containers
  */
 
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import type { ContainerState } from '../../core/container-types.js';
-import { isContainerId } from '../../core/container-types.js';
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import type { ContainerState } from '../../lib/core/container-types.js';
+import { isContainerId } from '../../lib/core/container-types.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import { listBridgePortNames } from './bridge-port-names.js';
 import type { ContainerEvent } from './container-engine-api.js';
 import { ContainerEngineWatcher } from './container-engine-watcher.js';

@@ -2,12 +2,12 @@
  * Restores the entries that were added to a container's /etc/hosts, which the engine regenerates on
  * every start.
  */
-import type { EtcHostsSpec } from '../../api/workload-endpoints.js';
-import { errorCode, errorText } from '../../core/errors.js';
-import { addHostsFileEntries } from '../../core/etc-hosts/container-entries.js';
-import { findContainerHostsFile } from '../../core/etc-hosts/io/container-hosts-file.js';
-import { stripPrefixLength } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
+import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
+import { addHostsFileEntries } from '../../lib/core/etc-hosts/container-entries.js';
+import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
+import { stripPrefixLength } from '../../lib/core/ip.js';
+import type { Logger } from '../../lib/core/log.js';
 import { sendContainerEngineRequest } from './container-engine-api.js';
 
 /**

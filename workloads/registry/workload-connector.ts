@@ -8,17 +8,7 @@
  * Everything is done over netlink, because forking a process blocks the router for about 10 ms. A
  * failed attach is rolled back, and an interrupted attach is completed by the next call.
  */
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
-import { NFT_TABLE } from '../../api/host-resource-names.js';
-import {
-  cidrListIncludesAddress,
-  cidrListIncludesCidr,
-  MULTICAST_NETWORK,
-} from '../../core/cidr-validation.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
-import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../core/ip.js';
-import { type Mac, parseMac } from '../../core/mac.js';
-import { SerialQueue } from '../../core/serial-queue.js';
+
 import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
 import { buildBridgePortSysctls, buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
 import {
@@ -34,6 +24,17 @@ import {
   WORKLOAD_INTERFACE_GROUP,
 } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import {
+  cidrListIncludesAddress,
+  cidrListIncludesCidr,
+  MULTICAST_NETWORK,
+} from '../../lib/core/cidr-validation.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../lib/core/ip.js';
+import { type Mac, parseMac } from '../../lib/core/mac.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { GatewayRoute } from './workload-registry.js';
 
 /**
@@ -294,7 +295,7 @@ export class WorkloadConnector {
     if (ipv6Mapping.withoutDerived(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, getMulticastFilterChainName(dev));
-      // Routing rules outlive the interface (see gateway/lan/workload-routes.ts).
+      // Routing rules outlive the interface (see features/gateway/lan/workload-routes.ts).
       ip.syncLanRoutes(netns, { routes: [], sources: [] });
       return;
     }

@@ -4,14 +4,14 @@
  * docs/weave-net-2/host-network.md 4.
  */
 
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/cidr-validation.js';
-import { RequestError } from '../../core/errors.js';
-import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_NAME,
 } from '../../host/linux/interface-names.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.js';
 import { identifyTargetWorkload, openTargetNetns } from './workload-target.js';
 

@@ -11,10 +11,10 @@
  * Source: docs/weave-net-2/ipam.md 13.
  */
 
-import type { EtcHostsSpec } from '../../api/workload-endpoints.js';
-import { type ContainerState, isContainerId } from '../../core/container-types.js';
-import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
+import { type ContainerState, isContainerId } from '../../lib/core/container-types.js';
+import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
+import { createWarning, type Problem } from '../../lib/core/problem.js';
 import type { ContainerEvent } from './container-engine-api.js';
 
 /**

@@ -5,14 +5,14 @@
  */
 
 import * as z from 'zod';
-import { StateFileName } from '../../api/host-resource-names.js';
-import { CONTAINER_HEALTH_STATES, isContainerId } from '../../core/container-types.js';
-import type { Env } from '../../core/env.js';
-import { createBackupHardLink } from '../../core/io/backup-file.js';
-import { DebouncedSaver } from '../../core/io/debounced-saver.js';
-import { DurableFile } from '../../core/io/durable-file.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { CONTAINER_HEALTH_STATES, isContainerId } from '../../lib/core/container-types.js';
+import type { Env } from '../../lib/core/env.js';
+import { createBackupHardLink } from '../../lib/core/io/backup-file.js';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
+import { DurableFile } from '../../lib/core/io/durable-file.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 
 const texts = z.array(z.string()).readonly();
 const routes = z

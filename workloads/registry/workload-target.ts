@@ -5,10 +5,10 @@
  * Source: docs/weave-net-2/cli.md 9.
  */
 
-import type { ContainerEngines } from '../../core/container-types.js';
-import { isResourceExhaustion, RequestError } from '../../core/errors.js';
-import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
 import type { NetnsHandle, NetnsManager } from '../../host/linux/host-deps.js';
+import type { ContainerEngines } from '../../lib/core/container-types.js';
+import { isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
+import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
 
 const MAX_TARGET_LENGTH = 4096;
 /** The number of digits in the largest PID (PID_MAX_LIMIT is 2^22). */

@@ -5,14 +5,15 @@
  * The error is sent even if the packet lacks the DF bit, because a bridge does not fragment either.
  * TCP needs none of this, because its MSS is clamped.
  */
-import { OVERSIZED_NFLOG_GROUP } from '../../api/host-resource-names.js';
-import type { Env } from '../../core/env.js';
+
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort } from '../../host/linux/interface-names.js';
-import { sendFrame } from '../../sys/ethernet/packet-socket.js';
+import { OVERSIZED_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
+import type { Env } from '../../lib/core/env.js';
+import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
 import { PortFrameReader } from './port-frame-reader.js';
 
 export interface OversizedPacketDeps {

@@ -6,12 +6,12 @@
  * through one of the host's own bridge ports, nftables drops the probe and rate-limits that port.
  */
 
-import { ByteWriter } from '../../core/bytes.js';
-import type { Env } from '../../core/env.js';
-import { parseMac } from '../../core/mac.js';
 import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { sendFrame } from '../../sys/ethernet/packet-socket.js';
+import { ByteWriter } from '../../lib/core/bytes.js';
+import type { Env } from '../../lib/core/env.js';
+import { parseMac } from '../../lib/core/mac.js';
+import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
 
 /**
  * Receives the list of bridge ports on which a loop was detected, and publishes it to the other

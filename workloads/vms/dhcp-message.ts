@@ -3,13 +3,14 @@
  * do not have an IP address yet.
  * Source: RFC 791, 951, 2131, 2132, 4702.
  */
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
-import { DecodeError } from '../../core/errors.js';
-import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { toSafeNickname } from '../../core/untrusted-text.js';
+
 import { foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.js';
+import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 
 /** The DHCP message types (option 53). */
 export const DhcpMessageType = {

@@ -13,8 +13,8 @@
  * This is a sans-IO state machine (docs/development/state-machines.md), driven by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
-import type { Ip } from '../../core/ip.js';
-import type { Mac } from '../../core/mac.js';
+import type { Ip } from '../../lib/core/ip.js';
+import type { Mac } from '../../lib/core/mac.js';
 import { type DhcpMessage, DhcpMessageType } from './dhcp-message.js';
 
 /** The host state that the DHCP server can query at any time. */

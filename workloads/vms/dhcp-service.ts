@@ -11,23 +11,23 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import { DHCP_NFLOG_GROUP } from '../../api/host-resource-names.js';
-import { toDnsLabel } from '../../core/domain-name.js';
-import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
-import { FairQueue } from '../../core/io/fair-queue.js';
-import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { BROADCAST_MAC, type Mac, parseMac } from '../../core/mac.js';
-import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
-import { createWarning } from '../../core/problem.js';
-import { randomIntBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { FairQueue } from '../../lib/core/io/fair-queue.js';
+import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { BROADCAST_MAC, type Mac, parseMac } from '../../lib/core/mac.js';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import { createWarning } from '../../lib/core/problem.js';
+import { randomIntBelow } from '../../lib/core/random.js';
+import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
+import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
 import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
-import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
-import { injectIngressFrame } from '../../sys/ethernet/inject-packet.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
 import {
   buildDhcpPortProbe,

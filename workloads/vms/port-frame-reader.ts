@@ -3,8 +3,8 @@
  * sender can forge every byte of a frame, but not its port. A packet socket on the bridge does not
  * report the port, so nftables rules in port-security-rules.ts pass the frames on through NFLOG.
  */
-import { errorText } from '../../core/errors.js';
-import { NflogReader } from '../../sys/netlink/nflog-reader.js';
+import { errorText } from '../../lib/core/errors.js';
+import { NflogReader } from '../../lib/sys/netlink/nflog-reader.js';
 
 export interface PortFrame {
   /** The interface index of the ingress port, which may belong to any bridge on this host. */

@@ -3,8 +3,10 @@
  * probes to the VM's addresses, and injects a DHCP request into the port.
  */
 
-import { errorText } from '../../core/errors.js';
-import { formatMac } from '../../core/mac.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import type { LinkState } from '../../host/linux/link-state.js';
+import { errorText } from '../../lib/core/errors.js';
+import { formatMac } from '../../lib/core/mac.js';
 import {
   createFault,
   createPassedCheck,
@@ -13,9 +15,7 @@ import {
   type Fix,
   fixByCommand,
   type Problem,
-} from '../../core/problem.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
-import type { LinkState } from '../../host/linux/link-state.js';
+} from '../../lib/core/problem.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { DhcpService } from './dhcp-service.js';
 import type { VmService } from './vm-service.js';

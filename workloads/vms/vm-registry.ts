@@ -10,10 +10,11 @@
  * another host, if the user runs `weave detach`, or if a new VM needs its place in the registry.
  * The addresses themselves are stored only in the allocator. `VmService` drives this class.
  */
-import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
-import { formatMac, type Mac, parseMac } from '../../core/mac.js';
+
 import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-security-set-elements.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
+import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.js';
+import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
 
 /** The information about a VM that is saved to disk. */
 export interface StoredVm {

@@ -5,18 +5,18 @@
  *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
  */
 
-import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
-import type { Env } from '../../core/env.js';
-import { RequestError } from '../../core/errors.js';
-import { readKernelBootId } from '../../core/io/boot-id.js';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
-import { formatMac, type Mac, parseMac } from '../../core/mac.js';
-import { formatIpv4 } from '../../core/numeric-ipv4.js';
-import { createWarning } from '../../core/problem.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
+import type { Env } from '../../lib/core/env.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
+import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
+import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
+import { createWarning } from '../../lib/core/problem.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { VmDnsNameRegistrar } from '../names/vm-name-registrar.js';
 import { listBridgePortNames } from '../registry/bridge-port-names.js';

@@ -3,8 +3,8 @@
  * connection can use it as an extra transport.
  */
 
-import { getLaneUdpPort } from '../../../core/mesh-ports.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
   OverlayTransport,

@@ -4,10 +4,10 @@
  * all lanes must stop.
  */
 import { availableParallelism } from 'node:os';
-import { errorText } from '../../../core/errors.js';
-import { MAX_LANES } from '../../../core/limits.js';
-import type { Logger } from '../../../core/log.js';
-import { getLaneUdpPort } from '../../../core/mesh-ports.js';
+import { errorText } from '../../../lib/core/errors.js';
+import { MAX_LANES } from '../../../lib/core/limits.js';
+import type { Logger } from '../../../lib/core/log.js';
+import { getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
 import { SleeveTransport } from '../sleeve-transport.js';
 import type { TapQueueSteering } from '../tap-queue-steering.js';
 import type { DataPlaneThreadOptions } from '../thread-messages.js';

@@ -1,5 +1,5 @@
 /** Access to the eBPF map of MAC addresses. See ../bpf-map-layout.ts for its layout. */
-import { BpfMap } from '../../../sys/bpf/bpf.js';
+import { BpfMap } from '../../../lib/sys/bpf/bpf.js';
 import { writeU48 } from '../../packet/datagram-layout.js';
 import { MAC_ADDRESS_MAP_LAYOUT } from '../bpf-map-layout.js';
 import type { BpfMacMapOperations } from '../mac-table-mirror.js';

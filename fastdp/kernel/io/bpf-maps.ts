@@ -2,7 +2,7 @@
  * Typed access to the eBPF maps of the kernel fast path. See ../bpf-map-layout.ts for their
  * layouts.
  */
-import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
+import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../lib/core/ip.js';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,

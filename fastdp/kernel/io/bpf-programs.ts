@@ -12,9 +12,9 @@
  * the skb.
  * Source: linux/bpf.h, bpf-helpers(7).
  */
-import { BpfAssembler, type Register } from '../../../sys/bpf/bpf-assembler.js';
-import { Errno } from '../../../sys/libc.js';
-import { TcVerdict } from '../../../sys/netlink/traffic-control.js';
+import { BpfAssembler, type Register } from '../../../lib/sys/bpf/bpf-assembler.js';
+import { Errno } from '../../../lib/sys/libc.js';
+import { TcVerdict } from '../../../lib/sys/netlink/traffic-control.js';
 import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/gso-segment-rate-limiter.js';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,

@@ -2,14 +2,14 @@
  * Works around NICs that advertise checksum offload for VXLAN but corrupt the inner packets. With
  * such a NIC, ping and heartbeats work but TCP does not.
  */
-import { errorCode } from '../../../core/errors.js';
-import type { Logger } from '../../../core/log.js';
+import { errorCode } from '../../../lib/core/errors.js';
+import type { Logger } from '../../../lib/core/log.js';
 import {
   getDriverName,
   hasTxChecksumOffload,
   setTxChecksumOffload,
-} from '../../../sys/ethernet/ethtool.js';
-import type { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
+} from '../../../lib/sys/ethernet/ethtool.js';
+import type { RouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
 
 /**
  * NIC drivers with faulty VXLAN checksum offload. VMware's vmxnet3 fails on some ESXi and Linux

@@ -3,15 +3,15 @@
  * device and its programs in a temporary network namespace, sends a frame through VXLAN over
  * loopback, and checks that the frame is punted to the TAP device.
  */
-import { errorText } from '../../../core/errors.js';
-import { parseIp } from '../../../core/ip.js';
-import { silentLogger } from '../../../core/log.js';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { Tap } from '../../../sys/ethernet/tap.js';
-import { NativeMemory } from '../../../sys/native-memory.js';
-import { withRouteNetlink } from '../../../sys/netlink/rtnetlink.js';
-import { withNewNetns } from '../../../sys/netns.js';
-import { PollSet } from '../../../sys/poll.js';
+import { errorText } from '../../../lib/core/errors.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { silentLogger } from '../../../lib/core/log.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { Tap } from '../../../lib/sys/ethernet/tap.js';
+import { NativeMemory } from '../../../lib/sys/native-memory.js';
+import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
+import { withNewNetns } from '../../../lib/sys/netns.js';
+import { PollSet } from '../../../lib/sys/poll.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../bpf-map-layout.js';
 import { BpfMacAddressMap } from './bpf-mac-address-map.js';
 import { BpfMaps } from './bpf-maps.js';

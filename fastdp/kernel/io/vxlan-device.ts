@@ -3,22 +3,22 @@
  * frames keep flowing during a restart, and the next router adopts the existing maps. All
  * operations use the calling thread's network namespace.
  */
-import { errorText, WeaveError } from '../../../core/errors.js';
-import type { Logger } from '../../../core/log.js';
-import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../sys/bpf/bpf.js';
-import { Errno, libc, sysError } from '../../../sys/libc.js';
-import { hasErrno } from '../../../sys/netlink/netlink.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import type { Logger } from '../../../lib/core/log.js';
+import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../lib/sys/bpf/bpf.js';
+import { Errno, libc, sysError } from '../../../lib/sys/libc.js';
+import { hasErrno } from '../../../lib/sys/netlink/netlink.js';
 import {
   type NetlinkLink,
   RouteNetlink,
   withRouteNetlink,
-} from '../../../sys/netlink/rtnetlink.js';
+} from '../../../lib/sys/netlink/rtnetlink.js';
 import {
   attachProgram,
   detachProgram,
   listAttachedPrograms,
   type TcDirection,
-} from '../../../sys/netlink/traffic-control.js';
+} from '../../../lib/sys/netlink/traffic-control.js';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   HEARTBEATS_MAP_LAYOUT,

@@ -3,11 +3,11 @@
  * kernel's VXLAN device, which owns the local port.
  * Source: ip(7), ipv6(7), socket(7).
  */
-import { type Family, type Ip, ipFamily } from '../../../core/ip.js';
-import type { Logger } from '../../../core/log.js';
-import { createUnderlayPath } from '../../../core/socket-address.js';
-import { checkSyscall, errno, errnoName, libc } from '../../../sys/libc.js';
-import { NativeMemory } from '../../../sys/native-memory.js';
+import { type Family, type Ip, ipFamily } from '../../../lib/core/ip.js';
+import type { Logger } from '../../../lib/core/log.js';
+import { createUnderlayPath } from '../../../lib/core/socket-address.js';
+import { checkSyscall, errno, errnoName, libc } from '../../../lib/sys/libc.js';
+import { NativeMemory } from '../../../lib/sys/native-memory.js';
 import {
   AF_INET,
   AF_INET6,
@@ -15,9 +15,9 @@ import {
   SOCK_DGRAM,
   SOL_SOCKET,
   setIntSocketOption,
-} from '../../../sys/socket-options.js';
-import { SendBatch } from '../../../sys/udp/send-batch.js';
-import { ANY_ADDRESS } from '../../../sys/udp/udp-socket-pair.js';
+} from '../../../lib/sys/socket-options.js';
+import { SendBatch } from '../../../lib/sys/udp/send-batch.js';
+import { ANY_ADDRESS } from '../../../lib/sys/udp/udp-socket-pair.js';
 import { encodeHeartbeat } from '../heartbeat-frame.js';
 import type { VxlanSender } from '../vxlan-tunnel-manager.js';
 

@@ -3,11 +3,12 @@
  * code only sets up and monitors the VXLAN paths and never forwards frames, so it can run on the
  * main thread. Frames that the kernel cannot forward use sleeve, the user-space transport.
  */
-import { errorCode, errorText } from '../../../core/errors.js';
-import type { Ip } from '../../../core/ip.js';
-import type { Logger } from '../../../core/log.js';
-import type { PeerName } from '../../../core/peer-name.js';
-import { createUnderlayPath } from '../../../core/socket-address.js';
+import { errorCode, errorText } from '../../../lib/core/errors.js';
+import type { Ip } from '../../../lib/core/ip.js';
+import type { Logger } from '../../../lib/core/log.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { createUnderlayPath } from '../../../lib/core/socket-address.js';
+import { getPathMtu } from '../../../lib/sys/udp/udp-socket-pair.js';
 import {
   type ForwardingTables,
   type OverlayTransport,
@@ -15,7 +16,6 @@ import {
   type TransportConnectionParams,
   type TransportEvent,
 } from '../../../mesh/overlay-transport.js';
-import { getPathMtu } from '../../../sys/udp/udp-socket-pair.js';
 import type { PeerTraffic } from '../../status.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';
 import { type VxlanPeerRoute, VxlanTunnelManager } from '../vxlan-tunnel-manager.js';

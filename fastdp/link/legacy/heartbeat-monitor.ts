@@ -7,7 +7,7 @@
  * MTU probes check the outbound direction. The inbound direction can be checked only through the
  * peer's heartbeats, which come every ten seconds.
  */
-import type { SocketAddress, UnderlayPath } from '../../../core/socket-address.js';
+import type { SocketAddress, UnderlayPath } from '../../../lib/core/socket-address.js';
 import {
   describeUdpFailure,
   LinkControlMessageType,

@@ -11,13 +11,13 @@
  *
  * Source: docs/weave-net-2/wire-protocol.md 3.3 to 3.7.
  */
-import { concatBytes, wipeBytes } from '../../../core/bytes.js';
+import { concatBytes, wipeBytes } from '../../../lib/core/bytes.js';
 import {
   deriveSessionKey,
   type KeyPair,
   keyPairFromPrivateKey,
-} from '../../../core/crypto/nacl.js';
-import { NACL_KEY_BYTES } from '../../../core/crypto/nacl-sizes.js';
+} from '../../../lib/core/crypto/nacl.js';
+import { NACL_KEY_BYTES } from '../../../lib/core/crypto/nacl-sizes.js';
 import { FrameCodec, type SessionCiphers } from '../frame-codec.js';
 import {
   decodeFeatures,

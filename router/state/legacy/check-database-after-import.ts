@@ -4,9 +4,9 @@
  */
 import { createHash } from 'node:crypto';
 import { createReadStream, statSync } from 'node:fs';
-import { StateFileName } from '../../../api/host-resource-names.js';
-import { errorText } from '../../../core/errors.js';
-import { createSkippedCheck, createWarning, type Problem } from '../../../core/problem.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.js';
+import { errorText } from '../../../lib/core/errors.js';
+import { createSkippedCheck, createWarning, type Problem } from '../../../lib/core/problem.js';
 import type { StateStore } from '../state-store.js';
 import { findLegacyDatabase } from './import-database.js';
 

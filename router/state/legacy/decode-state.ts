@@ -4,8 +4,7 @@
  * `directPeers`.
  * Source: docs/weave-net-2/ipam.md 11.
  */
-import { DecodeError } from '../../../core/errors.js';
-import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
+
 import type { RingState } from '../../../ipam/allocator-types.js';
 import {
   decodeLegacyAllocations,
@@ -14,6 +13,8 @@ import {
   decodeStoredRing,
   type LegacyAllocation,
 } from '../../../ipam/legacy/persisted-state.js';
+import { DecodeError } from '../../../lib/core/errors.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { readBoltBucket } from './boltdb-reader.js';
 
 const BUCKET = 'top';

@@ -8,16 +8,16 @@
  */
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
-import { LEGACY_DATABASE_FILES } from '../../../api/host-resource-names.js';
-import { errorCode, errorText, WeaveError } from '../../../core/errors.js';
-import { type Cidr, formatCidr } from '../../../core/ip.js';
-import type { Logger } from '../../../core/log.js';
-import { toIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { Random } from '../../../core/random.js';
 import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
 import { cidrToRange, formatRange } from '../../../ipam/space/address-range.js';
-import { tryLock } from '../../../sys/file-lock.js';
+import { LEGACY_DATABASE_FILES } from '../../../lib/api/host-resource-names.js';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
+import { type Cidr, formatCidr } from '../../../lib/core/ip.js';
+import type { Logger } from '../../../lib/core/log.js';
+import { toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import type { Random } from '../../../lib/core/random.js';
+import { tryLock } from '../../../lib/sys/file-lock.js';
 import { IpamFileStore } from '../../../workloads/index.js';
 import type { StateStore } from '../state-store.js';
 import { type LegacyRouterState, readLegacyRouterState } from './decode-state.js';

@@ -17,7 +17,7 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { listSpooledRequests } from '../../../api/io/cni-spool.js';
+import { listSpooledRequests } from '../../../lib/api/io/cni-spool.js';
 import { e2e, e2eOnEitherPath, startMesh } from '../../support/e2e.js';
 import { addressOf, CniRuntime, type Pod, WEAVE_NET } from '../../support/lab/cni.js';
 import type { Host } from '../../support/lab/host.js';

@@ -16,7 +16,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import type { Problem } from '../../../core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import { installFromCondaForge } from '../../support/conda-forge.js';
 import { e2e } from '../../support/e2e.js';
 import { requireDocker } from '../../support/lab/docker.js';

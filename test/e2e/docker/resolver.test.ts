@@ -8,11 +8,11 @@
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
-import { parseIp } from '../../../core/ip.js';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
-import { DnsDiversion, DOCKER_RESOLVER } from '../../../docker/resolver/dns-diversion.js';
-import { openInetSocket } from '../../../sys/inet-socket.js';
-import { withNetns } from '../../../sys/netns.js';
+import { DnsDiversion, DOCKER_RESOLVER } from '../../../features/docker/resolver/dns-diversion.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { openInetSocket } from '../../../lib/sys/inet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e } from '../../support/e2e.js';
 import { DockerHost, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';

@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
-import { parseCidr, parseIp } from '../../../core/ip.js';
+import { parseCidr, parseIp } from '../../../lib/core/ip.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';

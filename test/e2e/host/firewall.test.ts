@@ -9,9 +9,9 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parseIp } from '../../../core/ip.js';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../sys/netns.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';

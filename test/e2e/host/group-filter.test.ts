@@ -6,9 +6,9 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { Tap } from '../../../sys/ethernet/tap.js';
-import { NativeMemory } from '../../../sys/native-memory.js';
-import { withNetns } from '../../../sys/netns.js';
+import { Tap } from '../../../lib/sys/ethernet/tap.js';
+import { NativeMemory } from '../../../lib/sys/native-memory.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import {

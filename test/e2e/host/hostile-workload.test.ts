@@ -7,12 +7,17 @@
  */
 import assert from 'node:assert/strict';
 import { closeSync, readFileSync, readSync, truncateSync, writeSync } from 'node:fs';
-import { parseIp } from '../../../core/ip.js';
-import { openPacketSocket } from '../../../sys/ethernet/packet-socket.js';
-import { checkSyscall, libc } from '../../../sys/libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../../../sys/native-memory.js';
-import { withNetns } from '../../../sys/netns.js';
-import { AF_INET6, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/socket-options.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
+import { checkSyscall, libc } from '../../../lib/sys/libc.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../../../lib/sys/native-memory.js';
+import { withNetns } from '../../../lib/sys/netns.js';
+import {
+  AF_INET6,
+  SOCK_CLOEXEC,
+  SOCK_DGRAM,
+  SOCK_NONBLOCK,
+} from '../../../lib/sys/socket-options.js';
 import { e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import { CniRuntime } from '../../support/lab/cni.js';
 import type { Host } from '../../support/lab/host.js';

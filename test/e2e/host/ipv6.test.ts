@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parseCidr } from '../../../core/ip.js';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../sys/netns.js';
+import { parseCidr } from '../../../lib/core/ip.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

@@ -1,6 +1,6 @@
 /** `npm start` and `npm stop` without a terminal, on hosts with their own network and files. */
 import assert from 'node:assert/strict';
-import { StateFileName } from '../../../api/host-resource-names.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { e2e } from '../../support/e2e.js';
 import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';

@@ -11,7 +11,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { createServer, type ServerResponse } from 'node:http';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { listStateFiles } from '../../../api/io/state-files.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.js';
 import { e2e, startMesh } from '../../support/e2e.js';
 import { type Host, WEAVE } from '../../support/lab/host.js';
 import { allocate, getAddressOwners, ipamSummary } from '../../support/lab/ipam.js';

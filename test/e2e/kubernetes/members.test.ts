@@ -8,12 +8,12 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { encodeUtf8, toHex } from '../../../core/bytes.js';
-import { SigningKey } from '../../../core/crypto/host-key.js';
+import { encodeUtf8, toHex } from '../../../lib/core/bytes.js';
+import { SigningKey } from '../../../lib/core/crypto/host-key.js';
 import {
   formatNetworkPassword,
   parseNetworkPassword,
-} from '../../../core/crypto/network-password.js';
+} from '../../../lib/core/crypto/network-password.js';
 import { e2e } from '../../support/e2e.js';
 import { fasterClock } from '../../support/fakes/fast-clock.js';
 import { KubernetesApi, type StoredObject } from '../../support/fakes/kubernetes-api.js';

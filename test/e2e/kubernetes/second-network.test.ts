@@ -9,8 +9,8 @@ import { join } from 'node:path';
 import {
   type PodInterface,
   parsePodInterfaces,
-} from '../../../kubernetes/client/second-network-annotation.js';
-import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
+} from '../../../features/kubernetes/client/second-network-annotation.js';
+import type { Sandbox } from '../../../features/kubernetes/runtime/sandbox.js';
 import { e2e } from '../../support/e2e.js';
 import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';

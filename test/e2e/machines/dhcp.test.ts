@@ -6,7 +6,7 @@
  * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';
-import { parseIp } from '../../../core/ip.js';
+import { parseIp } from '../../../lib/core/ip.js';
 import {
   buildDhcpReply,
   buildDhcpServerProbe,

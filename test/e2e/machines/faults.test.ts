@@ -9,8 +9,8 @@
  */
 import assert from 'node:assert/strict';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../../host/firewall/traffic-limit-monitor.js';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../sys/netns.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

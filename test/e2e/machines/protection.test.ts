@@ -8,10 +8,10 @@
 import assert from 'node:assert/strict';
 import { truncateSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Problem } from '../../../core/problem.js';
-import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../sys/netns.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { parseDhcp, DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.js';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';

@@ -7,9 +7,9 @@
 import assert from 'node:assert/strict';
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { listStateFiles } from '../../../api/io/state-files.js';
-import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
-import { systemRandom } from '../../../sys/random.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.js';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import { e2e } from '../../support/e2e.js';
 import { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

@@ -8,10 +8,10 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../core/container-types.js';
-import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
 import { parseAddressRecord } from '../../../dns/record-data.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/container-types.js';
+import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import {
   encodeSignedRecords,
   HOST_RECORD_TYPE,

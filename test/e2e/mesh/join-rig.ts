@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
-import { systemRandom } from '../../../sys/random.js';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

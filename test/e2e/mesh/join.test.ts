@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { listStateFiles } from '../../../api/io/state-files.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.js';
 import { e2e } from '../../support/e2e.js';
 import { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';

@@ -9,14 +9,15 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ByteWriter, encodeUtf8, fromHex, toHex } from '../../../core/bytes.js';
-import { SigningKey } from '../../../core/crypto/host-key.js';
+import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
+import { ByteWriter, encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.js';
+import { SigningKey } from '../../../lib/core/crypto/host-key.js';
 import {
   generateNetworkPassword,
   parseNetworkPassword,
-} from '../../../core/crypto/network-password.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
-import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
+} from '../../../lib/core/crypto/network-password.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import {
   computeHostKeyId,
   type KeyRevocation,
@@ -32,7 +33,6 @@ import {
   signRecord,
 } from '../../../mesh/records/signed-record.js';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { systemRandom } from '../../../sys/random.js';
 import { e2e, waitFullMesh } from '../../support/e2e.js';
 import {
   Attacker,

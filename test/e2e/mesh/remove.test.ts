@@ -6,8 +6,8 @@
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ByteWriter, toHex } from '../../../core/bytes.js';
-import { parsePeerName } from '../../../core/peer-name.js';
+import { ByteWriter, toHex } from '../../../lib/core/bytes.js';
+import { parsePeerName } from '../../../lib/core/peer-name.js';
 import {
   encodeSignedRecords,
   HOST_RECORD_TYPE,

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import { clusterFor } from '../../support/policies/model/clusters.js';

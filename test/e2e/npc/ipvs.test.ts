@@ -9,14 +9,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
-import { parsePod, parsePolicy } from '../../../policy/compiler/parse-objects.js';
+import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
+import {
+  parsePod,
+  parsePolicy,
+} from '../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import {
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
-} from '../../../policy/compiler/render-ruleset.js';
+} from '../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';

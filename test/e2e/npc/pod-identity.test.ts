@@ -6,8 +6,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PolicyEndpoints } from '../../../api/network-policy-endpoints.js';
-import type { NetworkPolicyReport } from '../../../policy/network-policy/status-report.js';
+import type { NetworkPolicyReport } from '../../../features/kubernetes/network-policy/status-report.js';
+import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.js';
 import { waitFullMesh } from '../../support/e2e.js';
 import type { StoredObject } from '../../support/fakes/kubernetes-api.js';
 import { Lab } from '../../support/lab/lab.js';

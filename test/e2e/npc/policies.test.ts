@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { PolicyCompiler } from '../../../policy/compiler/compiler.js';
+import { PolicyCompiler } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import {

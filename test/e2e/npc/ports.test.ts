@@ -6,18 +6,21 @@
  * A policy isolates `victim` for ingress. Its egress is unrestricted.
  */
 import assert from 'node:assert/strict';
-import { parseIp } from '../../../core/ip.js';
-import { parseMac } from '../../../core/mac.js';
+import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
+import {
+  parsePod,
+  parsePolicy,
+} from '../../../features/kubernetes/network-policy/compiler/parse-objects.js';
+import { renderRuleset } from '../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
 import {
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
 } from '../../../host/firewall/port-security-rules.js';
 import type { BridgePortRateLimits } from '../../../host/firewall/traffic-limit-monitor.js';
-import { ClusterState } from '../../../policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
-import { parsePod, parsePolicy } from '../../../policy/compiler/parse-objects.js';
-import { renderRuleset } from '../../../policy/compiler/render-ruleset.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { parseMac } from '../../../lib/core/mac.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';

@@ -9,7 +9,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
 import { type ConnectionAttempt, PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import {

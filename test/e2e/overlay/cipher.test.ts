@@ -6,8 +6,8 @@
  * @tools aegis
  */
 import assert from 'node:assert/strict';
-import { loadAegisBackend } from '../../../sys/crypto/aegis.js';
-import { hasAesGcmInstructions } from '../../../sys/crypto/cpu-features.js';
+import { loadAegisBackend } from '../../../lib/sys/crypto/aegis.js';
+import { hasAesGcmInstructions } from '../../../lib/sys/crypto/cpu-features.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

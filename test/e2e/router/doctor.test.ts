@@ -9,7 +9,7 @@
 import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Problem } from '../../../core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

@@ -6,7 +6,7 @@
  * @tools conntrack
  */
 import assert from 'node:assert/strict';
-import type { NetworkOverview } from '../../../api/network-overview.js';
+import type { NetworkOverview } from '../../../lib/api/network-overview.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';

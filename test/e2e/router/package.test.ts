@@ -72,13 +72,17 @@ e2e(
     assert.match((await run([weaver, '--version'])).stdout, /^weave \d+\.\d+\.\d+/);
     // The CNI wrapper installed by `weave setup` runs this command.
     const lib = join(folder, 'lib');
-    const plugin = [join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.cjs'), 'weave-ipam'];
+    const plugin = [
+      join(lib, 'node'),
+      join(lib, 'dist/workloads/cni/plugin/weave-net.cjs'),
+      'weave-ipam',
+    ];
     const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
     assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
     // The native libraries still load after they have been stripped.
     const print = `
-    const { loadAesGcmBackend } = await import('${lib}/dist/sys/crypto/load-aead.js');
-    const { loadSodiumNativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
+    const { loadAesGcmBackend } = await import('${lib}/dist/lib/sys/crypto/load-aead.js');
+    const { loadSodiumNativeSecretbox } = await import('${lib}/dist/lib/sys/crypto/secretbox.js');
     console.log(loadAesGcmBackend().libraryName, (await loadSodiumNativeSecretbox())?.libraryName);`;
     const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
     assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
@@ -119,8 +123,8 @@ e2e(
     // The loader falls back to node:crypto if a library's output differs, so this also verifies the
     // ciphers.
     const print = `
-    const { loadAesGcmBackend } = await import('${lib}/dist/sys/crypto/load-aead.js');
-    const { loadAegisBackend } = await import('${lib}/dist/sys/crypto/aegis.js');
+    const { loadAesGcmBackend } = await import('${lib}/dist/lib/sys/crypto/load-aead.js');
+    const { loadAegisBackend } = await import('${lib}/dist/lib/sys/crypto/aegis.js');
     console.log(loadAesGcmBackend().libraryName, loadAegisBackend()?.libraryName);`;
     const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
     const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
@@ -129,7 +133,11 @@ e2e(
     // --check-config loads the daemon's startup code, including its native libraries.
     const check = await start('router/main.js', '--check-config', '--port', '0');
     assert.match(check.stderr, /--port/);
-    const plugin = [...ON_ARM64, join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.cjs')];
+    const plugin = [
+      ...ON_ARM64,
+      join(lib, 'node'),
+      join(lib, 'dist/workloads/cni/plugin/weave-net.cjs'),
+    ];
     const version = await run(plugin, { env: { CNI_COMMAND: 'VERSION' }, timeoutMs: 60_000 });
     assert.match(version.stdout, /"supportedVersions"/, version.stderr);
   },
@@ -159,7 +167,7 @@ e2e(
     const bytes = Number.parseInt((await run(['du', '--bytes', '--summarize', out])).stdout, 10);
     assert.ok(bytes <= MAX_IMAGE_FILES_BYTES, `the files take ${bytes} bytes`);
     const node = join(out, 'node');
-    const plugin = join(out, 'dist/cni/plugin/weave-net.cjs');
+    const plugin = join(out, 'dist/workloads/cni/plugin/weave-net.cjs');
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
     const runtime = new CniRuntime(h1, [node, plugin]);
     const pod = runtime.pod('p1');

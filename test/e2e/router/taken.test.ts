@@ -10,11 +10,11 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { StateFileName } from '../../../api/host-resource-names.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import {
   OPTIONAL_LISTENERS,
   type OptionalListenerName,
-} from '../../../core/io/optional-listeners.js';
+} from '../../../lib/core/io/optional-listeners.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { FakeEngine } from '../../support/fakes/engine.js';
 import { asService } from '../../support/lab/as-service.js';

@@ -6,8 +6,8 @@
  *        near ───┘                   └──── far
  */
 import assert from 'node:assert/strict';
-import { OverviewEndpoints } from '../../../api/network-overview.js';
 import { formatStatusSummary } from '../../../cli/status-summary.js';
+import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';

@@ -9,13 +9,16 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import fc from 'fast-check';
-import { cidrContains, type Ip, parseCidr } from '../../../core/ip.js';
-import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
+import type {
+  LabelSelector,
+  PolicyPeer,
+} from '../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
+import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
 import type { Protocol } from '../../../host/filter/filter-rule.js';
-import type { LabelSelector, PolicyPeer } from '../../../policy/compiler/cluster-objects.js';
-import { ClusterState } from '../../../policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../policy/compiler/evaluate-connection.js';
+import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
+import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';

@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
-import type { NetworkOverview } from '../../../api/network-overview.js';
+import type { NetworkOverview } from '../../../lib/api/network-overview.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';

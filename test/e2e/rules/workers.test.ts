@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
-import { StateFileName } from '../../../api/host-resource-names.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import {

@@ -5,18 +5,18 @@
  * its own delay. Each host also decides which peers to remove from the mesh.
  */
 import assert from 'node:assert/strict';
-import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
 import {
   AddressRangeReclaimer,
   type AddressReclaimAction,
   type StoredClusterRecord,
-} from '../../../kubernetes/node/address-range-reclaimer.js';
+} from '../../../features/kubernetes/node/address-range-reclaimer.js';
 import {
   type ClusterRecord,
   decodeClusterRecord,
   type NodeUids,
-} from '../../../kubernetes/node/cluster-record.js';
-import { DeletedNodeTracker } from '../../../kubernetes/node/deleted-node-tracker.js';
+} from '../../../features/kubernetes/node/cluster-record.js';
+import { DeletedNodeTracker } from '../../../features/kubernetes/node/deleted-node-tracker.js';
+import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import type { IpamHost } from './ipam-host.js';
 import type { IpamWorld } from './ipam-world.js';
 import type { SeededRandom } from './seeded-random.js';

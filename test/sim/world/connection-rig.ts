@@ -1,7 +1,7 @@
 /** Test harness that runs a `Connection` without sockets and records its actions. */
-import { concatBytes, fromHex } from '../../../core/bytes.js';
-import { parsePeerName } from '../../../core/peer-name.js';
-import type { Random } from '../../../core/random.js';
+import { concatBytes, fromHex } from '../../../lib/core/bytes.js';
+import { parsePeerName } from '../../../lib/core/peer-name.js';
+import type { Random } from '../../../lib/core/random.js';
 import {
   type CloseReason,
   Connection,

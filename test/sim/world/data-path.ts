@@ -3,8 +3,8 @@
  * order, with an optional delay to simulate a busy host.
  */
 
-import type { PeerName } from '../../../core/peer-name.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
   OverlayTransport,

@@ -3,21 +3,27 @@
  * jumps from one event to the next, so tests never sleep.
  */
 
-import type { AeadCiphers, Secretbox } from '../../../core/crypto/datagram-ciphers.js';
-import { secretboxOpen, secretboxSeal } from '../../../core/crypto/nacl.js';
-import { type Endpoint, type Family, formatEndpoint, type Ip, parseIp } from '../../../core/ip.js';
-import type { PeerName } from '../../../core/peer-name.js';
-import { SocketAddress, type UnderlayPath } from '../../../core/socket-address.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/datagram-and-tap-ports.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
+import type { AeadCiphers, Secretbox } from '../../../lib/core/crypto/datagram-ciphers.js';
+import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.js';
+import {
+  type Endpoint,
+  type Family,
+  formatEndpoint,
+  type Ip,
+  parseIp,
+} from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { SocketAddress, type UnderlayPath } from '../../../lib/core/socket-address.js';
+import { loadAesGcmBackend } from '../../../lib/sys/crypto/load-aead.js';
 import type {
   DataCipher,
   ForwardingTables,
   TransportAttributes,
   TransportEvent,
 } from '../../../mesh/overlay-transport.js';
-import { loadAesGcmBackend } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';
 import { EventQueue } from './event-queue.js';
 import { SeededRandom } from './seeded-random.js';

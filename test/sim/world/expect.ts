@@ -1,6 +1,6 @@
 /** Assertions and convergence checks for simulated meshes. */
 import assert from 'node:assert/strict';
-import type { PeerName } from '../../../core/peer-name.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';
 

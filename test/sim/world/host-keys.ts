@@ -2,11 +2,11 @@
  * Provides host keys for simulated routers that have no password, as if every public key had
  * already been distributed. The routers share a cache of signature checks to keep simulations fast.
  */
-import { concatBytes, equalBytes } from '../../../core/bytes.js';
-import { isSignedBy, setEd25519Backend } from '../../../core/crypto/host-key.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { concatBytes, equalBytes } from '../../../lib/core/bytes.js';
+import { isSignedBy, setEd25519Backend } from '../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { loadEd25519Backend } from '../../../lib/sys/crypto/ed25519.js';
 import type { MemberKeyring } from '../../../mesh/members/keyring.js';
-import { loadEd25519Backend } from '../../../sys/crypto/ed25519.js';
 import { hostKeyOf } from '../../support/members.js';
 
 // Signature checks dominate the cost of these simulations, so use the router's faster backend.

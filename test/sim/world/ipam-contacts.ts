@@ -8,9 +8,9 @@
  * v3 peer.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import type { IpamStatus } from '../../../ipam/allocator-types.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { IpamHost } from './ipam-host.js';
 
 const SHOWN_WITHIN_MS = 30_000;

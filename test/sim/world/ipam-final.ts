@@ -3,7 +3,7 @@
  * still be allocated.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4 } from '../../../core/numeric-ipv4.js';
+import { formatIpv4 } from '../../../lib/core/numeric-ipv4.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
 import type { IpamWorld } from './ipam-world.js';
 

@@ -3,8 +3,6 @@
  * can happen between any two allocator actions, and preserves only the disk and the workloads.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
   AddressInPeerRangeStatus,
@@ -21,6 +19,8 @@ import type {
 import type { IpamSignaturesDeps } from '../../../ipam/peers/message-signatures.js';
 import { type AddressRange, rangeContains } from '../../../ipam/space/address-range.js';
 import type { IpamTuning } from '../../../ipam/tuning.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { showBytes } from '../../support/golden.js';
 import type { SeededRandom } from './seeded-random.js';
 

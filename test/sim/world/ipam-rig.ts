@@ -1,12 +1,5 @@
 /** Test harness for a few allocators. Messages are queued until the test delivers them. */
-import {
-  formatIpv4,
-  type Ipv4,
-  type NumericIpv4Cidr,
-  parseIpv4,
-  parseIpv4Cidr,
-} from '../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../core/peer-name.js';
+
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
   ExistingAllocation,
@@ -16,6 +9,14 @@ import type {
   IpamSnapshot,
 } from '../../../ipam/allocator-types.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
+import {
+  formatIpv4,
+  type Ipv4,
+  type NumericIpv4Cidr,
+  parseIpv4,
+  parseIpv4Cidr,
+} from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import type { HostKeys } from './host-keys.js';
 import { toLegacyIpamMessage } from './ipam-legacy.js';

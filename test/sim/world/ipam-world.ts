@@ -4,8 +4,6 @@
  * checked after each step.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import type { IpamInitMode, IpamStatus } from '../../../ipam/allocator-types.js';
 import {
   encodeIpamState,
@@ -14,6 +12,8 @@ import {
 } from '../../../ipam/peers/message-codec.js';
 import { cidrToRange } from '../../../ipam/space/address-range.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import { EventQueue } from './event-queue.js';
 import type { HostKeys } from './host-keys.js';

@@ -3,8 +3,6 @@
  * kernel tables, and supports only two hosts.
  */
 
-import { type Ip, parseIp } from '../../../core/ip.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
 import {
   type FastPathMapOperations,
@@ -14,6 +12,8 @@ import {
   type VxlanSender,
   VxlanTunnelManager,
 } from '../../../fastdp/kernel/vxlan-tunnel-manager.js';
+import { type Ip, parseIp } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
   OverlayTransport,

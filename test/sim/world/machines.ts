@@ -2,12 +2,13 @@
  * Adds the DNS and IPAM state machines to a simulated router. Add them before advancing time, so
  * that they are registered before the first connection.
  */
-import type { Ipv4, NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../core/peer-name.js';
+
 import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/allocator-types.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
 import { createIpamMembershipView } from '../../../workloads/addresses/ipam-membership-view.js';
 import type { Driver } from './driver.js';

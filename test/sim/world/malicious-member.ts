@@ -3,12 +3,13 @@
  * but it gossips forged messages built by FORGERS. It also tampers with the broadcasts that it
  * relays, which keep their original source. To add an attack, add an entry to FORGERS.
  */
-import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
-import { HostKey } from '../../../core/crypto/host-key.js';
-import type { PeerName } from '../../../core/peer-name.js';
+
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
 import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/message-codec.js';
 import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
+import { HostKey } from '../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   GossipData,
   GossipSender,

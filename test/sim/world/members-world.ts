@@ -1,9 +1,9 @@
 /** A simulated network with a password, whose hosts are admins, workers or legacy peers. */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../../core/bytes.js';
-import { HostKey } from '../../../core/crypto/host-key.js';
-import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.js';
+import { HostKey } from '../../../lib/core/crypto/host-key.js';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { MembershipOptions } from '../../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { networkPassword } from '../../support/members.js';

@@ -3,11 +3,11 @@
  * token and password that was ever removed, and forges or replays raw messages.
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8, toHex } from '../../../core/bytes.js';
-import { SigningKey } from '../../../core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
-import { DecodeError } from '../../../core/errors.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { encodeUtf8, toHex } from '../../../lib/core/bytes.js';
+import { SigningKey } from '../../../lib/core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import { DecodeError } from '../../../lib/core/errors.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,

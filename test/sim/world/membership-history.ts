@@ -11,14 +11,14 @@
  * Timers, legacy peers and the duplicate name check need the whole mesh (see members-world.ts).
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../../core/bytes.js';
-import { HostKey } from '../../../core/crypto/host-key.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.js';
+import { HostKey } from '../../../lib/core/crypto/host-key.js';
 import {
   generateNetworkPassword,
   parseNetworkPassword,
-} from '../../../core/crypto/network-password.js';
-import { RequestError } from '../../../core/errors.js';
-import type { PeerName } from '../../../core/peer-name.js';
+} from '../../../lib/core/crypto/network-password.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { MemberSummary } from '../../../mesh/members/membership-types.js';
 import {
   batchTrustRecords,

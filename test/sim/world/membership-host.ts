@@ -2,10 +2,10 @@
  * One host in the membership checker. It runs the real trust store and the real membership exchange
  * on encoded messages, and takes the place of the router that would restart it.
  */
-import { encodeUtf8 } from '../../../core/bytes.js';
-import type { HostKey } from '../../../core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.js';
+import type { HostKey } from '../../../lib/core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { MembershipExchange } from '../../../mesh/members/membership-exchange.js';
 import type {
   AuthenticatedHost,

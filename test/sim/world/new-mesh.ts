@@ -1,6 +1,6 @@
 /** Creates a `Mesh` state machine with default options and a stub overlay for tests. */
-import { silentLogger } from '../../../core/log.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { silentLogger } from '../../../lib/core/log.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { Mesh } from '../../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.js';
 import type { OverlayTransport } from '../../../mesh/overlay-transport.js';

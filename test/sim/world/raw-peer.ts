@@ -2,8 +2,8 @@
  * A peer that completes the handshake with a simulated router, and then sends whatever the test
  * tells it to. It needs only the pre-shared key and a host key.
  */
-import type { HostKey } from '../../../core/crypto/host-key.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import type { HostKey } from '../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { CONTROL_TAG } from '../../../mesh/control-message.js';
 import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.js';
 import {

@@ -2,7 +2,7 @@
  * Deterministic random number generator for simulations, based on the public-domain sfc32
  * algorithm.
  */
-import type { Random } from '../../../core/random.js';
+import type { Random } from '../../../lib/core/random.js';
 
 export class SeededRandom implements Random {
   #a: number;

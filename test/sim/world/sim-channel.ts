@@ -2,9 +2,9 @@
  * A gossip channel for simulations. Its state is a grow-only set of words, and it records the
  * broadcasts and unicasts that it receives.
  */
-import { decodeUtf8, encodeUtf8 } from '../../../core/bytes.js';
-import { DecodeError } from '../../../core/errors.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.js';
+import { DecodeError } from '../../../lib/core/errors.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.js';
 
 export class WordSetGossip implements GossipData {

@@ -5,8 +5,8 @@
  */
 
 import assert from 'node:assert/strict';
-import { type Ip, parseIp } from '../../../core/ip.js';
-import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
+import { type Ip, parseIp } from '../../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { EventQueue } from './event-queue.js';
 import { HostKeys } from './host-keys.js';
 import type { SeededRandom } from './seeded-random.js';

@@ -3,9 +3,9 @@
  * machines.ts for adding DNS and IPAM.
  */
 
-import type { Clock } from '../../../core/clock.js';
-import type { Ip } from '../../../core/ip.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import type { Clock } from '../../../lib/core/clock.js';
+import type { Ip } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import type { Mesh } from '../../../mesh/mesh.js';

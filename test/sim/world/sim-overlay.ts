@@ -2,7 +2,7 @@
  * A simulated overlay that carries heartbeats but no frames. Heartbeats cross the simulated network
  * unless UDP is blocked, and are acknowledged over TCP, as in sleeve.
  */
-import type { PeerName } from '../../../core/peer-name.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
   OverlayTransport,

@@ -2,10 +2,11 @@
  * Two simulated hosts with both overlays and one workload each, connected by an underlay that
  * supports fault injection.
  */
-import { encodeUtf8 } from '../../../core/bytes.js';
-import type { Ip } from '../../../core/ip.js';
-import type { PeerName } from '../../../core/peer-name.js';
+
 import type { LinkStatus } from '../../../fastdp/status.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.js';
+import type { Ip } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { ConnectionStatus } from '../../../mesh/mesh-status-types.js';
 import { CIPHERS, type Cipher } from '../../../mesh/peer/negotiate-cipher.js';
 import { DataPath } from './data-path.js';

@@ -2,10 +2,11 @@
  * Simulates the UDP underlay between data planes: loss, delay, reordering, corruption, MTUs and
  * NAT. `SimNetwork` simulates TCP.
  */
-import type { Ip } from '../../../core/ip.js';
-import { SocketAddress } from '../../../core/socket-address.js';
+
 import type { SendFailure } from '../../../fastdp/datagram-and-tap-ports.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
+import type { Ip } from '../../../lib/core/ip.js';
+import { SocketAddress } from '../../../lib/core/socket-address.js';
 import type { SentDatagram } from './data-planes.js';
 import type { EventQueue } from './event-queue.js';
 import type { SeededRandom } from './seeded-random.js';

@@ -1,15 +1,15 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
 
-import type { HealthLevel } from '../../../api/host-state.js';
+import type { DashboardHistorySource } from '../../../features/dashboard/http-routes.js';
+import type { HealthLevel } from '../../../lib/api/host-state.js';
 import {
   type HostConnectionHistory,
   type NetworkHistory,
   RTT_ENCODING,
-} from '../../../api/network-overview.js';
-import type { RouterStatusReport } from '../../../api/status-report.js';
-import { ByteWriter } from '../../../core/bytes.js';
-import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { DashboardHistorySource } from '../../../dashboard/http-routes.js';
+} from '../../../lib/api/network-overview.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { ByteWriter } from '../../../lib/core/bytes.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { emptyReport } from '../fakes/reporter.js';
 import { composeContainer, dnsEntry } from '../fakes/workload-report.js';
 import { withProblems } from '../problems.js';

@@ -1,7 +1,7 @@
 /** Generates the keys, certificates and kubeconfigs of a test cluster with openssl. */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { formatEndpoint, type Ip } from '../../../core/ip.js';
+import { formatEndpoint, type Ip } from '../../../lib/core/ip.js';
 import { runSync } from '../shell.js';
 
 export interface CertificateOptions {

@@ -8,7 +8,7 @@
 import { cpSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import type { Family, Ip } from '../../../core/ip.js';
+import type { Family, Ip } from '../../../lib/core/ip.js';
 import type { BackgroundProcess, Lab } from '../lab/lab.js';
 import { type RunOptions, type RunResult, run } from '../shell.js';
 import { waitFor } from '../wait.js';

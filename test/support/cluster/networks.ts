@@ -2,7 +2,7 @@
  * Address plan of a test cluster, which can be single-stack or dual-stack. The first IP family is
  * the primary one, used for `podIP` and for Services that don't request a family.
  */
-import type { Family, Ip } from '../../../core/ip.js';
+import type { Family, Ip } from '../../../lib/core/ip.js';
 
 export interface ClusterNetwork {
   /** Prefix length of the nodes' LAN. */

@@ -12,7 +12,7 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, join } from 'node:path';
-import type { Ip } from '../../../core/ip.js';
+import type { Ip } from '../../../lib/core/ip.js';
 import type { BackgroundProcess, Lab } from '../lab/lab.js';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
 import { waitFor } from '../wait.js';

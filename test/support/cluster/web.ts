@@ -2,7 +2,7 @@
  * HTTP servers and clients for cluster tests. Each server responds with its name and the client's
  * address.
  */
-import { type Ip, parseIpOrNull } from '../../../core/ip.js';
+import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import type { RunResult } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { type Cluster, isReady, KUBECTL_INTERVAL_MS, type PodView } from './cluster.js';

@@ -5,8 +5,8 @@
 import type {
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
-} from '../../../api/workload-endpoints.js';
-import { formatCidr } from '../../../core/ip.js';
+} from '../../../lib/api/workload-endpoints.js';
+import { formatCidr } from '../../../lib/core/ip.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type {
   AttachOperations,

@@ -13,15 +13,18 @@ import {
   type MessageInitShape,
   toBinary,
 } from '@bufbuild/protobuf';
-import * as cri from '../../../kubernetes/runtime/generated/cri_pb.js';
-import * as nri from '../../../kubernetes/runtime/generated/nri_pb.js';
-import { RequestSchema, ResponseSchema } from '../../../kubernetes/runtime/generated/ttrpc_pb.js';
-import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
+import * as cri from '../../../features/kubernetes/runtime/generated/cri_pb.js';
+import * as nri from '../../../features/kubernetes/runtime/generated/nri_pb.js';
+import {
+  RequestSchema,
+  ResponseSchema,
+} from '../../../features/kubernetes/runtime/generated/ttrpc_pb.js';
+import type { Sandbox } from '../../../features/kubernetes/runtime/sandbox.js';
 import {
   encodeTtrpc,
   TtrpcMessageType,
   TtrpcReader,
-} from '../../../kubernetes/runtime/ttrpc-framing.js';
+} from '../../../features/kubernetes/runtime/ttrpc-framing.js';
 
 const TO_PLUGIN = 1;
 const TO_RUNTIME = 2;

@@ -1,9 +1,5 @@
 /** Fake IP allocator for API tests. It allocates sequential addresses and records each call. */
 
-import { RequestError } from '../../../core/errors.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import type { Problem } from '../../../core/problem.js';
 import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
 import type {
   AddressAllocationRequest,
@@ -13,6 +9,10 @@ import type {
   IpamRequestOptions,
 } from '../../../ipam/io/ipam-client.js';
 import { cidrToHostRange, rangeContains } from '../../../ipam/space/address-range.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../lib/core/ip.js';
+import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import type { IpamOperations } from '../../../workloads/addresses/ipam-operations.js';
 
 export class FakeIpam implements IpamOperations {

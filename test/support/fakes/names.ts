@@ -2,10 +2,10 @@
  * Fake DNS service for API tests. It has a real name table, but no DNS server or container engine.
  */
 
-import type { DnsStatusReport } from '../../../api/status-report.js';
-import { parsePeerName } from '../../../core/peer-name.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/name-registry.js';
 import type { DnsRecordData } from '../../../dns/record-data.js';
+import type { DnsStatusReport } from '../../../lib/api/status-report.js';
+import { parsePeerName } from '../../../lib/core/peer-name.js';
 import type {
   AddDnsNameOptions,
   DnsNameOperations,

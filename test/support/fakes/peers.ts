@@ -1,21 +1,22 @@
 /**
  * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
  */
+
+import type { PeerRemovalResult } from '../../../features/membership/remove-peer.js';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
 import type {
   JoinTokenReply,
   JoinTokenRequest,
   ListedJoinToken,
   RevokeJoinTokenReply,
-} from '../../../api/join/join-endpoints.js';
+} from '../../../lib/api/join/join-endpoints.js';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
-} from '../../../api/membership-endpoints.js';
-import type { PingReply, PingTarget } from '../../../api/ping-endpoint.js';
-import { errorText } from '../../../core/errors.js';
-import { parseTargetAddress } from '../../../core/peer-target-address.js';
-import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
-import type { PeerRemovalResult } from '../../../membership/remove-peer.js';
+} from '../../../lib/api/membership-endpoints.js';
+import type { PingReply, PingTarget } from '../../../lib/api/ping-endpoint.js';
+import { errorText } from '../../../lib/core/errors.js';
+import { parseTargetAddress } from '../../../lib/core/peer-target-address.js';
 import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';
 import type { FakeIpam } from './ipam.js';
 

@@ -1,5 +1,5 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
-import type { RouterStatusReport } from '../../../api/status-report.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import type { HealthProbeResult } from '../../../router/report/health-probe-handler.js';
 import type { ReportProvider } from '../../../router/report/http-routes.js';
 

@@ -1,23 +1,23 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
-import { EXIT_ROUTE } from '../../../api/allow-and-route-endpoints.js';
-import type { RunningSettings } from '../../../api/settings-endpoint.js';
-import { createCniApiRoutes } from '../../../cni/http-routes.js';
-import type { Route } from '../../../core/http/io/route-helpers.js';
+
 import {
   createDashboardRoutes,
   type DashboardHistorySource,
-} from '../../../dashboard/http-routes.js';
-import { createLanGatewayApiRoutes } from '../../../gateway/lan/http-routes.js';
-import { parseRoutedNetwork } from '../../../gateway/lan/parse-routed-network.js';
-import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
-import { createMemberApiRoutes } from '../../../membership/http-routes.js';
-import { createAllowRuleRoutes } from '../../../policy/allow/http-routes.js';
-import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
-import { formatRuleFileLine, parseRuleFile } from '../../../policy/allow/rule-file.js';
+} from '../../../features/dashboard/http-routes.js';
+import { createLanGatewayApiRoutes } from '../../../features/gateway/lan/http-routes.js';
+import { parseRoutedNetwork } from '../../../features/gateway/lan/parse-routed-network.js';
 import {
   createPolicyRoutes,
   type NetworkPolicyOperations,
-} from '../../../policy/network-policy/http-routes.js';
+} from '../../../features/kubernetes/network-policy/http-routes.js';
+import { createMemberApiRoutes } from '../../../features/membership/http-routes.js';
+import { createAllowRuleRoutes } from '../../../features/rules/http-routes.js';
+import { formatAllowRule, parseRule } from '../../../features/rules/rule.js';
+import { formatRuleFileLine, parseRuleFile } from '../../../features/rules/rule-file.js';
+import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
+import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.js';
+import type { RunningSettings } from '../../../lib/api/settings-endpoint.js';
+import type { Route } from '../../../lib/core/http/io/route-helpers.js';
 import { createPeerApiRoutes } from '../../../router/peers/http-routes.js';
 import { createLifecycleRoutes } from '../../../router/process/http-routes.js';
 import {
@@ -26,6 +26,7 @@ import {
   createReportRoutes,
   type EndpointLookupSources,
 } from '../../../router/report/http-routes.js';
+import { createCniApiRoutes } from '../../../workloads/cni/http-routes.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
 import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
 import { FakeAttachments } from './attachments.js';

@@ -1,7 +1,7 @@
 /** Builds the parts of a report that describe workloads: container summaries and DNS entries. */
 import { createHash } from 'node:crypto';
-import type { ContainerReport, RouterStatusReport } from '../../../api/status-report.js';
-import { stripPrefixLength } from '../../../core/ip.js';
+import type { ContainerReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { stripPrefixLength } from '../../../lib/core/ip.js';
 
 export const dnsEntry = (Origin: string, ContainerID: string, name: string, Address: string) => ({
   Hostname: `${name}.weave.local.`,

@@ -8,7 +8,7 @@ import { spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
-import { declareCFunction } from '../../../sys/libc.js';
+import { declareCFunction } from '../../../lib/sys/libc.js';
 import { projectRoot } from '../vectors.js';
 
 const ALLOW = 0x7fff_0000;

@@ -6,12 +6,13 @@
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
 import { join } from 'node:path';
-import { StateFileName } from '../../../api/host-resource-names.js';
-import { readHostKey } from '../../../api/join/io/host-key-file.js';
-import { encodeUtf8, fromHex, toHex } from '../../../core/bytes.js';
-import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../core/crypto/host-key.js';
-import { CA_SEED_BYTES } from '../../../core/crypto/network-password.js';
-import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.js';
+import { readHostKey } from '../../../lib/api/join/io/host-key-file.js';
+import { encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.js';
+import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../lib/core/crypto/host-key.js';
+import { CA_SEED_BYTES } from '../../../lib/core/crypto/network-password.js';
+import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.js';
 import {
@@ -30,7 +31,6 @@ import {
   type TrustRecord,
 } from '../../../mesh/members/trust-record.js';
 import { Connection, type ConnectionOptions } from '../../../mesh/peer/connection.js';
-import { systemRandom } from '../../../sys/random.js';
 import { NamespaceSockets } from '../traffic/station.js';
 import { waitFor } from '../wait.js';
 import type { Host } from './host.js';

@@ -8,7 +8,7 @@ import { run } from '../shell.js';
 import type { Host } from './host.js';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
-export const WEAVE_NET = join(distRoot, 'cni/plugin/weave-net.cjs');
+export const WEAVE_NET = join(distRoot, 'workloads/cni/plugin/weave-net.cjs');
 /** Directory where Debian's containernetworking-plugins package installs its plugins. */
 export const DEBIAN_PLUGINS = '/usr/lib/cni';
 const CALL_TIMEOUT_MS = 120_000;

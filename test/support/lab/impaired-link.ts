@@ -2,8 +2,8 @@
 import { existsSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { setTxChecksumOffload } from '../../../sys/ethernet/ethtool.js';
-import { withNetns } from '../../../sys/netns.js';
+import { setTxChecksumOffload } from '../../../lib/sys/ethernet/ethtool.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { waitFor } from '../wait.js';
 import type { Impairments } from './impairments.js';
 import type { Lab } from './lab.js';

@@ -1,8 +1,8 @@
 /** IPAM helpers for lab tests, mostly using the HTTP endpoints that Weave Net 2 also provides. */
 
 import assert from 'node:assert/strict';
-import { errorCode } from '../../../core/errors.js';
-import { formatProblem, type Problem } from '../../../core/problem.js';
+import { errorCode } from '../../../lib/core/errors.js';
+import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { FINE_INTERVAL_MS, waitFor } from '../wait.js';
 import type { Host } from './host.js';
 

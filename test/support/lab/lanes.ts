@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { DEFAULT_MTU, MAX_LANES } from '../../../core/limits.js';
-import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../core/mesh-ports.js';
+import { DEFAULT_MTU, MAX_LANES } from '../../../lib/core/limits.js';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
 import { runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { ESTABLISH_DEADLINE_MS, type Host } from './host.js';

@@ -7,11 +7,11 @@
  *   node link-emulator.js NETNS_A NETNS_B DEVICE SEED SETTINGS_FILE
  */
 import { existsSync, readFileSync, rmSync } from 'node:fs';
-import { requestShortTimeSlice, setThreadNice } from '../../../sys/cpu-scheduling.js';
-import { Tap } from '../../../sys/ethernet/tap.js';
-import { NativeMemory } from '../../../sys/native-memory.js';
-import { withNetns } from '../../../sys/netns.js';
-import { PollSet } from '../../../sys/poll.js';
+import { requestShortTimeSlice, setThreadNice } from '../../../lib/sys/cpu-scheduling.js';
+import { Tap } from '../../../lib/sys/ethernet/tap.js';
+import { NativeMemory } from '../../../lib/sys/native-memory.js';
+import { withNetns } from '../../../lib/sys/netns.js';
+import { PollSet } from '../../../lib/sys/poll.js';
 import { ImpairedDirection, type Impairments } from './impairments.js';
 
 /** Maximum number of frames that are read in one direction before the other direction is served. */

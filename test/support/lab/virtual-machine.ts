@@ -3,8 +3,8 @@
  * port that the router did not create. The VM can be powered off or live-migrated.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../sys/netns.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { type RunResult, runSync } from '../shell.js';
 import { BROADCAST, ethernet } from '../traffic/frames.js';
 import { generousTimeoutMs } from '../wait.js';

@@ -7,7 +7,7 @@
  * Source: seccomp(2), "The sock_fprog structure"; linux/bpf_common.h.
  */
 
-import { declareCFunction } from '../../../sys/libc.js';
+import { declareCFunction } from '../../../lib/sys/libc.js';
 import { loadFilter } from './load-filter.js';
 
 const SET_FD_FLAGS = 2;

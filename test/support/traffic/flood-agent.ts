@@ -7,7 +7,7 @@ import { createSocket } from 'node:dgram';
 import { readFileSync, writeSync } from 'node:fs';
 import { connect, type Socket } from 'node:net';
 import { deserialize } from 'node:v8';
-import { openPacketSocket } from '../../../sys/ethernet/packet-socket.js';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
 import type { Flood } from './floods.js';
 
 const LIFETIME_MS = 60_000;

@@ -4,11 +4,11 @@
  *   WEAVE_PASSWORD=… node gossip-agent.js ADDRESS CHANNEL HEX
  */
 import { connect } from 'node:net';
-import { encodeUtf8, fromHex } from '../../../core/bytes.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { encodeUtf8, fromHex } from '../../../lib/core/bytes.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
-import { systemRandom } from '../../../sys/random.js';
 import { membersOf } from '../members.js';
 
 const NAME = 0x66 as PeerName;

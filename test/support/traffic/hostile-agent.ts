@@ -15,12 +15,12 @@
  */
 import { connect, type Socket } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
-import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { systemRandom } from '../../../sys/random.js';
 import { membersOf } from '../members.js';
 import { entry, link, linkMap } from '../topology.js';
 

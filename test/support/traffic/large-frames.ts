@@ -3,14 +3,14 @@
  * packet(7) PACKET_VNET_HDR, VIRTIO 1.2 5.1.6.
  */
 import { readFileSync } from 'node:fs';
-import { checkSyscall, libc, sysError } from '../../../sys/libc.js';
-import { NativeMemory } from '../../../sys/native-memory.js';
+import { checkSyscall, libc, sysError } from '../../../lib/sys/libc.js';
+import { NativeMemory } from '../../../lib/sys/native-memory.js';
 import {
   AF_PACKET,
   SOCK_CLOEXEC,
   SOCK_RAW,
   setIntSocketOption,
-} from '../../../sys/socket-options.js';
+} from '../../../lib/sys/socket-options.js';
 import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.js';
 import { macBytes } from './frames.js';
 

@@ -5,9 +5,9 @@
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { openSync, readSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
-import { errorCode } from '../../../core/errors.js';
-import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
-import { enterNetns, withNetns } from '../../../sys/netns.js';
+import { errorCode } from '../../../lib/core/errors.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { enterNetns, withNetns } from '../../../lib/sys/netns.js';
 import type { Lab } from '../lab/lab.js';
 
 const BUFFER = Buffer.alloc(2048);

@@ -5,13 +5,13 @@
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { setTimeout as delay } from 'node:timers/promises';
-import { checkSyscall, libc } from '../../../sys/libc.js';
+import { checkSyscall, libc } from '../../../lib/sys/libc.js';
 import {
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   setIntSocketOption,
-} from '../../../sys/socket-options.js';
+} from '../../../lib/sys/socket-options.js';
 import { seededBytes } from './garbage.js';
 
 const AF_INET = 2;

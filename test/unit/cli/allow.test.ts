@@ -1,8 +1,8 @@
 /** Tests the rule listing of `weave allow`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/status-report.js';
-import { preserveEmptyJsonArrays } from '../../../core/report-json.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { fixture } from './fixture.js';
 
 test('weave allow lists hosts whose version cannot enforce access rules, instead of printing "no rules"', async (t) => {

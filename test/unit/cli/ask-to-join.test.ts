@@ -8,20 +8,20 @@ import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { IssuerUnreachableError } from '../../../cli/exit-codes-and-errors.js';
+import { askToJoin } from '../../../cli/io/request-join.js';
 import {
   JoinExchange,
   type JoiningHost,
   JoinRejectionCode,
   runJoinResponder,
-} from '../../../api/join/exchange.js';
-import { storeHostKey } from '../../../api/join/io/host-key-file.js';
-import { readPendingJoin } from '../../../api/join/io/pending-join.js';
-import { formatJoinToken } from '../../../api/join/token.js';
-import { IssuerUnreachableError } from '../../../cli/exit-codes-and-errors.js';
-import { askToJoin } from '../../../cli/io/request-join.js';
-import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
-import type { PeerName } from '../../../core/peer-name.js';
-import { systemRandom } from '../../../sys/random.js';
+} from '../../../lib/api/join/exchange.js';
+import { storeHostKey } from '../../../lib/api/join/io/host-key-file.js';
+import { readPendingJoin } from '../../../lib/api/join/io/pending-join.js';
+import { formatJoinToken } from '../../../lib/api/join/token.js';
+import { computeHostId, HostKey } from '../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../lib/sys/random.js';
 import { hostKeyOf } from '../../support/members.js';
 
 const GRANT = { psk: '11'.repeat(16), caKey: '22'.repeat(32), certificate: '33', password: null };

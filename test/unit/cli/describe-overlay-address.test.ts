@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/status-report.js';
 import { waitAndDescribeOverlayAddress } from '../../../cli/describe-overlay-address.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 
 const named = (number: number) => ({
   Peer: `host${number}`,

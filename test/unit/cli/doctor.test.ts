@@ -2,17 +2,20 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/status-report.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
 import { CliCommandError } from '../../../cli/exit-codes-and-errors.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import {
   createFault,
   createWarning,
   identifyProblem,
   type Problem,
-} from '../../../core/problem.js';
-import { CONNECTION_ERRORS, type ConnectionError } from '../../../health/connection-problems.js';
+} from '../../../lib/core/problem.js';
+import {
+  CONNECTION_ERRORS,
+  type ConnectionError,
+} from '../../../lib/health/connection-problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';

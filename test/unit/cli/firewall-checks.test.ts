@@ -3,13 +3,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../api/firewall-probe-endpoints.js';
-import type { RouterStatusReport } from '../../../api/status-report.js';
 import {
   buildFirewallProbes,
   diagnoseFirewallDrops,
   type FirewallProbeInputs,
 } from '../../../cli/doctor/firewall-checks.js';
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/firewall-probe-endpoints.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 
 const connection = (Address: string, State: string) => ({

@@ -6,8 +6,6 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { createHttpTransport } from '../../../api/io/http-transport.js';
-import type { RequestedSettings } from '../../../api/settings-endpoint.js';
 import { CliCommandError, EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
 import type {
   AcceptedJoin,
@@ -17,8 +15,10 @@ import type {
   LaunchRequest,
 } from '../../../cli/host-actions.js';
 import { runCli } from '../../../cli/run.js';
-import { silentLogger } from '../../../core/log.js';
-import type { ConnectionError } from '../../../health/connection-problems.js';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
+import type { RequestedSettings } from '../../../lib/api/settings-endpoint.js';
+import { silentLogger } from '../../../lib/core/log.js';
+import type { ConnectionError } from '../../../lib/health/connection-problems.js';
 import { ApiRejectionCounters } from '../../../router/http/rejection-counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { FakeRouter, PLAIN_SETTINGS } from '../../support/fakes/router.js';

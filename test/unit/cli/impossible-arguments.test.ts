@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { COMMANDS } from '../../../cli/command-list.js';
 import { listCommandHelp } from '../../../cli/help.js';
-import { RequestError } from '../../../core/errors.js';
+import { RequestError } from '../../../lib/core/errors.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { fixture } from './fixture.js';
 

@@ -4,15 +4,15 @@ import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { compareTokenWithMembership, deriveTokenId } from '../../../api/join/repeated-join.js';
 import {
   CliCommandError,
   EXIT_CODES,
   IssuerUnreachableError,
 } from '../../../cli/exit-codes-and-errors.js';
 import { savePassword } from '../../../cli/io/password-file.js';
+import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/repeated-join.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
-import { listedToken } from '../membership/member-rig.js';
+import { listedToken } from '../features/membership/member-rig.js';
 import { fixture, setRouterPid } from './fixture.js';
 
 test("weave join-token prints a ready-to-paste command and the token's lifetime", async (t) => {

@@ -3,12 +3,12 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { isWeaveRouterUnit } from '../../../api/host-resource-names.js';
 import {
   checkPathsAccessibleToService,
   listSettingsOnlyInConfigFile,
   stripLaunchSettings,
 } from '../../../cli/launch-settings.js';
+import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.js';
 import { mergeSettingsIntoYaml } from '../../../router/options/save-settings.js';
 import { projectRoot } from '../../support/vectors.js';
 

@@ -6,19 +6,19 @@ import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { createHttpTransport } from '../../../api/io/http-transport.js';
+import { launchDaemon } from '../../../cli/io/launch-daemon.js';
+import { runCli } from '../../../cli/run.js';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import {
   formatApiAddress,
   listCandidateApiAddresses,
   parseApiAddress,
-} from '../../../api/router-address.js';
-import { RouterClient } from '../../../api/router-client.js';
-import { RouterUnreachableError } from '../../../api/transport.js';
-import { launchDaemon } from '../../../cli/io/launch-daemon.js';
-import { runCli } from '../../../cli/run.js';
-import { RequestError } from '../../../core/errors.js';
+} from '../../../lib/api/router-address.js';
+import { RouterClient } from '../../../lib/api/router-client.js';
+import { RouterUnreachableError } from '../../../lib/api/transport.js';
+import { RequestError } from '../../../lib/core/errors.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
-import { listedToken } from '../membership/member-rig.js';
+import { listedToken } from '../features/membership/member-rig.js';
 import { FakeHost, fixture, setRouterPid } from './fixture.js';
 
 test('weave launch starts the router and waits for it to respond', async (t) => {

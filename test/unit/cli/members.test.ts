@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import type { MembersChangeResult } from '../../../api/membership-endpoints.js';
 import { EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
+import type { MembersChangeResult } from '../../../lib/api/membership-endpoints.js';
 import {
   addRule,
   identityOf,
@@ -14,7 +14,7 @@ import {
   nameOf,
   peerOf,
   replicate,
-} from '../membership/member-rig.js';
+} from '../features/membership/member-rig.js';
 import { fixture } from './fixture.js';
 
 /** Creates a network in which host1 and host2 are admins, and host3 and host4 share a token. */

@@ -7,9 +7,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PolicyExplanationReply } from '../../../api/network-policy-endpoints.js';
-import type { PeerConnectionReport, RouterStatusReport } from '../../../api/status-report.js';
-import { assembleProblems } from '../../../health/problem-list.js';
+import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
+import type { PeerConnectionReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { assembleProblems } from '../../../lib/health/problem-list.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { composeContainer, withWorkloads } from '../../support/fakes/workload-report.js';

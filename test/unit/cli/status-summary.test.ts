@@ -2,14 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { ApiPath } from '../../../api/http-paths.js';
-import { OverviewEndpoints } from '../../../api/network-overview.js';
-import type { RouterStatusReport } from '../../../api/status-report.js';
-import { type ApiResponse, RouterUnreachableError } from '../../../api/transport.js';
 import { runCli } from '../../../cli/run.js';
-import { createFault, createWarning, fixByCommand } from '../../../core/problem.js';
-import { buildDashboardOverview } from '../../../health/build-overview.js';
-import { explainNotReady } from '../../../health/problem-list.js';
+import { ApiPath } from '../../../lib/api/http-paths.js';
+import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { type ApiResponse, RouterUnreachableError } from '../../../lib/api/transport.js';
+import { createFault, createWarning, fixByCommand } from '../../../lib/core/problem.js';
+import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
+import { explainNotReady } from '../../../lib/health/problem-list.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';

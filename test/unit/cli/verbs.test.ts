@@ -5,14 +5,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { createHttpTransport } from '../../../api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../../../api/router-address.js';
-import type { RouterStatusReport } from '../../../api/status-report.js';
 import { COMMANDS } from '../../../cli/command-list.js';
 import { listCommandHelp } from '../../../cli/help.js';
 import { runCli } from '../../../cli/run.js';
-import { RequestError } from '../../../core/errors.js';
-import { createFault } from '../../../core/problem.js';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
+import { listCandidateApiAddresses } from '../../../lib/api/router-address.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import { createFault } from '../../../lib/core/problem.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
 import {
   ADMIN_COMMANDS,

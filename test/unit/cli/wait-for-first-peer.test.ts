@@ -1,10 +1,10 @@
 /** Tests waiting for the first peer connection after launch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/status-report.js';
-import { RouterUnreachableError } from '../../../api/transport.js';
 import type { CommandContext } from '../../../cli/command-interface.js';
 import { waitForFirstPeerConnection } from '../../../cli/wait-for-first-peer.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { RouterUnreachableError } from '../../../lib/api/transport.js';
 
 function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   let nowMs = 0;

@@ -4,8 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../core/peer-name.js';
-import { parsePeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
 import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import {
@@ -25,6 +23,8 @@ import {
   TOMBSTONE_LIFETIME_SECONDS,
 } from '../../../dns/name-table.js';
 import { parseAddressRecord } from '../../../dns/record-data.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { parsePeerName } from '../../../lib/core/peer-name.js';
 import { loadVectors } from '../../support/vectors.js';
 import {
   entry,

@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HostKey } from '../../../core/crypto/host-key.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
 import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import { LocalDnsZone } from '../../../dns/local-zone.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../../dns/name-replicator.js';
+import { HostKey } from '../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   GossipData,
   GossipSender,

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Answer, decode, encode } from 'dns-packet';
 import fc from 'fast-check';
-import { ipFromBytes } from '../../../core/ip.js';
 import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.js';
+import { ipFromBytes } from '../../../lib/core/ip.js';
 import { buildPointerQuery } from '../../support/traffic/floods.js';
 
 const name = fc.domain();

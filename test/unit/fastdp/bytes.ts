@@ -1,7 +1,8 @@
 /** Types and decoding helpers for the sleeve test vectors in test/vectors/sleeve.json. */
-import { fromHex } from '../../../core/bytes.js';
-import type { PeerName } from '../../../core/peer-name.js';
+
 import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.js';
+import { fromHex } from '../../../lib/core/bytes.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { loadVectors } from '../../support/vectors.js';
 
 export interface VectorFrame {

@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { PeerName } from '../../../core/peer-name.js';
-import { SocketAddress } from '../../../core/socket-address.js';
 import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../../fastdp/forwarding-loop-detector.js';
 import { Ecn, markCongestion, readEcn } from '../../../fastdp/packet/ecn.js';
 import { hashFlow } from '../../../fastdp/packet/flow-hash.js';
 import { Frame, parseFrame } from '../../../fastdp/packet/frame.js';
 import { RelayCodel } from '../../../fastdp/queue/relay-codel.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { SocketAddress } from '../../../lib/core/socket-address.js';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,

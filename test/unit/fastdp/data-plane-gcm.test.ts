@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { toHex } from '../../../core/bytes.js';
 import { SendKeys } from '../../../fastdp/keys/aead-keys.js';
 import { readU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
+import { toHex } from '../../../lib/core/bytes.js';
 import { PORT } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { type DataPlanePair, exchangeArp, NAME_A, pair, udp } from '../../sim/world/two-planes.js';

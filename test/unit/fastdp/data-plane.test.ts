@@ -1,7 +1,7 @@
 /** Tests complete data planes connected by a simulated underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../core/ip.js';
+import { parseIp } from '../../../lib/core/ip.js';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,

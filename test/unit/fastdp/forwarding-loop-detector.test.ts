@@ -1,10 +1,10 @@
 /** Tests loop suppression while routers have inconsistent views of the topology. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../core/peer-name.js';
 import { LOOP_DETECTION_WINDOW_MS } from '../../../fastdp/forwarding-loop-detector.js';
 import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
 import { writeU16 } from '../../../fastdp/packet/datagram-layout.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { DataCipher } from '../../../mesh/overlay-transport.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';

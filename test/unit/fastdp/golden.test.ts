@@ -4,9 +4,6 @@
  * by the counters.
  */
 import { test } from 'node:test';
-import { concatBytes } from '../../../core/bytes.js';
-import { parseIp } from '../../../core/ip.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.js';
 import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
 import {
@@ -14,6 +11,9 @@ import {
   writeU16,
   writeU48,
 } from '../../../fastdp/packet/datagram-layout.js';
+import { concatBytes } from '../../../lib/core/bytes.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,

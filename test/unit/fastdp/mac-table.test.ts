@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { PeerName } from '../../../core/peer-name.js';
 import {
   type BpfMacMapOperations,
   BpfMacTableMirror,
 } from '../../../fastdp/kernel/mac-table-mirror.js';
 import { MAC_MOVE_HOLD_DOWN_MS, MacTable } from '../../../fastdp/mac-table.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
 
 const LOCAL = 1 as PeerName;

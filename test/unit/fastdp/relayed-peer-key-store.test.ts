@@ -1,10 +1,10 @@
 /** Tests the limits on the keys and queued frames kept for relayed peers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../core/peer-name.js';
 import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { DropReason } from '../../../fastdp/drop-reason.js';
 import { RelayedPeerKeyStore } from '../../../fastdp/relayed-peer-key-store.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { aead } from '../../sim/world/data-planes.js';
 import { RecordingAead } from './fake-aead.js';
 

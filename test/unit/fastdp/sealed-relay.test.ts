@@ -7,9 +7,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
 import { makeVni } from '../../../fastdp/kernel/bpf-map-layout.js';
 import { END_TO_END_REKEY_INTERVAL_MS } from '../../../fastdp/keys/peer-pair-keyring.js';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { arp, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';

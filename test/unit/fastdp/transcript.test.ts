@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../core/bytes.js';
-import { parseIp } from '../../../core/ip.js';
-import { SocketAddress } from '../../../core/socket-address.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
+import { fromHex, toHex } from '../../../lib/core/bytes.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { SocketAddress } from '../../../lib/core/socket-address.js';
 import { aead, FakeDatagrams, FakeTap, plainSecretbox } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
 import { nameFromHex, type VectorFrame, vectorFrameBytes } from './bytes.js';

@@ -5,9 +5,6 @@
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../core/bytes.js';
-import { formatMac, type Mac } from '../../../core/mac.js';
-import { UNKNOWN_PEER } from '../../../core/peer-name.js';
 import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { DropReason } from '../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../fastdp/inbound/open-datagram.js';
@@ -20,6 +17,9 @@ import {
   buildIcmpTooBig,
   MAX_ICMP_ERROR_FRAME_BYTES,
 } from '../../../fastdp/packet/icmp-too-big.js';
+import { fromHex, toHex } from '../../../lib/core/bytes.js';
+import { formatMac, type Mac } from '../../../lib/core/mac.js';
+import { UNKNOWN_PEER } from '../../../lib/core/peer-name.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
 import {

@@ -31,7 +31,7 @@ test('a native write one byte past a guarded buffer kills the process', () => {
   const fill = (bytes: number) => {
     const script = `
       import { GuardedBuffer } from ${url('../../fuzz/guarded-ports.js')};
-      import { declareCFunction } from ${url('../../../sys/libc.js')};
+      import { declareCFunction } from ${url('../../../lib/sys/libc.js')};
       const memset = declareCFunction('uintptr_t memset(void*, int, size_t)');
       memset(new GuardedBuffer().take(101).bytes, 1, ${bytes});`;
     const node = [process.execPath, '--input-type=module', '-e', script];

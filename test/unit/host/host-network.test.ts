@@ -2,19 +2,19 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { WeaveError } from '../../../core/errors.js';
-import { parseCidr } from '../../../core/ip.js';
-import { parseMac } from '../../../core/mac.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
 import { HostNetwork } from '../../../host/host-network.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
+import { WeaveError } from '../../../lib/core/errors.js';
+import { parseCidr } from '../../../lib/core/ip.js';
+import { parseMac } from '../../../lib/core/mac.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns } from '../../support/requirements.js';
-import { addNetns } from '../sys/netns-lab.js';
+import { addNetns } from '../lib/sys/netns-lab.js';
 
 const EXPOSED = '10.2.1.100/24';
 

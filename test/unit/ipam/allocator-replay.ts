@@ -2,14 +2,6 @@
  * Replays events recorded from Weave Net 2 on v3 allocators, and compares the results step by step.
  */
 import assert from 'node:assert/strict';
-import {
-  formatIpv4,
-  formatIpv4Cidr,
-  type Ipv4,
-  parseIpv4,
-  parseIpv4Cidr,
-} from '../../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/allocator-types.js';
 import {
@@ -18,6 +10,14 @@ import {
   encodeIpamState,
   encodeIpamUnicast,
 } from '../../../ipam/peers/message-codec.js';
+import {
+  formatIpv4,
+  formatIpv4Cidr,
+  type Ipv4,
+  parseIpv4,
+  parseIpv4Cidr,
+} from '../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';

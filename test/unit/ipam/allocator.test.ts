@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Mac } from '../../../core/mac.js';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import { AllocationState } from '../../../ipam/allocation/allocation-state.js';
 import { encodeIpamUnicast } from '../../../ipam/peers/message-codec.js';
 import { MAX_UNMANAGED_ADDRESSES } from '../../../ipam/space/unmanaged-addresses.js';
 import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.js';
+import type { Mac } from '../../../lib/core/mac.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
 

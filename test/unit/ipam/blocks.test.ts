@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../core/peer-name.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { IpamRig, type IpamRigOptions } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
 

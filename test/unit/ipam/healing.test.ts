@@ -4,8 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../core/peer-name.js';
 import type { RingEntry } from '../../../ipam/allocator-types.js';
 import {
   decodeIpamState,
@@ -14,6 +12,8 @@ import {
   MAX_RING_ENTRIES,
 } from '../../../ipam/peers/message-codec.js';
 import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { HostKeys } from '../../sim/world/host-keys.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';

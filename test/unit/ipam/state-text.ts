@@ -1,8 +1,9 @@
 /** Converts IPAM gossip state to and from the format of the test vectors. */
-import { formatIpv4 } from '../../../core/numeric-ipv4.js';
-import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
+
 import type { IpamGossipState } from '../../../ipam/peers/message-codec.js';
 import type { PaxosNodeEntry, PaxosProposalId } from '../../../ipam/ring/paxos.js';
+import { formatIpv4 } from '../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { type RingVector, ringFromVector } from './ring/ring-vectors.js';
 
 interface ProposalText {

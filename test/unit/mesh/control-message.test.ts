@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { concatBytes, fromHex, toHex } from '../../../core/bytes.js';
-import { DecodeError } from '../../../core/errors.js';
-import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
+import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.js';
+import { DecodeError } from '../../../lib/core/errors.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import {
   CONTROL_TAG,
   decodeGossip,

@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import * as fc from 'fast-check';
-import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
-import { MAX_PEERS } from '../../../core/limits.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
+import { MAX_PEERS } from '../../../lib/core/limits.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';

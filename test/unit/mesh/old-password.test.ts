@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../core/bytes.js';
-import type { PeerName } from '../../../core/peer-name.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import { Connection } from '../../../mesh/peer/connection.js';
 import { newMesh } from '../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';

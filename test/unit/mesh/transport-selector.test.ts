@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../core/peer-name.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   OverlayTransport,
   TransportConnectionParams,

@@ -4,8 +4,8 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Script } from 'node:vm';
-import { getCodeCachePath } from '../../../core/io/code-cache.js';
 import { CACHED_BUNDLES } from '../../../deploy/package/executables.js';
+import { getCodeCachePath } from '../../../lib/core/io/code-cache.js';
 import { projectRoot } from '../../support/vectors.js';
 
 for (const name of ['weaver.bundle.js', 'data-plane.worker.js']) {

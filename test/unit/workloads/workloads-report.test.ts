@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { DnsStatusReport, RouterStatusReport } from '../../../api/status-report.js';
-import { parseIpv4, parseIpv4Cidr } from '../../../core/numeric-ipv4.js';
-import { parsePeerName } from '../../../core/peer-name.js';
-import { createFault } from '../../../core/problem.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';
 import type { IpamStatus } from '../../../ipam/allocator-types.js';
+import type { DnsStatusReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
+import { parsePeerName } from '../../../lib/core/peer-name.js';
+import { createFault } from '../../../lib/core/problem.js';
 import { buildReport } from '../../../router/report/build-report.js';
 import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
 import { updateIpamWarnings } from '../../../workloads/addresses/ipam-warnings.js';

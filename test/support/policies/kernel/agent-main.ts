@@ -12,9 +12,9 @@ import { existsSync } from 'node:fs';
 import { connect, createServer, Socket } from 'node:net';
 import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseIp } from '../../../../core/ip.js';
-import { libc } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/native-memory.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { libc } from '../../../../lib/sys/libc.js';
+import { NativeMemory } from '../../../../lib/sys/native-memory.js';
 import {
   AF_PACKET,
   SO_RCVBUFFORCE,
@@ -23,7 +23,7 @@ import {
   SOCK_RAW,
   SOL_SOCKET,
   trySetIntSocketOption,
-} from '../../../../sys/socket-options.js';
+} from '../../../../lib/sys/socket-options.js';
 import { marked, markOf } from '../../traffic/frames.js';
 import { SctpProbe } from '../../traffic/sctp-probe.js';
 

@@ -8,8 +8,8 @@ import {
   NETWORK_POLICY_TABLES,
   renderRuleset,
   renderRulesetChange,
-} from '../../../../policy/compiler/render-ruleset.js';
-import type { Ruleset } from '../../../../policy/compiler/ruleset.js';
+} from '../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
+import type { Ruleset } from '../../../../features/kubernetes/network-policy/compiler/ruleset.js';
 import type { Lab } from '../../lab/lab.js';
 import { runSync } from '../../shell.js';
 import { generousTimeoutMs, holdFor } from '../../wait.js';

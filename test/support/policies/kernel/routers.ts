@@ -5,8 +5,8 @@
  *   pods ── [h1] ──── overlay ──── [h2] ── pods
  */
 import assert from 'node:assert/strict';
-import { PolicyEndpoints } from '../../../../api/network-policy-endpoints.js';
-import type { NetworkPolicyReport } from '../../../../policy/network-policy/status-report.js';
+import type { NetworkPolicyReport } from '../../../../features/kubernetes/network-policy/status-report.js';
+import { PolicyEndpoints } from '../../../../lib/api/network-policy-endpoints.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
 import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';

@@ -1,20 +1,20 @@
 /** Clusters for policy tests, either loaded from the test vectors or generated randomly. */
 import assert from 'node:assert/strict';
 import fc from 'fast-check';
-import { type Ip, parseIp } from '../../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import type { PeerName } from '../../../../core/peer-name.js';
-import type { Protocol } from '../../../../host/filter/filter-rule.js';
-import type { Pod } from '../../../../policy/compiler/cluster-objects.js';
-import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
-import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
+import type { Pod } from '../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
+import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { parseClusterPolicy } from '../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
 import {
   parseNamespace,
   parseNode,
   parsePod,
   parsePolicy,
-} from '../../../../policy/compiler/parse-objects.js';
-import type { PodAddressMesh } from '../../../../policy/network-policy/pod-address-exchange.js';
+} from '../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
+import type { PodAddressMesh } from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
+import type { Protocol } from '../../../../host/filter/filter-rule.js';
+import { type Ip, parseIp } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { loadVectors } from '../../vectors.js';
 import {
   type ClusterModel,

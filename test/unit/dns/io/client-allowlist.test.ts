@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { listHostInterfaceAddresses } from '../../../../dns/io/client-allowlist.js';
-import { withNetns } from '../../../../sys/netns.js';
+import { withNetns } from '../../../../lib/sys/netns.js';
 import { requireNetns } from '../../../support/requirements.js';
-import { addNetns } from '../../sys/netns-lab.js';
+import { addNetns } from '../../lib/sys/netns-lab.js';
 
 test("the host's addresses are read again after each change, and only then", (t) => {
   if (!requireNetns(t)) return;

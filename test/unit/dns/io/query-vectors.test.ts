@@ -5,8 +5,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Answer } from 'dns-packet';
-import { fromHex } from '../../../../core/bytes.js';
 import { parseNameServers } from '../../../../dns/resolv-conf.js';
+import { fromHex } from '../../../../lib/core/bytes.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { fromVector, type VectorEntry } from '../entries.js';
 import { ScriptedUpstream } from './scripted-upstream.js';

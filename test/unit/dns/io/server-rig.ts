@@ -6,12 +6,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { type DecodedPacket, decode, encode, type Packet, type RecordType } from 'dns-packet';
-import { systemClock } from '../../../../core/clock.js';
-import type { Cidr } from '../../../../core/ip.js';
-import type { LogFields, Logger } from '../../../../core/log.js';
 import { DnsServer, type DnsServerOptions } from '../../../../dns/io/dns-server.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import { systemRandom } from '../../../../sys/random.js';
+import { systemClock } from '../../../../lib/core/clock.js';
+import type { Cidr } from '../../../../lib/core/ip.js';
+import type { LogFields, Logger } from '../../../../lib/core/log.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import { LOCAL_PEER } from '../entries.js';
 
 const ANSWER_TIMEOUT_MS = 6000;

@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../core/bytes.js';
-import { DecodeError } from '../../../../core/errors.js';
-import { splitGobList } from '../../../../core/gob/split-stream.js';
 import { nameserverGossipCodec } from '../../../../dns/legacy/gossip-codec.js';
 import {
   compareNameEntriesForDisplay,
   compareNameEntriesInWireOrder,
 } from '../../../../dns/name-entry.js';
+import { fromHex, toHex } from '../../../../lib/core/bytes.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import { splitGobList } from '../../../../lib/core/gob/split-stream.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { entry, fromVector, type VectorEntry } from '../entries.js';
 

@@ -2,9 +2,6 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
-import { concatBytes } from '../../../../core/bytes.js';
-import { silentLogger } from '../../../../core/log.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.js';
 import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
 import type {
@@ -14,17 +11,20 @@ import type {
 } from '../../../../fastdp/io/thread-messages.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.js';
 import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/bpf-mac-address-map.js';
-import { BpfMap } from '../../../../sys/bpf/bpf.js';
-import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../../../sys/crypto/secretbox.js';
-import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
-import { EventFd } from '../../../../sys/eventfd.js';
-import { withNetns } from '../../../../sys/netns.js';
-import { UdpSocketPair } from '../../../../sys/udp/udp-socket-pair.js';
+import { concatBytes } from '../../../../lib/core/bytes.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { BpfMap } from '../../../../lib/sys/bpf/bpf.js';
+import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../../../lib/sys/crypto/secretbox.js';
+import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
+import { EventFd } from '../../../../lib/sys/eventfd.js';
+import { withNetns } from '../../../../lib/sys/netns.js';
+import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.js';
 import { ethernet } from '../../../sim/world/frames.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import { requireBpf, requireNetns, requireTun } from '../../../support/requirements.js';
-import { addNetns, sysctl, type TestNetns } from '../../sys/netns-lab.js';
+import { addNetns, sysctl, type TestNetns } from '../../lib/sys/netns-lab.js';
 
 const localPeer = 1 as PeerName;
 const NEIGHBOURS = 100;

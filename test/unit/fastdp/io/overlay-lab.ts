@@ -7,14 +7,14 @@
  */
 import type { TestContext } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { Family } from '../../../../core/ip.js';
-import { silentLogger } from '../../../../core/log.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import type { DataPathFeature } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
+import type { Family } from '../../../../lib/core/ip.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { DataCipher, TransportEvent } from '../../../../mesh/overlay-transport.js';
 import { generousTimeoutMs } from '../../../support/wait.js';
-import { addNetns, addVethPair, type TestNetns } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair, type TestNetns } from '../../lib/sys/netns-lab.js';
 
 const INNER_MTU = 1376;
 

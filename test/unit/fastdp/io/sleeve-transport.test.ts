@@ -10,14 +10,14 @@ import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import { silentLogger } from '../../../../core/log.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/thread-messages.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { withNetns } from '../../../../lib/sys/netns.js';
+import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.js';
 import type { DataCipher } from '../../../../mesh/overlay-transport.js';
-import { withNetns } from '../../../../sys/netns.js';
-import { UdpSocketPair } from '../../../../sys/udp/udp-socket-pair.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import {
@@ -30,7 +30,7 @@ import {
 import { searchSize } from '../../../support/thoroughness.js';
 import type { GroupsResult } from '../../../support/traffic/udp-groups.js';
 import { generousTimeoutMs } from '../../../support/wait.js';
-import { addNetns, type TestNetns } from '../../sys/netns-lab.js';
+import { addNetns, type TestNetns } from '../../lib/sys/netns-lab.js';
 import {
   addPair,
   attachToBridge,

@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { concatBytes } from '../../../../core/bytes.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { SharedMacTable, TapQueueSteering } from '../../../../fastdp/io/tap-queue-steering.js';
+import { concatBytes } from '../../../../lib/core/bytes.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   ethernet,
   ipv4Packet,

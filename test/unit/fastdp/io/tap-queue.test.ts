@@ -12,8 +12,8 @@ import type { TapFrameIo } from '../../../../fastdp/io/tap-device.js';
 import { READ_AHEAD, type TapQueue, TRIAL_MS } from '../../../../fastdp/io/tap-queue.js';
 import { TapReader } from '../../../../fastdp/io/tap-reader.js';
 import { TapWriter } from '../../../../fastdp/io/tap-writer.js';
-import { declareCFunction } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/native-memory.js';
+import { declareCFunction } from '../../../../lib/sys/libc.js';
+import { NativeMemory } from '../../../../lib/sys/native-memory.js';
 import { flowFrame, flowOf, numberOf } from '../queue/frames.js';
 
 const FRAMES_PER_MS = 4;

@@ -13,8 +13,6 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { release } from 'node:os';
 import { type TestContext, test } from 'node:test';
-import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../core/ip.js';
-import { silentLogger } from '../../../../core/log.js';
 import {
   GSO_TCPV4,
   VNET_FLAG_NEEDS_CHECKSUM,
@@ -27,14 +25,16 @@ import { BpfMaps } from '../../../../fastdp/kernel/io/bpf-maps.js';
 import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/faulty-checksum-offload.js';
 import { removeVxlanDevice, VxlanDevice } from '../../../../fastdp/kernel/io/vxlan-device.js';
 import type { VxlanPeerRoute } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
-import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
-import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
-import { Tap } from '../../../../sys/ethernet/tap.js';
-import { libc } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/native-memory.js';
-import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
-import { detachProgram } from '../../../../sys/netlink/traffic-control.js';
-import { withNetns } from '../../../../sys/netns.js';
+import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../lib/core/ip.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import { hasTxChecksumOffload } from '../../../../lib/sys/ethernet/ethtool.js';
+import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
+import { Tap } from '../../../../lib/sys/ethernet/tap.js';
+import { libc } from '../../../../lib/sys/libc.js';
+import { NativeMemory } from '../../../../lib/sys/native-memory.js';
+import { RouteNetlink } from '../../../../lib/sys/netlink/rtnetlink.js';
+import { detachProgram } from '../../../../lib/sys/netlink/traffic-control.js';
+import { withNetns } from '../../../../lib/sys/netns.js';
 import { requireBpf, requireTool, requireTun } from '../../../support/requirements.js';
 import {
   BROADCAST,
@@ -46,7 +46,7 @@ import {
   tcp,
   udp,
 } from '../../../support/traffic/frames.js';
-import { addNetns, addVethPair, sysctl, type TestNetns } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair, sysctl, type TestNetns } from '../../lib/sys/netns-lab.js';
 
 const PORT = 6784;
 const UNDERLAYS = { 4: '192.0.2.', 6: 'fd00::' } as const;

@@ -4,8 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ip, parseIp } from '../../../../core/ip.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { makeVni } from '../../../../fastdp/kernel/bpf-map-layout.js';
 import {
   type FastPathMapOperations,
@@ -17,6 +15,8 @@ import {
   type VxlanSender,
   VxlanTunnelManager,
 } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
+import { type Ip, parseIp } from '../../../../lib/core/ip.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type {
   TransportConnectionParams,
   TransportEvent,

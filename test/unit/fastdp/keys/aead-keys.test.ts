@@ -6,14 +6,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { toHex } from '../../../../core/bytes.js';
-import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
 import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
-import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
+import { toHex } from '../../../../lib/core/bytes.js';
+import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
 

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 
 const direction: KeyDerivationContext = {

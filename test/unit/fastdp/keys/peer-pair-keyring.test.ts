@@ -3,11 +3,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../core/bytes.js';
-import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { PairKeyring } from '../../../../fastdp/keys/peer-pair-keyring.js';
+import { fromHex, toHex } from '../../../../lib/core/bytes.js';
+import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { aead as aesGcm } from '../../../sim/world/data-planes.js';
 import { NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';

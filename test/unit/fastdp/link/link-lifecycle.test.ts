@@ -4,8 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../../core/ip.js';
-import { SocketAddress } from '../../../../core/socket-address.js';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
 import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeat-monitor.js';
 import {
@@ -15,6 +13,8 @@ import {
   type LinkLifecycleOptions,
 } from '../../../../fastdp/link/link-lifecycle.js';
 import { ReachabilityFrame } from '../../../../fastdp/link/reachability-monitor.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { SocketAddress } from '../../../../lib/core/socket-address.js';
 import type { DataCipher } from '../../../../mesh/overlay-transport.js';
 import { UID } from '../../../sim/world/data-planes.js';
 

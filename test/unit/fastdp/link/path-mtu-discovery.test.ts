@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { Family } from '../../../../core/ip.js';
 import { PathMtuDiscovery } from '../../../../fastdp/link/path-mtu-discovery.js';
+import type { Family } from '../../../../lib/core/ip.js';
 import { sleeveVectors } from '../bytes.js';
 
 /**

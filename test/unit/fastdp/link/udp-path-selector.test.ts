@@ -1,14 +1,14 @@
 /** Tests the timing of the search for a UDP path, and of its failure. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../../core/ip.js';
-import { SocketAddress } from '../../../../core/socket-address.js';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
 import {
   LinkControlMessageType,
   ReachabilityFrame,
 } from '../../../../fastdp/link/reachability-monitor.js';
 import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { SocketAddress } from '../../../../lib/core/socket-address.js';
 
 test('a silent hole-punched link without an RTT sample fails after twice its setup time', () => {
   const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });

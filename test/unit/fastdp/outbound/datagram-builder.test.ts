@@ -5,13 +5,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneCounters } from '../../../../fastdp/counters.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../../fastdp/inbound/open-datagram.js';
 import { Link } from '../../../../fastdp/link/link.js';
 import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/datagram-builder.js';
 import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { DataCipher } from '../../../../mesh/overlay-transport.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';

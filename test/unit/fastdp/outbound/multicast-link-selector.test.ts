@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Mac } from '../../../../core/mac.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { ActivePeerTracker } from '../../../../fastdp/active-peer-tracker.js';
 import type { ForwardingTable } from '../../../../fastdp/forwarding-table.js';
 import { MulticastLinkSelector } from '../../../../fastdp/outbound/multicast-link-selector.js';
 import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
+import type { Mac } from '../../../../lib/core/mac.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_B } from '../../../sim/world/frames.js';
 

@@ -4,15 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../core/bytes.js';
-import type { Mac } from '../../../../core/mac.js';
-import {
-  formatMulticastGroup,
-  type MulticastGroup,
-  type MulticastMembershipQuery,
-  multicastGroupToMac,
-  readMulticastGroup,
-} from '../../../../core/multicast-group.js';
 import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
 import {
   buildMembershipQuery,
@@ -20,6 +11,15 @@ import {
   MulticastFrameKind,
   parseMembershipReports,
 } from '../../../../fastdp/packet/igmp-mld.js';
+import { fromHex, toHex } from '../../../../lib/core/bytes.js';
+import type { Mac } from '../../../../lib/core/mac.js';
+import {
+  formatMulticastGroup,
+  type MulticastGroup,
+  type MulticastMembershipQuery,
+  multicastGroupToMac,
+  readMulticastGroup,
+} from '../../../../lib/core/multicast-group.js';
 import { ethernet, ipv4Packet, vlanTaggedFrame } from '../../../sim/world/frames.js';
 
 const IGMP_HEAD = '01005e000016620303ed2713080046c00028000040000102f9ee0a090002e000001694040000';

@@ -4,10 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RequestError, SysError } from '../../../../core/errors.js';
 import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-workload-scanner.js';
 import type { Bridge } from '../../../../host/bridge/bridge.js';
 import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
+import { RequestError, SysError } from '../../../../lib/core/errors.js';
 import { targetNetnsExists } from '../../../../workloads/registry/workload-target.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../linux/links.js';

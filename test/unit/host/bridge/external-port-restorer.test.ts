@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Problem } from '../../../../core/problem.js';
 import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.js';
 import type { HostDeps } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
+import type { Problem } from '../../../../lib/core/problem.js';
 import { memoryHostStore } from '../../../support/fakes/host-store.js';
 
 const link = (name: string, index: number, master: string | null = null) =>

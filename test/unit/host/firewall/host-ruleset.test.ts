@@ -1,9 +1,9 @@
 /** Tests the generated nftables ruleset for the host. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { buildHostTables, type HostRulesetInput } from '../../../../host/firewall/host-ruleset.js';
 import { listLanBridges } from '../../../../host/firewall/isolation-rules.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 
 const bridgeMac = '82:00:00:00:00:01';
 const exposure = (cidr: string, masquerade: boolean) => ({

@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
 import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.js';
 import {
   EMPTY_BRIDGE_SNAPSHOT,
   renderPortSecurityRuleset,
 } from '../../../../host/firewall/port-security-rules.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { requireTool } from '../../../support/requirements.js';
 
 /** Returns an applier whose fake kernel refuses the lines that contain `word`. */

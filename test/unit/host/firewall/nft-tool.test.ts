@@ -2,16 +2,16 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../core/ip.js';
 import { buildMulticastSourceFilter } from '../../../../host/firewall/host-ruleset.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
-import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../../sys/netns.js';
+import { parseCidr } from '../../../../lib/core/ip.js';
+import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../../lib/sys/netns.js';
 import { requireNetns, requireTool } from '../../../support/requirements.js';
 import { EtherType, ethernet, igmpQuery, ipv4, Protocol } from '../../../support/traffic/frames.js';
 import { waitFor } from '../../../support/wait.js';
-import { addNetns, addVethPair } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair } from '../../lib/sys/netns-lab.js';
 
 const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 

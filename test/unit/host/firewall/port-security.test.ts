@@ -5,16 +5,16 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../../api/host-resource-names.js';
-import { SysError, WeaveError } from '../../../../core/errors.js';
-import { parseIp } from '../../../../core/ip.js';
-import { parseMac } from '../../../../core/mac.js';
 import { createHostDeps } from '../../../../host/create-host-deps.js';
 import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/port-security-rules.js';
 import type { NftTool } from '../../../../host/linux/host-deps.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.js';
+import { SysError, WeaveError } from '../../../../lib/core/errors.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { parseMac } from '../../../../lib/core/mac.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { Lab } from '../../../support/lab/lab.js';

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NftChainInfo } from '../../../../core/nftables-types.js';
 import {
   chainDropsByDefault,
   isJumpRuleCorrectlyPlaced,
@@ -13,6 +12,7 @@ import {
   selectThirdPartyFilterChains,
   type ThirdPartyNftChain,
 } from '../../../../host/firewall/third-party-chain-rules.js';
+import type { NftChainInfo } from '../../../../lib/core/nftables-types.js';
 
 const MAC = '82:00:00:00:00:01';
 const FAMILIES = { inet: 1, ip: 2, bridge: 7, ip6: 10 };

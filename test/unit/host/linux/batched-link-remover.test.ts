@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { BatchedLinkRemover } from '../../../../host/linux/batched-link-remover.js';
-import { Errno, sysError } from '../../../../sys/libc.js';
+import { Errno, sysError } from '../../../../lib/sys/libc.js';
 
 class FakeKernel {
   /** The link group of each existing interface, keyed by interface index. */

@@ -1,15 +1,15 @@
 /** Tests changing interfaces, addresses and routes against the real kernel. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parseCidr, parseIp } from '../../../../core/ip.js';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import { createIpConfigurator } from '../../../../host/linux/ip-configurator.js';
 import {
   describePolicyRouting,
   removePolicyRouting,
 } from '../../../../host/linux/policy-routing.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { requireNetns } from '../../../support/requirements.js';
-import { addNetns, sysctl } from '../../sys/netns-lab.js';
+import { addNetns, sysctl } from '../../lib/sys/netns-lab.js';
 
 const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 

@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatProblem } from '../../../../core/problem.js';
 import {
   KernelTableMonitor,
   type KernelTableUsage,
   parseNeighbourOverflows,
 } from '../../../../host/linux/kernel-table-monitor.js';
+import { formatProblem } from '../../../../lib/core/problem.js';
 
 const EMPTY: KernelTableUsage = {
   neighbourOverflows: 7,

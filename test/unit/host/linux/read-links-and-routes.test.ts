@@ -1,7 +1,6 @@
 /** Tests reading interfaces and routes from the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr, parseIp } from '../../../../core/ip.js';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
 import {
@@ -9,8 +8,9 @@ import {
   readRoutes,
   setFixedBridgeMtu,
 } from '../../../../host/linux/read-links-and-routes.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { requireNetns } from '../../../support/requirements.js';
-import { addNetns } from '../../sys/netns-lab.js';
+import { addNetns } from '../../lib/sys/netns-lab.js';
 
 const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 

@@ -1,13 +1,13 @@
 /** Tests detection of conflicts between an exposed subnet and the host's existing routes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr, parseIp } from '../../../../core/ip.js';
 import {
   describeAddressConflicts,
   describeOverlappingRoutes,
   findConflictWithSupernetRoute,
   findSubnetConflict,
 } from '../../../../host/routes/route-conflicts.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 
 /** Parses routes written as "destination interface [gateway]". */
 const routes = (...lines: readonly string[]) =>

@@ -1,8 +1,8 @@
 /** Tests that IPAM gossip never contains a change that is not on disk yet. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8 } from '../../../../core/bytes.js';
 import { PersistedStateGossipChannel } from '../../../../ipam/io/persisted-state-gossip.js';
+import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.js';
 import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
 
 const decoded = (data: GossipData | null | undefined): string[] =>

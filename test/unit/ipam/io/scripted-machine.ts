@@ -2,9 +2,7 @@
  * A fake allocator for testing the IPAM runner. It either grants requests immediately or leaves
  * them pending.
  */
-import { RequestError } from '../../../../core/errors.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+
 import type {
   AllocateAddressRequest,
   ClaimAddressRequest,
@@ -16,6 +14,9 @@ import type {
   SnapshotRestoreOutcome,
   UnmanagedAddressStatus,
 } from '../../../../ipam/allocator-types.js';
+import { RequestError } from '../../../../lib/core/errors.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 
 /** Gossip data that encodes the allocator's state at the time it is sent. */

@@ -1,9 +1,6 @@
 /** Tests decoding values recorded from the Weave Net 2 database, including truncated ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../core/errors.js';
-import { formatIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import {
   decodeLegacyAllocations,
   decodeLegacyPeerAddresses,
@@ -11,6 +8,9 @@ import {
   decodeStoredRing,
   legacyStateToSnapshot,
 } from '../../../../ipam/legacy/persisted-state.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import { formatIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { type RingVector, ringFromVector } from '../ring/ring-vectors.js';
 

@@ -3,13 +3,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { AllocationState } from '../../../../ipam/allocation/allocation-state.js';
 import { LocalRanges } from '../../../../ipam/peers/local-ranges.js';
 import type { RangeHandshakeMessage } from '../../../../ipam/peers/message-codec.js';
 import { ClaimTable } from '../../../../ipam/peers/range-claim-table.js';
 import { RangeHandshakeManager } from '../../../../ipam/peers/range-handshake.js';
 import { DEFAULT_IPAM_TUNING } from '../../../../ipam/tuning.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
 const SELF = 1 as PeerName;

@@ -1,8 +1,6 @@
 /** Tests that allocation keeps working when peers send hostile IPAM handshakes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../core/errors.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeIpamUnicast,
   encodeIpamState,
@@ -11,6 +9,8 @@ import {
   type RangeHandshakeMessage,
 } from '../../../../ipam/peers/message-codec.js';
 import type { AddressRange } from '../../../../ipam/space/address-range.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { IpamRig } from '../../../sim/world/ipam-rig.js';
 
 /** Returns an encoded handshake from a peer that claims to use the given ranges. */

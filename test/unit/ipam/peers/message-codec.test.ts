@@ -4,9 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../core/errors.js';
-import { GobDecoder, gob } from '../../../../core/gob/index.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
@@ -16,6 +13,9 @@ import {
   type IpamUnicastMessage,
 } from '../../../../ipam/peers/message-codec.js';
 import { MAX_PAXOS_VOTERS } from '../../../../ipam/ring/paxos.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import { GobDecoder, gob } from '../../../../lib/core/gob/index.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { rangeFromVector } from '../ring/ring-vectors.js';
 import {

@@ -1,13 +1,13 @@
 /** Tests that signatures stop a peer from forging another peer's IPAM messages. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
 import {
   encodeIpamUnicast,
   HANDSHAKE_SIGNATURE_OFFSETS,
   type RangeHandshakeMessage,
 } from '../../../../ipam/peers/message-codec.js';
 import { IpamSignatures } from '../../../../ipam/peers/message-signatures.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { HostKeys } from '../../../sim/world/host-keys.js';
 
 const HOST = 1 as PeerName;

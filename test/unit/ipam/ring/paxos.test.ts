@@ -1,12 +1,12 @@
 /** Tests Paxos consensus against exchanges recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import {
   PaxosNode,
   type PaxosNodeEntry,
   type PaxosProposalId,
 } from '../../../../ipam/ring/paxos.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface ProposalText {

@@ -1,7 +1,6 @@
 /** Tests ring merging against vectors recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { Ring } from '../../../../ipam/ring/ring.js';
 import {
   breakTieByFreeAddressCount,
@@ -9,6 +8,7 @@ import {
   mergeRings,
 } from '../../../../ipam/ring/ring-merge.js';
 import { rangeContains } from '../../../../ipam/space/address-range.js';
+import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { formatRingEntries, type RingVector, ringFromVector } from './ring-vectors.js';
 

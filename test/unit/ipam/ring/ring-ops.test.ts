@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { PEER_LEAVE_VERSION_INCREMENT, Ring } from '../../../../ipam/ring/ring.js';
+import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { loadVectors } from '../../../support/vectors.js';
 import {

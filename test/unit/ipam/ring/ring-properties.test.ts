@@ -2,8 +2,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { Ipv4 } from '../../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import type { RingState } from '../../../../ipam/allocator-types.js';
 import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js';
 import {
@@ -14,6 +12,8 @@ import {
 import type { AddressRange } from '../../../../ipam/space/address-range.js';
 import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 import { RangeSet } from '../../../../ipam/space/range-set.js';
+import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { formatRingEntries } from './ring-vectors.js';
 
 const RANGE: AddressRange = { start: 64, end: 128 };

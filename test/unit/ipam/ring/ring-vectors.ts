@@ -1,8 +1,9 @@
 /** Converts addresses, ranges and rings from the format of the test vectors. */
-import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+
 import type { RingState } from '../../../../ipam/allocator-types.js';
 import type { AddressRange } from '../../../../ipam/space/address-range.js';
+import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 
 export type RangeVector = readonly [start: string, end: string];
 

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ipv4 } from '../../../../core/numeric-ipv4.js';
 import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
+import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
 
 test('the most recently freed address is the last one to be allocated again', () => {
   const space = new LocalAddressSpace(2);

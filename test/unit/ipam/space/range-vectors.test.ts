@@ -1,7 +1,6 @@
 /** Tests address arithmetic and free space tracking against Weave Net 2 vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -16,6 +15,7 @@ import {
   rangesOverlap,
 } from '../../../../ipam/space/address-range.js';
 import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { type RangeVector, rangeFromVector } from '../ring/ring-vectors.js';
 

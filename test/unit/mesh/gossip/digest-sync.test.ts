@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, encodeUtf8 } from '../../../../core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../../../../core/crypto/digest.js';
-import { DecodeError } from '../../../../core/errors.js';
+import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { sha256TruncatedTo64Bits } from '../../../../lib/core/crypto/digest.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
 import {
   createDigestSyncRequest,
   type DigestResponse,

@@ -1,7 +1,7 @@
 /** Tests that a router neither relays nor requests again the state that it is still downloading. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { Gossip } from '../../../../mesh/gossip/gossip.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 

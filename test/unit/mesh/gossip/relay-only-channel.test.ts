@@ -3,8 +3,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../../core/bytes.js';
-import { UNKNOWN_PEER } from '../../../../core/peer-name.js';
+import { encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { UNKNOWN_PEER } from '../../../../lib/core/peer-name.js';
 import {
   MAX_PENDING_RELAY_BYTES,
   MAX_PENDING_RELAY_PAYLOADS,

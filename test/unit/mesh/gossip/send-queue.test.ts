@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8 } from '../../../../core/bytes.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   OpaqueGossipData,
   RelayOnlyGossipChannel,

@@ -6,14 +6,14 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type AddressInfo, createServer, Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
-import { encodeUtf8 } from '../../../../core/bytes.js';
-import { parsePeerName } from '../../../../core/peer-name.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import {
   type HandshakeProbeOptions,
   type HandshakeProbeResult,
   probeHandshake,
 } from '../../../../mesh/io/handshake-probe.js';
-import { systemRandom } from '../../../../sys/random.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { networkPassword } from '../../../support/members.js';
 

@@ -1,9 +1,9 @@
 /** Tests LAN discovery: the announcement format, and which announced routers are dialled. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
-import { encodeUtf8 } from '../../../../core/bytes.js';
-import { parseIp } from '../../../../core/ip.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   decodeLanAnnouncement,
   deriveLanAnnouncementKey,

@@ -1,12 +1,12 @@
 /** Tests how host names are certified, how conflicts are decided, and what DNS then resolves. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../../core/bytes.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { parseDnsRecordData } from '../../../../dns/record-data.js';
-import { HostNaming } from '../../../../membership/host-naming.js';
+import { HostNaming } from '../../../../features/membership/host-naming.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';

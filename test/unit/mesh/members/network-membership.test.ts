@@ -7,10 +7,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { encodeUtf8, toHex } from '../../../../core/bytes.js';
-import { isSignedBy, SigningKey } from '../../../../core/crypto/host-key.js';
-import { MAX_PEERS } from '../../../../core/limits.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.js';
+import { MAX_PEERS } from '../../../../lib/core/limits.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { MembershipExchange } from '../../../../mesh/members/membership-exchange.js';
 import {
   encodeMembershipMessage,

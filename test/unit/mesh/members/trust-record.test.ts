@@ -1,10 +1,10 @@
 /** Tests the encoding and the size limits of trust records and membership messages. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, toHex } from '../../../../core/bytes.js';
-import { isSignedBy, SigningKey } from '../../../../core/crypto/host-key.js';
-import { DecodeError } from '../../../../core/errors.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { concatBytes, toHex } from '../../../../lib/core/bytes.js';
+import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,

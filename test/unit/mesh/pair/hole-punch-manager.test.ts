@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseEndpoint, parseIp } from '../../../../core/ip.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { parseEndpoint, parseIp } from '../../../../lib/core/ip.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { TransportConnectionParams } from '../../../../mesh/overlay-transport.js';
 import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
 import {

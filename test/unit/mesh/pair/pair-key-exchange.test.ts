@@ -4,10 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { toHex } from '../../../../core/bytes.js';
-import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
-import { NoiseHandshake } from '../../../../core/crypto/noise.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { toHex } from '../../../../lib/core/bytes.js';
+import { HOST_KEY_BYTES, HostKey } from '../../../../lib/core/crypto/host-key.js';
+import { NoiseHandshake } from '../../../../lib/core/crypto/noise.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { PairKey } from '../../../../mesh/overlay-transport.js';
 import type { NatCandidate } from '../../../../mesh/pair/nat-candidates.js';
 import {

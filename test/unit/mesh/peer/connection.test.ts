@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, equalBytes, fromHex, toHex } from '../../../../core/bytes.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
-import { parsePeerName } from '../../../../core/peer-name.js';
+import { concatBytes, encodeUtf8, equalBytes, fromHex, toHex } from '../../../../lib/core/bytes.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import { CONTROL_TAG } from '../../../../mesh/control-message.js';
 import { createLocalCloseReason } from '../../../../mesh/peer/close-reasons.js';
-import { systemRandom } from '../../../../sys/random.js';
 import {
   ConnectionRig,
   type ConnectionRigOptions,

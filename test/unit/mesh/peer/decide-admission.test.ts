@@ -3,8 +3,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../core/ip.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { parseCidr } from '../../../../lib/core/ip.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
 import {
   type AdmissionMeshState,

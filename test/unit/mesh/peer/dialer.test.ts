@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { parseIp } from '../../../../core/ip.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
   CLOSE_CODE_LEGACY_PEER_OVER_IPV6,

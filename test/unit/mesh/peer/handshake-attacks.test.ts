@@ -5,12 +5,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
 import {
   deriveSessionKey,
   keyPairFromPrivateKey,
   secretboxOpen,
-} from '../../../../core/crypto/nacl.js';
+} from '../../../../lib/core/crypto/nacl.js';
 import { encodeFeatures } from '../../../../mesh/peer/handshake-features.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';

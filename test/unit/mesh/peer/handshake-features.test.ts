@@ -1,8 +1,8 @@
 /** Tests the handshake feature map against vectors that Weave Net 2 accepted or rejected. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ProtocolError } from '../../../../core/errors.js';
-import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { ProtocolError } from '../../../../lib/core/errors.js';
+import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import {
   buildHandshakeFeatureMap,
   decodeFeatures,

@@ -5,9 +5,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
-import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
-import { parsePeerName } from '../../../../core/peer-name.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.js';
+import { secretboxOpen, secretboxSeal } from '../../../../lib/core/crypto/nacl.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import { decodeFeatures } from '../../../../mesh/peer/handshake-features.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';

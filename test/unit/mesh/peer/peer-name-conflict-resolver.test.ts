@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { HostKey } from '../../../../core/crypto/host-key.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { HostKey } from '../../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,

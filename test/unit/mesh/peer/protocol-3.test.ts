@@ -4,11 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8 } from '../../../../core/bytes.js';
-import { formatNetworkPassword } from '../../../../core/crypto/network-password.js';
-import type { Random } from '../../../../core/random.js';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.js';
+import type { Random } from '../../../../lib/core/random.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import { CONTROL_TAG } from '../../../../mesh/control-message.js';
-import { systemRandom } from '../../../../sys/random.js';
 import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
 import { searchSize } from '../../../support/thoroughness.js';
 

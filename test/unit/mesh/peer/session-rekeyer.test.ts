@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
-import { MessageCipher } from '../../../../core/crypto/noise.js';
-import { X25519KeyPair } from '../../../../core/crypto/x25519-key-pair.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { MessageCipher } from '../../../../lib/core/crypto/noise.js';
+import { X25519KeyPair } from '../../../../lib/core/crypto/x25519-key-pair.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import type { SessionCiphers } from '../../../../mesh/peer/frame-codec.js';
 import {
   REKEY_INTERVAL_MS,
   type RekeyAction,
   SessionRekeyer,
 } from '../../../../mesh/peer/session-rekeyer.js';
-import { systemRandom } from '../../../../sys/random.js';
 
 const ASK = 0;
 const ANSWER = 1;

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
-import { parsePeerName } from '../../../../core/peer-name.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import {
   CONTROL_TAG,
   decodeGossip,

@@ -1,10 +1,10 @@
 /** Tests the replicated record store, in which only a record's origin host may publish it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8, toHex } from '../../../../core/bytes.js';
-import { HostKey } from '../../../../core/crypto/host-key.js';
-import { DecodeError } from '../../../../core/errors.js';
-import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { decodeUtf8, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { HostKey } from '../../../../lib/core/crypto/host-key.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.js';
 import { RecordStore } from '../../../../mesh/records/record-store.js';

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../core/errors.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   decodeCompactTopology,
   type TopologyEntryUpdate,

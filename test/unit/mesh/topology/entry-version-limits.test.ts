@@ -1,7 +1,7 @@
 /** Tests that a host can always override a topology entry that another member forged for it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
 import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.js';
 import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';

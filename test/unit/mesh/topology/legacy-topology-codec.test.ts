@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { fromHex, toHex } from '../../../../core/bytes.js';
-import { DecodeError } from '../../../../core/errors.js';
-import { GobEncoder, gob } from '../../../../core/gob/index.js';
-import { splitGobValues } from '../../../../core/gob/split-stream.js';
+import { fromHex, toHex } from '../../../../lib/core/bytes.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import { GobEncoder, gob } from '../../../../lib/core/gob/index.js';
+import { splitGobValues } from '../../../../lib/core/gob/split-stream.js';
 import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import {
   comparable,

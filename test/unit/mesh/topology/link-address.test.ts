@@ -1,7 +1,7 @@
 /** Tests the encoding of link addresses in topology gossip, which legacy peers also parse. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../core/ip.js';
+import type { Ip } from '../../../../lib/core/ip.js';
 import {
   formatLinkAddress,
   listDiallableAddresses,

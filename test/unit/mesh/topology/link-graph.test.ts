@@ -1,7 +1,7 @@
 /** Tests that updating the link graph incrementally gives the same result as rebuilding it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { LinkGraphBuilder, type PeerRoutingInput } from '../../../../mesh/topology/link-graph.js';
 import { forSeeds } from '../../../sim/world/seeded-random.js';
 

@@ -1,7 +1,7 @@
 /** Tests how routers in a large network select the peers that they stay connected to. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   findHashRingNeighbours,
   HashRings,

@@ -5,10 +5,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { fromHex } from '../../../../core/bytes.js';
-import { DecodeError, ProtocolError } from '../../../../core/errors.js';
-import { MAX_PEERS } from '../../../../core/limits.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { fromHex } from '../../../../lib/core/bytes.js';
+import { DecodeError, ProtocolError } from '../../../../lib/core/errors.js';
+import { MAX_PEERS } from '../../../../lib/core/limits.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Clock } from '../../../../core/clock.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { Clock } from '../../../../lib/core/clock.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   ROUTE_RECALCULATION_DELAY_MS,
   RouteScheduler,

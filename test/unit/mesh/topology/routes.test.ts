@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import { LinkGraphBuilder } from '../../../../mesh/topology/link-graph.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { SHORT_ID_COUNT, ShortIdRegistry } from '../../../../mesh/topology/short-id-registry.js';
 import { seededRandom } from '../../../support/topology.js';
 

@@ -1,8 +1,8 @@
 /** Tests outgoing topology gossip: merging, message size limits and memory use. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
-import { type PeerName, UNKNOWN_PEER } from '../../../../core/peer-name.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.js';
+import { type PeerName, UNKNOWN_PEER } from '../../../../lib/core/peer-name.js';
 import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { TopologyChannel } from '../../../../mesh/topology/topology-channel.js';

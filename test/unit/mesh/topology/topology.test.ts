@@ -1,7 +1,7 @@
 /** Tests when changes to local links are announced to neighbours. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { TOPOLOGY_ANNOUNCEMENT_DELAY_MS, Topology } from '../../../../mesh/topology/topology.js';
 import { seededRandom } from '../../../support/topology.js';
 

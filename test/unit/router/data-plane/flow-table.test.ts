@@ -1,7 +1,7 @@
 /** Tests building flow statistics from the headers of sampled frames. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex } from '../../../../core/bytes.js';
+import { fromHex } from '../../../../lib/core/bytes.js';
 import { FLOW_MEASUREMENT_PERIOD_MS, FlowTable } from '../../../../router/data-plane/flow-table.js';
 
 const MACS = '020000000001020000000002';

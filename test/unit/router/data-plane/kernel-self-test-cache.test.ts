@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { KernelSelfTestCache } from '../../../../router/data-plane/kernel-self-test-cache.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { newHealth } from '../../../support/env.js';

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { type Logger, silentLogger } from '../../../../core/log.js';
-import { ShutdownCoordinator } from '../../../../core/shutdown-coordinator.js';
+import { type Logger, silentLogger } from '../../../../lib/core/log.js';
+import { ShutdownCoordinator } from '../../../../lib/core/shutdown-coordinator.js';
 import { lookUpClientUid } from '../../../../router/http/client-uid.js';
 import { createRouterHttpApi } from '../../../../router/http/index.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';

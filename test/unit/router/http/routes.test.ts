@@ -8,9 +8,9 @@ import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { createHttpTransport } from '../../../../api/io/http-transport.js';
-import { RequestError } from '../../../../core/errors.js';
-import { silentLogger } from '../../../../core/log.js';
+import { createHttpTransport } from '../../../../lib/api/io/http-transport.js';
+import { RequestError } from '../../../../lib/core/errors.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
   createApiHandler,

@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MANIFEST_ENV_VARIABLES_BY_OPTION } from '../../../../kubernetes/options.js';
+import { MANIFEST_ENV_VARIABLES_BY_OPTION } from '../../../../features/kubernetes/options.js';
 import type { FileReader } from '../../../../router/options/load-password.js';
 import { type OptionName, optionSpecs } from '../../../../router/options/option-table.js';
 import { parseStartupAction } from '../../../../router/options/router-config.js';

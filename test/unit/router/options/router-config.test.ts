@@ -6,10 +6,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
 import fc from 'fast-check';
-import { DEFAULT_PASSWORD_PATH } from '../../../../api/default-addresses-and-paths.js';
-import { decodeUtf8 } from '../../../../core/bytes.js';
-import { parseCidr, parseIp } from '../../../../core/ip.js';
-import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/default-addresses-and-paths.js';
+import { decodeUtf8 } from '../../../../lib/core/bytes.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.js';
 import { type FileReader, redactArguments } from '../../../../router/options/load-password.js';
 import { dashesOf, unsupportedOptions } from '../../../../router/options/option-table.js';
@@ -60,7 +60,7 @@ function refused(argv: readonly string[], given: Given = {}): string {
 
 test('uses the default configuration when no options are given', () => {
   const { config, password, warnings, optionsForLog } = loaded([]);
-  // The Docker defaults are checked in test/unit/docker/options.test.ts.
+  // The Docker defaults are checked in test/unit/features/docker/options.test.ts.
   const { docker: _, ...rest } = config;
   assert.deepEqual(rest, {
     host: [],

@@ -4,11 +4,14 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { decodeUtf8 } from '../../../../core/bytes.js';
-import { isGuessablePsk, parseNetworkPassword } from '../../../../core/crypto/network-password.js';
+import { decodeUtf8 } from '../../../../lib/core/bytes.js';
+import {
+  isGuessablePsk,
+  parseNetworkPassword,
+} from '../../../../lib/core/crypto/network-password.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import type { LoadedConfig } from '../../../../router/options/router-config.js';
 import { ensureNetworkPassword } from '../../../../router/peers/ensure-network-password.js';
-import { systemRandom } from '../../../../sys/random.js';
 
 test('an empty password file is filled with a generated password unless the host has peers or is a member', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));

@@ -1,8 +1,8 @@
 /** Tests the network settings that are sent to a joining host. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../core/ip.js';
-import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
+import { parseCidr } from '../../../../lib/core/ip.js';
+import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.js';
 import type { RouterConfig } from '../../../../router/options/router-config.js';
 import { collectNetworkOptions } from '../../../../router/peers/network-wide-options.js';
 

@@ -1,8 +1,8 @@
 /** Tests which connection targets the router saves for its next start. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parsePeerName } from '../../../../core/peer-name.js';
-import { ShutdownCoordinator } from '../../../../core/shutdown-coordinator.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import { ShutdownCoordinator } from '../../../../lib/core/shutdown-coordinator.js';
 import { PeerCommands, type PeerCommandsDeps } from '../../../../router/peers/peer-commands.js';
 import {
   PeerConnectionService,

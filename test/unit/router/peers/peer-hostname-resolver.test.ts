@@ -1,8 +1,8 @@
 /** Tests retrying connection targets whose names do not resolve at startup. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
-import { parseIp } from '../../../../core/ip.js';
-import { silentLogger } from '../../../../core/log.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.js';
 import { PeerHostnameResolver } from '../../../../router/peers/peer-hostname-resolver.js';
 

@@ -1,7 +1,7 @@
 /** Tests choosing the peer name and the connection targets at startup. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parsePeerName } from '../../../../core/peer-name.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import { chooseInitialPeers } from '../../../../router/peers/choose-initial-peers.js';
 import { choosePeerName, type PeerNameInput } from '../../../../router/peers/choose-peer-name.js';
 import { peerNameFromSystemId } from '../../../../router/peers/derive-peer-name.js';

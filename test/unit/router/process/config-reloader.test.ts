@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../../core/bytes.js';
-import { silentLogger } from '../../../../core/log.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.js';
 import { ConfigReloader } from '../../../../router/process/config-reloader.js';
 import { newHealth } from '../../../support/env.js';

@@ -1,7 +1,7 @@
 /** Tests readiness and watchdog notifications to systemd. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { SystemdNotifier } from '../../../../router/process/systemd-notifier.js';
 
 test('systemd notifications are skipped if no socket is configured, and a missing socket causes only a warning', () => {

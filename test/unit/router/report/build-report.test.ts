@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../api/status-report.js';
-import { parseMac } from '../../../../core/mac.js';
-import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import { createWarning, fixByCommand } from '../../../../core/problem.js';
-import { stringifyReportJson } from '../../../../core/report-json.js';
 import type { LinkStatus } from '../../../../fastdp/status.js';
+import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import { parseMac } from '../../../../lib/core/mac.js';
+import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
+import { createWarning, fixByCommand } from '../../../../lib/core/problem.js';
+import { stringifyReportJson } from '../../../../lib/core/report-json.js';
 import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/health-warnings.js';
 import { buildReport } from '../../../../router/report/build-report.js';

@@ -1,7 +1,7 @@
 /** Tests the router's readiness and liveness checks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parsePeerName } from '../../../../core/peer-name.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import type {
   ConnectionStatus,
   PeerStatus,

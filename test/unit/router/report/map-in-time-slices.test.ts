@@ -1,7 +1,7 @@
 /** Tests that large outputs are produced in pieces, between which the event loop runs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { splitReportJson } from '../../../../core/report-json.js';
+import { splitReportJson } from '../../../../lib/core/report-json.js';
 import { mapInTimeSlices } from '../../../../router/report/map-in-time-slices.js';
 
 test('mapInTimeSlices yields to the event loop when processing an item takes too long', async () => {

@@ -1,7 +1,7 @@
 /** Tests the event loop delay metric. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { TICK_MS } from '../../../../core/io/periodic-task.js';
+import { TICK_MS } from '../../../../lib/core/io/periodic-task.js';
 import { startEventLoopDelayGauge } from '../../../../router/report/process-metrics.js';
 
 test('the event loop delay is the lateness of the shared timer since the last scrape', async (t) => {

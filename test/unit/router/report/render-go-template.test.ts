@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { RequestError } from '../../../../core/errors.js';
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../core/report-json.js';
+import { RequestError } from '../../../../lib/core/errors.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../lib/core/report-json.js';
 import { renderReportTemplate } from '../../../../router/report/render-go-template.js';
 
 const MAX_CHARS = 16 * 1024 * 1024;

@@ -1,7 +1,7 @@
 /** Compares the status output with output recorded from Weave Net 2 for the same reports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../api/status-report.js';
+import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { emptyReport } from '../../../support/fakes/reporter.js';
 import { loadVectors } from '../../../support/vectors.js';

@@ -7,25 +7,25 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { StateFileName } from '../../../../api/host-resource-names.js';
-import { saveJoinHistory } from '../../../../api/join/io/join-history.js';
-import { savePendingJoin } from '../../../../api/join/io/pending-join.js';
-import { encodeUtf8 } from '../../../../core/bytes.js';
-import { systemClock } from '../../../../core/clock.js';
-import { HostKey } from '../../../../core/crypto/host-key.js';
-import { silentLogger as log } from '../../../../core/log.js';
-import { peerNameFromNumber } from '../../../../core/peer-name.js';
+import { NodeFileManager } from '../../../../features/kubernetes/node/node-file-manager.js';
+import { JoinService } from '../../../../features/membership/join-service.js';
+import { MembershipStore } from '../../../../features/membership/membership-store.js';
 import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
-import { NodeFileManager } from '../../../../kubernetes/node/node-file-manager.js';
-import { JoinService } from '../../../../membership/join-service.js';
-import { MembershipStore } from '../../../../membership/membership-store.js';
+import { StateFileName } from '../../../../lib/api/host-resource-names.js';
+import { saveJoinHistory } from '../../../../lib/api/join/io/join-history.js';
+import { savePendingJoin } from '../../../../lib/api/join/io/pending-join.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { systemClock } from '../../../../lib/core/clock.js';
+import { HostKey } from '../../../../lib/core/crypto/host-key.js';
+import { silentLogger as log } from '../../../../lib/core/log.js';
+import { peerNameFromNumber } from '../../../../lib/core/peer-name.js';
+import { systemRandom as random } from '../../../../lib/sys/random.js';
 import {
   checkStateFiles,
   findDamagedStateFiles,
   recordDeletedState,
 } from '../../../../router/state/check-state-files.js';
 import { StateStore } from '../../../../router/state/state-store.js';
-import { systemRandom as random } from '../../../../sys/random.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
 import { newHealth, testEnv } from '../../../support/env.js';

@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import { readServiceUnit, type ServiceUnit } from '../../../../api/io/service-unit.js';
+import { readServiceUnit, type ServiceUnit } from '../../../../lib/api/io/service-unit.js';
 import {
   assessInstallation,
   type InstallationFacts,

@@ -4,7 +4,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { SuccessorProcess } from '../../../../router/upgrade/successor-process.js';
 import { waitFor } from '../../../support/wait.js';
 

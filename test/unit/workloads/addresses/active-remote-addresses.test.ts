@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseSocketTable } from '../../../../core/io/socket-table.js';
+import { parseSocketTable } from '../../../../lib/core/io/socket-table.js';
 
 import { listActiveRemoteAddresses } from '../../../../workloads/addresses/active-remote-addresses.js';
 

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Cidr, parseCidr } from '../../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { type Cidr, parseCidr } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import {
   AddressAssigner,
   type AddressAssignerDeps,

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import type { Mac } from '../../../../core/mac.js';
-import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
+import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { Mac } from '../../../../lib/core/mac.js';
+import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
 import {
   findConfiguredAddresses,
   findExistingAllocations,

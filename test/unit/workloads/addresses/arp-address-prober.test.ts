@@ -5,10 +5,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
-import { silentLogger } from '../../../../core/log.js';
-import type { Mac } from '../../../../core/mac.js';
-import type { ArpReply } from '../../../../sys/ethernet/arp-probe.js';
+import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import type { Mac } from '../../../../lib/core/mac.js';
+import type { ArpReply } from '../../../../lib/sys/ethernet/arp-probe.js';
 import {
   ArpAddressProber,
   type ArpProbeTransport,

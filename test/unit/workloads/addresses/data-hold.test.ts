@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
 import {
   AddressService,

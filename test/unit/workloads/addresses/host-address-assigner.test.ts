@@ -1,7 +1,7 @@
 /** Tests when a host automatically assigns itself an overlay address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
+import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
 import {
   decideHostAddressAssignment,
   HostAddressAssigner,

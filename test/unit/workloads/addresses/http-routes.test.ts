@@ -4,8 +4,8 @@ import { request } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { RequestError } from '../../../../core/errors.js';
-import { silentLogger } from '../../../../core/log.js';
+import { RequestError } from '../../../../lib/core/errors.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
   createApiHandler,

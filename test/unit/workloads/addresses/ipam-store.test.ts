@@ -15,8 +15,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import fc from 'fast-check';
-import { type Logger, silentLogger } from '../../../../core/log.js';
 import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/allocator-types.js';
+import { type Logger, silentLogger } from '../../../../lib/core/log.js';
 import { IpamJournal } from '../../../../workloads/addresses/ipam-journal.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 

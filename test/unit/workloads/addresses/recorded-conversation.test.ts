@@ -1,21 +1,21 @@
 /** Replays IPAM API requests recorded from Weave Net 2 against a real allocator. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { systemClock } from '../../../../core/clock.js';
-import { RequestError } from '../../../../core/errors.js';
-import { silentLogger } from '../../../../core/log.js';
-import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
 import { IpamClient } from '../../../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../../../ipam/io/stall-detection.js';
+import { systemClock } from '../../../../lib/core/clock.js';
+import { RequestError } from '../../../../lib/core/errors.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
   createApiHandler,
   selectRoutesForListener,
 } from '../../../../router/http/request-handler.js';
-import { systemRandom } from '../../../../sys/random.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';

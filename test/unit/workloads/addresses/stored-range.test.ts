@@ -5,9 +5,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatCidr, parseCidr } from '../../../../core/ip.js';
-import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
-import { formatProblem } from '../../../../core/problem.js';
+import { formatCidr, parseCidr } from '../../../../lib/core/ip.js';
+import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.js';
+import { formatProblem } from '../../../../lib/core/problem.js';
 import type { IpamConfig } from '../../../../workloads/addresses/options.js';
 import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/stored-range.js';
 

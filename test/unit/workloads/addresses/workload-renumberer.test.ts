@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import { parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import type { AttachedWorkload } from '../../../../host/linux/link-state.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../../../ipam/allocator-types.js';
+import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
   formatRenumberedWorkload,
   WorkloadRenumberer,

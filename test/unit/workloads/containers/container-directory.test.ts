@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { toHex } from '../../../../core/bytes.js';
-import type { ContainerHealth } from '../../../../core/container-types.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
+import { toHex } from '../../../../lib/core/bytes.js';
+import type { ContainerHealth } from '../../../../lib/core/container-types.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
 import { RecordStore } from '../../../../mesh/records/record-store.js';

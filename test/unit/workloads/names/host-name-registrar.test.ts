@@ -2,13 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/container-types.js';
-import { toDnsLabel } from '../../../../core/domain-name.js';
-import { silentLogger } from '../../../../core/log.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/container-types.js';
+import { toDnsLabel } from '../../../../lib/core/domain-name.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
 
 const DOMAIN = 'weave.local.';

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
 import { testEnv } from '../../../support/env.js';
 

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { systemClock } from '../../../../core/clock.js';
-import { HealthTracker } from '../../../../core/health-tracker.js';
-import { silentLogger as log } from '../../../../core/log.js';
+import { systemClock } from '../../../../lib/core/clock.js';
+import { HealthTracker } from '../../../../lib/core/health-tracker.js';
+import { silentLogger as log } from '../../../../lib/core/log.js';
 import { SplitDns } from '../../../../workloads/names/split-dns.js';
 import { problemLines } from '../../../support/problems.js';
 

@@ -1,9 +1,9 @@
 /** Tests that a VM cannot take a DNS name that is in use. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../core/ip.js';
-import type { PeerName } from '../../../../core/peer-name.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
+import type { Ip } from '../../../../lib/core/ip.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-name-registrar.js';
 
 const DB = 'mac:52:54:00:00:00:50';

@@ -1,11 +1,11 @@
 /** Tests how the DNS names of workloads and containers are derived, registered and removed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseComposeReplica } from '../../../../core/compose-labels.js';
-import type { ContainerInfo } from '../../../../core/container-types.js';
-import { parseCidr } from '../../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import { silentLogger } from '../../../../core/log.js';
+import { parseComposeReplica } from '../../../../lib/core/compose-labels.js';
+import type { ContainerInfo } from '../../../../lib/core/container-types.js';
+import { parseCidr } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { deriveContainerFqdn } from '../../../../workloads/names/container-fqdn.js';
 import type { ContainerNamingRules } from '../../../../workloads/names/options.js';
 import { WorkloadDnsNameRegistrar } from '../../../../workloads/names/workload-name-registrar.js';

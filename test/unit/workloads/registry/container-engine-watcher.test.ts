@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { silentLogger } from '../../../../core/log.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { ContainerEngineWatcher } from '../../../../workloads/registry/container-engine-watcher.js';
 import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-availability.js';
 import { waitFor } from '../../../support/wait.js';

@@ -1,8 +1,8 @@
 /** Tests the desired configuration of a workload's interface for different host states. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatCidr, parseCidr } from '../../../../core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { formatCidr, parseCidr } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,

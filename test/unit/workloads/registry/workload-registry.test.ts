@@ -4,8 +4,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ContainerState } from '../../../../core/container-types.js';
-import { formatProblem } from '../../../../core/problem.js';
+import type { ContainerState } from '../../../../lib/core/container-types.js';
+import { formatProblem } from '../../../../lib/core/problem.js';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,

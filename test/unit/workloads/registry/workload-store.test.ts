@@ -9,8 +9,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
-import { silentLogger } from '../../../../core/log.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
 import {
   WorkloadStore,

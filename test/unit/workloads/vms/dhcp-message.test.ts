@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../core/ip.js';
-import { parseMac } from '../../../../core/mac.js';
+import type { Ip } from '../../../../lib/core/ip.js';
+import { parseMac } from '../../../../lib/core/mac.js';
 import {
   buildDhcpReply,
   DhcpMessageType,

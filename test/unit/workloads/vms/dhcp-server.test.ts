@@ -1,8 +1,8 @@
 /** Tests which host answers a VM's DHCP request, when it answers, and with which address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../core/ip.js';
-import type { Mac } from '../../../../core/mac.js';
+import type { Ip } from '../../../../lib/core/ip.js';
+import type { Mac } from '../../../../lib/core/mac.js';
 import { type DhcpMessage, DhcpMessageType } from '../../../../workloads/vms/dhcp-message.js';
 import { DhcpServer } from '../../../../workloads/vms/dhcp-server.js';
 

@@ -1,8 +1,8 @@
 /** Tests which addresses are reserved for VMs, and for how long. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ip, parseCidr } from '../../../../core/ip.js';
-import { parseMac } from '../../../../core/mac.js';
+import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
+import { parseMac } from '../../../../lib/core/mac.js';
 import {
   type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,

@@ -2,9 +2,10 @@
  * Builds TCP and UDP frames for offload tests, using a simple reference implementation of the
  * Internet checksum.
  */
-import { toHex } from '../../../../../core/bytes.js';
+
 import { GsoFrame } from '../../../../../fastdp/packet/gso-frame.js';
 import { TCP, UDP } from '../../../../../fastdp/packet/transport-protocol.js';
+import { toHex } from '../../../../../lib/core/bytes.js';
 
 export interface IpFrameSpec {
   /** Whether to build a UDP frame instead of TCP. The TCP-specific fields are then ignored. */

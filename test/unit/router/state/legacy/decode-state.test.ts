@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { DecodeError } from '../../../../../core/errors.js';
-import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../core/numeric-ipv4.js';
-import { formatPeerName } from '../../../../../core/peer-name.js';
+import { DecodeError } from '../../../../../lib/core/errors.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../lib/core/numeric-ipv4.js';
+import { formatPeerName } from '../../../../../lib/core/peer-name.js';
 import { readBoltBucket } from '../../../../../router/state/legacy/boltdb-reader.js';
 import {
   type LegacyRouterState,

@@ -6,9 +6,9 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, utimesSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type Cidr, parseCidr } from '../../../../../core/ip.js';
-import { type Logger, silentLogger } from '../../../../../core/log.js';
-import { type PeerName, parsePeerName } from '../../../../../core/peer-name.js';
+import { type Cidr, parseCidr } from '../../../../../lib/core/ip.js';
+import { type Logger, silentLogger } from '../../../../../lib/core/log.js';
+import { type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.js';
 import { checkLegacyDatabase } from '../../../../../router/state/legacy/check-database-after-import.js';
 import { importLegacyDatabase } from '../../../../../router/state/legacy/import-database.js';
 import { StateStore } from '../../../../../router/state/state-store.js';

@@ -1,0 +1,185 @@
+/**
+ * Draws the network map: hosts on a circle, and connections as lines whose width shows the traffic.
+ */
+import { useContext, useRef } from 'preact/hooks';
+import { type HostStatusSummary, OverviewLinkState } from '../../../lib/api/network-overview.js';
+import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
+import { StatusMarker, ToggleHost } from './controls.js';
+import { useWidth } from './hooks.js';
+import { computeMapLayout, LABEL_GAP_PX, type MapHostPosition } from './map-layout.js';
+import { measureText, truncateToWidth } from './text-width.js';
+import { hostId, type NetworkStatus } from './use-network-status.js';
+
+/**
+ * Controls the curvature of connection lines. Smaller values bend the lines further towards the
+ * centre of the map.
+ */
+const BEND = 0.4;
+/** The minimum and maximum width of a host's label. */
+const MIN_NAME_PX = 80;
+const MAX_NAME_PX = 150;
+const FONT = '13px system-ui, sans-serif';
+const ARROW_STEPS: Readonly<Record<string, number>> = {
+  ArrowRight: 1,
+  ArrowDown: 1,
+  ArrowLeft: -1,
+  ArrowUp: -1,
+};
+
+/** The properties of the map and of the matrix. Hosts are identified by their index. */
+export interface DiagramProps {
+  readonly network: NetworkStatus;
+  readonly selectedHost: number | null;
+  /** The hosts that match the search. */
+  readonly matchingHosts: ReadonlySet<number>;
+}
+
+export function NetworkMap({ network, selectedHost, matchingHosts }: DiagramProps) {
+  const { hosts } = network;
+  const toggleHost = useContext(ToggleHost);
+  const container = useRef<HTMLDivElement>(null);
+  const width = useWidth(container);
+  const texts = hosts.flatMap((host) => [host.nickname, secondLineOf(host)]);
+  const longest = Math.max(...texts.map((text) => measureText(text, FONT)));
+  const wanted = Math.min(Math.max(longest + LABEL_GAP_PX, MIN_NAME_PX), MAX_NAME_PX);
+  const labelPx = Math.min(wanted, 0.3 * width);
+  // Reserve space for at least two hosts on the map. If the network has only one host, the second
+  // space shows a placeholder labelled "next host".
+  const { top, height, hostPositions } = computeMapLayout(
+    Math.max(2, hosts.length),
+    width,
+    labelPx,
+  );
+  const onKeyDown = (event: KeyboardEvent, host: HostStatusSummary, index: number): void => {
+    const step = ARROW_STEPS[event.key];
+    if (event.key === 'Enter' || event.key === ' ') toggleHost(host);
+    else if (step === undefined) return;
+    else {
+      const options = container.current?.querySelectorAll<SVGElement>('[role=option]');
+      options?.[(index + step + hosts.length) % hosts.length]?.focus();
+    }
+    event.preventDefault();
+  };
+  return (
+    <div ref={container} id="map-place">
+      <svg
+        id="map"
+        class={selectedHost === null ? undefined : 'choosing'}
+        // biome-ignore lint/a11y/noNoninteractiveElementToInteractiveRole: SVG has no lists.
+        role="listbox"
+        aria-label="Hosts; use the arrow keys to navigate"
+        viewBox={`${-width / 2} ${top} ${width} ${height}`}
+        height={Math.ceil(height)}
+      >
+        <Links network={network} places={hostPositions} selected={selectedHost} />
+        {hosts.length === 1 && <NextHost places={hostPositions} />}
+        {hosts.map((host, index) => {
+          const { x, y, label } = hostPositions[index] as MapHostPosition;
+          const fit = (text: string): string => truncateToWidth(text, labelPx - LABEL_GAP_PX, FONT);
+          return (
+            <g
+              key={hostId(host)}
+              class={`${host.level} ${host.state}${matchingHosts.has(index) ? '' : ' faded'}`}
+              transform={`translate(${x} ${y})`}
+              role="option"
+              // Only one host on the map can be reached with the Tab key. The arrow keys then move
+              // the focus between hosts.
+              tabindex={index === (selectedHost ?? 0) ? 0 : -1}
+              aria-selected={index === selectedHost}
+              onClick={() => toggleHost(host)}
+              onKeyDown={(event) => onKeyDown(event, host, index)}
+            >
+              <title>{describe(host)}</title>
+              {host.state === 'self' && host.level === 'ok' && <circle class="halo" r={10} />}
+              <StatusMarker level={host.level} />
+              <text x={label.x} y={label.y} text-anchor={label.anchor}>
+                {fit(host.nickname)}
+              </text>
+              <text x={label.x} y={label.y + 15} text-anchor={label.anchor} class="measure">
+                {fit(secondLineOf(host))}
+              </text>
+            </g>
+          );
+        })}
+      </svg>
+    </div>
+  );
+}
+
+/** Returns a short status for a host: its packet loss, RTT or state. */
+function shortStatus({ state, path }: HostStatusSummary): string {
+  if (state === 'lossy') return `${path?.lossPercent} % loss`;
+  if (path === null || path.milliseconds === null) return HOST_STATE_LABELS[state];
+  return formatLatency(path.milliseconds);
+}
+
+const secondLineOf = (host: HostStatusSummary): string =>
+  host.state === 'self' ? (host.address ?? 'this host') : shortStatus(host);
+
+/** Returns a host's tooltip and accessible name, which must contain both lines of its label. */
+const describe = (host: HostStatusSummary): string =>
+  `${host.nickname}: ${[...new Set([secondLineOf(host), shortStatus(host)])].join(', ')}`;
+
+function NextHost({ places: [from, to] }: { places: readonly MapHostPosition[] }) {
+  const { x = 0, y = 0 } = to ?? {};
+  return (
+    <>
+      <path class="next" d={`M${(from?.x ?? 0) + 12} ${y}H${x - 7}`} />
+      <circle class="next" cx={x} cy={y} r={6} />
+      <text class="measure" x={x + LABEL_GAP_PX} y={y + 4}>
+        next host
+      </text>
+    </>
+  );
+}
+
+function Links(props: {
+  network: NetworkStatus;
+  places: readonly MapHostPosition[];
+  selected: number | null;
+}) {
+  const { network, places, selected } = props;
+  return listLinks(network).map(({ from, to, kind }) => {
+    const a = places[from] as MapHostPosition;
+    const b = places[to] as MapHostPosition;
+    const { sent = 0, received = 0 } =
+      network.rates.get(network.hosts[from + to]?.name ?? null) ?? {};
+    const load = from === 0 || to === 0 ? sent + received : 0;
+    // The line width shows the traffic on a logarithmic scale: 1 px below 10 kbit/s, 2 px from 10
+    // kbit/s, 3 px from 100 kbit/s, and so on.
+    const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
+    return (
+      <path
+        key={`${from} ${to}`}
+        class={`link ${kind}${from === selected || to === selected ? ' chosen' : ''}`}
+        stroke-width={kind === 'works' ? width : 2.5}
+        d={`M${a.x} ${a.y}Q${BEND * (a.x + b.x)} ${BEND * (a.y + b.y)} ${b.x} ${b.y}`}
+      />
+    );
+  });
+}
+
+interface MapLink {
+  readonly from: number;
+  readonly to: number;
+  readonly kind: 'works' | 'warning' | 'fault';
+}
+
+/** Returns the lines of the map. Failing connections come last, so that they are drawn on top. */
+function listLinks({ hosts, links }: NetworkStatus): MapLink[] {
+  const lines: MapLink[] = [];
+  const direct = new Set<number>();
+  for (let at = 0; at < links.length; at += 3) {
+    const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
+    const isLocal = from === 0 || to === 0;
+    if (isLocal) direct.add(from + to);
+    const isDegraded =
+      state !== OverviewLinkState.works || (isLocal && hosts[from + to]?.level === 'warning');
+    lines.push({ from, to, kind: isDegraded ? 'warning' : 'works' });
+  }
+  for (const [to, { level, path }] of hosts.entries()) {
+    if (to === 0 || direct.has(to) || (level !== 'fault' && path === null)) continue;
+    lines.push({ from: 0, to, kind: level === 'ok' ? 'works' : level });
+  }
+  return lines.sort((a, b) => Number(a.kind !== 'works') - Number(b.kind !== 'works'));
+}

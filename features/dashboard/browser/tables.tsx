@@ -1,0 +1,270 @@
+/** The tables of workloads, rules, routes, flows, multicast groups, dropped frames and events. */
+import type { VNode } from 'preact';
+import { useState } from 'preact/hooks';
+import type { HealthLevel } from '../../../lib/api/host-state.js';
+import type { WorkloadState } from '../../../lib/api/network-overview.js';
+import { formatBitRate, formatEventSuffix } from '../../../lib/api/overview-format.js';
+import { Card, Command, CopyButton, HostButton, StatusIcon } from './controls.js';
+import { type Search, searchTermsOf } from './search.js';
+import type { NetworkStatus } from './use-network-status.js';
+
+/** Tables with more rows than this are truncated until the user clicks "Show all". */
+const MAX_ROWS = 40;
+const FIRST_ROWS = 25;
+const MAX_EVENTS = 8;
+
+interface TableProps {
+  readonly id: string;
+  readonly headings?: VNode;
+  /** The text to show if there are no rows. */
+  readonly emptyText: string;
+  readonly maxRows?: number;
+  /** The rows. Each needs a key, so that it keeps its focus and text selection when rows move. */
+  readonly children: readonly VNode[];
+}
+
+export function Table({ id, headings, emptyText, maxRows = MAX_ROWS, children: rows }: TableProps) {
+  const [isExpanded, setExpanded] = useState(false);
+  const isTruncated = rows.length > maxRows && !isExpanded;
+  const showAll = (
+    <button type="button" onClick={() => setExpanded(true)}>
+      Show all {rows.length}
+    </button>
+  );
+  return (
+    <table>
+      {headings && <thead>{headings}</thead>}
+      <tbody id={id}>
+        {isTruncated ? rows.slice(0, Math.min(maxRows, FIRST_ROWS)) : rows}
+        {(isTruncated || rows.length === 0) && (
+          <tr>
+            <td class="note" colSpan={9}>
+              {isTruncated ? showAll : emptyText}
+            </td>
+          </tr>
+        )}
+      </tbody>
+    </table>
+  );
+}
+
+/** Returns a row of column headings. The last column is right-aligned if `number` names it. */
+const headingRow = (texts: readonly string[], number?: string) => (
+  <tr>
+    {texts.map((text) => (
+      <th key={text}>{text}</th>
+    ))}
+    {number && <th class="number">{number}</th>}
+  </tr>
+);
+
+export interface TableCardProps {
+  readonly network: NetworkStatus;
+  readonly search: Search;
+}
+
+const WORKLOAD_LEVELS: Partial<Record<WorkloadState, HealthLevel>> = {
+  unhealthy: 'warning',
+  down: 'fault',
+};
+
+export function WorkloadTable({ network: { workloads, hosts }, search }: TableCardProps) {
+  const emptyText = search.isEmpty ? 'No workloads are attached' : 'No matching workloads';
+  const hasProjects = workloads.some(({ project }) => project !== null);
+  const headings = [
+    'Name',
+    ...(hasProjects ? ['Project'] : []),
+    'Host',
+    'State',
+    'Address',
+    'DNS name',
+  ];
+  const needsAttention = (state: WorkloadState): number => Number(state in WORKLOAD_LEVELS);
+  return (
+    <Card title="Workloads">
+      <Table id="workloads" headings={headingRow(headings)} emptyText={emptyText}>
+        {workloads
+          .filter((workload) =>
+            search.matches(...searchTermsOf(workload), hosts[workload.host ?? -1]?.nickname),
+          )
+          // These must stay visible when the table is truncated.
+          .sort((a, b) => needsAttention(b.state) - needsAttention(a.state))
+          .map(({ id, name, project, host, state, addresses, dnsNames: [dnsName] }) => (
+            <tr key={`${hosts[host ?? -1]?.name} ${id}`}>
+              <td>{name}</td>
+              {hasProjects && <td class={project ? undefined : 'none'}>{project ?? '–'}</td>}
+              <td>
+                <HostButton host={hosts[host ?? -1]} />
+              </td>
+              <td class={`state ${WORKLOAD_LEVELS[state] ?? ''}`}>{state}</td>
+              <td class={addresses.length > 0 ? 'address' : 'none'}>
+                {addresses.length === 0 && '–'}
+                {addresses.map((address) => (
+                  <div key={address}>
+                    <CopyButton>{address}</CopyButton>
+                  </div>
+                ))}
+              </td>
+              <td class={dnsName ? undefined : 'none'}>
+                {dnsName ? <CopyButton>{dnsName}</CopyButton> : '–'}
+              </td>
+            </tr>
+          ))}
+      </Table>
+    </Card>
+  );
+}
+
+export const RuleTable = ({ network, search }: TableCardProps) => (
+  <Card title="Rules">
+    <Table
+      id="rules"
+      headings={headingRow(['Rule', 'State', 'Origin'])}
+      emptyText="No matching rules"
+    >
+      {network.rules
+        .filter(({ rule }) => search.matches(rule))
+        .map(({ rule, origin, unmatchedReason }) => (
+          <tr key={rule}>
+            <td>{rule}</td>
+            {unmatchedReason === null ? (
+              <td>active</td>
+            ) : (
+              <td class="warning">matches nothing: {unmatchedReason}</td>
+            )}
+            <td class="note">{origin}</td>
+          </tr>
+        ))}
+    </Table>
+    <Table
+      id="denied"
+      headings={headingRow(['Denied in the last hour'], 'Packets')}
+      emptyText={search.isEmpty ? 'No denied connections' : 'No matching denied connections'}
+    >
+      {network.denied
+        .filter(({ flow }) => search.matches(flow))
+        .map(({ flow, packets }) => (
+          <tr key={flow}>
+            <td>{flow}</td>
+            <td class="number" data-label="denied packets">
+              {packets.toLocaleString('en')}
+            </td>
+          </tr>
+        ))}
+    </Table>
+    <p class="note">
+      Only connections denied on {network.hosts[0]?.nickname} are listed. For the others, run{' '}
+      <Command text="weave allow" /> on the destination's host.
+    </p>
+  </Card>
+);
+
+export const RouteTable = ({ network: { routes }, search }: TableCardProps) => (
+  <Card title="Routes">
+    <Table
+      id="routes"
+      headings={headingRow(['Network', 'Gateways', 'Notes'])}
+      emptyText="No matching routes"
+    >
+      {routes
+        .filter(({ network, gateways }) => search.matches(network, ...gateways))
+        .map(({ network, gateways, notes }) => (
+          <tr key={network}>
+            <td>{network}</td>
+            {gateways.length === 0 ? <td class="warning">none</td> : <td>{gateways.join(', ')}</td>}
+            <td class="note">{notes.join('; ')}</td>
+          </tr>
+        ))}
+    </Table>
+  </Card>
+);
+
+export const FlowTable = ({ network, search }: TableCardProps) => (
+  <Card title="Traffic">
+    <Table
+      id="flows"
+      headings={headingRow(['From', 'To', 'Service'], 'Rate')}
+      emptyText="No active flows"
+    >
+      {(network.flows ?? [])
+        .filter(({ from, to, service }) => search.matches(from, to, service))
+        .map(({ from, to, service, bytesPerSecond }) => (
+          <tr key={`${from} ${to} ${service}`}>
+            <td>{from}</td>
+            <td data-label="to">{to}</td>
+            <td>{service}</td>
+            <td class="number">{formatBitRate(8 * bytesPerSecond)}</td>
+          </tr>
+        ))}
+    </Table>
+  </Card>
+);
+
+export const MulticastTable = ({ network, search }: TableCardProps) => (
+  <Card title="Multicast">
+    <Table
+      id="groups"
+      headings={headingRow(['Group', 'From this host', 'To'])}
+      emptyText="No matching groups"
+    >
+      {network.groups
+        .filter(({ group, from, to }) => search.matches(group, ...from, ...to))
+        .map(({ group, from, to }) => (
+          <tr key={group}>
+            <td>{group}</td>
+            <td>{from.join('; ')}</td>
+            <td>{to.join('; ') || 'nobody'}</td>
+          </tr>
+        ))}
+    </Table>
+  </Card>
+);
+
+export const DropTable = ({ network }: { network: NetworkStatus }) => (
+  <details>
+    <summary>
+      <h2>Dropped frames</h2>
+    </summary>
+    <Table
+      id="drops"
+      headings={headingRow(['Dropped on this host since its router started'], 'Count')}
+      emptyText="None"
+    >
+      {network.drops.map(({ text, count, isNormal }) => (
+        <tr key={text}>
+          <td class={isNormal ? 'note' : undefined}>{text}</td>
+          <td class="number">{count.toLocaleString('en')}</td>
+        </tr>
+      ))}
+    </Table>
+  </details>
+);
+
+export const EventTable = ({ network, search }: TableCardProps) => (
+  <Card title="Events">
+    <Table id="events" emptyText="No events yet" maxRows={MAX_EVENTS}>
+      {network.events
+        .filter(({ host, text }) => search.matches(host, text))
+        .map((event) => (
+          <tr key={`${event.atSeconds} ${event.host} ${event.text}`}>
+            <EventTime date={new Date(1000 * event.atSeconds)} />
+            <td>
+              {/* Coloured text would make a past event look like a current problem. */}
+              {event.level !== 'ok' && <StatusIcon level={event.level} />}
+              <b>{event.host}</b>
+              {formatEventSuffix(event)}
+            </td>
+          </tr>
+        ))}
+    </Table>
+  </Card>
+);
+
+/** Shows the time of day if the event is less than 24 hours old, and otherwise its date. */
+const EventTime = ({ date }: { date: Date }) => (
+  <td class="when" title={date.toLocaleString('en-GB')}>
+    {Date.now() - date.getTime() < 86_400_000
+      ? date.toLocaleTimeString('en-GB', { hour: '2-digit', minute: '2-digit' })
+      : date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })}
+  </td>
+);

@@ -1,0 +1,28 @@
+/** The dashboard's section of `state.json`. */
+import * as z from 'zod';
+import { HEALTH_LEVELS } from '../../lib/api/host-state.js';
+
+const networkEvent = z.object({
+  atSeconds: z.number(),
+  level: z.enum(HEALTH_LEVELS),
+  host: z.string(),
+  text: z.string(),
+  kind: z.enum(['restarted', 'stopped', 'relayed']).optional(),
+});
+
+export const dashboardStateSchema = z.object({
+  /**
+   * The network event log, together with the known hosts and other data needed to detect new events
+   * after a restart. See `StoredEventLog` in network-event-log.ts.
+   */
+  eventLog: z
+    .object({
+      events: z.array(networkEvent).readonly(),
+      hostNicknames: z.record(z.string(), z.string()),
+      routerVersion: z.string(),
+      localHost: z.object({ nickname: z.string(), bootId: z.string().nullable() }).optional(),
+    })
+    .default({ events: [], hostNicknames: {}, routerVersion: '' }),
+});
+
+export type DashboardState = z.infer<typeof dashboardStateSchema>;

@@ -1,0 +1,58 @@
+/**
+ * Creates and parses the address pools of the Docker IPAM driver. A pool ID encodes the whole pool,
+ * in the format that Weave Net 2 used. Pools therefore need no stored state, and networks that
+ * Weave Net 2 created keep working.
+ * Source: docs/weave-net-2/docker.md 1 "Routes".
+ */
+
+import { parseSubnet } from '../../ipam/space/address-range.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import { type Cidr, cidrContains, formatCidr } from '../../lib/core/ip.js';
+import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+
+export interface AddressPool {
+  /** The network's subnet, which determines the prefix length of every address in the pool. */
+  readonly subnet: Cidr;
+  /** The part of the subnet from which addresses are allocated (`--ip-range`). */
+  readonly range: Cidr;
+}
+
+/** The pool ID of networks that Weave Net 1.x created. */
+const V1_POOL_ID = 'weavepool';
+
+/**
+ * Builds a pool from two CIDR strings. An empty `subnet` selects the default subnet, and an empty
+ * `range` selects the whole subnet.
+ * @throws {RequestError} `pool-invalid`
+ */
+export function createAddressPool(subnet: string, range: string, defaultSubnet: Cidr): AddressPool {
+  const whole = subnet === '' ? defaultSubnet : parse('subnet', subnet);
+  const part = range === '' ? whole : parse('IP range', range);
+  if (part.prefixLength < whole.prefixLength || !cidrContains(whole, part.address)) {
+    const text = `the IP range ${formatCidr(part)} is not within the subnet ${formatCidr(whole)}`;
+    throw new RequestError('pool-invalid', text);
+  }
+  return { subnet: whole, range: part };
+}
+
+export const formatPoolId = ({ subnet, range }: AddressPool): string =>
+  `weave-${formatCidr(subnet)}-${formatCidr(range)}`;
+
+/**
+ * Decodes a pool ID into its subnet and range.
+ * @throws {RequestError} `pool-invalid`
+ */
+export function parsePoolId(id: string, defaultSubnet: Cidr): AddressPool {
+  if (id === V1_POOL_ID) return { subnet: defaultSubnet, range: defaultSubnet };
+  const [, subnet = '', range = ''] = /^weave-([\d./]+)-([\d./]+)$/.exec(id) ?? [];
+  if (subnet !== '') return createAddressPool(subnet, range, defaultSubnet);
+  throw new RequestError('pool-invalid', `Unrecognized pool ID: ${id.slice(0, 100)}`);
+}
+
+function parse(what: string, text: string): Cidr {
+  try {
+    return fromNumericIpv4Cidr(parseSubnet(text));
+  } catch (error) {
+    throw new RequestError('pool-invalid', `${what}: ${errorText(error)}`);
+  }
+}

@@ -1,0 +1,132 @@
+/**
+ * Gives a container a new address by disconnecting it from its Docker network and connecting it
+ * again. Connecting may fail, for example because no address is free. In that case, the attempt is
+ * repeated until it succeeds. Pending reconnections are persisted across router restarts, because
+ * Docker would never retry them.
+ */
+
+import type { Env } from '../../lib/core/env.js';
+import { errorText } from '../../lib/core/errors.js';
+import { createWarning } from '../../lib/core/problem.js';
+import type { DockerEngineClient } from './engine-client.js';
+
+export interface PendingContainerReconnect {
+  /** The socket path of the container's engine. */
+  readonly engine: string;
+  readonly container: { readonly id: string; readonly name: string };
+  /** The network ID. */
+  readonly network: string;
+  readonly aliases: readonly string[];
+}
+
+export interface ContainerReconnectorDeps {
+  readonly engines: Pick<
+    DockerEngineClient,
+    'responsiveSockets' | 'container' | 'network' | 'connect' | 'disconnect' | 'aliases'
+  >;
+  readonly env: Env;
+  /** Persists the pending reconnections, and resolves when they are on disk. */
+  readonly save: () => Promise<unknown>;
+}
+
+export class ContainerReconnector {
+  /**
+   * Maps each pending reconnection to its last error message, or to null if no attempt has failed
+   * yet. The size is limited by the number of local containers.
+   */
+  readonly #pendingReconnects = new Map<PendingContainerReconnect, string | null>();
+  /**
+   * Reconnections that `start` is still working on. The size is limited by the number of local
+   * containers.
+   */
+  readonly #reconnectsInProgress = new Set<PendingContainerReconnect>();
+  readonly #deps: ContainerReconnectorDeps;
+
+  constructor(stored: readonly PendingContainerReconnect[], deps: ContainerReconnectorDeps) {
+    for (const reconnection of stored) this.#pendingReconnects.set(reconnection, null);
+    this.#deps = deps;
+  }
+
+  list(): readonly PendingContainerReconnect[] {
+    return [...this.#pendingReconnects.keys()];
+  }
+
+  /**
+   * Disconnects a container from its Docker network, calls the `between` callback, and then
+   * connects the container again.
+   * @throws {WeaveError} If a step fails. If connecting fails, `retry` tries it again later.
+   */
+  async start(
+    reconnection: PendingContainerReconnect,
+    between: () => Promise<void>,
+  ): Promise<void> {
+    const { engines, save } = this.#deps;
+    this.#pendingReconnects.set(reconnection, null);
+    this.#reconnectsInProgress.add(reconnection);
+    await save();
+    try {
+      await engines.disconnect(
+        reconnection.engine,
+        reconnection.network,
+        reconnection.container.id,
+      );
+      await between();
+    } finally {
+      await this.#connect(reconnection).finally(() =>
+        this.#reconnectsInProgress.delete(reconnection),
+      );
+    }
+  }
+
+  /** Retries the pending reconnections. Call this periodically. */
+  async retry(): Promise<void> {
+    const { engines } = this.#deps;
+    if (this.#pendingReconnects.size === 0) return;
+    const present = await engines.responsiveSockets();
+    for (const reconnection of this.list()) {
+      if (!present.includes(reconnection.engine) || this.#reconnectsInProgress.has(reconnection))
+        continue;
+      const isGone =
+        (await engines.container(reconnection.engine, reconnection.container.id)) === null;
+      if (isGone) await this.#finish(reconnection);
+      else await this.#connect(reconnection).catch(() => {});
+    }
+  }
+
+  async #connect(reconnection: PendingContainerReconnect): Promise<void> {
+    const { engines } = this.#deps;
+    const { engine, container, network, aliases } = reconnection;
+    try {
+      // The user may have reconnected the container or deleted the network in the meantime.
+      const isConnected = (await engines.aliases(engine, container.id)).has(network);
+      if (!isConnected && (await engines.network(engine, network)) !== null) {
+        await engines.connect(engine, network, container.id, { aliases });
+      }
+      await this.#finish(reconnection);
+    } catch (error) {
+      this.#pendingReconnects.set(reconnection, errorText(error));
+      this.#updateWarnings();
+      throw error;
+    }
+  }
+
+  async #finish(reconnection: PendingContainerReconnect): Promise<void> {
+    this.#pendingReconnects.delete(reconnection);
+    this.#updateWarnings();
+    await this.#deps.save();
+  }
+
+  #updateWarnings(): void {
+    const failed = [...this.#pendingReconnects].filter(([, lastError]) => lastError !== null);
+    this.#deps.env.health.set(
+      'Docker reconnections',
+      failed.map(([{ container }, lastError]) =>
+        createWarning(
+          'docker-reconnect-failed',
+          `Docker/${container.name}`,
+          `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}; retrying`,
+        ),
+      ),
+    );
+  }
+}

@@ -1,0 +1,439 @@
+/**
+ * A client for the Docker Engine API calls that the plugin makes. Every call has a timeout, because
+ * an engine that is starting accepts connections but does not respond.
+ * Source: Docker Engine API.
+ */
+import { existsSync } from 'node:fs';
+import * as z from 'zod';
+import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { sendContainerEngineRequest } from '../../workloads/registry/container-engine-api.js';
+import {
+  hasComposeProof,
+  inspectContainer,
+  readOwnLabels,
+} from '../../workloads/registry/container-inspector.js';
+import { isContainerEngineAvailable } from '../../workloads/registry/engine-availability.js';
+
+/** How long an engine must leave a ping unanswered to count as silent. */
+const SILENCE_MS = 2000;
+/**
+ * Timeout for creating or deleting a network. It is long because the engine calls the plugin during
+ * these requests.
+ */
+const CHANGE_TIMEOUT_MS = 60_000;
+
+/** Directories whose presence shows that a Docker engine has run on this host. */
+const DOCKER_DIRECTORIES = ['/var/lib/docker', '/run/docker'];
+/** The HTTP status that the engine returns if the object to create already exists. */
+const HTTP_CONFLICT = 409;
+const HTTP_NOT_MODIFIED = 304;
+/** Matches Node's message for a failed connect(2), such as "connect ECONNREFUSED". */
+const CONNECT_FAILURE = /\bconnect E[A-Z]+/;
+
+const version = z.object({ Components: z.array(z.object({ Name: z.string() })).nullish() });
+const standalone = z.object({
+  Swarm: z.object({ LocalNodeState: z.literal('inactive') }),
+  ClusterStore: z.literal('').optional(),
+});
+const network = z.object({
+  Id: z.string(),
+  Name: z.string(),
+  Driver: z.string(),
+  Options: z.record(z.string(), z.string()).nullish(),
+  Labels: z.record(z.string(), z.string()).nullish(),
+  IPAM: z.object({
+    Driver: z.string().optional(),
+    Config: z.array(z.object({ Subnet: z.string().optional() })).nullish(),
+  }),
+  /**
+   * The running containers on the network, keyed by container ID. Docker includes this field when a
+   * single network is inspected, but not when networks are listed.
+   */
+  Containers: z
+    .record(z.string(), z.object({ Name: z.string(), EndpointID: z.string() }))
+    .nullish(),
+});
+const commands = z.array(z.object({ Id: z.string(), Command: z.string().default('') }));
+const strings = z.array(z.string()).nullish();
+const listing = z.array(
+  z.object({
+    Id: z.string(),
+    Names: strings,
+    ImageID: z.string().default(''),
+    State: z.string().default(''),
+    Labels: z.record(z.string(), z.string()).nullish(),
+    HostConfig: z.object({ NetworkMode: z.string().default('') }).nullish(),
+  }),
+);
+const creation = z.object({
+  Id: z.string(),
+  Name: z.string().default(''),
+  State: z.object({
+    Running: z.boolean(),
+    Restarting: z.boolean().default(false),
+    Error: z.string().default(''),
+  }),
+  Path: z.string().default(''),
+  Config: z.object({
+    Env: strings,
+    Hostname: z.string().default(''),
+    Domainname: z.string().default(''),
+  }),
+  Mounts: z.array(z.object({ Destination: z.string(), RW: z.boolean().default(true) })).nullish(),
+  HostConfig: z.object({
+    ExtraHosts: strings,
+    NetworkMode: z.string().default(''),
+    RestartPolicy: z.object({ Name: z.string() }).nullish(),
+  }),
+});
+const inspection = z.object({
+  NetworkSettings: z.object({
+    Networks: z
+      .record(
+        z.string(),
+        z.object({ NetworkID: z.string(), Aliases: z.array(z.string()).nullish() }),
+      )
+      .nullish(),
+  }),
+});
+
+export type DockerNetwork = z.infer<typeof network>;
+
+export interface DockerNetworkSpec {
+  readonly name: string;
+  readonly driver: string;
+  readonly subnet: string;
+  readonly options: Readonly<Record<string, string>>;
+}
+
+export interface DockerEndpointSpec {
+  readonly aliases?: readonly string[];
+}
+
+export interface ListedContainer {
+  readonly id: string;
+  readonly name: string;
+  /** The socket path of the container's engine. */
+  readonly engine: string;
+  /** The engine's word for the state, such as `running`, `restarting` or `exited`. */
+  readonly state: string;
+  readonly networkMode: string;
+  readonly replica: ComposeReplica | undefined;
+}
+
+export interface DockerContainerConfig {
+  readonly id: string;
+  readonly name: string;
+  /** The path of the container's entry point. */
+  readonly entryPoint: string;
+  readonly env: readonly string[];
+  /** The container's Docker network mode. */
+  readonly networkMode: string;
+  /** Whether the container has a restart policy, so that the engine starts it automatically. */
+  readonly hasRestartPolicy: boolean;
+  readonly isRunning: boolean;
+  /** Why the last attempt to start the container failed. Empty if it succeeded. */
+  readonly startError: string;
+  /** The container's mounts, keyed by their paths in the container. */
+  readonly mounts: ReadonlyMap<string, { readonly isReadOnly: boolean }>;
+  /** Whether `--add-host` defines an address for the container's own hostname. */
+  readonly hasOwnHostsEntry: boolean;
+}
+
+export class DockerEngineClient {
+  readonly #sockets: readonly string[];
+  /**
+   * Maps each socket path to true if it belongs to Docker, or to false if it belongs to Podman. A
+   * path is added when its engine first responds.
+   */
+  readonly #isDockerBySocket = new Map<string, boolean>();
+  /** The unanswered ping of each engine. It resolves after SILENCE_MS at the latest. */
+  readonly #pings = new Map<string, Promise<void>>();
+
+  /**
+   * Creates a client for the given Unix sockets. Sockets that turn out to belong to Podman are
+   * ignored.
+   */
+  constructor(sockets: readonly string[]) {
+    this.#sockets = sockets;
+  }
+
+  /**
+   * Reports whether Docker appears to be installed on this host. The engine may not be running yet.
+   */
+  isDockerInstalled(): boolean {
+    const traces = [
+      ...DOCKER_DIRECTORIES,
+      ...this.#sockets.filter((path) => path.includes('docker')),
+    ];
+    return traces.some((path) => existsSync(path));
+  }
+
+  /** Returns the sockets of the Docker engines that are responding. */
+  async responsiveSockets(): Promise<readonly string[]> {
+    return (await this.#detectDocker(this.#availableSockets())).responsive;
+  }
+
+  /**
+   * Like `responsiveSockets`, but includes the engines that accept a connection and do not answer.
+   * Use this where skipping such an engine would be mistaken for having nothing to do.
+   */
+  async runningSockets(): Promise<readonly string[]> {
+    const { responsive, silent } = await this.#detectDocker(this.#availableSockets());
+    return [...responsive, ...silent];
+  }
+
+  /** Reports whether the engines say that they have neither a swarm nor a cluster store. */
+  async isStandalone(): Promise<boolean> {
+    const sockets = await this.responsiveSockets();
+    const infos = await Promise.all(sockets.map((each) => get(each, '/info').catch(() => null)));
+    return infos.length > 0 && infos.every((info) => standalone.safeParse(info).success);
+  }
+
+  #availableSockets(): readonly string[] {
+    return this.#sockets.filter((path) => isContainerEngineAvailable(path));
+  }
+
+  async #detectDocker(
+    sockets: readonly string[],
+  ): Promise<Record<'responsive' | 'silent', string[]>> {
+    const responsive: string[] = [];
+    const silent: string[] = [];
+    for (const socket of sockets) {
+      if (this.#isDockerBySocket.get(socket) === false) continue;
+      const reply = await sendContainerEngineRequest(socket, { path: '/version' }).catch(
+        (error: unknown) => {
+          // A stopped engine may leave its socket file behind.
+          if (!CONNECT_FAILURE.test(errorText(error))) silent.push(socket);
+          return null;
+        },
+      );
+      if (reply?.status !== 200) continue;
+      const { Components } = version.safeParse(parse(reply.body)).data ?? {};
+      const isDocker = Components?.some(({ Name }) => Name.includes('Podman')) !== true;
+      this.#isDockerBySocket.set(socket, isDocker);
+      if (isDocker) responsive.push(socket);
+    }
+    return { responsive, silent };
+  }
+
+  /** @throws {WeaveError} `container-engine-failed` */
+  async networks(socket: string): Promise<readonly DockerNetwork[]> {
+    return z.array(network).parse(await get(socket, '/networks'));
+  }
+
+  /**
+   * Inspects a network. Returns null if it does not exist.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async network(socket: string, nameOrId: string): Promise<DockerNetwork | null> {
+    const response = await get(socket, `/networks/${encodeURIComponent(nameOrId)}`);
+    return response === null ? null : network.parse(response);
+  }
+
+  /**
+   * Creates a network. It is not an error if the network already exists.
+   * @throws {WeaveError} `container-engine-failed`, with the engine's error message.
+   */
+  async createNetwork(socket: string, plan: DockerNetworkSpec): Promise<void> {
+    const { name, driver, subnet, options } = plan;
+    const json = {
+      Name: name,
+      CheckDuplicate: true,
+      Driver: driver,
+      IPAM: { Driver: driver, Config: [{ Subnet: subnet }] },
+      Options: options,
+    };
+    await change(socket, 'POST', '/networks/create', json, HTTP_CONFLICT);
+  }
+
+  /**
+   * Connects a container to a network.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async connect(
+    socket: string,
+    network: string,
+    container: string,
+    { aliases = [] }: DockerEndpointSpec = {},
+  ): Promise<void> {
+    await change(socket, 'POST', `/networks/${network}/connect`, {
+      Container: container,
+      EndpointConfig: aliases.length === 0 ? {} : { Aliases: aliases },
+    });
+  }
+
+  /**
+   * Forcibly disconnects a container from a network.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async disconnect(socket: string, network: string, container: string): Promise<void> {
+    const json = { Container: container, Force: true };
+    await change(socket, 'POST', `/networks/${network}/disconnect`, json);
+  }
+
+  /** Inspects a container. Returns null if it does not exist. */
+  async container(socket: string, nameOrId: string): Promise<DockerContainerConfig | null> {
+    const path = `/containers/${encodeURIComponent(nameOrId)}/json`;
+    const { data } = creation.safeParse(await get(socket, path));
+    if (data === undefined) return null;
+    const { Id, Name, Path, State, Config, HostConfig, Mounts } = data;
+    const ownNames = [Config.Hostname, `${Config.Hostname}.${Config.Domainname}`];
+    return {
+      id: Id,
+      name: Name.replace(/^\//, ''),
+      entryPoint: Path,
+      env: Config.Env ?? [],
+      networkMode: HostConfig.NetworkMode,
+      hasRestartPolicy: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
+      isRunning: State.Running && !State.Restarting,
+      startError: State.Error,
+      mounts: new Map(Mounts?.map(({ Destination, RW }) => [Destination, { isReadOnly: !RW }])),
+      hasOwnHostsEntry: (HostConfig.ExtraHosts ?? []).some((line) =>
+        ownNames.includes(line.replace(/[:=].*/, '')),
+      ),
+    };
+  }
+
+  /** Returns whether any container, running or stopped, is connected to a network. */
+  async hasContainers(socket: string, network: string): Promise<boolean> {
+    const filters = encodeURIComponent(JSON.stringify({ network: [network] }));
+    return (
+      commands.parse(await get(socket, `/containers/json?all=true&filters=${filters}`)).length > 0
+    );
+  }
+
+  /** Starts a container. It is not an error if the container is already running. */
+  async start(socket: string, id: string): Promise<void> {
+    await change(socket, 'POST', `/containers/${id}/start`, undefined, HTTP_NOT_MODIFIED);
+  }
+
+  /**
+   * Disconnects all containers from a network and then deletes it.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async deleteNetwork(socket: string, id: string): Promise<void> {
+    const present = await this.network(socket, id);
+    if (present === null) return;
+    for (const Container of Object.keys(present.Containers ?? {})) {
+      await this.disconnect(socket, id, Container);
+    }
+    await change(socket, 'DELETE', `/networks/${id}`);
+  }
+
+  /**
+   * Returns all containers, whether running or stopped, whose entry point is one of the given
+   * paths.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async findByEntryPoint(programs: readonly string[]): Promise<readonly DockerContainerConfig[]> {
+    const found: DockerContainerConfig[] = [];
+    for (const socket of await this.runningSockets()) {
+      for (const { Id, Command } of commands.parse(
+        await get(socket, '/containers/json?all=true'),
+      )) {
+        if (!programs.some((path) => Command.startsWith(`${path} `))) continue;
+        const container = await this.container(socket, Id);
+        if (container !== null) found.push(container);
+      }
+    }
+    return found;
+  }
+
+  /** Returns the labels that a container was started with, or none if it does not exist. */
+  async labels(socket: string, container: string): Promise<Readonly<Record<string, string>>> {
+    return (await inspectContainer([socket], container))?.labels ?? {};
+  }
+
+  /** Returns a container's network aliases, keyed by network ID. */
+  async aliases(
+    socket: string,
+    container: string,
+  ): Promise<ReadonlyMap<string, readonly string[]>> {
+    const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
+    const networks = Object.values(response.data?.NetworkSettings.Networks ?? {});
+    return new Map(networks.map(({ NetworkID, Aliases }) => [NetworkID, Aliases ?? []]));
+  }
+
+  /** Lists all containers, newest first. The engine answers even if some of them are locked. */
+  async listContainers(socket: string): Promise<ListedContainer[]> {
+    const all = listing.parse(await get(socket, '/containers/json?all=true'));
+    const listed = all.map(async ({ Id, Names, ImageID, State, Labels, HostConfig }) => ({
+      id: Id,
+      // The other names, such as /web/db, belong to links.
+      name: Names?.find((name) => name.lastIndexOf('/') === 0)?.slice(1) ?? '',
+      engine: socket,
+      state: State,
+      networkMode: HostConfig?.NetworkMode ?? '',
+      replica: (await readReplica(socket, ImageID, Labels ?? {})) ?? undefined,
+    }));
+    return await Promise.all(listed);
+  }
+
+  /** Waits while the engine has locked a container, as it does to start or connect it. */
+  async waitUntilUnlocked({ engine, id }: ListedContainer): Promise<void> {
+    // Use a long timeout, because Docker logs every cancelled request as an error.
+    const request = { path: `/containers/${id}/json`, timeoutMs: CHANGE_TIMEOUT_MS };
+    await sendContainerEngineRequest(engine, request);
+  }
+
+  /**
+   * Reports whether an engine accepts connections but does not answer. Calls share one ping, so
+   * only the first call has to wait.
+   */
+  async isSilent(socket: string): Promise<boolean> {
+    let ping = this.#pings.get(socket);
+    if (ping === undefined) {
+      const request = { path: '/_ping', timeoutMs: CHANGE_TIMEOUT_MS };
+      const forget = (): boolean => this.#pings.delete(socket);
+      ping = waitAtMost(
+        sendContainerEngineRequest(socket, request).then(forget, forget),
+        SILENCE_MS,
+      );
+      this.#pings.set(socket, ping);
+    }
+    await ping;
+    return this.#pings.get(socket) === ping;
+  }
+}
+
+/** Returns a container's place in its project. It inspects the image only if that is necessary. */
+async function readReplica(socket: string, imageId: string, labels: Record<string, string>) {
+  const claimed = parseComposeReplica(labels);
+  if (claimed === null || hasComposeProof(labels, imageId)) return claimed;
+  return parseComposeReplica(await readOwnLabels(socket, imageId, labels));
+}
+
+function parse(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
+}
+
+async function get(socket: string, path: string): Promise<unknown> {
+  const { status, body } = await sendContainerEngineRequest(socket, { path });
+  if (status === 404) return null;
+  if (status !== 200) throw failed(body);
+  return parse(body);
+}
+
+async function change(
+  socket: string,
+  method: 'POST' | 'DELETE',
+  path: string,
+  json?: unknown,
+  accepted = 200,
+): Promise<void> {
+  const request = { method, path, json, timeoutMs: CHANGE_TIMEOUT_MS };
+  const { status, body } = await sendContainerEngineRequest(socket, request);
+  if (status >= 300 && status !== accepted) throw failed(body);
+}
+
+function failed(body: string): WeaveError {
+  const message = Object(parse(body)).message ?? body;
+  return new WeaveError('container-engine-failed', `Docker: ${String(message).slice(0, 500)}`);
+}

@@ -1,0 +1,386 @@
+/**
+ * The plugin's IPAM driver, which gives container engines addresses from the router's allocator.
+ *
+ *   RequestAddress ─┬─ specific address ────────────────────> claim it
+ *                   └─ any ─ reserved for it? ─ yes ─> reuse its previous address
+ *                                             └ no ──> allocate
+ *
+ * Source: docs/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
+ */
+
+import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
+import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, RequestError } from '../../lib/core/errors.js';
+import {
+  type Cidr,
+  cidrContains,
+  cidrsOverlap,
+  formatCidr,
+  type Ip,
+  isIpv6,
+  parseIp,
+} from '../../lib/core/ip.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from './address-pool.js';
+import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
+import {
+  createBridgeDriverError,
+  createIpv6PoolError,
+  createOutsideRangeError,
+} from './network-advice.js';
+import type { ReservationMatcher } from './reservation-matcher.js';
+
+/**
+ * The part of the IP allocator that the Docker IPAM driver uses. The allocator needs an owner ID
+ * for each address, but Docker's requests don't identify the container. The IP address itself is
+ * therefore used as the owner ID.
+ */
+export interface DockerAddressAllocator {
+  readonly defaultSubnet: Cidr;
+  /** The whole allocation range. */
+  readonly universe: Cidr;
+  readonly client: Pick<
+    IpamClient,
+    'allocate' | 'claim' | 'listProblems' | 'freeIfOwnedBy' | 'findOwner'
+  >;
+}
+
+const ANONYMOUS_OWNER = { ident: ANONYMOUS_OWNER_ID, watched: false };
+
+export interface IpamDriverDeps {
+  /** The address allocator, or null if IPAM is disabled. */
+  readonly allocator: DockerAddressAllocator | null;
+  readonly leases: DockerLeases;
+  readonly reservations: Pick<ReservationMatcher, 'match'>;
+  /** Finds a network that takes a subnet from this driver, but has another network driver. */
+  readonly findForeignNetwork: (
+    subnet: Cidr,
+  ) => Promise<{ readonly Name: string; readonly Driver: string } | null>;
+  /** Reports whether the address is configured on a local workload's interface. */
+  readonly isAddressPresent: (address: Ip) => Promise<boolean>;
+  /** Returns a signal that aborts after the given time. */
+  readonly timeoutSignal: (ms: number) => AbortSignal;
+  /** Called when a container stops using an address. */
+  readonly onReleased: (lease: DockerLease) => void;
+  readonly env: Env;
+}
+
+export interface DockerPoolRequest {
+  readonly Pool: string;
+  readonly SubPool: string;
+  readonly V6: boolean;
+}
+
+export interface DockerAddressRequest {
+  readonly PoolID: string;
+  readonly Address: string;
+  readonly Options: Readonly<Record<string, unknown>>;
+}
+
+const GATEWAY = 'com.docker.network.gateway';
+/** The option in which Docker 29 and later send the name of the requesting container. */
+const ENDPOINT_NAME = 'com.docker.network.endpoint.name';
+/**
+ * The pool reported for a network that was created without a subnet. Docker rejects any other pool
+ * that overlaps a route of the host, as the default subnet does, and asks again forever. The real
+ * subnet is in the pool ID, and each address carries its prefix length.
+ * Source: libnetwork, ipams/remote/remote.go.
+ */
+const UNSPECIFIED_POOL = '0.0.0.0/0';
+/**
+ * Timeout for an address request. It is shorter than the engine's 30 s timeout, so that the user
+ * sees the plugin's more specific error message.
+ */
+const REQUEST_TIMEOUT_MS = 20_000;
+/**
+ * How long to wait for the allocator to find a free address. After this timeout, the driver takes
+ * an address that was reserved for a stopped container.
+ */
+const SEARCH_TIMEOUT_MS = 2_000;
+const MAX_NEW_POOLS = 256;
+
+export class IpamDriver {
+  readonly #deps: IpamDriverDeps;
+  /**
+   * Serialises requests for the same address. The queue length is limited by the number of
+   * connections to the plugin.
+   */
+  readonly #queue = new SerialQueue();
+  /**
+   * The subnets, by pool ID, for which the network driver has not been asked to create a network.
+   * Either the engine is about to ask, or the network uses another driver.
+   */
+  readonly #newPools = new Map<string, string>();
+
+  constructor(deps: IpamDriverDeps) {
+    this.#deps = deps;
+  }
+
+  requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
+    if (V6) throw createIpv6PoolError();
+    const pool = createAddressPool(Pool, SubPool, this.#requireAllocator.defaultSubnet);
+    const PoolID = formatPoolId(pool);
+    const subnet = Pool === '' ? UNSPECIFIED_POOL : formatCidr(pool.subnet);
+    if (Pool !== '' && this.#newPools.size < MAX_NEW_POOLS) this.#newPools.set(PoolID, subnet);
+    // Docker allocates a gateway address unless the driver supplies one. The overlay needs no
+    // gateway, so supply the subnet's network address as a placeholder.
+    return { PoolID, Pool: subnet, Data: { [GATEWAY]: subnet } };
+  }
+
+  releasePool(id: string): void {
+    this.#newPools.delete(id);
+  }
+
+  /** Records that the network driver has created a network with this subnet. */
+  handleNetworkCreated(subnet: string): void {
+    for (const [id, each] of this.#newPools) if (each === subnet) this.#newPools.delete(id);
+  }
+
+  /**
+   * Allocates or claims an address, and returns it in CIDR notation.
+   * @throws {RequestError} If the address is invalid or in use, or if the request times out.
+   */
+  async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
+    const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
+    const signal = this.#deps.timeoutSignal(REQUEST_TIMEOUT_MS);
+    const isGateway = Options['RequestAddressType'] === GATEWAY;
+    const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID, pool));
+    if (Address === '') {
+      const name = Options[ENDPOINT_NAME];
+      return formatCidr(
+        await this.#leaseAnyAddress(pool, typeof name === 'string' ? name : null, signal),
+      );
+    }
+    const cidr = { address: parseIp(Address), prefixLength: pool.subnet.prefixLength };
+    if (!cidrContains(pool.subnet, cidr.address)) {
+      const text = `${Address} is outside the network's subnet ${formatCidr(pool.subnet)}`;
+      throw new RequestError('address-outside', text);
+    }
+    if (isPlaceholderGateway(pool, cidr.address)) return formatCidr(cidr);
+    const limit = isForNetwork ? this.#deps.timeoutSignal(SEARCH_TIMEOUT_MS) : signal;
+    try {
+      await this.#queue.run(Address, () => this.#leaseExactAddress(cidr, limit));
+    } catch (error) {
+      // Every host asks for a network's gateway and auxiliary addresses. One claim keeps
+      // them from containers. If a container made this request, CreateEndpoint repeats the claim.
+      if (!isForNetwork) throw error;
+    }
+    return formatCidr(cidr);
+  }
+
+  /**
+   * Reports whether the engine is still creating the pool's network.
+   * @throws {RequestError} If the network was created with the bridge driver.
+   */
+  async #isNetworkBeingCreated(id: string, { subnet }: AddressPool): Promise<boolean> {
+    if (!this.#newPools.has(id)) return false;
+    const foreign = await this.#deps.findForeignNetwork(subnet);
+    if (foreign?.Driver === 'bridge') throw createBridgeDriverError(foreign.Name);
+    if (foreign !== null) this.#newPools.delete(id);
+    return foreign === null;
+  }
+
+  /**
+   * Releases an address. Releasing it twice has no effect.
+   * @throws {RequestError} If the pool ID is invalid or IPAM is disabled.
+   */
+  async releaseAddress({ PoolID, Address }: Omit<DockerAddressRequest, 'Options'>): Promise<void> {
+    const address = parseIp(Address);
+    // IPv6 addresses need no release. Each one is derived from an IPv4 address, and only the IPv4
+    // address is allocated.
+    if (isIpv6(address)) return;
+    const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
+    if (isPlaceholderGateway(pool, address)) return;
+    // The request names no container. An engine deletes an endpoint before it releases the address,
+    // so a request for the address of a live endpoint is a late one from the previous owner.
+    const { leases, isAddressPresent } = this.#deps;
+    if (leases.findByAddress(address)?.endpoint != null && (await isAddressPresent(address)))
+      return;
+    await this.release(address);
+  }
+
+  async release(address: Ip): Promise<void> {
+    const { leases, onReleased } = this.#deps;
+    const lease = leases.findByAddress(address);
+    if (lease === null) {
+      // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
+      // it, or if the saved leases were lost. Free the address in the allocator anyway.
+      await this.#free(address);
+      return;
+    }
+    if (!lease.isReleased) onReleased(lease);
+    if (lease.container === null || lease.isExternal) await this.dropLease(address);
+    else leases.update(address, { isReleased: true, endpoint: null });
+  }
+
+  /** Deletes the lease on an address and returns the address to the allocator. */
+  async dropLease(address: Ip): Promise<void> {
+    this.#deps.leases.drop(address);
+    await this.#free(address);
+  }
+
+  /**
+   * Ends a container's reservations after the engine has removed it. Those of a Compose replica are
+   * kept for a while, for the container that replaces it.
+   */
+  async forgetContainer(id: string): Promise<void> {
+    const { leases } = this.#deps;
+    const reserved = leases
+      .list()
+      .filter((lease) => lease.isReleased && lease.container?.id === id);
+    const isKept = ({ container, isFixed }: DockerLease): boolean =>
+      container?.replica?.number != null && isFixed !== true;
+    for (const { cidr } of reserved.filter(isKept)) leases.startExpiry(cidr.address);
+    await this.#dropLeases(reserved.filter((lease) => !isKept(lease)));
+  }
+
+  /** Frees the reservations that are no longer needed. Call this periodically. */
+  async expireReservations(isRemoved: (container: LeaseOwnerContainer) => boolean): Promise<void> {
+    const { leases } = this.#deps;
+    // A replacement that exits before it is identified leaves the lease to its removed predecessor.
+    for (const { container, isReleased, expiresAtMs } of leases.list()) {
+      if (isReleased && expiresAtMs === undefined && container !== null && isRemoved(container))
+        await this.forgetContainer(container.id);
+    }
+    for (const { cidr } of leases.listSuperseded()) leases.startExpiry(cidr.address);
+    await this.#dropLeases(leases.listExpired());
+  }
+
+  async #dropLeases(leases: readonly DockerLease[]): Promise<void> {
+    // Drop all the leases concurrently. If they were dropped one at a time, Docker could reuse one
+    // of the remaining addresses while this function waited for a disk write.
+    await Promise.all(leases.map(({ cidr }) => this.dropLease(cidr.address)));
+  }
+
+  async #free(address: Ip): Promise<void> {
+    await this.#deps.allocator?.client.freeIfOwnedBy(address, address);
+  }
+
+  /**
+   * Claims an address from the router's allocator after a third-party IPAM driver has assigned it
+   * to a container. Such a driver doesn't know about other hosts, so the claim is needed to detect
+   * conflicts.
+   * @throws {RequestError} If the address is in use.
+   */
+  async useExternalAddress(cidr: Cidr): Promise<void> {
+    const { allocator, leases, timeoutSignal } = this.#deps;
+    const text = cidr.address;
+    await this.#queue.run(text, async () => {
+      if (allocator !== null) {
+        const owner = allocator.client.findOwner(cidr.address);
+        if (owner !== null) throw inUse(cidr, owner);
+        await this.#claim(cidr, timeoutSignal(REQUEST_TIMEOUT_MS));
+      }
+      leases.use(cidr, { isExternal: true });
+    });
+  }
+
+  get #requireAllocator(): DockerAddressAllocator {
+    const { allocator } = this.#deps;
+    if (allocator !== null) return allocator;
+    throw new RequestError(
+      'ipam-off',
+      'address allocation is disabled on the Weave Net router; start the router with --ipalloc-range',
+    );
+  }
+
+  async #leaseExactAddress(cidr: Cidr, signal: AbortSignal): Promise<void> {
+    const { leases, isAddressPresent } = this.#deps;
+    const { address } = cidr;
+    const owner = this.#requireAllocator.client.findOwner(address);
+    if (owner !== null && owner !== address) throw inUse(cidr, owner);
+    const lease = leases.findByAddress(address);
+    if (owner !== null && lease?.isReleased !== true) {
+      // The address is already allocated, but the allocation may be stale. If Docker released the
+      // address while the router was down, that request was lost and Docker does not repeat it.
+      if (leases.isNew(address) || (await isAddressPresent(address))) {
+        throw inUse(cidr, lease?.container?.name ?? owner);
+      }
+    }
+    // Check the owner again, because the address may have been released during the await above.
+    const isFree = this.#requireAllocator.client.findOwner(address) === null;
+    if (isFree) await this.#claim(cidr, signal);
+    leases.use(cidr, { isFixed: true });
+  }
+
+  /** Claims a specific address, which requires the approval of the peer that owns its range. */
+  async #claim(cidr: Cidr, signal: AbortSignal): Promise<void> {
+    const request = { ...ANONYMOUS_OWNER, cidr, optimistic: false };
+    const options = { signal, isUnused: true };
+    await this.#explainTimeout(signal, cidr, () =>
+      this.#requireAllocator.client.claim(request, options),
+    );
+  }
+
+  async #leaseAnyAddress(
+    pool: AddressPool,
+    name: string | null,
+    signal: AbortSignal,
+  ): Promise<Cidr> {
+    const { leases, reservations } = this.#deps;
+    const { client, universe } = this.#requireAllocator;
+    if (!cidrsOverlap(pool.range, universe)) throw createOutsideRangeError(pool.range, universe);
+    const matches = await reservations.match(leases.listInRange(pool.range), name);
+    // Choose a reservation and take it without awaiting in between, because a concurrent request
+    // may want the same one.
+    const previous = matches.find(({ cidr: { address }, container }) => {
+      const now = leases.findByAddress(address);
+      const isUnchanged = now?.isReleased === true && now.container?.id === container?.id;
+      return isUnchanged && client.findOwner(address) === address;
+    });
+    const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
+    const cidr = { address, prefixLength: pool.subnet.prefixLength };
+    leases.use(cidr);
+    return cidr;
+  }
+
+  async #allocate(range: Cidr, signal: AbortSignal): Promise<Cidr> {
+    const { leases, timeoutSignal } = this.#deps;
+    const { log } = this.#deps.env;
+    const allocate = async (signal: AbortSignal): Promise<Cidr> => {
+      const request = { ...ANONYMOUS_OWNER, subnet: range };
+      return (await this.#requireAllocator.client.allocate(request, { signal })).cidr;
+    };
+    if (leases.findReclaimable(range) !== null) {
+      try {
+        return await allocate(timeoutSignal(SEARCH_TIMEOUT_MS));
+      } catch (error) {
+        if (errorCode(error) !== 'ipam-cancelled') throw error;
+      }
+      const oldest = leases.findReclaimable(range);
+      if (oldest !== null) {
+        log.info('no free addresses; reusing the address of a stopped container', {
+          address: formatCidr(oldest.cidr),
+          container: oldest.container?.name,
+        });
+        await this.dropLease(oldest.cidr.address);
+      }
+    }
+    return await this.#explainTimeout(signal, range, () => allocate(signal));
+  }
+
+  async #explainTimeout<T>(signal: AbortSignal, wanted: Cidr, work: () => Promise<T>): Promise<T> {
+    try {
+      return await work();
+    } catch (error) {
+      if (!signal.aborted) throw error;
+      const reasons = this.#requireAllocator.client
+        .listProblems()
+        .map(({ message }) => message)
+        .join('; ');
+      const text = `timed out after ${REQUEST_TIMEOUT_MS / 1000} s waiting for an address from ${formatCidr(wanted)}`;
+      throw new RequestError('ipam-timeout', reasons === '' ? text : `${text}: ${reasons}`);
+    }
+  }
+}
+
+/** Reports whether an address is the placeholder gateway that `requestPool` returns. */
+const isPlaceholderGateway = ({ subnet }: AddressPool, address: Ip): boolean =>
+  address === subnet.address;
+
+const inUse = (cidr: Cidr, owner: string): RequestError =>
+  new RequestError(
+    'address-in-use',
+    `address ${formatCidr(cidr)} is already in use on this host by ${owner}`,
+  );

@@ -1,0 +1,201 @@
+/**
+ * Tracks the addresses that are leased to Docker containers. An engine releases an address when a
+ * container stops, and requests one when it starts again. In between, the address stays reserved so
+ * that the container can get it back. The reservation of a Compose replica outlives its container
+ * for a while, because Compose replaces a container in order to update it.
+ *
+ *             reuse
+ *          ┌────────┐
+ *   add ─> used ─> released ─> drop      container removed, expired, or the address is needed
+ *            └────────────────> drop     released before its container was identified
+ */
+import type { Clock } from '../../lib/core/clock.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.js';
+
+/**
+ * Maximum time that an engine is expected to take between requesting an address and configuring it
+ * on an interface.
+ */
+const SET_UP_MS = 60_000;
+/**
+ * How long an address stays reserved after its container was removed or received another address.
+ * It is short because other hosts cannot reclaim the address when a subnet is full.
+ */
+const RETENTION_MS = 60 * 60_000;
+/** Maximum number of reservations that are waiting to expire. */
+const MAX_EXPIRING = 256;
+
+/** A Docker endpoint, which is a container's interface on one network. */
+export interface DockerEndpoint {
+  readonly id: string;
+  readonly network: string;
+  /**
+   * The path of the container's network namespace, as reported by Docker. Empty until Docker sends
+   * the Join request for this endpoint.
+   */
+  readonly sandbox: string;
+  /** Whether the container's multicast route uses this interface. */
+  readonly hasMulticastRoute: boolean;
+}
+
+export interface LeaseOwnerContainer {
+  /** The full container ID. */
+  readonly id: string;
+  readonly name: string;
+  /** The socket path of the container's engine. */
+  readonly engine: string;
+  /** Absent if Compose did not create the container. */
+  readonly replica?: ComposeReplica | undefined;
+  /**
+   * The Compose project in which the container's short names resolve: its own, or else that of its
+   * network. Absent if neither belongs to a project.
+   */
+  readonly project?: string | undefined;
+}
+
+export interface DockerLease {
+  readonly cidr: Cidr;
+  readonly isReleased: boolean;
+  /**
+   * The Docker endpoint that uses the address. Null if the endpoint has not been created yet, or if
+   * the address belongs to the network itself, such as its gateway.
+   */
+  readonly endpoint: DockerEndpoint | null;
+  /** The container that uses or last used the address, or null if unknown. */
+  readonly container: LeaseOwnerContainer | null;
+  /**
+   * Whether a third-party IPAM driver chose the address. If so, Docker will not send this plugin a
+   * ReleaseAddress request for it.
+   */
+  readonly isExternal: boolean;
+  /** Whether the user chose the address, and may want to move it to another host. */
+  readonly isFixed?: boolean | undefined;
+  /** The wall-clock time at which the reservation ends. Absent while a container depends on it. */
+  readonly expiresAtMs?: number | undefined;
+  /**
+   * The time at which the engine last requested the address, or -Infinity if that was before this
+   * process started.
+   */
+  readonly leasedAtMs: number;
+}
+
+/** Returns a key that is equal for a container and the containers that replace it. */
+export const getOwnerKey = ({
+  id,
+  replica,
+}: Pick<LeaseOwnerContainer, 'id' | 'replica'>): string =>
+  replica?.number == null ? id : `${replica.project}/${replica.service}/${replica.number}`;
+
+export class DockerLeases {
+  /**
+   * The leases, keyed by address and ordered from least to most recently changed. The size of the
+   * map is limited by the size of the IP allocation range.
+   */
+  readonly #leases = new Map<Ip, DockerLease>();
+  readonly #clock: Clock;
+  readonly #onChange: () => void;
+
+  constructor(
+    stored: readonly Omit<DockerLease, 'leasedAtMs'>[],
+    clock: Clock,
+    onChange: () => void,
+  ) {
+    for (const lease of stored) {
+      this.#leases.set(lease.cidr.address, { ...lease, leasedAtMs: Number.NEGATIVE_INFINITY });
+    }
+    this.#clock = clock;
+    this.#onChange = onChange;
+  }
+
+  list(): readonly DockerLease[] {
+    return [...this.#leases.values()];
+  }
+
+  findByAddress(address: Ip): DockerLease | null {
+    return this.#leases.get(address) ?? null;
+  }
+
+  findByEndpoint(id: string): DockerLease | null {
+    return this.list().find(({ endpoint }) => endpoint?.id === id) ?? null;
+  }
+
+  listInRange(range: Cidr): readonly DockerLease[] {
+    return this.list().filter(({ cidr }) => cidrContains(range, cidr.address));
+  }
+
+  /**
+   * Returns the reservation in `range` that is least likely to be missed: the oldest that is
+   * expiring, or else the oldest.
+   */
+  findReclaimable(range: Cidr): DockerLease | null {
+    const reserved = this.listInRange(range).filter(({ isReleased }) => isReleased);
+    return reserved.find(({ expiresAtMs }) => expiresAtMs !== undefined) ?? reserved[0] ?? null;
+  }
+
+  /** Lets a reservation expire, unless it is already expiring. */
+  startExpiry(address: Ip): void {
+    if (this.findByAddress(address)?.expiresAtMs !== undefined) return;
+    this.update(address, { expiresAtMs: this.#clock.wallMs() + RETENTION_MS });
+  }
+
+  /** Returns the reservations whose owner has since received another address in the same subnet. */
+  listSuperseded(): readonly DockerLease[] {
+    const seen = new Set<string>();
+    return this.list()
+      .toReversed()
+      .filter(({ cidr, container, isReleased, expiresAtMs }) => {
+        if (container === null || expiresAtMs !== undefined) return false;
+        const key = `${getOwnerKey(container)} ${formatCidr(networkOf(cidr))}`;
+        const hasNewer = seen.has(key);
+        seen.add(key);
+        return isReleased && hasNewer;
+      });
+  }
+
+  listExpired(): readonly DockerLease[] {
+    const nowMs = this.#clock.wallMs();
+    const expiring = this.list().filter(({ expiresAtMs }) => expiresAtMs !== undefined);
+    return expiring.filter(
+      ({ expiresAtMs = 0 }, index) =>
+        expiresAtMs <= nowMs || index < expiring.length - MAX_EXPIRING,
+    );
+  }
+
+  /** Reports whether the address was requested so recently that its interface may not exist yet. */
+  isNew(address: Ip): boolean {
+    const lease = this.findByAddress(address);
+    return lease !== null && this.#clock.nowMs() - lease.leasedAtMs < SET_UP_MS;
+  }
+
+  /** Marks an address as in use, creating its lease if necessary. */
+  use(cidr: Cidr, { isExternal = false, isFixed = false } = {}): void {
+    const container = this.findByAddress(cidr.address)?.container ?? null;
+    const leasedAtMs = this.#clock.nowMs();
+    this.#set({
+      cidr,
+      isReleased: false,
+      endpoint: null,
+      container,
+      isExternal,
+      isFixed,
+      leasedAtMs,
+    });
+  }
+
+  /** Updates the given fields of a lease, if the lease exists. */
+  update(address: Ip, change: Partial<Omit<DockerLease, 'cidr'>>): void {
+    const lease = this.findByAddress(address);
+    if (lease !== null) this.#set({ ...lease, ...change });
+  }
+
+  drop(address: Ip): void {
+    if (this.#leases.delete(address)) this.#onChange();
+  }
+
+  #set(lease: DockerLease): void {
+    this.#leases.delete(lease.cidr.address);
+    this.#leases.set(lease.cidr.address, lease);
+    this.#onChange();
+  }
+}

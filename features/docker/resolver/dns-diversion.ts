@@ -1,0 +1,167 @@
+/**
+ * Diverts a container's DNS queries from Docker's resolver to the router, with nftables rules in
+ * the container's own network namespace:
+ *
+ *   table ip weave-dns          127.0.0.11:53 ⇄ 127.0.0.11:6787, except from 127.0.0.12
+ *   table ip weave-dns-guard    drops the queries for short names that were not diverted
+ *
+ * The ports are rewritten without connection tracking. With NAT, a program that keeps one socket
+ * for all of its queries, as nginx does, would stay with the resolver that it reached first.
+ */
+
+import type { NetnsHandle } from '../../../host/linux/host-deps.js';
+import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import { parseIp } from '../../../lib/core/ip.js';
+import { parseIpv4 } from '../../../lib/core/numeric-ipv4.js';
+import {
+  NETLINK_NETFILTER,
+  NetlinkEventSocket,
+} from '../../../lib/sys/netlink/netlink-event-socket.js';
+import {
+  acceptVerdict,
+  dropVerdict,
+  matchAfter,
+  matchNetwork,
+  matchProtocol,
+  matchTransportBytes,
+  NftablesBatch,
+  type NftExpression,
+  notrackExpression,
+  setTransportBytes,
+} from '../../../lib/sys/netlink/nftables-batch.js';
+
+/** The name server in the resolv.conf of every container on a user-defined network. */
+export const DOCKER_RESOLVER = { ip: parseIp('127.0.0.11'), port: 53 };
+export const ROUTER_RESOLVER = { ip: DOCKER_RESOLVER.ip, port: 6787 };
+/** The source of the router's own queries to Docker's resolver, which are not diverted. */
+export const FORWARDING_SOURCE = { ip: parseIp('127.0.0.12'), port: 0 };
+
+const NFPROTO_IPV4 = 2;
+const OUTPUT_HOOK = 3;
+/** Both chains run before connection tracking (-200), and before Docker's DNAT (-100). */
+const DIVERSION = { table: 'weave-dns', name: 'output', hook: OUTPUT_HOOK, priority: -300 };
+const GUARD = { table: 'weave-dns-guard', name: 'output', hook: OUTPUT_HOOK, priority: -290 };
+const UDP = { protocol: 17, checksumOffset: 6 };
+const TCP = { protocol: 6, checksumOffset: 16 };
+const PORT_OFFSETS = { source: 0, destination: 2 };
+/** The offset of the queried name in a datagram: after the UDP header and the DNS header. */
+const QUERY_NAME_OFFSET = 8 + 12;
+const MAX_LABEL_BYTES = 63;
+/** It must hold an error reply, which includes a copy of the rejected rule. */
+const REPLY_BUFFER_BYTES = 8192;
+
+type Side = keyof typeof PORT_OFFSETS;
+
+/** Every method except `close` throws `nft-failed` if the kernel rejects its change. */
+export class DnsDiversion {
+  readonly #socket: NetlinkEventSocket;
+
+  constructor(netns: NetnsHandle) {
+    const open = () => NetlinkEventSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
+    this.#socket = runInsideNetns(netns, open);
+  }
+
+  /**
+   * Starts diverting queries. The kernel ends the diversion if this process dies, so that the
+   * container can still resolve external names. Kernels before 5.12 cannot do that.
+   */
+  start(): void {
+    try {
+      this.#commit(buildDiversion({ isOwned: true }));
+    } catch {
+      this.#commit(buildDiversion({ isOwned: false }));
+    }
+  }
+
+  /** Keeps diverting queries after this process has exited, so that they wait for its successor. */
+  keepUntil(untilWallMs: number): void {
+    this.#commit(buildDiversion({ isOwned: false, untilWallMs }));
+  }
+
+  stop(): void {
+    this.#commit(withoutTable(DIVERSION.table));
+  }
+
+  /**
+   * Sets whether short names fail to resolve while no router is running. Otherwise, they go to
+   * Docker's resolver, which answers with the containers of every project on a shared network.
+   */
+  setGuard(isEnabled: boolean): void {
+    this.#commit(isEnabled ? buildGuard() : withoutTable(GUARD.table));
+  }
+
+  close(): void {
+    this.#socket.close();
+  }
+
+  #commit(batch: NftablesBatch): void {
+    try {
+      batch.commit(this.#socket, 'update of the DNS rules');
+    } catch (error) {
+      throw new WeaveError('nft-failed', errorText(error), { cause: error });
+    }
+  }
+}
+
+/** Returns a batch that deletes a table. Adding it first makes that succeed if there is none. */
+const withoutTable = (table: string): NftablesBatch =>
+  new NftablesBatch(NFPROTO_IPV4).addTable(table).deleteTable(table);
+
+function buildDiversion({
+  isOwned,
+  untilWallMs,
+}: {
+  readonly isOwned: boolean;
+  readonly untilWallMs?: number;
+}): NftablesBatch {
+  const batch = withoutTable(DIVERSION.table).addTable(DIVERSION.table, { isOwned });
+  batch.addChain(DIVERSION).addRule(DIVERSION, acceptForwardedQueries());
+  if (untilWallMs !== undefined)
+    batch.addRule(DIVERSION, [...matchAfter(untilWallMs), acceptVerdict]);
+  for (const { protocol, checksumOffset } of [UDP, TCP]) {
+    const rewrite = (side: Side, from: number, to: number): NftExpression[] => [
+      ...matchResolver(protocol, side, from),
+      notrackExpression,
+      ...setTransportBytes(PORT_OFFSETS[side], encodePort(to), checksumOffset),
+    ];
+    batch.addRule(DIVERSION, rewrite('destination', DOCKER_RESOLVER.port, ROUTER_RESOLVER.port));
+    batch.addRule(DIVERSION, rewrite('source', ROUTER_RESOLVER.port, DOCKER_RESOLVER.port));
+  }
+  return batch;
+}
+
+function buildGuard(): NftablesBatch {
+  const batch = withoutTable(GUARD.table).addTable(GUARD.table);
+  batch.addChain(GUARD).addRule(GUARD, acceptForwardedQueries());
+  const toDocker = (protocol: number): NftExpression[] =>
+    matchResolver(protocol, 'destination', DOCKER_RESOLVER.port);
+  // A name has no fixed offset in a TCP stream.
+  batch.addRule(GUARD, [...toDocker(TCP.protocol), dropVerdict]);
+  // A short name is encoded as its length, its characters and a zero byte.
+  for (let length = 1; length <= MAX_LABEL_BYTES; length++) {
+    batch.addRule(GUARD, [
+      ...toDocker(UDP.protocol),
+      ...matchTransportBytes(QUERY_NAME_OFFSET, Uint8Array.of(length)),
+      ...matchTransportBytes(QUERY_NAME_OFFSET + 1 + length, Uint8Array.of(0)),
+      dropVerdict,
+    ]);
+  }
+  return batch;
+}
+
+const matchAddress = (side: Side, address: string): NftExpression[] =>
+  matchNetwork(side, { address: parseIpv4(address), prefixLength: 32 });
+
+const acceptForwardedQueries = (): NftExpression[] => [
+  ...matchAddress('source', FORWARDING_SOURCE.ip),
+  acceptVerdict,
+];
+
+const matchResolver = (protocol: number, side: Side, port: number): NftExpression[] => [
+  ...matchAddress(side, DOCKER_RESOLVER.ip),
+  ...matchProtocol(protocol),
+  ...matchTransportBytes(PORT_OFFSETS[side], encodePort(port)),
+];
+
+const encodePort = (port: number): Uint8Array => Uint8Array.of(port >> 8, port & 0xff);

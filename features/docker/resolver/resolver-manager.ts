@@ -1,0 +1,347 @@
+/**
+ * Keeps one resolver running in each container that is on one of the plugin's networks. Docker
+ * calls a container's network namespace its sandbox.
+ *
+ *   Join ─> namespace exists ─> queries are diverted and held ─> container identified ─> answered
+ */
+
+import { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
+import type { NetnsHandle, NetnsManager } from '../../../host/linux/host-deps.js';
+import type { Env } from '../../../lib/core/env.js';
+import { errorCode, errorText } from '../../../lib/core/errors.js';
+import type { Cidr, Ip } from '../../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+import { createFault } from '../../../lib/core/problem.js';
+import type { NameService } from '../../../workloads/names/name-service.js';
+import type { DockerLease, DockerLeases, LeaseOwnerContainer } from '../leases.js';
+import { ContainerResolver } from './container-resolver.js';
+import { ContainerZone } from './container-zone.js';
+import { DnsDiversion } from './dns-diversion.js';
+
+export interface ResolverManagerDeps {
+  readonly leases: Pick<DockerLeases, 'list' | 'findByAddress'>;
+  readonly netns: Pick<NetnsManager, 'open'>;
+  /** The name service, or null if DNS is disabled. */
+  readonly names: Pick<NameService, 'domain' | 'table' | 'server'> | null;
+  /** Whether the router has had time to receive the other hosts' names since it started. */
+  readonly hasRemoteNames: () => boolean;
+  /** Whether a container is also on a Docker network that is not part of the overlay. */
+  readonly hasOtherNetworks: (container: LeaseOwnerContainer) => Promise<boolean>;
+  /** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
+  readonly linger: { readonly isEnabled: boolean; postpone(stop: () => Promise<void>): void };
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  readonly env: Env;
+}
+
+/** A container whose interface is up and whose names are registered. */
+export interface ConfiguredContainer {
+  readonly container: LeaseOwnerContainer;
+  readonly sandbox: string;
+  /** Another path of the same namespace, for when the router cannot see Docker's mounts. */
+  readonly netnsPath: string;
+  /** Whether the container belongs to a project, and the network that it joined does not. */
+  readonly isOnSharedNetwork: boolean;
+  readonly network: { readonly id: string; readonly name: string };
+}
+
+interface Sandbox {
+  readonly joinedAtMs: number;
+  readonly zone: ContainerZone | null;
+  container: LeaseOwnerContainer | null;
+  /** The names of the networks that the container has joined, by ID. */
+  readonly networkNames: Map<string, string>;
+  /** Null until the namespace has been found. */
+  netns: NetnsHandle | null;
+  diversion: DnsDiversion | null;
+  resolver: ContainerResolver | null;
+  /** The reason why the container's queries are not diverted, or null. */
+  failure: string | null;
+  otherNetworks: { readonly atMs: number; readonly exist: Promise<boolean> } | null;
+}
+
+/**
+ * Before version 28, Docker creates the namespace after the Join request, and sends no further
+ * request before the container's program starts. That takes at least 50 ms, in which polling must
+ * find the namespace.
+ */
+const POLL_MS = 2;
+const MAX_POLL_MS = 60_000;
+/** How long a container that has joined a network may delay the queries for unknown names. */
+const START_MS = 5000;
+/** If no router has taken over by then, queries go to Docker's resolver again. */
+const HAND_OVER_MS = 60_000;
+/** How long a container may remain unidentified before that is reported. */
+const MAX_SET_UP_MS = 120_000;
+const OTHER_NETWORKS_CACHE_MS = 5000;
+/** Maximum number of unanswered queries from all containers. */
+const MAX_PENDING_QUERIES = 2048;
+
+export class ResolverManager {
+  readonly #deps: ResolverManagerDeps;
+  /** The sandboxes by path. There is at most one for each lease. */
+  readonly #sandboxes = new Map<string, Sandbox>();
+  readonly #pending = new PendingDnsQueries(MAX_PENDING_QUERIES);
+  #poll: NodeJS.Timeout | undefined;
+  #state: 'new' | 'running' | 'handing-over' | 'stopped' = 'new';
+
+  constructor(deps: ResolverManagerDeps) {
+    this.#deps = deps;
+  }
+
+  /** Takes over the containers that were running before this router started. */
+  start(): void {
+    this.#state = 'running';
+    this.#sync(Number.NEGATIVE_INFINITY);
+  }
+
+  handleLeasesChanged(): void {
+    if (this.#state === 'running') this.#sync(this.#deps.env.clock.nowMs());
+  }
+
+  handleConfigured({
+    container,
+    sandbox: path,
+    netnsPath,
+    isOnSharedNetwork,
+    network,
+  }: ConfiguredContainer): void {
+    const sandbox = this.#sandboxes.get(path);
+    if (sandbox === undefined || this.#state !== 'running') return;
+    sandbox.container = container;
+    sandbox.networkNames.set(network.id, network.name.toLowerCase());
+    this.handleLeasesChanged();
+    if (sandbox.netns === null) this.#enter(sandbox, netnsPath);
+    if (isOnSharedNetwork && sandbox.resolver !== null)
+      this.#attempt(sandbox, () => sandbox.diversion?.setGuard(true));
+    this.reportFailures();
+  }
+
+  /**
+   * Prepares for an upgrade. If this router exits before the next one listens, queries go
+   * unanswered and are repeated. Docker's resolver would deny that remote containers exist.
+   */
+  prepareHandOver(): void {
+    if (this.#state !== 'running') return;
+    this.#state = 'handing-over';
+    const untilWallMs = this.#deps.env.clock.wallMs() + HAND_OVER_MS;
+    for (const sandbox of this.#sandboxes.values()) {
+      if (sandbox.resolver !== null)
+        this.#attempt(sandbox, () => sandbox.diversion?.keepUntil(untilWallMs));
+    }
+  }
+
+  async stop(): Promise<void> {
+    clearTimeout(this.#poll);
+    const sandboxes = [...this.#sandboxes.values()];
+    this.#sandboxes.clear();
+    for (const sandbox of this.#state === 'running' ? sandboxes : [])
+      this.#attempt(sandbox, () => sandbox.diversion?.stop());
+    const { linger } = this.#deps;
+    const keepsAnswering = this.#state === 'handing-over' && linger.isEnabled;
+    this.#state = 'stopped';
+    const closeAll = async (): Promise<void> => void (await Promise.all(sandboxes.map(close)));
+    if (keepsAnswering) linger.postpone(closeAll);
+    else await closeAll();
+  }
+
+  /** Adds and removes sandboxes to match the leases. */
+  #sync(joinedAtMs: number): void {
+    const { leases, ipv6Mapping } = this.#deps;
+    const leasesByPath = new Map<string, DockerLease[]>();
+    for (const lease of leases.list()) {
+      const path = lease.endpoint?.sandbox ?? '';
+      if (path !== '') leasesByPath.set(path, [...(leasesByPath.get(path) ?? []), lease]);
+    }
+    for (const [path, sandbox] of this.#sandboxes) {
+      if (leasesByPath.has(path)) continue;
+      this.#sandboxes.delete(path);
+      this.#attempt(sandbox, () => removeRules(sandbox));
+      void close(sandbox);
+      if (sandbox.failure !== null) this.reportFailures();
+    }
+    for (const [path, held] of leasesByPath) {
+      // The lease of a container that has only just joined may still name its previous owner.
+      const known = Number.isFinite(joinedAtMs) ? null : (held[0]?.container ?? null);
+      const { zone, container, networkNames } =
+        this.#sandboxes.get(path) ?? this.#add(path, joinedAtMs, known);
+      const cidrs = ipv6Mapping.withDerived(held.map(({ cidr }) => cidr));
+      const networks = new Map<string, readonly Cidr[]>();
+      for (const [id, name] of networkNames) {
+        const lease = held.find(({ endpoint }) => endpoint?.network === id);
+        if (lease === undefined) networkNames.delete(id);
+        else networks.set(name, ipv6Mapping.withDerived([lease.cidr]));
+      }
+      // A container outside Compose can be on the networks of several projects.
+      const [project = null] = held
+        .flatMap(
+          (lease) => (lease.container?.id === container?.id && lease.container?.project) || [],
+        )
+        .sort();
+      if (zone !== null)
+        zone.client = {
+          id: container?.id ?? null,
+          project,
+          isOneOff: container?.replica?.number === null,
+          cidrs,
+          networks,
+        };
+    }
+  }
+
+  #add(path: string, joinedAtMs: number, container: LeaseOwnerContainer | null): Sandbox {
+    const { names } = this.#deps;
+    const zone =
+      names &&
+      new ContainerZone({
+        domain: names.domain,
+        table: names.table,
+        selectReplicas: names.server.selectReplicas,
+        createZone: (select) => names.server.createZone(select),
+        findProject: (address) => this.#findProject(address),
+      });
+    const unopened = { netns: null, diversion: null, resolver: null, failure: null };
+    const sandbox: Sandbox = {
+      joinedAtMs,
+      zone,
+      container,
+      networkNames: new Map(),
+      otherNetworks: null,
+      ...unopened,
+    };
+    this.#sandboxes.set(path, sandbox);
+    this.#enter(sandbox, path);
+    if (names !== null && sandbox.netns === null) this.#pollForNamespaces();
+    return sandbox;
+  }
+
+  #pollForNamespaces(): void {
+    clearTimeout(this.#poll);
+    this.#poll = setTimeout(() => {
+      const awaited = [...this.#sandboxes].filter(
+        ([, sandbox]) => sandbox.netns === null && this.#ageOf(sandbox) < MAX_POLL_MS,
+      );
+      for (const [path, sandbox] of awaited) this.#enter(sandbox, path);
+      if (awaited.length > 0) this.#pollForNamespaces();
+    }, POLL_MS);
+  }
+
+  /** Starts serving a sandbox. Does nothing if there is no namespace at `path` yet. */
+  #enter(sandbox: Sandbox, path: string): void {
+    const { names, env } = this.#deps;
+    const { zone } = sandbox;
+    let netns: NetnsHandle;
+    try {
+      netns = this.#deps.netns.open(path);
+    } catch (error) {
+      if (!['netns-not-found', 'netns-invalid'].includes(errorCode(error)))
+        this.#fail(sandbox, error);
+      return;
+    }
+    sandbox.netns = netns;
+    sandbox.failure = null;
+    this.#attempt(sandbox, () => {
+      sandbox.diversion = new DnsDiversion(netns);
+      // An earlier router may have had DNS enabled.
+      if (names === null || zone === null) return removeRules(sandbox);
+      sandbox.resolver = new ContainerResolver(netns, {
+        zone,
+        server: names.server,
+        isStarting: () => this.#isStarting(sandbox),
+        expectsNames: () =>
+          !this.#deps.hasRemoteNames() ||
+          [...this.#sandboxes.values()].some((other) => this.#isStarting(other)),
+        hasOtherNetworks: () => this.#hasOtherNetworks(sandbox),
+        pending: this.#pending,
+        clock: env.clock,
+      });
+      const giveUp = (error: unknown): void => {
+        if (sandbox.netns === null) return;
+        this.#attempt(sandbox, () => sandbox.diversion?.stop());
+        this.#fail(sandbox, error);
+      };
+      sandbox.resolver.listen(giveUp).catch(giveUp);
+      sandbox.diversion.start();
+    });
+  }
+
+  #isStarting(sandbox: Sandbox): boolean {
+    return sandbox.container === null && this.#ageOf(sandbox) < START_MS;
+  }
+
+  #ageOf({ joinedAtMs }: Sandbox): number {
+    return this.#deps.env.clock.nowMs() - joinedAtMs;
+  }
+
+  #findProject(address: Ip): string | null {
+    const { leases, ipv6Mapping } = this.#deps;
+    const path = leases.findByAddress(ipv6Mapping.toIpv4(address) ?? address)?.endpoint?.sandbox;
+    return this.#sandboxes.get(path ?? '')?.container?.project ?? null;
+  }
+
+  async #hasOtherNetworks(sandbox: Sandbox): Promise<boolean> {
+    const { container, otherNetworks: cached } = sandbox;
+    if (container === null) return false;
+    const atMs = this.#deps.env.clock.nowMs();
+    if (cached === null || atMs - cached.atMs > OTHER_NETWORKS_CACHE_MS) {
+      const exist = this.#deps.hasOtherNetworks(container).catch(() => false);
+      sandbox.otherNetworks = { atMs, exist };
+    }
+    // Only the first query waits for the engine. Later ones use the result that they found.
+    return (await (cached ?? sandbox.otherNetworks)?.exist) ?? false;
+  }
+
+  #attempt(sandbox: Sandbox, work: () => void): void {
+    try {
+      work();
+    } catch (error) {
+      this.#fail(sandbox, error);
+    }
+  }
+
+  #fail(sandbox: Sandbox, error: unknown): void {
+    sandbox.failure ??= errorText(error);
+    this.reportFailures();
+  }
+
+  /** Reports the containers that cannot resolve names. Call this every few seconds. */
+  reportFailures(): void {
+    const problems = [...this.#sandboxes.values()].flatMap(({ container, failure }) =>
+      container === null || failure === null
+        ? []
+        : createFault(
+            'container-dns-failed',
+            `Docker/${container.name}`,
+            `container ${container.name} cannot resolve the names of other hosts' containers: ${failure}`,
+            `free port 6787 in the container if a program uses it, and run 'docker restart ${container.name}'`,
+          ),
+    );
+    for (const sandbox of this.#sandboxes.values()) {
+      const { container, netns, zone } = sandbox;
+      if (container !== null || netns === null || zone === null) continue;
+      if (!Number.isFinite(sandbox.joinedAtMs) || this.#ageOf(sandbox) < MAX_SET_UP_MS) continue;
+      const address = zone.client.cidrs[0]?.address;
+      problems.push(
+        createFault(
+          'container-not-set-up',
+          `Docker/${address}`,
+          `the container at ${address} could not be set up, so it has no DNS names and cannot resolve short names`,
+          "look for the cause in the router's log, and restart the container",
+        ),
+      );
+    }
+    this.#deps.env.health.set('DNS in containers', problems);
+  }
+}
+
+function removeRules({ diversion }: Sandbox): void {
+  diversion?.stop();
+  diversion?.setGuard(false);
+}
+
+async function close(sandbox: Sandbox): Promise<void> {
+  const { resolver, diversion, netns } = sandbox;
+  Object.assign(sandbox, { resolver: null, diversion: null, netns: null });
+  diversion?.close();
+  await resolver?.close();
+  netns?.close();
+}

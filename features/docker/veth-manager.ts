@@ -1,0 +1,135 @@
+/**
+ * Creates and removes the veth pairs for Docker endpoints. The engine moves one end of each pair
+ * into the container.
+ */
+
+import { buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { DOCKER_VETH_NAME_PREFIXES } from '../../host/linux/interface-names.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
+import { type Cidr, formatCidr, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
+import { parseMac } from '../../lib/core/mac.js';
+import {
+  MULTICAST_ROUTE,
+  type WorkloadConnector,
+} from '../../workloads/registry/workload-connector.js';
+import type { EndpointVethManager } from './network-driver.js';
+
+/** The number of characters of an endpoint ID that are used in an interface name. */
+const ID_CHARS = 8;
+/**
+ * The name prefixes of the host-side veth interfaces for Docker endpoints. A current name is
+ * PORT_PREFIX followed by eight characters of the endpoint ID. Weave Net 2 used LEGACY_PORT_PREFIX
+ * followed by nine characters.
+ */
+const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
+const LEGACY_ID_CHARS = 9;
+
+type KernelVethManagerDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'ipv6Mapping'> & {
+  readonly connector: WorkloadConnector;
+};
+
+export class KernelVethManager implements EndpointVethManager {
+  readonly #bridge: string;
+  readonly #deps: KernelVethManagerDeps;
+
+  constructor(bridge: string, deps: KernelVethManagerDeps) {
+    this.#bridge = bridge;
+    this.#deps = deps;
+  }
+
+  async create(endpoint: string, mac: string | null, mtu: number | null): Promise<string> {
+    const { ip, netns, connector } = this.#deps;
+    // Ignore an MTU above the bridge's, because the bridge would drop the larger frames.
+    const isBelowBridgeMtu = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
+    const { link } = await connector.attach({
+      netns: netns.host,
+      interfaceName: this.containerVethName(endpoint),
+      portName: getEndpointHostVethName(endpoint),
+      alias: '',
+      addresses: [],
+      routes: [],
+      hairpin: false,
+      pod: null,
+      guardsMulticast: false,
+      mac: mac === null ? null : parseMac(mac),
+      mtu: isBelowBridgeMtu ? mtu : null,
+    });
+    return link.mac;
+  }
+
+  containerVethName(endpoint: string): string {
+    return `${WEAVE_INTERFACE_NAME_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
+  }
+
+  async remove(endpoint: string): Promise<void> {
+    const { ip, netns, connector } = this.#deps;
+    const legacyName = LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS);
+    for (const name of [getEndpointHostVethName(endpoint), legacyName]) {
+      const port = ip.link(netns.host, name);
+      if (port !== null) await connector.detach(port);
+    }
+  }
+
+  exists(endpoint: string): boolean {
+    const { ip, netns } = this.#deps;
+    return ip.link(netns.host, getEndpointHostVethName(endpoint)) !== null;
+  }
+
+  /**
+   * Finishes configuring an interface after Docker has moved it into the container. It sets the
+   * alias of the bridge port, which `weave ps` reads. It then tunes the container's neighbour
+   * cache, adds the IPv6 address that is derived from `leased`, and announces the container's
+   * addresses to the network. Returns the interface's addresses.
+   *
+   * Docker must not learn of the IPv6 address. It would add it to /etc/hosts, and the many entry
+   * points that use `$(hostname -i)` would get two addresses.
+   */
+  async finishSetup(
+    { portName, netnsPath, interfaceName, cidrs }: AttachedWorkload,
+    alias: string,
+    leased: Cidr,
+  ): Promise<readonly string[]> {
+    const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
+    ip.change(netns.host, [{ setLink: portName, alias }]);
+    const inside = netns.open(netnsPath);
+    try {
+      const present = cidrs.map(parseCidr);
+      const needsIpv6 =
+        !present.some(({ address }) => isIpv6(address)) &&
+        (ip.link(inside, interfaceName)?.mtu ?? 0) >= IPV6_MIN_MTU;
+      const derived = needsIpv6 ? ipv6Mapping.toIpv6(leased) : null;
+      let addresses = derived === null ? present : [...present, derived];
+      sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, addresses));
+      try {
+        if (derived !== null) ip.change(inside, [{ addAddress: derived, dev: interfaceName }]);
+      } catch {
+        // IPv6 is disabled in the container. It still needs its IPv4 names.
+        addresses = present;
+      }
+      await netns.announceAddresses(inside, interfaceName);
+      return addresses.map(formatCidr);
+    } finally {
+      inside.close();
+    }
+  }
+
+  addMulticastRoute({ netnsPath, interfaceName }: AttachedWorkload): void {
+    const { netns, connector } = this.#deps;
+    const inside = netns.open(netnsPath);
+    try {
+      connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
+    } finally {
+      inside.close();
+    }
+  }
+}
+
+/** Returns whether this version of the plugin, rather than Weave Net 2, created a bridge port. */
+export const isEndpointPort = (name: string): boolean => name.startsWith(PORT_PREFIX);
+
+/** Returns the name of the bridge-side end of an endpoint's veth pair. */
+export const getEndpointHostVethName = (endpoint: string): string =>
+  `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;

@@ -1,0 +1,193 @@
+/**
+ * Builds the nftables tables of a host that uses an exit node. They drop Internet traffic that
+ * would bypass the exit node, redirect DNS queries, and masquerade workloads behind this host's
+ * overlay address.
+ */
+
+import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
+import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import type { NftTableName } from '../../../host/linux/host-deps.js';
+import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
+import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
+import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../../lib/core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import {
+  EXIT_NODE_BYPASS_NETWORKS,
+  type ExitPlan,
+  INBOUND_MARK,
+  PEER_LOOKUP_MARK,
+} from './exit-plan.js';
+
+export interface ExitRulesInput extends ExitPlan {
+  readonly meshPort: number;
+  /** The peers that the router dials on a port other than the default. */
+  readonly peerEndpoints: readonly Endpoint[];
+  readonly routerUid: number;
+  /** The lowest source port that the kernel assigns to outbound connections. */
+  readonly firstEphemeralPort: number;
+  /** The ports of TCP servers that may have accepted connections before these rules existed. */
+  readonly listeningPorts: readonly number[];
+  /** The IPv4 addresses that the exit node has published as its own. */
+  readonly exitAddresses: readonly Ip[];
+}
+
+export const EXIT_TABLES: readonly NftTableName[] = [
+  { family: 'ip', name: EXIT_NFT_TABLE },
+  { family: 'ip6', name: EXIT_NFT_TABLE },
+];
+
+const KEYWORDS = { 4: 'ip', 6: 'ip6' } as const;
+const TCP_OR_UDP = 'meta l4proto { 6, 17 }';
+
+export const buildExitTables = (input: ExitRulesInput): NftTableSpec[] =>
+  input.families.map((family) => ({
+    family: KEYWORDS[family],
+    name: EXIT_NFT_TABLE,
+    sets: {},
+    chains: {
+      ...leakFilterChains(family, input),
+      ...inboundChain(family, input),
+      ...(family === 4 && natChains(input)),
+    },
+  }));
+
+/**
+ * Returns one nftables rule for each network in the given address family. A single rule with a set
+ * is not used, because the networks may overlap and nftables rejects overlapping set elements.
+ */
+const perNetwork = (
+  family: Family,
+  field: 'saddr' | 'daddr',
+  networks: readonly Cidr[],
+  action: string,
+): string[] =>
+  formatUniqueSubnets(networks.filter(({ address }) => ipFamily(address) === family)).map(
+    (network) => `${KEYWORDS[family]} ${field} ${network} ${action}`,
+  );
+
+/** Matches the queries of uplink-dns-lookup.ts. Setting the mark requires privileges. */
+const matchPeerLookup = ({ routerUid }: ExitRulesInput): string =>
+  `udp dport 53 meta mark ${PEER_LOOKUP_MARK} meta skuid ${routerUid}`;
+
+function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
+  const { bridge, internalNetworks, routerUid, firstEphemeralPort } = input;
+  const highPorts = input.listeningPorts.filter((port) => port >= firstEphemeralPort);
+  const serverPorts = [`0-${firstEphemeralPort - 1}`, ...highPorts].join(', ');
+  const meshUdp = listMeshSourcePorts(input.meshPort).map(
+    ({ first, last }) => `udp sport ${first}-${last}`,
+  );
+  const meshTcp = input.peerEndpoints
+    .filter(({ ip }) => ipFamily(ip) === family)
+    .map(({ ip, port }) => `${KEYWORDS[family]} daddr ${ip} tcp dport ${port}`);
+  const mesh = [...meshUdp, `tcp dport ${DEFAULT_MESH_PORT}`, ...meshTcp];
+  return {
+    // This chain runs after source NAT. Locally generated packets have no input interface.
+    leaks: {
+      hook: 'type filter hook postrouting priority 120; policy accept;',
+      rules: [
+        ...perNetwork(family, 'daddr', internalNetworks, 'accept'),
+        ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
+        `oifname { "lo", "${bridge.name}" } accept`,
+        `${matchPeerLookup(input)} accept`,
+        `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
+        ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),
+        // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
+        // direction alone does not prove that a packet is a reply. NAT has already rewritten the
+        // source of a workload's genuine replies to a host address, so drop packets that still have
+        // an internal source.
+        ...perNetwork(family, 'saddr', internalNetworks, 'counter drop'),
+        // A TCP packet from this host counts as a reply only if its source is a server port, or if
+        // its connection was opened by an inbound SYN.
+        `meta iif 0 tcp sport { ${serverPorts} } tcp flags & (syn | ack) != syn accept`,
+        `meta iif 0 meta l4proto 6 ct mark & ${INBOUND_MARK} == 0 counter drop`,
+        'ct direction reply accept',
+        // Allow DHCP renewals and IPv6 neighbour discovery, which may be sent to public addresses.
+        `meta iif 0 ${family === 4 ? 'udp sport 68 udp dport 67' : 'icmpv6 type 133-136'} accept`,
+        'counter drop',
+      ],
+    },
+    mesh: {
+      rules: [
+        // Packets sent after a socket is closed have no UID. They match neither `skuid` rule, and
+        // are therefore accepted.
+        `meta skuid != ${routerUid} return`,
+        `meta skuid ${routerUid} oifname "${bridge.name}" counter drop`,
+        'accept',
+      ],
+    },
+  };
+}
+
+/**
+ * Returns a chain that marks inbound TCP connections and replies from published container ports, so
+ * that replies can leave through the host's own uplink instead of the exit node. The chain also
+ * marks IPv6 packets addressed to this host, because firewalld's reverse path filter would drop
+ * them if there were no route to their source.
+ */
+function inboundChain(family: Family, { bridge }: ExitPlan): NftChains {
+  const mark = `meta mark set meta mark | ${INBOUND_MARK}`;
+  return {
+    inbound: {
+      hook: 'type filter hook prerouting priority -90; policy accept;',
+      rules: [
+        `tcp flags & (syn | ack) == syn ct state new ct mark set ct mark | ${INBOUND_MARK}`,
+        `ct direction reply ct status dnat ${mark}`,
+        ...(family === 6 ? [`iifname != "${bridge.name}" fib daddr type local ${mark}`] : []),
+      ],
+    },
+  };
+}
+
+function natChains(input: ExitRulesInput): NftChains {
+  const { via, bridge, internalNetworks, attachedNetworks, routedNetworks, exitAddresses } = input;
+  const isDns = `${TCP_OR_UDP} th dport 53`;
+  const mark = `meta mark set meta mark | ${REDIRECTED_DNS_MARK}`;
+  const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attachedNetworks];
+  return {
+    // The exit node cannot reach a resolver on this host's LAN, so redirect queries for such
+    // resolvers to the exit node's own DNS server.
+    'redirect-dns': {
+      rules: [
+        'fib daddr type local return',
+        ...perNetwork(4, 'daddr', [...internalNetworks, ...routedNetworks], 'return'),
+        ...(via === null ? [] : perNetwork(4, 'daddr', nearby, `${mark} dnat to ${via}`)),
+      ],
+    },
+    'host-dns': {
+      hook: 'type nat hook output priority -80; policy accept;',
+      rules: [`${matchPeerLookup(input)} return`, `${isDns} goto redirect-dns`],
+    },
+    'workload-dns': {
+      hook: 'type nat hook prerouting priority -80; policy accept;',
+      rules: [
+        // With br_netfilter, bridged frames also traverse this hook.
+        `iifname "${bridge.name}" ether daddr != ${bridge.mac} return`,
+        `${isDns} goto redirect-dns`,
+      ],
+    },
+    // This chain must run before `unmasqueraded-lans`, whose no-op SNAT skips all later NAT chains.
+    postrouting: {
+      hook: 'type nat hook postrouting priority 4; policy accept;',
+      rules: [
+        `oifname != "${bridge.name}" return`,
+        ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
+        ...perNetwork(
+          4,
+          'daddr',
+          [...internalNetworks, ...routedNetworks, ...EXIT_NODE_BYPASS_NETWORKS],
+          'return',
+        ),
+        // Do not masquerade a workload's connections to the exit node itself. Otherwise, the exit
+        // node's access rules would treat the workload as this host.
+        ...exitAddresses.map((to) => `ip daddr ${to} iifname "${bridge.name}" snat to ip saddr`),
+        'masquerade',
+      ],
+    },
+    // An ICMP redirect would make a workload keep using a host that is no longer the exit node.
+    'no-redirects': {
+      hook: 'type filter hook output priority 0; policy accept;',
+      rules: [`icmp type redirect oifname "${bridge.name}" drop`],
+    },
+  };
+}

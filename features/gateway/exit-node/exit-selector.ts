@@ -1,0 +1,99 @@
+/** Decides whether the chosen exit node may be used. This file performs no I/O. */
+import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.js';
+
+/**
+ * How long to keep the route to an exit node after it becomes unreachable. This grace period lets
+ * connections survive while the exit node's router is upgraded.
+ */
+export const EXIT_GRACE_MS = 8000;
+
+/** What this host currently knows about the chosen exit node. */
+export interface ExitNodeObservation {
+  /**
+   * Whether the exit node is still a member of the network, with the same host key and peer name as
+   * when the user selected it.
+   */
+  readonly isSameHost: boolean;
+  /** Whether the exit node has left the network, for example with `weave reset`. */
+  readonly hasLeft: boolean;
+  /**
+   * The addresses that the exit node advertises, or null if it is unreachable or no advertisement
+   * has been received.
+   */
+  readonly offeredAddresses: readonly Ip[] | null;
+  /** This host's overlay addresses. */
+  readonly overlayCidrs: readonly Cidr[];
+}
+
+/** The reason why Internet traffic is blocked. */
+export interface ExitBlockedDecision {
+  readonly via: null;
+  readonly reason: string;
+  /** Returns the advice for using this exit node again. It is absent if there is none. */
+  readonly repair?: (exitNode: string) => string;
+}
+
+/** The next hop for Internet traffic, or the reason why that traffic is blocked. */
+export type ExitDecision = { readonly via: Ip } | ExitBlockedDecision;
+
+const BLOCKS = {
+  replaced: { via: null, reason: 'it was removed from the network, or has a new host key' },
+  left: { via: null, reason: 'it has left the network' },
+  unreachable: {
+    via: null,
+    reason: 'it is unreachable, or no longer an exit node',
+    repair: (host) => `check that ${host} is running, and run 'weave doctor' there`,
+  },
+  withdrawn: {
+    via: null,
+    reason: 'it is no longer an exit node',
+    repair: (host) => `run 'weave route add default' on ${host}`,
+  },
+  otherSubnet: {
+    via: null,
+    reason: 'it shares no overlay subnet with this host',
+    repair: (host) =>
+      `give this host and ${host} addresses in the same subnet with 'weave expose --closed'`,
+  },
+} as const satisfies Readonly<Record<string, ExitBlockedDecision>>;
+
+export class ExitSelector {
+  #via: Ip | null;
+  #lastSeenAtMs: number;
+
+  /**
+   * @param via The exit node address in the routes left by the previous router process, or null if
+   *   there are no such routes.
+   */
+  constructor(via: Ip | null, nowMs: number) {
+    this.#via = via;
+    this.#lastSeenAtMs = nowMs;
+  }
+
+  decide(
+    { isSameHost, hasLeft, offeredAddresses, overlayCidrs }: ExitNodeObservation,
+    nowMs: number,
+  ): ExitDecision {
+    if (!isSameHost) return this.#block(BLOCKS.replaced);
+    if (hasLeft) return this.#block(BLOCKS.left);
+    if (offeredAddresses === null) {
+      const via = nowMs - this.#lastSeenAtMs < EXIT_GRACE_MS ? this.#via : null;
+      return via === null ? this.#block(BLOCKS.unreachable) : { via };
+    }
+    if (offeredAddresses.length === 0) return this.#block(BLOCKS.withdrawn);
+    const via = offeredAddresses.find(
+      (address) =>
+        overlayCidrs.some((cidr) => cidrContains(cidr, address)) &&
+        overlayCidrs.every((cidr) => cidr.address !== address),
+    );
+    if (via === undefined) return this.#block(BLOCKS.otherSubnet);
+    this.#via = via;
+    this.#lastSeenAtMs = nowMs;
+    return { via };
+  }
+
+  #block(block: ExitBlockedDecision): ExitDecision {
+    this.#via = null;
+    return block;
+  }
+}

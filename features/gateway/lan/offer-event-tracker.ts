@@ -1,0 +1,94 @@
+/**
+ * Generates an entry for `weave events` when a gateway starts or stops advertising a route. The
+ * events for route approvals come from features/membership/membership-monitor.ts.
+ */
+import { quoteNickname } from '../../../lib/api/host-labels.js';
+import type { NetworkEvent } from '../../../lib/api/network-overview.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+
+/**
+ * The number of consecutive polls that must see a route change before it is reported. After a
+ * restart, a gateway becomes reachable shortly before its route advertisements arrive, and this gap
+ * must not be reported as a route withdrawal.
+ */
+const STABLE_POLLS = 2;
+/**
+ * Maximum number of route changes to report individually for one gateway. If there are more, a
+ * single summary event is reported instead.
+ */
+const MAX_EVENTS_PER_GATEWAY = 5;
+
+export interface OfferEventDeps {
+  /**
+   * Returns the subnets that each gateway advertises, or null if the initial sync with peers has
+   * not finished.
+   */
+  readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]> | null;
+  /** Returns a host's nickname, or null if the host is unreachable. */
+  readonly nicknameOf: (name: PeerName) => string | null;
+  readonly hasLeft: (name: PeerName) => boolean;
+  readonly wallMs: () => number;
+}
+
+export class OfferEventTracker {
+  readonly #deps: OfferEventDeps;
+  /**
+   * The subnets that each gateway advertised when its routes were last reported. The entry for an
+   * unreachable gateway is kept, so that an outage, which has its own event, is not also reported
+   * as a route withdrawal.
+   */
+  #reportedOffers: Map<PeerName, readonly string[]> | null = null;
+  /**
+   * For each gateway, the number of consecutive polls that have seen an unreported route change.
+   */
+  #pendingChanges = new Map<PeerName, number>();
+
+  constructor(deps: OfferEventDeps) {
+    this.#deps = deps;
+  }
+
+  /** Returns events for the route changes not yet reported. Call this about once a second. */
+  poll(): NetworkEvent[] {
+    const { listOffers, nicknameOf, hasLeft, wallMs } = this.#deps;
+    const offers = listOffers();
+    if (offers === null) return [];
+    this.#reportedOffers ??= new Map(offers);
+    const reported = this.#reportedOffers;
+    const pending = this.#pendingChanges;
+    this.#pendingChanges = new Map();
+    return [...new Set([...reported.keys(), ...offers.keys()])].flatMap((gateway) => {
+      const nickname = nicknameOf(gateway);
+      if (nickname === null) {
+        if (hasLeft(gateway)) reported.delete(gateway);
+        return [];
+      }
+      const now = offers.get(gateway) ?? [];
+      const changes = describeChanges(reported.get(gateway) ?? [], now);
+      if (changes.length === 0) return [];
+      const polls = (pending.get(gateway) ?? 0) + 1;
+      if (polls < STABLE_POLLS) {
+        this.#pendingChanges.set(gateway, polls);
+        return [];
+      }
+      if (now.length > 0) reported.set(gateway, now);
+      else reported.delete(gateway);
+      const atSeconds = Math.floor(wallMs() / 1000);
+      const host = quoteNickname(nickname);
+      return changes.map((text): NetworkEvent => ({ atSeconds, level: 'ok', host, text }));
+    });
+  }
+}
+
+function describeChanges(before: readonly string[], now: readonly string[]): string[] {
+  const changes = [
+    ...now.flatMap((network) =>
+      before.includes(network) ? [] : `started offering a route to ${network}`,
+    ),
+    ...before.flatMap((network) =>
+      now.includes(network) ? [] : `stopped offering a route to ${network}`,
+    ),
+  ];
+  return changes.length > MAX_EVENTS_PER_GATEWAY
+    ? [`changed ${changes.length} of the routes that it offers`]
+    : changes;
+}

@@ -1,0 +1,100 @@
+/** Decides which of its configured LANs this host can serve, and what it advertises. */
+import { type Cidr, cidrContains, formatCidr, isIpv6 } from '../../../lib/core/ip.js';
+import { createWarning, type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { findLanLink, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
+import type { Offer } from './route-record.js';
+
+/** A LAN that was added with `weave route add` on this host, with the results of its probes. */
+export interface LocalOffer {
+  readonly offer: Omit<Offer, 'isActive' | 'nic'>;
+  readonly isApproved: boolean;
+  /** Whether another available gateway advertises the same network. */
+  readonly hasOtherGateway: boolean;
+}
+
+export interface OfferPlan {
+  /** The offer to advertise. */
+  readonly offer: Offer;
+  readonly network: Cidr;
+  /** The interface that leads to the LAN, or null if there is none. */
+  readonly device: string | null;
+  /** Whether the offer is both active and approved, so that the firewall forwards its traffic. */
+  readonly isServedLocally: boolean;
+  readonly warnings: readonly Problem[];
+}
+
+/** A reason why this host cannot offer a route, and the fix for an offer that already exists. */
+export interface OfferObstacle {
+  readonly reason: string;
+  readonly fix: Fix | string;
+}
+
+export const NO_ADDRESS = {
+  reason: 'this host has no overlay address',
+  fix: fixByRunning('weave expose --closed'),
+};
+
+export function planOffer(local: LocalOffer, host: HostSnapshot, isForwarding: boolean): OfferPlan {
+  const { network: name, isSilent, isCutOff } = local.offer;
+  const network = parseRoutedNetwork(name);
+  const link = findLanLink(host, network);
+  const obstacle =
+    findOfferObstacle(host, network) ?? (isForwarding ? null : forwardingObstacle(host.bridge));
+  if (obstacle !== null) {
+    return {
+      offer: { ...local.offer, isActive: false, nic: null },
+      network,
+      device: link?.name ?? null,
+      isServedLocally: false,
+      warnings: [describeObstacle(name, `not advertising a route to ${name}`, obstacle)],
+    };
+  }
+  const addresses = link?.addresses.map(({ address }) => address).filter((ip) => !isIpv6(ip));
+  const address = addresses?.find((ip) => cidrContains(network, ip)) ?? addresses?.[0];
+  const nic = link === null || address === undefined ? null : { address, mac: link.mac };
+  const warnings: Problem[] = [];
+  if (link !== null && (isSilent || (isCutOff && local.hasOtherGateway))) {
+    warnings.push(
+      createWarning(
+        'gateway-cut-off',
+        `routes/${name}`,
+        `this host seems to be cut off from ${name}, because no machine answers on ${link.name}`,
+        'check its cable, switch port and VLAN',
+      ),
+    );
+  }
+  const offer = { ...local.offer, isActive: true, nic };
+  return {
+    offer,
+    network,
+    device: link?.name ?? null,
+    isServedLocally: local.isApproved,
+    warnings,
+  };
+}
+
+/** Returns why this host cannot act as a gateway for the network, or null if it can. */
+export function findOfferObstacle(host: HostSnapshot, network: Cidr): OfferObstacle | null {
+  const name = formatCidr(network);
+  const withdraw = `withdraw the offer with 'weave route remove ${name}'`;
+  if (overlapsOverlay(host, network))
+    return { reason: `${name} overlaps the overlay network`, fix: withdraw };
+  if (host.exposedCidrs.length === 0) return NO_ADDRESS;
+  if (findLanLink(host, network) !== null) return null;
+  return {
+    reason: `this host has no route to ${name}, other than a default route`,
+    fix: `check the link and the address of the interface that leads there, or ${withdraw}`,
+  };
+}
+
+export const describeObstacle = (
+  route: string,
+  effect: string,
+  { reason, fix }: OfferObstacle,
+): Problem => createWarning('route-not-advertised', `routes/${route}`, `${effect}: ${reason}`, fix);
+
+const forwardingObstacle = (bridge: string): OfferObstacle => ({
+  reason: 'IP forwarding is disabled, and the router is not allowed to enable it',
+  fix: `run 'sysctl -w net/ipv4/ip_forward=1 net/ipv4/conf/${bridge}/forwarding=1 | tee -a /etc/sysctl.d/90-forwarding.conf' on the host`,
+});

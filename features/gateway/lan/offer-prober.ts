@@ -1,0 +1,101 @@
+/**
+ * Probes the LANs that this host offers, to find out which other gateways are on them
+ * (lan-monitor.ts) and which machines reply (lan-survey.ts).
+ */
+
+import type { HostDeps } from '../../../host/linux/host-deps.js';
+import type { LanProber } from '../../../host/linux/lan-prober.js';
+import type { LinkState } from '../../../host/linux/link-state.js';
+import type { Env } from '../../../lib/core/env.js';
+import type { StoredState } from '../../../lib/core/stored-state.js';
+import type { Gateway } from './gateway-selector.js';
+import { listLanDevices } from './host-snapshot.js';
+import { LanMonitor } from './lan-monitor.js';
+import { LanSurvey } from './lan-survey.js';
+import type { LocalOffer } from './offer-plan.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
+import type { RouteDirectory } from './route-directory.js';
+import type { LanGatewayState } from './state.js';
+
+export interface OfferProberDeps {
+  readonly directory: RouteDirectory;
+  readonly prober: LanProber;
+  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+  readonly store: StoredState<LanGatewayState>;
+  readonly env: Pick<Env, 'clock'>;
+}
+
+export class OfferProber {
+  readonly #bridge: string;
+  readonly #deps: OfferProberDeps;
+  readonly #survey: LanSurvey;
+  /** The ARP monitor of each offered network. */
+  readonly #monitors = new Map<string, LanMonitor>();
+
+  constructor(bridge: string, deps: OfferProberDeps) {
+    this.#bridge = bridge;
+    this.#deps = deps;
+    this.#survey = new LanSurvey(deps.prober, () => deps.env.clock.nowMs());
+  }
+
+  /** Returns this host's saved offers with the latest results. */
+  localOffers(): LocalOffer[] {
+    const { store, directory } = this.#deps;
+    return store.state.routes.map((saved) => {
+      const { network } = saved;
+      const { isCutOff = false, neighbours = [] } = this.#monitors.get(network)?.status ?? {};
+      const isSilent = this.#survey.isSilent(network);
+      const probeTargets = this.#survey.probeTargets(network);
+      return {
+        offer: { ...saved, isCutOff, isSilent, neighbours, probeTargets },
+        isApproved: directory.isApproved(network, directory.self),
+        hasOtherGateway: this.#otherGateways(network).some(({ isAvailable }) => isAvailable),
+      };
+    });
+  }
+
+  /** Runs one round of probes, and saves the gateways found on each LAN. Call it every second. */
+  async poll(): Promise<void> {
+    const { store, prober } = this.#deps;
+    for (const [network, monitor] of this.#monitors) {
+      if (store.state.routes.some((offer) => offer.network === network)) continue;
+      monitor.close();
+      this.#monitors.delete(network);
+      this.#survey.forget(network);
+    }
+    for (const offer of store.state.routes) {
+      const { network } = offer;
+      const link = this.#readLink(network);
+      if (link === null) continue;
+      const otherGateways = this.#otherGateways(network);
+      const monitor = this.#monitors.get(network) ?? new LanMonitor(prober);
+      this.#monitors.set(network, monitor);
+      const probeTargets = this.#survey.probeTargets(network);
+      const sameLan = monitor.poll({ link, otherGateways, offer: { ...offer, probeTargets } });
+      if (`${sameLan}` !== `${offer.sameLan}`) {
+        const routes = store.state.routes.map((saved) =>
+          saved.network === network ? { ...saved, sameLan } : saved,
+        );
+        store.update({ routes });
+      }
+      await this.#survey.run(network, link.name, otherGateways, monitor.suggestedTargets);
+    }
+  }
+
+  close(): void {
+    for (const monitor of this.#monitors.values()) monitor.close();
+  }
+
+  #otherGateways(network: string): Gateway[] {
+    const { directory } = this.#deps;
+    return directory.gatewaysOf(network).filter(({ name }) => name !== directory.self);
+  }
+
+  /** Reads only the LAN's interface, because a host may have thousands of others. */
+  #readLink(network: string): LinkState | null {
+    const { ip, netns } = this.#deps.hostDeps;
+    const host = { bridge: this.#bridge, routes: ip.routes(netns.host) };
+    const devices = listLanDevices(host, parseRoutedNetwork(network));
+    return devices.map((name) => ip.link(netns.host, name)).find((link) => link?.carrier) ?? null;
+  }
+}

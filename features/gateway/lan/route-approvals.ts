@@ -1,0 +1,240 @@
+/**
+ * Manages route approvals. Hosts send traffic through a gateway only after an admin has approved
+ * that gateway for the subnet. An approval is a `route` entry, signed with the CA key, whose text
+ * has this format:
+ *
+ *   NETWORK PEER-NAME KEY-ID
+ *
+ * The key ID ties the approval to one host key, so that another host cannot inherit the approval by
+ * reusing the peer name.
+ */
+
+import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.js';
+import type { Env } from '../../../lib/core/env.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { createWarning, type Problem } from '../../../lib/core/problem.js';
+import type { StoredState } from '../../../lib/core/stored-state.js';
+import {
+  createValidatorFromParser,
+  truncateForErrorMessage,
+} from '../../../lib/core/truncate-and-escape.js';
+import {
+  EnforcedPolicies,
+  isEnforcedPolicy,
+  type PolicyAuthority,
+  type PolicyFormat,
+  type SavedPolicy,
+} from '../../../mesh/members/enforced-policies.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
+import type { LanGatewayState } from './state.js';
+
+interface Approval {
+  /** The network in canonical CIDR notation. */
+  readonly network: string;
+  readonly cidr: Cidr;
+  readonly gateway: PeerName;
+  readonly keyId: string;
+}
+
+export interface RouteApprovalsDeps {
+  readonly authority: PolicyAuthority;
+  readonly store: Pick<StoredState<LanGatewayState>, 'state' | 'update'>;
+  readonly env: Pick<Env, 'health' | 'log'>;
+}
+
+export class RouteApprovals {
+  readonly #deps: RouteApprovalsDeps;
+  readonly #policies: EnforcedPolicies;
+  /** The parsed form of the entries in `#policies`. */
+  #approvals: readonly (Approval & SavedPolicy)[] = [];
+
+  constructor(deps: RouteApprovalsDeps) {
+    const { authority, store, env } = deps;
+    this.#deps = deps;
+    const format: PolicyFormat = {
+      type: 'route',
+      subjectOf: (text) => {
+        const approval = parseApproval(text);
+        const isVoid = approval === null || authority.members.store.denylist.has(approval.keyId);
+        return isVoid ? null : approval.network;
+      },
+      describeUnsigned,
+    };
+    this.#policies = new EnforcedPolicies(store.state.routeApprovals, format, {
+      ...authority,
+      log: env.log,
+      onChange: (routeApprovals) => {
+        store.update({ routeApprovals });
+        this.#parseEntries();
+      },
+    });
+    this.#parseEntries();
+  }
+
+  /** Reloads the route approvals from the membership state, and updates the health warnings. */
+  update(): void {
+    this.#policies.update();
+    this.#deps.env.health.set('unsigned routes', this.#policies.warnings);
+  }
+
+  /**
+   * Returns the subnets that have an approved route. This includes approvals that were signed with
+   * a previous CA key and are still enforced.
+   */
+  networks(): string[] {
+    return [...new Set(this.#approvals.filter(isEnforcedPolicy).map(({ network }) => network))];
+  }
+
+  /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
+  has(network: string, gateway: PeerName): boolean {
+    return this.#validFor(gateway).some((entry) => entry.network === network);
+  }
+
+  /** Returns whether the gateway is approved for a network that contains the address. */
+  coversAddress(gateway: PeerName, address: Ip): boolean {
+    return this.#validFor(gateway).some(({ cidr }) => cidrContains(cidr, address));
+  }
+
+  /**
+   * Lists the gateways that advertise a subnet or are approved for it, with their approval status.
+   */
+  describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
+    const { members, nicknameOf } = this.#deps.authority;
+    const signed = this.#approvals.filter(
+      (entry) => entry.network === network && entry.status === 'signed',
+    );
+    return [...new Set([...offeredBy, ...signed.map(({ gateway }) => gateway)])].map((name) => {
+      const isOffered = offeredBy.includes(name);
+      const approval = (isOffered ? this.#validFor(name) : signed).find(
+        (entry) => entry.network === network && entry.gateway === name,
+      );
+      // The gateway's name is printed in a command that the user may paste into a root shell.
+      return {
+        gateway: members.hostNames.nameOf(name) ?? formatPeerName(name),
+        isOffered,
+        approvedBy: approval === undefined ? null : nicknameOf(approval.author as PeerName),
+      };
+    });
+  }
+
+  /**
+   * Approves a host as a gateway for a subnet, even if the host does not advertise that subnet yet.
+   * Returns false if it was already approved.
+   * @param host The gateway's nickname or peer name.
+   * @throws {RequestError} If this host is a worker, or `host` does not identify one member.
+   */
+  approve(network: string, host: string): boolean {
+    this.#deps.authority.assertAdmin();
+    return this.#sign(network, this.#resolve(host));
+  }
+
+  /**
+   * Revokes a gateway's approval for a subnet. On an admin host, this signs the revocation for the
+   * whole network and returns true. A worker host can only discard its local copy of an approval
+   * that is no longer signed, and then the result is false, as it is for a repeated revocation.
+   * @throws {RequestError} If there has been no such approval since the last password rotation, or
+   *   if withdrawing it needs an admin.
+   */
+  revoke(network: string, host: string): boolean {
+    const { members, assertAdmin } = this.#deps.authority;
+    const gateway = this.#resolve(host);
+    const found = this.#find(network, gateway);
+    if (found.length === 0 || found.some(({ status }) => status === 'signed')) assertAdmin();
+    if (found.length === 0) {
+      const prefix = `${network} ${formatPeerName(gateway)} `;
+      if (members.policies('route').some(({ text }) => text.startsWith(prefix))) return false;
+      throw refusal(`${host} is not approved for ${network}; run 'weave route' to list the routes`);
+    }
+    const texts = found.map(({ text }) => text);
+    if (members.isAdmin) this.#policies.sign(texts, false);
+    else this.#policies.discard(texts);
+    return members.isAdmin;
+  }
+
+  /**
+   * Approves this host as a gateway for a subnet, or revokes that approval. Returns true if a
+   * change was signed. Only admin hosts can sign, so this does nothing on a worker.
+   */
+  setOwnApproval(network: string, isApproved: boolean): boolean {
+    const { isAdmin, name } = this.#deps.authority.members;
+    const texts = this.#find(network, name).map(({ text }) => text);
+    if (!isAdmin || (!isApproved && texts.length === 0)) return false;
+    if (isApproved) return this.#sign(network, name);
+    this.#policies.sign(texts, false);
+    return true;
+  }
+
+  /** Signs an approval. Returns false if it is already signed. */
+  #sign(network: string, gateway: PeerName): boolean {
+    const key = this.#deps.authority.members.store.acceptedKeyOf(gateway);
+    const name = formatPeerName(gateway);
+    if (key === null) throw refusal(`${name} is not a member of this network`);
+    const text = `${network} ${name} ${key.keyId}`;
+    const found = this.#find(network, gateway);
+    const outdated = found.flatMap((entry) => (entry.text === text ? [] : entry.text));
+    if (found.length === 1 && outdated.length === 0 && this.has(network, gateway)) return false;
+    if (outdated.length > 0) this.#policies.sign(outdated, false);
+    this.#policies.sign([text], true);
+    return true;
+  }
+
+  #find(network: string, gateway: PeerName): SavedPolicy[] {
+    this.#policies.update();
+    return this.#approvals.filter(
+      (entry) => entry.network === network && entry.gateway === gateway,
+    );
+  }
+
+  /** Returns the signed route approvals that match the gateway's current host key. */
+  #validFor(gateway: PeerName): (Approval & SavedPolicy)[] {
+    const keyId = this.#deps.authority.members.store.acceptedKeyOf(gateway)?.keyId;
+    return this.#approvals.filter(
+      (entry) => entry.status === 'signed' && entry.gateway === gateway && entry.keyId === keyId,
+    );
+  }
+
+  #resolve(host: string): PeerName {
+    const name = this.#deps.authority.members.hostNames.resolve(host);
+    if (name !== null) return name;
+    throw refusal(
+      `no member is called ${truncateForErrorMessage(host)}; use a peer name from 'weave status members'`,
+    );
+  }
+
+  #parseEntries(): void {
+    this.#approvals = this.#policies.entries.flatMap((entry) => {
+      const approval = parseApproval(entry.text);
+      return approval === null ? [] : { ...entry, ...approval };
+    });
+  }
+}
+
+/** Parses the text of an approval. Returns null unless it is exactly in the canonical format. */
+function parseApproval(text: string): Approval | null {
+  const [, network = '', name = '', keyId = ''] = /^(\S+) (\S+) ([0-9a-f]{32})$/.exec(text) ?? [];
+  if (!createValidatorFromParser(parseRoutedNetwork)(network)) return null;
+  if (!createValidatorFromParser(parsePeerName)(name)) return null;
+  const cidr = parseRoutedNetwork(network);
+  const gateway = parsePeerName(name);
+  const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
+  return isCanonical ? { network, cidr, gateway, keyId } : null;
+}
+
+function describeUnsigned({ text, status }: SavedPolicy): Problem {
+  const { network, gateway } = parseApproval(text) as Approval;
+  const args = `${network} ${formatPeerName(gateway)}`;
+  const problem =
+    status === 'lost'
+      ? `the approval of the route to ${network} was lost when the network password changed`
+      : `traffic to ${network} is blocked, because its route is not approved with the current network password`;
+  return createWarning(
+    'route-unsigned',
+    `routes/${args}`,
+    problem,
+    `restore the route on an admin with 'weave route approve ${args}', or discard it here with 'weave route revoke ${args}'`,
+  );
+}
+
+const refusal = (text: string): RequestError => new RequestError('route-refused', text, 409);

@@ -1,0 +1,291 @@
+/**
+ * Decides what this host does with the traffic for each advertised LAN.
+ * `planRoutes` is pure, and route-service.ts applies its result.
+ *
+ * A LAN without a usable gateway gets an unreachable route, so that its traffic does not leave
+ * unencrypted through the default route.
+ */
+
+import type { RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
+import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
+import type { LanRoutingPlan } from '../../../host/linux/host-deps.js';
+import type { RouteState } from '../../../host/linux/link-state.js';
+import type { RoutedNetwork } from '../../../host/routes/routed-network.js';
+import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
+import { isDockerBridge } from '../../../lib/core/docker-bridges.js';
+import {
+  type Cidr,
+  cidrContains,
+  cidrsOverlap,
+  type Ip,
+  isIpv6,
+  isLinkLocal,
+  networkOf,
+} from '../../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import type { Gateway, GatewaySelection } from './gateway-selector.js';
+import { covers, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
+import {
+  describeObstacle,
+  type LocalOffer,
+  NO_ADDRESS,
+  type OfferPlan,
+  planOffer,
+} from './offer-plan.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
+import { decideRoute } from './route-consent.js';
+import { describeLanRouteStatus, type LanRouteStatus } from './route-diagnostics.js';
+import { EMPTY_RECORD, MAX_OFFERS, type RouteRecord } from './route-record.js';
+import type { LanGatewayState } from './state.js';
+
+/** Everything that a `RoutePlan` depends on. */
+export interface RouteSnapshot {
+  readonly self: PeerName;
+  readonly host: HostSnapshot;
+  readonly dockerBridges: readonly string[];
+  /** Whether the kernel forwards packets that arrive on the overlay bridge. */
+  readonly isForwarding: boolean;
+  readonly settings: Pick<LanGatewayState, 'routeChoices' | 'isExitNode' | 'hasEnabledForwarding'>;
+  readonly localOffers: readonly LocalOffer[];
+  /** Whether the other hosts' advertisements have been received since the router started. */
+  readonly isSynced: boolean;
+  /** The networks whose traffic must not follow the default route. */
+  readonly networks: readonly string[];
+  readonly selections: ReadonlyMap<string, GatewaySelection>;
+  readonly nicknameOf: (peer: PeerName) => string;
+}
+
+export interface RoutePlan {
+  /** What this host does with the traffic for each network. */
+  readonly statuses: readonly LanRouteStatus[];
+  /** The LAN routing table, or null to leave the previous router's table unchanged. */
+  readonly routing: LanRoutingPlan | null;
+  readonly firewall: RoutedLanSubnets;
+  /** The record that this host publishes. */
+  readonly record: RouteRecord;
+  /** The `--no-masquerade` LANs, to which workloads need routes of their own. */
+  readonly workloadNetworks: readonly Cidr[];
+  /** The routed networks for access rules, including those that this host does not use. */
+  readonly routedNetworks: readonly RoutedNetwork[];
+  /** One line of `weave status` for each network. */
+  readonly summary: readonly string[];
+  readonly warnings: readonly Problem[];
+}
+
+export const EMPTY_PLAN: RoutePlan = {
+  statuses: [],
+  routing: null,
+  firewall: { offeredLans: [], reachedLans: [] },
+  record: EMPTY_RECORD,
+  workloadNetworks: [],
+  routedNetworks: [],
+  summary: [],
+  warnings: [],
+};
+
+type StatusKind = LanRouteStatus['kind'];
+
+export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
+  const { host, settings, isSynced, isForwarding } = snapshot;
+  const offers = snapshot.localOffers.map((offer) => planOffer(offer, host, isForwarding));
+  const unmasqueraded = listUnmasqueradedNetworks(snapshot.selections);
+  const statuses = snapshot.networks.map((network) =>
+    planNetwork(network, unmasqueraded, snapshot),
+  );
+  const docker = host.links.filter(({ name }) => isDockerBridge(name, snapshot.dockerBridges));
+  const dockerAddresses = docker.flatMap(({ addresses }) => addresses);
+  const clientNetworks = [...host.exposedCidrs, ...dockerAddresses]
+    .filter(({ address }) => !isIpv6(address))
+    .map(networkOf);
+  const routes = planKernelRoutes(statuses, snapshot);
+  const routing = {
+    // The host's own routes to parts of these networks still take precedence.
+    routes: [...routes, ...host.routes.filter(({ destination }) => covers(routes, destination))],
+    sources: [...clientNetworks, ...listLanSources(snapshot.localOffers, unmasqueraded)],
+    keepsExistingRoutes: !isSynced,
+  };
+  return {
+    statuses,
+    routing: isSynced || routes.length > 0 ? routing : null,
+    firewall: planFirewall(statuses, offers, snapshot),
+    record: planRecord(statuses, offers, snapshot),
+    workloadNetworks: networksWhere(statuses, 'routed', 'offered', 'blocked')
+      .filter((network) => unmasqueraded.includes(network))
+      .map(parseRoutedNetwork),
+    routedNetworks: listRoutedNetworks(offers, snapshot),
+    summary: [
+      ...statuses.map(describeLanRouteStatus),
+      ...(settings.isExitNode ? ['the Internet is offered by this host'] : []),
+    ],
+    warnings: [
+      ...(settings.isExitNode && host.exposedCidrs.length === 0
+        ? [describeObstacle(EXIT_ROUTE, 'not offering this host as an exit node', NO_ADDRESS)]
+        : []),
+      ...offers.flatMap(({ warnings }) => warnings),
+    ],
+  };
+}
+
+function planNetwork(
+  network: string,
+  unmasqueraded: readonly string[],
+  snapshot: RouteSnapshot,
+): LanRouteStatus {
+  const { host, nicknameOf } = snapshot;
+  const destination = parseRoutedNetwork(network);
+  const { available = [], gatewaysAtOtherSites = [] } = snapshot.selections.get(network) ?? {};
+  const common = { network, otherSites: gatewaysAtOtherSites.map(({ name }) => nicknameOf(name)) };
+  if (overlapsOverlay(host, destination) || covers(host.routes, destination)) {
+    const isOffered = snapshot.localOffers.some(({ offer }) => offer.network === network);
+    if (isOffered) return { ...common, kind: 'offered' };
+    const [narrowest] = host.routes
+      .filter((route) => covers([route], destination))
+      .sort((a, b) => b.destination.prefixLength - a.destination.prefixLength);
+    return { ...common, kind: narrowest?.device === '' ? 'blackholed' : 'local' };
+  }
+  const consent = decideRoute(snapshot.settings.routeChoices, destination);
+  if (consent !== 'used') return { ...common, kind: consent };
+  if (host.exposedCidrs.length === 0) return { ...common, kind: 'no-address' };
+  const isOnLink = (address: Ip): boolean =>
+    host.exposedCidrs.some((cidr) => cidrContains(cidr, address)) &&
+    host.exposedCidrs.every((cidr) => cidr.address !== address);
+  for (const candidate of available) {
+    const via = candidate.addresses.find(isOnLink);
+    if (via === undefined) continue;
+    const gateway = nicknameOf(candidate.name);
+    const { probeTargets, isSilent } = candidate.offer;
+    const returnRoute = planReturnRoute(candidate, gateway, unmasqueraded, host);
+    return { ...common, kind: 'routed', gateway, via, probeTargets, isSilent, returnRoute };
+  }
+  return { ...common, kind: available.length === 0 ? 'blocked' : 'no-address' };
+}
+
+/** Returns the networks that have a gateway with `--no-masquerade`. */
+export const listUnmasqueradedNetworks = (selections: RouteSnapshot['selections']): string[] =>
+  [...selections].flatMap(([network, { available, unavailable }]) =>
+    [...available, ...unavailable].some(({ offer }) => !offer.masquerade) ? network : [],
+  );
+
+/**
+ * Returns the routes that a LAN needs to the overlay and to the other LANs that keep their source
+ * addresses, or null if the gateway masquerades.
+ */
+export function planReturnRoute(
+  { offer }: Gateway,
+  nickname: string,
+  unmasqueraded: readonly string[],
+  { exposedCidrs, allocationRange }: Pick<HostSnapshot, 'exposedCidrs' | 'allocationRange'>,
+): ReturnRoute | null {
+  if (offer.masquerade) return null;
+  const lan = parseRoutedNetwork(offer.network);
+  const subnets = formatUniqueSubnets([
+    ...(exposedCidrs.length > 0 ? exposedCidrs : [allocationRange ?? []].flat()),
+    ...unmasqueraded.map(parseRoutedNetwork).filter((other) => !cidrsOverlap(other, lan)),
+  ]);
+  return { gateway: nickname, subnets, via: offer.nic?.address ?? null };
+}
+
+/**
+ * Until the router has synchronised with its peers, it only plans to block networks. That affects
+ * the networks for which the previous router left no route, as after a reboot.
+ */
+function planKernelRoutes(
+  statuses: readonly LanRouteStatus[],
+  { host, isSynced }: RouteSnapshot,
+): RouteState[] {
+  // A host without an overlay address never uses a gateway, so it keeps its default route.
+  const mayBlock = host.exposedCidrs.length > 0 || !isSynced;
+  return statuses.flatMap((status): RouteState[] => {
+    const destination = parseRoutedNetwork(status.network);
+    if (status.kind === 'routed' && isSynced) {
+      return [{ destination, gateway: status.via, device: host.bridge }];
+    }
+    const isBlocked = mayBlock && ['routed', 'blocked', 'no-address'].includes(status.kind);
+    return isBlocked ? [{ destination, gateway: null, device: '' }] : [];
+  });
+}
+
+/**
+ * Returns the offered LANs whose packets use the routes to other LANs. A masqueraded LAN needs them
+ * only to reply to a LAN that keeps its source addresses.
+ */
+function listLanSources(offers: readonly LocalOffer[], unmasqueraded: readonly string[]): Cidr[] {
+  const hasRemoteClients = unmasqueraded.some((network) =>
+    offers.every(({ offer }) => offer.network !== network),
+  );
+  return offers
+    .filter(({ offer, isApproved }) => isApproved && (!offer.masquerade || hasRemoteClients))
+    .map(({ offer }) => parseRoutedNetwork(offer.network));
+}
+
+function planFirewall(
+  statuses: readonly LanRouteStatus[],
+  offers: readonly OfferPlan[],
+  { host, settings: { isExitNode, hasEnabledForwarding } }: RouteSnapshot,
+): RoutedLanSubnets {
+  const unmasqueraded = offers
+    .filter(({ offer }) => !offer.masquerade)
+    .map(({ network, device, isServedLocally }) => ({ network, device, isServedLocally }));
+  const remoteLans = networksWhere(statuses, 'routed', 'blocked').map(parseRoutedNetwork);
+  const attached = host.links
+    .flatMap(({ addresses }) => addresses)
+    .filter((cidr) => !isLinkLocal(cidr));
+  return {
+    ...(remoteLans.length > 0 && {
+      remoteLans,
+      attachedPorts: listAttachedPorts(host.links, host.bridge),
+    }),
+    ...(unmasqueraded.length > 0 && { unmasqueraded }),
+    offeredLans: offers
+      .filter(({ isServedLocally }) => isServedLocally)
+      .map(({ network }) => network),
+    reachedLans: networksWhere(statuses, 'routed').map(parseRoutedNetwork),
+    ...(isExitNode && { isExitNode, attachedNetworks: attached.map(networkOf) }),
+    ...(hasEnabledForwarding && { hasEnabledForwarding }),
+  };
+}
+
+function planRecord(
+  statuses: readonly LanRouteStatus[],
+  offers: readonly OfferPlan[],
+  { host, isForwarding }: RouteSnapshot,
+): RouteRecord {
+  const addresses = offers.length === 0 ? [] : host.exposedCidrs.map(({ address }) => address);
+  return {
+    addresses: addresses.slice(0, MAX_OFFERS),
+    offers: offers.map(({ offer }) => offer),
+    locallyRouted: networksWhere(statuses, 'local', 'blackholed'),
+    unreachable: networksWhere(statuses, 'no-address'),
+    notAccepted: networksWhere(statuses, 'declined', 'public'),
+    isForwarding: isForwarding || networksWhere(statuses, 'routed').length === 0,
+  };
+}
+
+function listRoutedNetworks(
+  offers: readonly OfferPlan[],
+  snapshot: RouteSnapshot,
+): RoutedNetwork[] {
+  return snapshot.networks.flatMap((text) => {
+    const network = parseRoutedNetwork(text);
+    if (overlapsOverlay(snapshot.host, network)) return [];
+    const {
+      available = [],
+      unavailable = [],
+      gatewaysAtOtherSites = [],
+    } = snapshot.selections.get(text) ?? {};
+    const site = [...available, ...unavailable];
+    // A host's peer name is also the MAC address of its bridge.
+    const gatewayMacs = site.map(({ name }) => formatPeerName(name)).sort();
+    const isServedLocally = [...site, ...gatewaysAtOtherSites].some(
+      ({ name }) => name === snapshot.self,
+    );
+    const own = offers.find(({ offer }) => offer.network === text && !offer.masquerade);
+    const unmasqueradedDevice = own?.isServedLocally === true ? own.device : null;
+    return [{ network, gatewayMacs, isServedLocally, unmasqueradedDevice }];
+  });
+}
+
+const networksWhere = (statuses: readonly LanRouteStatus[], ...kinds: StatusKind[]): string[] =>
+  statuses.filter(({ kind }) => kinds.includes(kind)).map(({ network }) => network);

@@ -1,0 +1,184 @@
+/**
+ * A minimal HTTP(S) client for the Kubernetes API server. Each request uses the current
+ * credentials.
+ * Source: Kubernetes API concepts; API conventions, "Response Status Kind".
+ */
+
+import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
+import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
+import * as z from 'zod';
+import { errorCode, WeaveError } from '../../../lib/core/errors.js';
+import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import {
+  type ApiServerConnectionConfig,
+  loadApiServerConnectionConfig,
+} from './connection-config.js';
+
+/** Maximum size of a list page or a watch event. etcd stores at most 1.5 MB per object. */
+export const MAX_KUBERNETES_RESPONSE_BYTES = 64 * 1024 * 1024;
+const CALL_TIMEOUT_MS = 30_000;
+
+const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
+
+/** An error response from the API server, or an ERROR event in a watch. */
+export class KubernetesApiError extends WeaveError {
+  /** The HTTP status code, or 0 if there was none. */
+  readonly status: number;
+
+  constructor(status: number, message: string) {
+    super('api-refused', message);
+    this.status = status;
+  }
+
+  /** Converts the `Status` object of a watch ERROR event into an error. */
+  static of(object: unknown): KubernetesApiError {
+    const status = statusSchema.safeParse(object).data;
+    return new KubernetesApiError(
+      status?.code ?? 0,
+      status?.message ?? 'the API server reported an error during a watch request',
+    );
+  }
+}
+
+class StaleConnection extends Error {}
+
+export interface KubernetesApiRequest {
+  readonly method: 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
+  /** The URL path, such as `/api/v1/pods`. */
+  readonly path: string;
+  /**
+   * The RBAC permission that the request needs, such as `list nodes`. It is used in error messages.
+   */
+  readonly permission: string;
+  readonly query?: URLSearchParams;
+  readonly body?: { readonly type: string; readonly value: unknown };
+  /** Timeout for the whole request, including reading the response body. */
+  readonly timeoutMs?: number;
+  readonly signal?: AbortSignal;
+}
+
+export class KubernetesClient {
+  readonly #connectionConfig: ApiServerConnectionConfig;
+  #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
+
+  /**
+   * Creates a client from environment variables.
+   * @throws {WeaveError} `api-access`; see `loadApiServerConnectionConfig`.
+   */
+  constructor(env: Readonly<Record<string, string | undefined>>) {
+    this.#connectionConfig = loadApiServerConnectionConfig(env);
+  }
+
+  /** The API server's URL, for display. */
+  get server(): string {
+    return this.#connectionConfig.server.origin;
+  }
+
+  /**
+   * Sends a request and returns the parsed JSON body.
+   * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
+   */
+  async requestJson(call: KubernetesApiRequest): Promise<unknown> {
+    return JSON.parse(await readBody(await this.openStream(call)));
+  }
+
+  /**
+   * Sends a request and returns the response, whose body the caller must read.
+   * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
+   */
+  async openStream(call: KubernetesApiRequest): Promise<IncomingMessage> {
+    let response: IncomingMessage;
+    try {
+      response = await this.#send(call);
+    } catch (error) {
+      // Retry once if the request was sent on an idle keep-alive connection that the server had
+      // just closed.
+      if (!(error instanceof StaleConnection)) throw error;
+      response = await this.#send(call);
+    }
+    // Enable TCP keepalive. Otherwise, a watch request to a dead server would hang for minutes.
+    response.socket.setKeepAlive(true, 15_000);
+    const status = response.statusCode ?? 0;
+    if (status >= 200 && status < 300) return response;
+    throw new KubernetesApiError(
+      status,
+      failureText(status, call.permission, await readBody(response)),
+    );
+  }
+
+  #send(call: KubernetesApiRequest): Promise<IncomingMessage> {
+    const { server, token } = this.#connectionConfig;
+    const bearer = token();
+    const request = server.protocol === 'https:' ? httpsRequest : httpRequest;
+    const base = server.pathname.replace(/\/$/, '');
+    const query = call.query === undefined ? '' : `?${call.query}`;
+    const body = call.body === undefined ? '' : JSON.stringify(call.body.value);
+    return new Promise((resolve, reject) => {
+      const sent = request(new URL(`${base}${call.path}${query}`, server), {
+        method: call.method,
+        agent: this.#currentAgent(),
+        ...(call.signal === undefined ? {} : { signal: call.signal }),
+        headers: {
+          Accept: 'application/json',
+          ...(bearer === null ? {} : { Authorization: `Bearer ${bearer}` }),
+          ...(call.body === undefined ? {} : { 'Content-Type': call.body.type }),
+          'Content-Length': Buffer.byteLength(body),
+        },
+      });
+      const onTimeout = (): unknown =>
+        sent.destroy(new Error('the request to the API server timed out'));
+      const timer = setTimeout(onTimeout, call.timeoutMs ?? CALL_TIMEOUT_MS);
+      sent.once('close', () => clearTimeout(timer));
+      sent.once('response', resolve);
+      sent.on('error', (error) => {
+        const isStale = sent.reusedSocket && errorCode(error) === 'ECONNRESET';
+        reject(isStale ? new StaleConnection('the API server closed the connection') : error);
+      });
+      sent.end(body);
+    });
+  }
+
+  close(): void {
+    this.#agent?.agent.destroy();
+    this.#agent = null;
+  }
+
+  /**
+   * Returns the HTTP agent to use for requests. A new agent is created whenever the cluster's CA
+   * certificate changes. Connections that were opened by the previous agent are not closed.
+   */
+  #currentAgent(): PlainAgent | TlsAgent {
+    const { server } = this.#connectionConfig;
+    const ca = server.protocol === 'https:' ? this.#connectionConfig.ca() : undefined;
+    if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
+    const agent =
+      server.protocol === 'https:'
+        ? new TlsAgent({ keepAlive: true, ...(ca === undefined ? {} : { ca }) })
+        : new PlainAgent({ keepAlive: true });
+    this.#agent = { ca, agent };
+    return agent;
+  }
+}
+
+function failureText(status: number, permission: string, body: string): string {
+  // A body that is not a Kubernetes Status object probably came from an HTTP proxy. In that case
+  // the error message contains only the HTTP status code.
+  const message = statusSchema.safeParse(parseJsonOrNull(body)).data?.message ?? '';
+  const hint =
+    status === 403
+      ? `this service account is not allowed to ${permission}; check its RBAC role`
+      : `the API server returned status ${status} for "${permission}"`;
+  return message === '' ? hint : `${hint}: ${message}`;
+}
+
+async function readBody(response: IncomingMessage): Promise<string> {
+  const chunks: Buffer[] = [];
+  let bytes = 0;
+  for await (const chunk of response) {
+    bytes += (chunk as Buffer).length;
+    if (bytes > MAX_KUBERNETES_RESPONSE_BYTES)
+      throw new Error(`the API server response exceeds ${MAX_KUBERNETES_RESPONSE_BYTES} bytes`);
+    chunks.push(chunk as Buffer);
+  }
+  return Buffer.concat(chunks).toString('utf8');
+}

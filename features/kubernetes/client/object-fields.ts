@@ -1,0 +1,36 @@
+/** Schemas and helpers for Kubernetes object fields that several modules read. */
+import * as z from 'zod';
+import { formatPodId, isStaticPodUid } from '../../../lib/api/cni-endpoint.js';
+
+/**
+ * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the
+ * mirror pod, which is the object that represents the static pod in the API server.
+ */
+export const STATIC_POD_UID_ANNOTATION = 'kubernetes.io/config.mirror';
+
+/**
+ * Returns the ID (see `formatPodId`) of a pod in the API server.
+ * Any user who can create pods can forge the annotation, but the result then contains the forger's
+ * own namespace and name, and matches no other pod.
+ * @param annotation The value of `STATIC_POD_UID_ANNOTATION`.
+ */
+export function getPodRuntimeUid(
+  { uid, namespace, name }: Parameters<typeof formatPodId>[0],
+  annotation: unknown,
+): string {
+  const isStatic = typeof annotation === 'string' && isStaticPodUid(annotation);
+  return formatPodId({ uid: isStatic ? annotation : uid, namespace, name });
+}
+
+/** The schema of `status.conditions`. */
+export const conditionsSchema = z
+  .array(
+    z.object({
+      type: z.string(),
+      status: z.string(),
+      reason: z.string().nullish(),
+      message: z.string().nullish(),
+      lastTransitionTime: z.string().nullish(),
+    }),
+  )
+  .nullish();

@@ -1,0 +1,235 @@
+/**
+ * The list-and-watch state machine for one kind of Kubernetes object. It lists all pages, and then
+ * watches for changes from the list's resource version.
+ *
+ *   waiting ──▶ listing ──▶ watching ──requested timeout──▶ resume watching
+ *      ▲           │            │
+ *      └──failure, with backoff─┘
+ *
+ * If a watch ends for any other reason, the objects are listed again. Resuming would be unsafe,
+ * because an etcd restored from a backup reuses resource versions for different changes. The sink
+ * keeps its objects until a list succeeds.
+ * Source: Kubernetes API concepts, "Efficient detection of changes".
+ */
+
+import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.js';
+
+/** The fields that all Kubernetes objects share. */
+interface KubernetesApiObject {
+  readonly metadata?: { readonly resourceVersion?: unknown };
+}
+
+export interface KubernetesListPage {
+  readonly items: readonly unknown[];
+  readonly resourceVersion: string;
+  /** The token for requesting the next page. Empty on the last page. */
+  readonly continueToken: string;
+}
+
+export interface ReflectorSink {
+  /**
+   * Returns a copy of a Kubernetes object with only the fields that this sink needs. Trimming saves
+   * memory while a paginated list is being buffered, because a single pod can take tens of
+   * kilobytes.
+   */
+  trim?(object: unknown): unknown;
+  /** Replaces all objects with the result of a complete list. */
+  replaceAll(objects: readonly unknown[]): void;
+  set(object: unknown): void;
+  remove(object: unknown): void;
+  /**
+   * Called with an error message when listing or watching fails, so the objects may be out of date.
+   * Called with null when the watch has recovered.
+   */
+  setFailure(reason: string | null): void;
+}
+
+export type ReflectorAction =
+  | { readonly kind: 'list'; readonly continueToken: string }
+  | { readonly kind: 'watch'; readonly resourceVersion: string };
+
+/** The timeout that each watch request asks the API server to apply, in seconds. */
+export const WATCH_TIMEOUT_SECONDS = 300;
+const RETRY_BACKOFF = { firstMs: 200, maxMs: 30_000 };
+/**
+ * Delay before resuming a watch. It prevents a busy loop if the server ends every watch
+ * immediately.
+ */
+const REWATCH_MS = 100;
+/**
+ * A watch that stays open for at least this long is considered healthy, and resets the retry
+ * backoff. In addition, a watch is not treated as failed if it ends within this time of its
+ * requested timeout.
+ */
+const HEALTHY_MS = 10_000;
+/**
+ * How long to wait before listing a resource type again after finding that it is not installed in
+ * the cluster.
+ */
+const MISSING_KIND_RETRY_MS = 15_000;
+/**
+ * Maximum number of objects in a list response. A longer list is treated as an error. For
+ * comparison, Kubernetes supports up to 150,000 pods.
+ */
+const MAX_OBJECTS = 500_000;
+
+type ReflectorState =
+  | { readonly kind: 'waiting'; readonly atMs: number; readonly next: ReflectorAction }
+  | { readonly kind: 'listing' }
+  /**
+   * A watch request is in progress. `openedMs` is the time at which the API server accepted the
+   * request. It is null while the response is still outstanding.
+   */
+  | { readonly kind: 'watching'; readonly openedMs: number | null };
+
+export class Reflector {
+  readonly #sink: ReflectorSink;
+  /** Returns a random number in [0, 1). */
+  readonly #random: () => number;
+  #state: ReflectorState;
+  #listedObjects: unknown[] = [];
+  #resourceVersion = '';
+  /** The backoff after consecutive failed list requests, and after consecutive broken watches. */
+  readonly #backoffMs = { list: 0, watch: 0 };
+  #isFailing = false;
+  #isSynced = false;
+  /** Whether the sink has been given the empty list of a resource type that is not installed. */
+  #isKindMissing = false;
+
+  constructor(
+    deps: { readonly sink: ReflectorSink; readonly random: () => number },
+    nowMs: number,
+  ) {
+    this.#sink = deps.sink;
+    this.#random = deps.random;
+    this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
+  }
+
+  /** Whether a list request has succeeded, and `handleForbiddenKind` has not been called since. */
+  get isSynced(): boolean {
+    return this.#isSynced;
+  }
+
+  nextTimeoutMs(): number {
+    return this.#state.kind === 'waiting' ? this.#state.atMs : Infinity;
+  }
+
+  /**
+   * Returns the next request to send, or null if none is due. The caller reports the outcome
+   * through one of the `handle` methods.
+   */
+  pollAction(nowMs: number): ReflectorAction | null {
+    if (this.#state.kind !== 'waiting' || this.#state.atMs > nowMs) return null;
+    const { next } = this.#state;
+    this.#state =
+      next.kind === 'watch' ? { kind: 'watching', openedMs: null } : { kind: 'listing' };
+    return next;
+  }
+
+  handlePage(page: KubernetesListPage, nowMs: number): void {
+    for (const item of page.items) this.#listedObjects.push(this.#sink.trim?.(item) ?? item);
+    if (this.#listedObjects.length > MAX_OBJECTS) {
+      this.handleFailure(
+        `the API server returned a list of more than ${MAX_OBJECTS} objects`,
+        nowMs,
+      );
+      return;
+    }
+    if (page.continueToken !== '') {
+      const next = { kind: 'list', continueToken: page.continueToken } as const;
+      this.#state = { kind: 'waiting', atMs: nowMs, next };
+      return;
+    }
+    const objects = this.#listedObjects;
+    this.#listedObjects = [];
+    this.#backoffMs.list = 0;
+    this.#isSynced = true;
+    this.#isKindMissing = false;
+    this.#resourceVersion = page.resourceVersion;
+    this.#watchAt(nowMs);
+    this.#sink.replaceAll(objects);
+  }
+
+  /**
+   * Handles the case that the resource type is not installed in the cluster, such as a missing CRD.
+   * The sink receives an empty list, and the list request is repeated periodically.
+   */
+  handleMissingKind(nowMs: number): void {
+    this.#listedObjects = [];
+    this.#backoffMs.list = 0;
+    this.#backoffMs.watch = 0;
+    this.#isSynced = true;
+    this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
+    if (!this.#isKindMissing) this.#sink.replaceAll([]);
+    this.#isKindMissing = true;
+    if (this.#isFailing) this.#sink.setFailure(null);
+    this.#isFailing = false;
+  }
+
+  /**
+   * Handles a 403 response for an optional resource type that is installed. The sink may still hold
+   * the empty list from before the installation, so a forbidden list request clears `isSynced`.
+   */
+  handleForbiddenKind(reason: string, nowMs: number): void {
+    if (this.#state.kind === 'listing') this.#isSynced = false;
+    this.#isKindMissing = false;
+    this.handleFailure(reason, nowMs);
+  }
+
+  /** Records that the API server has accepted the watch. */
+  handleWatchOpen(nowMs: number): void {
+    this.#state = { kind: 'watching', openedMs: nowMs };
+    if (this.#isFailing) this.#sink.setFailure(null);
+    this.#isFailing = false;
+  }
+
+  /** Applies a watch event. ERROR events must be passed to `handleFailure` instead. */
+  handleEvent(type: string, object: unknown): void {
+    const version = (object as KubernetesApiObject | null)?.metadata?.resourceVersion;
+    if (typeof version === 'string' && version !== '') this.#resourceVersion = version;
+    if (type === 'ADDED' || type === 'MODIFIED') this.#sink.set(object);
+    else if (type === 'DELETED') this.#sink.remove(object);
+  }
+
+  /** Handles a watch that the API server closed without an error. */
+  handleWatchEnd(nowMs: number): void {
+    if (this.#watchedMs(nowMs) < WATCH_TIMEOUT_SECONDS * 1000 - HEALTHY_MS) {
+      this.handleFailure('the API server ended the watch early', nowMs);
+      return;
+    }
+    this.#backoffMs.watch = 0;
+    this.#watchAt(nowMs + REWATCH_MS);
+  }
+
+  /** Handles a failed request or a broken watch by scheduling a new list request with backoff. */
+  handleFailure(reason: string, nowMs: number): void {
+    this.#listedObjects = [];
+    const isWatch = this.#state.kind === 'watching';
+    if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#backoffMs.watch = 0;
+    const request = isWatch ? 'watch' : 'list';
+    const previousMs = this.#backoffMs[request];
+    this.#backoffMs[request] = nextBackoffMs(RETRY_BACKOFF, previousMs);
+    this.#listAt(nowMs + withJitter(this.#backoffMs[request], this.#random()));
+    // Don't report the first broken watch as a failure. Load balancers routinely drop connections,
+    // and resource versions routinely expire. If there is a real outage, the next list request will
+    // fail.
+    if (isWatch && previousMs === 0) return;
+    this.#isFailing = true;
+    this.#sink.setFailure(reason);
+  }
+
+  /** Returns how long the current watch has been open, or 0 if there is none. */
+  #watchedMs(nowMs: number): number {
+    const state = this.#state;
+    return state.kind === 'watching' && state.openedMs !== null ? nowMs - state.openedMs : 0;
+  }
+
+  #listAt(atMs: number): void {
+    this.#state = { kind: 'waiting', atMs, next: { kind: 'list', continueToken: '' } };
+  }
+
+  #watchAt(atMs: number): void {
+    const next = { kind: 'watch', resourceVersion: this.#resourceVersion } as const;
+    this.#state = { kind: 'waiting', atMs, next };
+  }
+}

@@ -1,0 +1,245 @@
+/**
+ * Performs the I/O for reflectors. For each resource kind it sends one request at a time, reading
+ * lists page by page and watches as newline-delimited JSON.
+ * Source: Kubernetes API concepts.
+ */
+
+import type { IncomingMessage } from 'node:http';
+import { createInterface } from 'node:readline';
+import { setTimeout as delay } from 'node:timers/promises';
+import * as z from 'zod';
+import type { Clock } from '../../../lib/core/clock.js';
+import type { Env } from '../../../lib/core/env.js';
+import { errorText } from '../../../lib/core/errors.js';
+import { listResources } from './api-discovery.js';
+import {
+  KubernetesApiError,
+  type KubernetesApiRequest,
+  type KubernetesClient,
+  MAX_KUBERNETES_RESPONSE_BYTES,
+} from './client.js';
+import {
+  Reflector,
+  type ReflectorAction,
+  type ReflectorSink,
+  WATCH_TIMEOUT_SECONDS,
+} from './reflector.js';
+
+const PAGE_SIZE = 500;
+const LIST_TIMEOUT_MS = 60_000;
+/** Maximum length of a failure reason in the log. */
+const MAX_REASON_CHARS = 200;
+
+const pageSchema = z.object({
+  metadata: z.object({ resourceVersion: z.string(), continue: z.string().optional() }),
+  items: z.array(z.unknown()).nullish(),
+});
+const eventSchema = z.object({ type: z.string(), object: z.unknown() });
+
+export interface WatchedResource {
+  /** The resource's URL path, such as `/api/v1/pods`. */
+  readonly path: string;
+  /** An optional field selector, such as `spec.nodeName=node-1`. */
+  readonly fieldSelector?: string;
+  /** An optional label selector, such as `name=weave-net`. */
+  readonly labelSelector?: string;
+  /**
+   * Whether the resource type may be missing from the cluster. A missing type is treated as an
+   * empty list.
+   */
+  readonly isOptional?: boolean;
+  readonly sink: ReflectorSink;
+}
+
+interface WatchLoop {
+  readonly resource: Omit<WatchedResource, 'sink'>;
+  readonly reflector: Reflector;
+}
+
+export class ResourceWatcher {
+  readonly #client: KubernetesClient;
+  readonly #clock: Clock;
+  readonly #loops: readonly WatchLoop[];
+  readonly #aborter = new AbortController();
+  #runningLoops: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    client: KubernetesClient,
+    kinds: readonly WatchedResource[],
+    env: Pick<Env, 'clock' | 'random'>,
+  ) {
+    this.#client = client;
+    this.#clock = env.clock;
+    const random = (): number => env.random.float();
+    const keyOf = ({ path, fieldSelector = '', labelSelector = '' }: WatchedResource): string =>
+      `${path} ${fieldSelector} ${labelSelector}`;
+    const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
+    this.#loops = [...byKey].map(([key, resource]) => {
+      const sink = combineSinks(
+        kinds.filter((other) => keyOf(other) === key).map((other) => other.sink),
+      );
+      const reflector = new Reflector({ sink, random }, env.clock.nowMs());
+      return { resource, reflector };
+    });
+  }
+
+  get isSynced(): boolean {
+    return this.#loops.every(({ reflector }) => reflector.isSynced);
+  }
+
+  start(): void {
+    this.#runningLoops = Promise.all(this.#loops.map((loop) => this.#runLoop(loop)));
+  }
+
+  async stop(): Promise<void> {
+    this.#aborter.abort();
+    await this.#runningLoops;
+  }
+
+  get #isStopped(): boolean {
+    return this.#aborter.signal.aborted;
+  }
+
+  async #runLoop({ resource, reflector }: WatchLoop): Promise<void> {
+    while (!this.#isStopped) {
+      const dueMs = reflector.nextTimeoutMs();
+      if (dueMs === Infinity)
+        throw new Error(
+          `internal error: no list or watch request is scheduled for ${resource.path}`,
+        );
+      const nowMs = this.#clock.nowMs();
+      const { signal } = this.#aborter;
+      if (dueMs > nowMs) await delay(dueMs - nowMs, undefined, { signal }).catch(() => {});
+      const action = reflector.pollAction(this.#clock.nowMs());
+      if (action === null) continue;
+      try {
+        await this.#perform(resource, action, reflector);
+      } catch (error) {
+        if (this.#isStopped) return;
+        const status =
+          resource.isOptional && error instanceof KubernetesApiError ? error.status : 0;
+        // The API server checks permissions first, so it also returns 403 for a missing type.
+        const isInstalled = status === 403 ? await this.#isInstalled(resource.path) : null;
+        const nowMs = this.#clock.nowMs();
+        if (status === 404 || isInstalled === false) reflector.handleMissingKind(nowMs);
+        else if (isInstalled) reflector.handleForbiddenKind(failureReason(error), nowMs);
+        else reflector.handleFailure(failureReason(error), nowMs);
+      }
+    }
+  }
+
+  /** Reports whether a resource type is installed, or returns null if API discovery fails. */
+  #isInstalled(path: string): Promise<boolean | null> {
+    const { signal } = this.#aborter;
+    const client = {
+      requestJson: (call: KubernetesApiRequest) => this.#client.requestJson({ ...call, signal }),
+    };
+    return listResources(client, path.slice(0, path.lastIndexOf('/'))).then(
+      (resources) => resources.some(({ name }) => name === resourceName(path)),
+      () => null,
+    );
+  }
+
+  async #perform(
+    { path, fieldSelector, labelSelector }: WatchLoop['resource'],
+    action: ReflectorAction,
+    reflector: Reflector,
+  ): Promise<void> {
+    const selection = {
+      ...(fieldSelector === undefined ? {} : { fieldSelector }),
+      ...(labelSelector === undefined ? {} : { labelSelector }),
+    };
+    if (action.kind === 'list') {
+      const query = new URLSearchParams({ ...selection, limit: `${PAGE_SIZE}` });
+      if (action.continueToken !== '') query.set('continue', action.continueToken);
+      const value = await this.#client.requestJson({
+        method: 'GET',
+        path,
+        query,
+        permission: `list ${resourceName(path)}`,
+        timeoutMs: LIST_TIMEOUT_MS,
+        signal: this.#aborter.signal,
+      });
+      const page = pageSchema.parse(value);
+      const { resourceVersion, continue: continueToken = '' } = page.metadata;
+      const items = page.items ?? [];
+      reflector.handlePage({ items, resourceVersion, continueToken }, this.#clock.nowMs());
+      return;
+    }
+    const query = new URLSearchParams({
+      ...selection,
+      watch: 'true',
+      allowWatchBookmarks: 'true',
+      resourceVersion: action.resourceVersion,
+      timeoutSeconds: `${WATCH_TIMEOUT_SECONDS}`,
+    });
+    const response = await this.#client.openStream({
+      method: 'GET',
+      path,
+      query,
+      permission: `watch ${resourceName(path)}`,
+      timeoutMs: (WATCH_TIMEOUT_SECONDS + 30) * 1000,
+      signal: this.#aborter.signal,
+    });
+    reflector.handleWatchOpen(this.#clock.nowMs());
+    try {
+      await this.#readEvents(response, reflector);
+    } catch (error) {
+      response.destroy();
+      throw error;
+    }
+    reflector.handleWatchEnd(this.#clock.nowMs());
+  }
+
+  async #readEvents(response: IncomingMessage, reflector: Reflector): Promise<void> {
+    let sinceLine = 0;
+    response.on('data', (chunk: Buffer) => {
+      const end = chunk.lastIndexOf(10);
+      sinceLine = end < 0 ? sinceLine + chunk.length : chunk.length - end;
+      if (sinceLine > MAX_KUBERNETES_RESPONSE_BYTES)
+        response.destroy(new Error(`a watch event exceeds ${MAX_KUBERNETES_RESPONSE_BYTES} bytes`));
+    });
+    const lines = createInterface({ input: response, crlfDelay: Number.POSITIVE_INFINITY });
+    // readline swallows errors from its input stream, so capture them here to detect a broken
+    // connection.
+    let failure: Error | null = null;
+    response.on('error', (error) => {
+      failure = error;
+    });
+    for await (const line of lines) {
+      if (line === '') continue;
+      const { type, object } = eventSchema.parse(JSON.parse(line));
+      if (type === 'ERROR') throw KubernetesApiError.of(object);
+      reflector.handleEvent(type, object);
+    }
+    if (failure !== null) throw failure;
+  }
+}
+
+/**
+ * Combines several consumers of the same resource type into one sink, so that they can share a
+ * single watch. The combined sink has no `trim` method, because each consumer needs different
+ * fields of the objects.
+ */
+function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
+  if (sinks.length === 1) return sinks[0] as ReflectorSink;
+  const forEachSink = (notify: (sink: ReflectorSink) => void): void => {
+    for (const sink of sinks) notify(sink);
+  };
+  return {
+    replaceAll: (objects) => forEachSink((sink) => sink.replaceAll(objects)),
+    set: (object) => forEachSink((sink) => sink.set(object)),
+    remove: (object) => forEachSink((sink) => sink.remove(object)),
+    setFailure: (reason) => forEachSink((sink) => sink.setFailure(reason)),
+  };
+}
+
+const resourceName = (path: string): string => path.split('/').at(-1) ?? '';
+
+function failureReason(error: unknown): string {
+  const code = (error as { code?: unknown } | null)?.code;
+  const text = errorText(error);
+  const isSystem = typeof code === 'string' && /^[A-Z]/.test(code) && !text.includes(code);
+  const full = isSystem ? `${code} ${text}` : text;
+  return full.slice(0, MAX_REASON_CHARS);
+}

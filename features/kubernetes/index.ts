@@ -1,0 +1,87 @@
+/**
+ * The entry point of Kubernetes support. The implementation is imported on demand, so a host
+ * outside a cluster doesn't spend memory on it.
+ */
+import type { RouterFeature } from '../../lib/api/router-feature.js';
+import type { Env } from '../../lib/core/env.js';
+import type { Logger } from '../../lib/core/log.js';
+import type { KubernetesClient } from './client/client.js';
+import type { WatchedResource } from './client/resource-watcher.js';
+import type { KubernetesNode } from './node/kubernetes-node.js';
+import type { NodeDeps } from './node/node-components.js';
+import type { NodeConfig } from './node/router-services.js';
+import type { Environment } from './options.js';
+
+export type { KubernetesNode };
+
+/**
+ * Prepares this Kubernetes node for running a router. It waits until the router is allowed to
+ * start, and fetches the network password and the peer list from the cluster. The returned object
+ * can be reused when the router restarts. Returns null if this host is not a Kubernetes node.
+ */
+export async function prepareKubernetes(
+  config: NodeConfig,
+  deps: NodeDeps,
+): Promise<KubernetesNode | null> {
+  if (config.kubernetes === null) return null;
+  const { prepareNode } = await import('./node/prepare-node.js');
+  return await prepareNode(config, config.kubernetes, deps);
+}
+
+export interface ClusterWatch extends RouterFeature {
+  readonly client: KubernetesClient;
+  /** Reports whether every watched resource kind has been listed. */
+  readonly isSynced: () => boolean;
+}
+
+export interface ClusterWatchDeps {
+  readonly env: Env;
+  readonly processEnv: Environment;
+  readonly kubernetes: KubernetesNode | null;
+}
+
+/**
+ * Starts watching the API server for the resource kinds that the node needs, and for `otherKinds`.
+ * Returns null if there is nothing to watch.
+ */
+export async function watchCluster(
+  otherKinds: readonly WatchedResource[],
+  { env, processEnv, kubernetes }: ClusterWatchDeps,
+): Promise<ClusterWatch | null> {
+  const kinds = [...(kubernetes?.watchedResources ?? []), ...otherKinds];
+  if (kinds.length === 0) return null;
+  const { ResourceWatcher } = await import('./client/resource-watcher.js');
+  const { KubernetesClient } = await import('./client/client.js');
+  const client = kubernetes?.client ?? new KubernetesClient(processEnv);
+  const watcher = new ResourceWatcher(client, kinds, env);
+  watcher.start();
+  return { client, isSynced: () => watcher.isSynced, stop: () => watcher.stop() };
+}
+
+/**
+ * Lists the pods in the container runtime. Returns a map from each pod's sandbox ID to its
+ * `namespace/name`.
+ */
+export async function listPodNamesBySandboxId(
+  procPath: string,
+): Promise<ReadonlyMap<string, string>> {
+  const { findContainerRuntime } = await import('./runtime/find-runtime.js');
+  const { CriClient } = await import('./runtime/cri-client.js');
+  const runtime = findContainerRuntime(procPath);
+  const sandboxes = runtime === null ? [] : await new CriClient(runtime.socketPath).sandboxes();
+  return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
+}
+
+/**
+ * Removes the CNI plugin, its configuration and the stored state from this node.
+ * @throws {WeaveError} `uninstall-incomplete`
+ */
+export async function uninstallNode(
+  config: NodeConfig,
+  processEnv: Environment,
+  log: Logger,
+): Promise<void> {
+  const { createNodeFileManager } = await import('./node/node-file-manager.js');
+  const host = await createNodeFileManager(config, processEnv, log);
+  await host.remove();
+}

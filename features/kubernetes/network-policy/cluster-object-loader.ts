@@ -1,0 +1,230 @@
+/**
+ * Validates objects from the API server and applies them to the cluster state. An invalid object is
+ * logged once and ignored, and its previous version is removed from the cluster state. Other
+ * objects are not affected.
+ */
+
+import type { Env } from '../../../lib/core/env.js';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+import { createWarning } from '../../../lib/core/problem.js';
+import { truncateText } from '../../../lib/core/truncate-and-escape.js';
+import type { ReflectorSink } from '../client/reflector.js';
+import type {
+  ClusterObjectKind,
+  ClusterObjectTypes,
+  ClusterState,
+} from './compiler/cluster-state.js';
+import { parseResourceVersion } from './compiler/parse-objects.js';
+import type { ObjectParseResult } from './compiler/parse-schemas.js';
+import type { NetworkPolicyCounters } from './counters.js';
+import type { PolicyWarning } from './policy-warning-reporter.js';
+import type { InvalidKubernetesObjectReport } from './status-report.js';
+import type { WatchedClusterResources } from './watched-resources.js';
+
+export interface ClusterObjectLoaderDeps {
+  readonly sources: WatchedClusterResources;
+  readonly cluster: ClusterState;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  readonly counters: NetworkPolicyCounters;
+  readonly env: Env;
+  /** Called when the cluster state may have changed. */
+  readonly onChange: () => void;
+}
+
+const NAMESPACED: ReadonlySet<ClusterObjectKind> = new Set(['pods', 'policies']);
+
+/**
+ * Maximum number of invalid objects to show in the status output. Additional invalid objects are
+ * only counted and logged.
+ */
+const MAX_PROBLEMS = 1000;
+/**
+ * Maximum number of log lines about invalid Kubernetes objects when processing one full list from
+ * the API server. Further invalid objects are still counted and shown in the status output.
+ */
+const MAX_LINES = 50;
+
+interface ObjectProblem extends InvalidKubernetesObjectReport {
+  /** The warning for the user, or null if the object is not a policy. */
+  readonly warning: PolicyWarning | null;
+}
+
+export class ClusterObjectLoader {
+  readonly #deps: ClusterObjectLoaderDeps;
+  /**
+   * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
+   * Holds at most MAX_PROBLEMS entries.
+   */
+  readonly #problems = new Map<string, ObjectProblem>();
+  readonly #watchFailures = new Map<ClusterObjectKind, string>();
+
+  constructor(deps: ClusterObjectLoaderDeps) {
+    this.#deps = deps;
+  }
+
+  problems(): readonly InvalidKubernetesObjectReport[] {
+    return [...this.#problems.values()].map(({ warning: _, ...report }) => report);
+  }
+
+  /** Returns a warning for each policy that is ignored, or is not enforced exactly as written. */
+  policyWarnings(): PolicyWarning[] {
+    return [...this.#problems.values()].flatMap(({ warning }) => warning ?? []);
+  }
+
+  watchFailures(): readonly { readonly kind: string; readonly reason: string }[] {
+    return [...this.#watchFailures].map(([kind, reason]) => ({ kind, reason }));
+  }
+
+  sink<K extends ClusterObjectKind>(kind: K): ReflectorSink {
+    const { trim } = this.#deps.sources[kind];
+    return {
+      ...(trim === undefined ? {} : { trim }),
+      replaceAll: (objects) => this.#replaceAll(kind, objects),
+      set: (object) => this.#set(kind, object),
+      remove: (object) => this.#remove(kind, object),
+      setFailure: (reason) => this.#setWatchFailure(kind, reason),
+    };
+  }
+
+  #replaceAll<K extends ClusterObjectKind>(kind: K, raws: readonly unknown[]): void {
+    const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
+    const { parse, isRelevant = () => true } = sources[kind];
+    for (const [key, problem] of this.#problems) {
+      if (problem.kind === kind) this.#problems.delete(key);
+    }
+    const objects: ClusterObjectTypes[K][] = [];
+    let lines = 0;
+    for (const raw of raws.filter(isRelevant)) {
+      const parsed = parse(raw, ipv6Mapping);
+      if (parsed.ok) objects.push(parsed.value);
+      if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
+    }
+    cluster.replaceAll(kind, objects);
+    onChange();
+  }
+
+  #set<K extends ClusterObjectKind>(kind: K, raw: unknown): void {
+    const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
+    const { parse, isRelevant } = sources[kind];
+    if (isRelevant?.(raw) === false) {
+      this.#remove(kind, raw);
+      return;
+    }
+    const parsed = parse(raw, ipv6Mapping);
+    this.#recordProblem(kind, raw, parsed, true);
+    const isChanged = parsed.ok ? cluster.set(kind, parsed.value) : this.#removeFrom(kind, raw);
+    if (isChanged) onChange();
+  }
+
+  #remove(kind: ClusterObjectKind, raw: unknown): void {
+    this.#problems.delete(problemKey(kind, objectName(raw)));
+    if (this.#removeFrom(kind, raw)) this.#deps.onChange();
+  }
+
+  /**
+   * Removes an object using only its metadata, so that even an object that fails to parse can be
+   * removed.
+   */
+  #removeFrom(kind: ClusterObjectKind, raw: unknown): boolean {
+    const { name, namespace, uid, version } = readMetadata(raw);
+    const isNamespaced = NAMESPACED.has(kind);
+    return this.#deps.cluster.delete(kind, {
+      name,
+      uid,
+      version,
+      ...(isNamespaced ? { namespace: namespace === '' ? 'default' : namespace } : {}),
+    });
+  }
+
+  /**
+   * Updates the list of invalid Kubernetes objects with the result of parsing one object. Returns
+   * true if the object failed to parse or produced warnings.
+   */
+  #recordProblem(
+    kind: ClusterObjectKind,
+    raw: unknown,
+    parsed: ObjectParseResult<unknown>,
+    shouldLog: boolean,
+  ): boolean {
+    const name = objectName(raw);
+    const key = problemKey(kind, name);
+    if (parsed.ok && parsed.warnings.length === 0) {
+      this.#problems.delete(key);
+      return false;
+    }
+    const reason = truncateText(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300);
+    const problem: ObjectProblem = {
+      kind,
+      name,
+      skipped: !parsed.ok,
+      code: parsed.ok ? 'corrected' : parsed.code,
+      reason,
+      warning: this.#policyWarning(kind, raw, !parsed.ok, reason),
+    };
+    const before = this.#problems.get(key);
+    // Report each problem only once. Otherwise, every status update of an invalid pod would log it
+    // again.
+    const isKnown = before !== undefined && before.reason === problem.reason;
+    if (isKnown) return true;
+    this.#deps.counters.objectProblems += 1;
+    if (before !== undefined || this.#problems.size < MAX_PROBLEMS)
+      this.#problems.set(key, problem);
+    if (!shouldLog) return true;
+    const { code } = problem;
+    const text = parsed.ok
+      ? 'applied a Kubernetes object after correcting or skipping its invalid fields'
+      : 'ignoring an invalid Kubernetes object; all valid policies are still enforced';
+    this.#deps.env.log.warn(text, { kind, name, code, reason });
+    return true;
+  }
+
+  #policyWarning(
+    kind: ClusterObjectKind,
+    raw: unknown,
+    isIgnored: boolean,
+    reason: string,
+  ): PolicyWarning | null {
+    const { policyType } = this.#deps.sources[kind];
+    if (policyType === undefined) return null;
+    const { name, namespace, uid } = readMetadata(raw);
+    const state = isIgnored ? 'is not enforced' : 'is not enforced as written';
+    return {
+      object: { ...policyType, namespace, name, uid },
+      message: `${policyType.kind} ${objectName(raw)} ${state}: ${reason}`,
+      isIgnored,
+    };
+  }
+
+  #setWatchFailure(kind: ClusterObjectKind, reason: string | null): void {
+    if (reason === null) this.#watchFailures.delete(kind);
+    else {
+      this.#deps.counters.apiFailures += 1;
+      this.#watchFailures.set(kind, reason);
+    }
+    const problems = this.watchFailures().map((watch) =>
+      createWarning(
+        'watch-failed',
+        `policies/${watch.kind}`,
+        `network policies are not being updated: failed to watch ${watch.kind} on the API server: ${watch.reason}`,
+      ),
+    );
+    this.#deps.env.health.set('API server', problems);
+  }
+}
+
+const problemKey = (kind: ClusterObjectKind, name: string): string => `${kind} ${name}`;
+
+function objectName(raw: unknown): string {
+  const { namespace, name } = readMetadata(raw);
+  return truncateText(namespace === '' ? name : `${namespace}/${name}`, 300);
+}
+
+function readMetadata(raw: unknown) {
+  const metadata = (raw as { metadata?: Readonly<Record<string, unknown>> } | null)?.metadata;
+  const field = (key: string): string => {
+    const value = metadata?.[key];
+    return typeof value === 'string' ? value : '';
+  };
+  const version = parseResourceVersion(metadata?.['resourceVersion']);
+  return { name: field('name'), namespace: field('namespace'), uid: field('uid'), version };
+}

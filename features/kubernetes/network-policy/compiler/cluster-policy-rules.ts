@@ -1,0 +1,169 @@
+/**
+ * Compiles ClusterNetworkPolicy objects into chains, and determines which of them apply to the
+ * local pods of a namespace.
+ */
+
+import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
+import {
+  type Cidr,
+  FAMILIES,
+  formatCidr,
+  getCidrBounds,
+  type Ip,
+  ipFamily,
+  ipFromBytes,
+} from '../../../../lib/core/ip.js';
+import {
+  type ClusterPolicy,
+  type ClusterPolicyRule,
+  isolationAddresses,
+  type Namespace,
+  type Pod,
+  selectorMatches,
+  type Tier,
+} from './cluster-objects.js';
+import {
+  type CompiledPolicy,
+  compilePolicyRule,
+  compileUnknownPodMatches,
+  type NftSetDefinition,
+  podRangeSetName,
+} from './compile-policy.js';
+import { type Chain, LINK_SCOPE_RANGES, type NamedSet, type OrderedRule } from './ruleset.js';
+
+/** The policy chains that apply to some local pods in one direction. */
+export interface PolicySelection {
+  readonly policies: readonly CompiledPolicy[];
+  /** Maps each pod address to a space-separated list of the names of its policy chains. */
+  readonly chainsByAddress: ReadonlyMap<Ip, string>;
+}
+
+/** Returns the identifier of a cluster policy in chain names and in the kernel's drop log. */
+export const clusterPolicyId = (name: string): string => hashForNftName(name);
+
+/** Selects the cluster policies whose subject includes any of `pods`, which share a namespace. */
+export function selectClusterPolicies(
+  all: Iterable<ClusterPolicy>,
+  { labels }: Namespace,
+  pods: readonly Pod[],
+  direction: Direction,
+): PolicySelection {
+  const policies: CompiledPolicy[] = [];
+  const chainsByAddress = new Map<Ip, string>();
+  for (const policy of all) {
+    if (policy[direction].length === 0 || !selectorMatches(policy.namespaces, labels)) continue;
+    const subjects = pods.filter((pod) => selectorMatches(policy.pods, pod.labels));
+    if (subjects.length === 0) continue;
+    const compiled = compileClusterPolicy(policy, direction);
+    policies.push(compiled);
+    for (const address of subjects.flatMap(isolationAddresses)) {
+      const others = chainsByAddress.get(address);
+      chainsByAddress.set(
+        address,
+        others === undefined ? compiled.name : `${others} ${compiled.name}`,
+      );
+    }
+  }
+  return { policies, chainsByAddress };
+}
+
+/** A cache of compiled policies. Policy objects are immutable, so entries never become stale. */
+const compiledPolicies = {
+  ingress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
+  egress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
+};
+
+function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): CompiledPolicy {
+  const cached = compiledPolicies[direction].get(policy);
+  if (cached !== undefined) return cached;
+  const { name, tier, priority, warnings } = policy;
+  const sources = new Map<string, NftSetDefinition>();
+  const firstDeny = policy[direction].find(deniesBySelector);
+  const rules = policy[direction].flatMap((rule): OrderedRule[] => {
+    const { action, label } = rule;
+    const matches = compilePolicyRule('', rule, sources);
+    if (rule === firstDeny) matches.push(...LINK_SCOPE_MATCHES);
+    const unknownPodMatches = deniesUnknownPods(rule, tier, direction)
+      ? compileUnknownPodMatches(rule, direction, sources)
+      : [];
+    const reason = `${label}, because the address belongs to no known pod`;
+    return [
+      ...matches.map((match) => ({ ...match, action, label })),
+      ...unknownPodMatches.map((match) => ({ ...match, action: 'Deny' as const, label: reason })),
+    ];
+  });
+  const id = clusterPolicyId(name);
+  const chain: Chain = {
+    kind: 'cluster-policy',
+    direction,
+    policy: name,
+    id,
+    tier,
+    priority,
+    rules,
+    warnings,
+  };
+  // The compiler caches each group chain (the chain that combines a pod's policies) under the names
+  // of its policy chains. The tier and the priority determine the order of those policies, so both
+  // must be part of the name.
+  const compiled = {
+    name: `${direction}-${tier.toLowerCase()}-${priority}-${id}`,
+    chain,
+    sources: [...sources.values()],
+  };
+  compiledPolicies[direction].set(policy, compiled);
+  return compiled;
+}
+
+const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
+  action === 'Deny' && peers?.some(({ kind }) => kind !== 'block') === true;
+
+/**
+ * Reports whether a rule must deny unknown pods, which its selector cannot match. Skipping a Pass
+ * rule is harmful only if a later Admin rule accepts `networks`, which ingress rules cannot do.
+ */
+function deniesUnknownPods(
+  { action, peers }: ClusterPolicyRule,
+  tier: Tier,
+  direction: Direction,
+): boolean {
+  if (peers?.some(({ kind }) => kind === 'pods') !== true) return false;
+  return action === 'Deny' || (action === 'Pass' && tier === 'Admin' && direction === 'egress');
+}
+
+/** Returns the sets that hold the pod ranges, with their names. */
+export const buildPodRangeSets = (ranges: readonly Cidr[]): [string, NamedSet][] =>
+  FAMILIES.map((family) => {
+    const elements = ranges.filter(({ address }) => ipFamily(address) === family).map(formatCidr);
+    return [podRangeSetName(family), { family, type: 'range', elements: new Set(elements) }];
+  });
+
+/** The name of the nftables set that holds the broadcast addresses of the pod subnet. */
+export const BROADCAST_SET = 'broadcast4';
+
+/**
+ * Returns the broadcast addresses of the pods' IPv4 subnet. A pod accepts packets for them even in
+ * a unicast frame. Linux before 5.14 also treats the subnet's first address as a broadcast address.
+ */
+export function buildBroadcastSet(subnet: Cidr | undefined): NamedSet {
+  const addresses = (subnet === undefined ? [] : getCidrBounds(subnet)).map((bound) => {
+    const bytes = Buffer.alloc(4);
+    bytes.writeUInt32BE(Number(bound));
+    return ipFromBytes(bytes);
+  });
+  return { family: 4, type: 'address', elements: new Set(addresses) };
+}
+
+/**
+ * The conditions that match broadcast, multicast and link-local traffic. Pod and node selectors
+ * never match these addresses, so such traffic could bypass a Deny rule that uses a selector. These
+ * conditions are added to the rule to prevent that.
+ */
+const LINK_SCOPE_MATCHES: readonly Rule[] = [
+  ...LINK_SCOPE_RANGES.map((cidr) => ({
+    family: ipFamily(cidr.address),
+    peer: { kind: 'block', cidr, except: [], exceptNodes: null } as const,
+  })),
+  { family: null, peer: { kind: 'broadcast' } as const },
+  { family: 4, peer: { kind: 'set', set: BROADCAST_SET } } as const,
+].map((match) => ({ ...match, protocol: null, ports: null, endpoints: null }));

@@ -1,0 +1,646 @@
+/**
+ * Compiles the cluster state into the ruleset for one node. Pods appear only as set and map
+ * elements, so the number of rules depends only on the policies. Identical peer selectors share one
+ * set. Pod selectors match only the addresses of known pods. Any other address can be matched only
+ * by a CIDR, by a node selector, or as an unknown pod by a cluster policy's Deny rule.
+ *
+ * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
+ * keep their object identity, which lets render-ruleset.ts skip them.
+ * Source: networking.k8s.io/v1; docs/weave-net-2/network-policy.md 8.
+ */
+
+import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
+import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../../../lib/core/ip.js';
+import {
+  isolationAddresses,
+  isSubjectToPolicies,
+  type LabelSelector,
+  type Namespace,
+  type Pod,
+  type PodPort,
+  type Policy,
+  selectorMatches,
+  type Tier,
+} from './cluster-objects.js';
+import {
+  BROADCAST_SET,
+  buildBroadcastSet,
+  buildPodRangeSets,
+  type PolicySelection,
+  selectClusterPolicies,
+} from './cluster-policy-rules.js';
+import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
+import { type CompiledPolicy, compilePolicy, type NftSetDefinition } from './compile-policy.js';
+import {
+  type BridgePortFilterSets,
+  type Chain,
+  DIRECTIONS,
+  type GroupChain,
+  type NamedSet,
+  type Ruleset,
+} from './ruleset.js';
+
+export interface CompileOptions {
+  readonly allowMulticast: boolean;
+  /** The default IPAM subnet, if any. Only its broadcast addresses are known to Deny rules. */
+  readonly podSubnet?: Cidr | undefined;
+}
+
+/** Compiles the ruleset for the named node, without caching. */
+export function compileNodeRuleset(
+  cluster: ClusterState,
+  node: string,
+  options: CompileOptions,
+): Ruleset {
+  return new PolicyCompiler(cluster, node, options).compile();
+}
+
+type PerFamily<T> = { readonly [F in Family]: T };
+type Elements = PerFamily<readonly string[]>;
+
+const perFamily = <T>(make: (family: Family) => T): PerFamily<T> => ({ 4: make(4), 6: make(6) });
+
+/**
+ * The cached compilation results for one Kubernetes namespace. They are valid as long as the
+ * namespace's revision counter equals `revision`. The results have no size limit, and grow with the
+ * number of pods and policies in the namespace.
+ */
+interface CompiledNamespace {
+  readonly revision: number;
+  /** The pods to which policies can apply. */
+  readonly pods: ReadonlyMap<string, Pod>;
+  /** The subset of `pods` that runs on this node. */
+  readonly localPods: readonly Pod[];
+  /** The addresses of the local pods that each policy selects. */
+  readonly selectedAddresses: ReadonlyMap<Policy, readonly Ip[]>;
+  /** The policies that select at least one local pod, with those pods' addresses. */
+  readonly activePolicies: readonly {
+    readonly policy: Policy;
+    readonly addresses: readonly Ip[];
+  }[];
+  /**
+   * A cache of the nftables set elements (such as IP addresses) that come from this namespace's
+   * pods. The key is the set's `NftSetDefinition.podsKey`.
+   */
+  readonly elements: Map<
+    string,
+    { readonly source: NftSetDefinition; readonly elements: Elements }
+  >;
+  /**
+   * For ingress and for egress, a map from each isolated pod address to the names of its policy
+   * chains. Each map is null until `#isolatedAddresses` has computed it.
+   */
+  readonly isolatedAddresses: { [D in Direction]: ReadonlyMap<Ip, string> | null };
+  /** The cluster policies that select the local pods, or null until they have been computed. */
+  clusterPolicies: ClusterPolicyResult | null;
+}
+
+/** A cached selection of cluster policies. It is valid while its two inputs are unchanged. */
+interface ClusterPolicyResult extends Readonly<Record<Direction, PolicySelection>> {
+  readonly namespace: Namespace;
+  readonly clusterPoliciesRevision: number;
+}
+
+interface CachedSet {
+  readonly parts: readonly Elements[];
+  readonly sets: PerFamily<NamedSet>;
+}
+
+const NOTHING: Elements = { 4: [], 6: [] };
+/**
+ * The chains that block all traffic for a pod that is attached to the bridge but whose policies are
+ * unknown.
+ */
+const DENY_ALL: { readonly [D in Direction]: Chain } = {
+  ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
+  egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
+};
+const denyAllChainName = (direction: Direction): string => `${direction}-unknown`;
+
+export class PolicyCompiler {
+  readonly #cluster: ClusterState;
+  readonly #nodeName: string;
+  readonly #options: CompileOptions;
+  readonly #broadcastSet: NamedSet;
+  readonly #compiledPolicies = new WeakMap<
+    Policy,
+    { readonly [D in Direction]: CompiledPolicy | null }
+  >();
+  /**
+   * The cached compilation results for each namespace, keyed by namespace name. Like the other
+   * caches in this class, it keeps only the entries that the last compilation used.
+   */
+  #compiledNamespaces = new Map<string, CompiledNamespace>();
+  #sets = new Map<string, CachedSet>();
+  /** The cache keys (`NftSetDefinition.podsKey`) of all sets that the last compilation used. */
+  #podsKeys: ReadonlySet<string> = new Set();
+  #groups = new Map<string, GroupChain>();
+  /**
+   * A cache of group chains, which are the nftables chains that jump to the chains of all policies
+   * that select a pod. The key is the space-separated list of policy chain names. The value is the
+   * group chain and its name.
+   */
+  #groupsByKey = new Map<string, readonly [string, GroupChain]>();
+  #newGroups = new Map<string, readonly [string, GroupChain]>();
+  /**
+   * A cache of the namespace names that each label selector matches. It is cleared when any
+   * namespace changes.
+   */
+  #namespacesBySelector = new Map<string, readonly string[]>();
+  #namespacesRevision = -1;
+  /**
+   * The cached elements of the nftables sets that contain node addresses, keyed by
+   * `NftSetDefinition.hash`. The cache is cleared when any node changes.
+   */
+  #nodeElementCache = new Map<string, Elements>();
+  #nodesRevision = -1;
+  #previousPortRules: BridgePortFilterSets | null = null;
+
+  constructor(cluster: ClusterState, node: string, options: CompileOptions) {
+    this.#cluster = cluster;
+    this.#nodeName = node;
+    this.#options = options;
+    this.#broadcastSet = buildBroadcastSet(options.podSubnet);
+  }
+
+  /** Compiles the ruleset for the current cluster state. */
+  compile(): Ruleset {
+    this.#refreshNamespaces();
+    const sources = new Map<string, NftSetDefinition>();
+    const chains = new Map<string, Chain>();
+    const groups = new Map<string, GroupChain>();
+    const orphanedPorts = this.#orphanedPorts();
+    const ingressPolicies = this.#collectPolicies('ingress', orphanedPorts, chains, sources);
+    const egressPolicies = this.#collectPolicies('egress', orphanedPorts, chains, sources);
+    const ingress = this.#groupChain('ingress', ingressPolicies, chains, groups);
+    const egress = this.#groupChain('egress', egressPolicies, chains, groups);
+    const hasClusterPolicies = this.#cluster.clusterPolicies.size > 0;
+    const toNodePolicies = hasClusterPolicies ? policiesTowardsNode(egress, groups) : new Map();
+    const toNode = this.#groupChain('egress', toNodePolicies, chains, groups);
+    for (const [name, chain] of groups) chains.set(name, chain);
+    this.#groups = groups;
+    this.#groupsByKey = this.#newGroups;
+    this.#newGroups = new Map();
+    const { allowMulticast } = this.#options;
+    const sets = this.#fillSets(sources);
+    if (hasClusterPolicies) {
+      sets.set(BROADCAST_SET, this.#broadcastSet);
+      for (const [name, set] of buildPodRangeSets(this.#cluster.podRanges)) sets.set(name, set);
+    }
+    const subjects = { ingress, egress, chains };
+    const interfaces = this.#interfaces();
+    const ports =
+      this.#cluster.ports === null
+        ? null
+        : this.#portRules(subjects, [...interfaces, ...orphanedPorts]);
+    const portsToOpen = interfaces.filter(({ isClosed }) => isClosed);
+    return {
+      allowMulticast,
+      localTrafficMatch: null,
+      closedBridge: null,
+      ...subjects,
+      toNode,
+      sets,
+      ports,
+      portsToOpen,
+    };
+  }
+
+  /**
+   * Returns a map from each local pod address to the space-separated names of its policy chains.
+   * The chains are added to `chains`, and the definitions of their sets are added to `sources`.
+   */
+  #collectPolicies(
+    direction: Direction,
+    orphanedPorts: readonly PodPort[],
+    chains: Map<string, Chain>,
+    sources: Map<string, NftSetDefinition>,
+  ): Map<Ip, string> {
+    // Collect the policies for each IP address rather than for each pod. Two pods can briefly
+    // appear to have the same address, and the policies of both pods then apply to it.
+    const policiesOf = new Map<Ip, string>();
+    const add = ({ policies, chainsByAddress }: PolicySelection): void => {
+      for (const part of policies) {
+        if (chains.has(part.name)) continue;
+        chains.set(part.name, part.chain);
+        for (const source of part.sources) sources.set(source.hash, source);
+      }
+      for (const [address, names] of chainsByAddress) {
+        const others = policiesOf.get(address);
+        policiesOf.set(address, others === undefined ? names : `${others} ${names}`);
+      }
+    };
+    const unknown = orphanedPorts.flatMap(addressesOfPort);
+    for (const [name, result] of this.#compiledNamespaces) {
+      if (result.localPods.length === 0) continue;
+      if (this.#cluster.clusterPolicies.size > 0) {
+        const namespace = this.#cluster.namespaces.get(`/${name}`);
+        // A pod can be reported before its namespace, or outlive it. Without the namespace's
+        // labels, it is impossible to tell which cluster policies select the pod.
+        if (namespace === undefined) {
+          unknown.push(...result.localPods.flatMap(isolationAddresses));
+          continue;
+        }
+        add(this.#clusterPolicies(result, namespace)[direction]);
+      }
+      add({
+        policies: result.activePolicies.flatMap(
+          ({ policy }) => this.#compiledPolicy(policy)[direction] ?? [],
+        ),
+        chainsByAddress: this.#isolatedAddresses(result, direction),
+      });
+    }
+    for (const address of unknown) {
+      const name = denyAllChainName(direction);
+      chains.set(name, DENY_ALL[direction]);
+      policiesOf.set(address, policiesOf.get(address) ?? name);
+    }
+    return policiesOf;
+  }
+
+  #clusterPolicies(result: CompiledNamespace, namespace: Namespace): ClusterPolicyResult {
+    const { clusterPolicies, clusterPoliciesRevision } = this.#cluster;
+    const known = result.clusterPolicies;
+    if (
+      known?.namespace === namespace &&
+      known.clusterPoliciesRevision === clusterPoliciesRevision
+    ) {
+      return known;
+    }
+    const select = (direction: Direction): PolicySelection =>
+      selectClusterPolicies(clusterPolicies.values(), namespace, result.localPods, direction);
+    const ingress = select('ingress');
+    const egress = select('egress');
+    result.clusterPolicies = { namespace, clusterPoliciesRevision, ingress, egress };
+    return result.clusterPolicies;
+  }
+
+  /**
+   * Returns the bridge ports of pods that were deleted from the API server while no router was
+   * running, for example with `kubectl delete --force`. The policies of these pods are unknown, so
+   * all of their new connections are blocked.
+   */
+  #orphanedPorts(): readonly PodPort[] {
+    const before = this.#cluster.previouslyOpenPorts;
+    if (before.length === 0) return [];
+    const known = new Set(this.#interfaces().map(({ name }) => name));
+    return before.filter(({ name }) => !known.has(name));
+  }
+
+  /** Returns the bridge ports of all local pods. */
+  #interfaces(): readonly PodPort[] {
+    return [...this.#compiledNamespaces.values()].flatMap(({ localPods }) =>
+      localPods.flatMap(({ interfaces }) => interfaces),
+    );
+  }
+
+  #portRules(subjects: IsolationMaps, ports: readonly PodPort[]): BridgePortFilterSets {
+    const rules = {
+      isolated: { ingress: new Set<string>(), egress: new Set<string>() },
+      own: { 4: new Set<string>(), 6: new Set<string>() },
+    };
+    for (const podPort of ports) {
+      const port = JSON.stringify(podPort.name);
+      const all = addressesOfPort(podPort);
+      for (const direction of DIRECTIONS) {
+        const isIsolated = all.some((address) => mayBeDenied(subjects, direction, address));
+        if (isIsolated) rules.isolated[direction].add(port);
+      }
+      if (!rules.isolated.ingress.has(port)) continue;
+      for (const address of all) rules.own[ipFamily(address)].add(`${port} . ${address}`);
+    }
+    const old = this.#previousPortRules;
+    const isSame =
+      old !== null && JSON.stringify(old, setsAsLists) === JSON.stringify(rules, setsAsLists);
+    this.#previousPortRules = isSame ? old : rules;
+    return this.#previousPortRules;
+  }
+
+  #refreshNamespaces(): void {
+    const results = new Map<string, CompiledNamespace>();
+    for (const [namespace, content] of this.#cluster.contentsByNamespace) {
+      const cached = this.#compiledNamespaces.get(namespace);
+      const isSame = cached?.revision === content.revision;
+      results.set(namespace, isSame ? cached : this.#compileNamespace(content, cached));
+    }
+    this.#compiledNamespaces = results;
+    if (this.#namespacesRevision === this.#cluster.namespacesRevision) return;
+    this.#namespacesRevision = this.#cluster.namespacesRevision;
+    this.#namespacesBySelector = new Map();
+  }
+
+  /**
+   * Recomputes the compilation results for a namespace that has changed. It reuses every part of
+   * the previous results (`before`) that the changed pods don't affect. This matters because a
+   * namespace may have thousands of pods that change one at a time.
+   */
+  #compileNamespace(
+    { pods, policies, revision }: NamespacePodsAndPolicies,
+    before?: CompiledNamespace,
+  ): CompiledNamespace {
+    const subjects = new Map([...pods].filter(([, pod]) => isSubjectToPolicies(pod)));
+    const changes = diffPods(before?.pods ?? new Map(), subjects);
+    // Don't reuse the previous results if more than half of the pods have changed. This happens
+    // when all pods are listed again from the API server.
+    const cached = changes.length > subjects.size / 2 ? undefined : before;
+    const isSame = (contribution: (pod: Pod) => readonly string[]): boolean =>
+      changes.every((pair) => {
+        const [old = '', now = ''] = pair.map((pod) =>
+          pod === undefined ? '' : contribution(pod).join(),
+        );
+        return old === now;
+      });
+    const localPods = [...subjects.values()].filter(({ nodeName }) => nodeName === this.#nodeName);
+    const selectedAddresses = new Map<Policy, readonly Ip[]>();
+    for (const policy of policies.values()) {
+      const contribution = (pod: Pod): readonly Ip[] =>
+        pod.nodeName === this.#nodeName && selectorMatches(policy.pods, pod.labels)
+          ? isolationAddresses(pod)
+          : [];
+      const known = cached?.selectedAddresses.get(policy);
+      const isKnown = known !== undefined && isSame(contribution);
+      selectedAddresses.set(
+        policy,
+        isKnown ? known : [...new Set(localPods.flatMap(contribution))],
+      );
+    }
+    const activePolicies = [...selectedAddresses].flatMap(([policy, addresses]) =>
+      addresses.length === 0 ? [] : [{ policy, addresses }],
+    );
+    const elements = [...(cached?.elements ?? [])].filter(
+      ([key, { source }]) =>
+        this.#podsKeys.has(key) &&
+        isSame((pod) => FAMILIES.flatMap((family) => source.elementsOf(pod, family))),
+    );
+    return {
+      revision,
+      pods: subjects,
+      localPods,
+      selectedAddresses,
+      activePolicies,
+      elements: new Map(elements),
+      isolatedAddresses: { ingress: null, egress: null },
+      clusterPolicies: null,
+    };
+  }
+
+  #compiledPolicy(policy: Policy): { readonly [D in Direction]: CompiledPolicy | null } {
+    const cached = this.#compiledPolicies.get(policy);
+    if (cached !== undefined) return cached;
+    const [ingress = null, egress = null] = DIRECTIONS.map((d) => compilePolicy(policy, d));
+    const parts = { ingress, egress };
+    this.#compiledPolicies.set(policy, parts);
+    return parts;
+  }
+
+  /**
+   * Returns a map from the address of each isolated local pod in a namespace to the policies that
+   * apply to it. Each value is a space-separated list of nftables chain names, one for each policy.
+   */
+  #isolatedAddresses(result: CompiledNamespace, direction: Direction): ReadonlyMap<Ip, string> {
+    const known = result.isolatedAddresses[direction];
+    if (known !== null) return known;
+    const chainsOf = new Map<Ip, string[]>();
+    for (const { policy, addresses } of result.activePolicies) {
+      const part = this.#compiledPolicy(policy)[direction];
+      if (part === null) continue;
+      for (const address of addresses) {
+        const names = chainsOf.get(address);
+        if (names === undefined) chainsOf.set(address, [part.name]);
+        else names.push(part.name);
+      }
+    }
+    const isolated = new Map([...chainsOf].map(([address, names]) => [address, names.join(' ')]));
+    result.isolatedAddresses[direction] = isolated;
+    return isolated;
+  }
+
+  #groupChain(
+    direction: Direction,
+    policiesOf: ReadonlyMap<Ip, string>,
+    chains: ReadonlyMap<string, Chain>,
+    groups: Map<string, GroupChain>,
+  ): Map<Ip, string> {
+    const map = new Map<Ip, string>();
+    for (const [address, policies] of policiesOf) {
+      // Find the nftables chain for this combination of policies. The cache is keyed by the
+      // unsorted list of policies, which is nearly always in the same order. The list only has to
+      // be sorted and hashed on a cache miss.
+      const known = this.#newGroups.get(policies) ?? this.#groupsByKey.get(policies);
+      const group = known ?? this.#newGroupChain(direction, policies.split(' '), chains);
+      this.#newGroups.set(policies, group);
+      groups.set(...group);
+      map.set(address, group[0]);
+    }
+    return map;
+  }
+
+  #newGroupChain(
+    direction: Direction,
+    names: readonly string[],
+    chains: ReadonlyMap<string, Chain>,
+  ): readonly [string, GroupChain] {
+    const sorted = [...new Set(names)].sort();
+    const policies = sorted.filter((name) => chains.get(name)?.kind === 'policy');
+    const admin = orderTier('Admin', sorted, chains);
+    // A NetworkPolicy always makes a final decision, so the Baseline tier would never be reached.
+    const baseline = policies.length > 0 ? [] : orderTier('Baseline', sorted, chains);
+    const hash = hashForNftName([...admin, ...policies, ...baseline].join(' '));
+    const name = `${direction}-group-${hash}`;
+    return [
+      name,
+      this.#groups.get(name) ?? { kind: 'group', direction, admin, policies, baseline },
+    ];
+  }
+
+  #fillSets(sources: ReadonlyMap<string, NftSetDefinition>): Map<string, NamedSet> {
+    const cached = new Map<string, CachedSet>();
+    const sets = new Map<string, NamedSet>();
+    for (const [hash, source] of sources) {
+      const parts =
+        source.elementsOfNode === undefined
+          ? this.#namespacesOf(source).map((name) => this.#elements(name, source))
+          : [this.#nodeElements(source)];
+      const old = this.#sets.get(hash);
+      const isSame =
+        old?.parts.length === parts.length && old.parts.every((part, i) => part === parts[i]);
+      const now = isSame ? old : buildCachedSet(source, parts, old);
+      cached.set(hash, now);
+      for (const family of FAMILIES) sets.set(source.nameOf(family), now.sets[family]);
+    }
+    this.#sets = cached;
+    for (const hash of this.#nodeElementCache.keys())
+      if (!sources.has(hash)) this.#nodeElementCache.delete(hash);
+    this.#podsKeys = new Set([...sources.values()].map(({ podsKey }) => podsKey));
+    return sets;
+  }
+
+  #nodeElements(source: NftSetDefinition): Elements {
+    const { nodes, nodesRevision } = this.#cluster;
+    if (this.#nodesRevision !== nodesRevision) this.#nodeElementCache = new Map();
+    this.#nodesRevision = nodesRevision;
+    const known = this.#nodeElementCache.get(source.hash);
+    if (known !== undefined) return known;
+    const elements = perFamily((family) =>
+      [...nodes.values()].flatMap((node) => source.elementsOfNode?.(node, family) ?? []),
+    );
+    this.#nodeElementCache.set(source.hash, elements);
+    return elements;
+  }
+
+  #namespacesOf({ namespaces }: NftSetDefinition): readonly string[] {
+    if (typeof namespaces === 'string') return [namespaces];
+    return namespaces === null
+      ? [...this.#compiledNamespaces.keys()]
+      : this.#namespaceNames(namespaces);
+  }
+
+  /** Returns the names of the known namespaces that match a selector. */
+  #namespaceNames(namespaces: LabelSelector): readonly string[] {
+    const known = this.#namespacesBySelector.get(namespaces.key);
+    if (known !== undefined) return known;
+    const names = [...this.#cluster.namespaces.values()]
+      .filter(({ labels }) => selectorMatches(namespaces, labels))
+      .map(({ name }) => name);
+    this.#namespacesBySelector.set(namespaces.key, names);
+    return names;
+  }
+
+  #elements(namespace: string, source: NftSetDefinition): Elements {
+    const result = this.#compiledNamespaces.get(namespace);
+    if (result === undefined) return NOTHING;
+    const known = result.elements.get(source.podsKey)?.elements;
+    if (known !== undefined) return known;
+    const elements = perFamily((family) =>
+      [...result.pods.values()].flatMap((pod) => source.elementsOf(pod, family)),
+    );
+    result.elements.set(source.podsKey, { source, elements });
+    return elements;
+  }
+}
+
+type PodChange = readonly [before: Pod | undefined, after: Pod | undefined];
+
+/** Returns the pods that were added, replaced or removed, comparing by object identity. */
+function diffPods(
+  before: ReadonlyMap<string, Pod>,
+  after: ReadonlyMap<string, Pod>,
+): readonly PodChange[] {
+  const changes: PodChange[] = [];
+  for (const [name, pod] of after) {
+    const old = before.get(name);
+    if (old !== pod) changes.push([old, pod]);
+  }
+  for (const [name, pod] of before) if (!after.has(name)) changes.push([pod, undefined]);
+  return changes;
+}
+
+/**
+ * Returns the chains in `names` that belong to one tier, in evaluation order. The API leaves the
+ * order of equal priorities open. They are ordered by policy name, so that all nodes agree.
+ */
+function orderTier(
+  tier: Tier,
+  names: readonly string[],
+  chains: ReadonlyMap<string, Chain>,
+): string[] {
+  return names
+    .flatMap((name) => {
+      const chain = chains.get(name);
+      return chain?.kind === 'cluster-policy' && chain.tier === tier ? [{ name, chain }] : [];
+    })
+    .sort(({ chain: a }, { chain: b }) => a.priority - b.priority || (a.policy < b.policy ? -1 : 1))
+    .map(({ name }) => name);
+}
+
+type IsolationMaps = Pick<Ruleset, 'ingress' | 'egress' | 'chains'>;
+
+const setsAsLists = (_key: string, value: unknown): unknown =>
+  value instanceof Set ? [...value] : value;
+
+const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
+  ...addresses,
+  linkLocal,
+];
+
+/**
+ * Returns the policy chains for connections from each pod to its own node. The NetworkPolicy tier
+ * always allows these connections, so only the cluster policies of the pod's egress group remain.
+ * A pod whose policies are unknown stays blocked, because a cluster policy might deny it access.
+ */
+function policiesTowardsNode(
+  egress: ReadonlyMap<Ip, string>,
+  groups: ReadonlyMap<string, GroupChain>,
+): Map<Ip, string> {
+  const namesOf = new Map(
+    [...groups].map(([name, { admin, policies, baseline }]) => {
+      const denyAll = policies.filter((policy) => policy === denyAllChainName('egress'));
+      return [name, [...admin, ...denyAll, ...baseline].join(' ')];
+    }),
+  );
+  const policiesOf = new Map<Ip, string>();
+  for (const [address, group] of egress) {
+    const names = namesOf.get(group) ?? '';
+    if (names !== '') policiesOf.set(address, names);
+  }
+  return policiesOf;
+}
+
+/**
+ * Reports whether network policies can deny any traffic for a local pod address in the given
+ * direction. That is the case if one of the pod's cluster policies has a Deny rule, or if
+ * NetworkPolicy objects select the pod and none of them allows all traffic.
+ */
+function mayBeDenied(
+  { chains, ...groups }: IsolationMaps,
+  direction: Direction,
+  address: Ip,
+): boolean {
+  const group = chains.get(groups[direction].get(address) ?? '');
+  if (group?.kind !== 'group') return false;
+  const hasDenyRule = (name: string): boolean => {
+    const chain = chains.get(name);
+    return chain?.kind === 'cluster-policy' && chain.rules.some(({ action }) => action === 'Deny');
+  };
+  if (group.admin.some(hasDenyRule) || group.baseline.some(hasDenyRule)) return true;
+  return (
+    group.policies.length > 0 &&
+    !group.policies.some((name) => {
+      const chain = chains.get(name);
+      return chain !== undefined && allowsAll(chain);
+    })
+  );
+}
+
+/**
+ * Caches the result of `allowsAll` for each chain, because scanning a chain with thousands of rules
+ * is slow. Chains are immutable, so the results never become stale.
+ */
+const openChains = new WeakMap<Chain, boolean>();
+
+function allowsAll(chain: Chain): boolean {
+  const known = openChains.get(chain);
+  if (known !== undefined) return known;
+  const isOpen = chain.kind === 'policy' && chain.rules.some(isUnconditional);
+  openChains.set(chain, isOpen);
+  return isOpen;
+}
+
+const isUnconditional = ({ family, peer, protocol, ports, endpoints }: Rule): boolean =>
+  [family, peer, protocol, ports, endpoints].every((condition) => condition === null);
+
+function buildCachedSet(
+  { type }: NftSetDefinition,
+  parts: readonly Elements[],
+  old: CachedSet | undefined,
+): CachedSet {
+  const sets = perFamily((family): NamedSet => {
+    const elements = new Set(parts.flatMap((part) => part[family]));
+    const before = old?.sets[family];
+    const isSame =
+      before?.elements.size === elements.size &&
+      [...elements].every((element) => before.elements.has(element));
+    return isSame ? before : { family, type, elements };
+  });
+  return { parts, sets };
+}

@@ -1,0 +1,159 @@
+/**
+ * Explains to a user why a connection is allowed or denied: which policies select each end, and
+ * which rule, if any, decides.
+ */
+
+import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../../lib/core/ip.js';
+import {
+  isSubjectToPolicies,
+  namespacedName,
+  type Pod,
+  type RuleAction,
+} from './cluster-objects.js';
+import type { ClusterState } from './cluster-state.js';
+import { NODE_SET_NAME_PREFIX } from './compile-policy.js';
+import { compileNodeRuleset } from './compiler.js';
+import { type Evaluation, type EvaluationStep, evaluateConnection } from './evaluate-connection.js';
+import { LINK_SCOPE_RANGES, type Ruleset } from './ruleset.js';
+
+export interface PolicyExplanation {
+  /** Whether the connection is allowed, or null if that cannot be determined. */
+  readonly allowed: boolean | null;
+  readonly lines: readonly string[];
+}
+
+/** Returns the ruleset of the named node. */
+export type RulesetSource = (node: string) => Ruleset;
+
+/** Compiles each node's ruleset at most once. Discard the result when the cluster changes. */
+export function cacheRulesets(cluster: ClusterState, podSubnet?: Cidr): RulesetSource {
+  const rulesets = new Map<string, Ruleset>();
+  return (node) => {
+    const ruleset =
+      rulesets.get(node) ?? compileNodeRuleset(cluster, node, { allowMulticast: true, podSubnet });
+    rulesets.set(node, ruleset);
+    return ruleset;
+  };
+}
+
+/**
+ * Explains the verdict for a connection. Egress is evaluated on the source's node, and ingress on
+ * the destination's node.
+ */
+export function explainConnection(
+  cluster: ClusterState,
+  attempt: ConnectionAttempt,
+  rulesets = cacheRulesets(cluster),
+): PolicyExplanation {
+  const { from, to, protocol, port } = attempt;
+  const source = podAt(cluster, from);
+  const target = podAt(cluster, to);
+  const lines = [
+    `${describeEndpoint(from, source)} to ${describeEndpoint(to, target)}, ${protocol} port ${port}`,
+  ];
+  if (source !== null && source === target) {
+    return { allowed: true, lines: [...lines, "a pod's traffic to itself is always allowed"] };
+  }
+  if (LINK_SCOPE_RANGES.some((range) => cidrContains(range, from) || cidrContains(range, to))) {
+    lines.push('unknown: multicast, broadcast and link-local addresses are not evaluated');
+    return { allowed: null, lines };
+  }
+  const egress = explainDirection(cluster, 'egress', attempt, rulesets);
+  const ingress = explainDirection(cluster, 'ingress', attempt, rulesets);
+  const allowed = egress.isAllowed && ingress.isAllowed;
+  lines.push(...egress.lines, ...ingress.lines, allowed ? 'allowed' : 'denied');
+  return { allowed, lines };
+}
+
+/** Explains the check on the source's node (egress) or on the destination's node (ingress). */
+export function explainDirection(
+  cluster: ClusterState,
+  direction: Direction,
+  attempt: ConnectionAttempt,
+  rulesets: RulesetSource,
+): { readonly isAllowed: boolean; readonly lines: readonly string[] } {
+  const { from, to } = attempt;
+  const pod = podAt(cluster, direction === 'egress' ? from : to);
+  if (pod === null) {
+    const line = `${direction}: not filtered, because the address is not a pod that is subject to network policies`;
+    return { isAllowed: true, lines: [line] };
+  }
+  const node = cluster.nodes.get(`/${pod.nodeName}`);
+  const isToNode =
+    direction === 'egress' && (node?.addresses.includes(to) || node?.bridgeAddresses.includes(to));
+  const lines = isToNode
+    ? ["egress: NetworkPolicy does not restrict connections to the pod's own node"]
+    : [];
+  const checkpoint = isToNode ? 'toNode' : direction;
+  const evaluation = evaluateConnection(rulesets(pod.nodeName), checkpoint, attempt);
+  if (!isToNode || evaluation.steps.length > 0) {
+    lines.push(...describeEvaluation(direction, evaluation));
+  }
+  return { isAllowed: evaluation.isAllowed, lines };
+}
+
+function describeEvaluation(direction: Direction, { isAllowed, steps }: Evaluation): string[] {
+  if (steps.length === 0) return [`${direction}: allowed, because no policy isolates the pod`];
+  const lines = [...steps.flatMap(describeStep), isAllowed ? 'passes' : 'dropped'];
+  return lines.map((line) => `${direction}: ${line}`);
+}
+
+const ACTION_PHRASES: Readonly<Record<RuleAction, string>> = {
+  Accept: 'accepts it',
+  Deny: 'denies it',
+  Pass: 'skips the rest of the tier',
+};
+
+function describeStep(step: EvaluationStep): string[] {
+  if (step.kind === 'policy') {
+    return [
+      step.rule === undefined
+        ? `policy ${step.policy} isolates the pod and has no matching rule`
+        : `policy ${step.policy} allows it: ${describeRule(step.rule)}`,
+    ];
+  }
+  const { chain, rule } = step;
+  const policy = `ClusterNetworkPolicy ${chain.policy}`;
+  const outcome =
+    rule === undefined ? 'has no matching rule' : `${ACTION_PHRASES[rule.action]} in ${rule.label}`;
+  return [
+    `${policy} (${chain.tier} tier, priority ${chain.priority}) ${outcome}`,
+    ...chain.warnings.map((warning) => `warning: ${policy}: ${warning}`),
+  ];
+}
+
+function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
+  const parts: string[] = [];
+  if (peer === null) parts.push('any peer');
+  else if (peer.kind === 'broadcast') parts.push('broadcast');
+  else if (peer.kind === 'unknown-pod') parts.push('an unknown pod');
+  else if (peer.kind === 'set')
+    parts.push(
+      peer.set.startsWith(NODE_SET_NAME_PREFIX)
+        ? 'a node whose address matches an ipBlock'
+        : 'a selected pod',
+    );
+  else {
+    const except =
+      peer.except.length === 0 ? '' : ` except ${peer.except.map(formatCidr).join(', ')}`;
+    parts.push(`addresses in ${formatCidr(peer.cidr)}${except}`);
+  }
+  if (endpoints !== null) parts.push(`a named ${protocol} port`);
+  else if (ports !== null) {
+    const ranges = ports.map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`));
+    parts.push(`${protocol} ports ${ranges.join(', ')}`);
+  } else parts.push(protocol === null ? 'any port' : `any ${protocol} port`);
+  return parts.join(', ');
+}
+
+/** Returns the pod that has the address and is subject to policies, or null if there is none. */
+export function podAt(cluster: ClusterState, address: Ip): Pod | null {
+  for (const pod of cluster.pods.values()) {
+    if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
+  }
+  return null;
+}
+
+export const describeEndpoint = (address: Ip, pod: Pod | null): string =>
+  pod === null ? address : `${namespacedName(pod)} (${address})`;

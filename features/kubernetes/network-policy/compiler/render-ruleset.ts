@@ -1,0 +1,267 @@
+/**
+ * Converts a ruleset to nftables tables, and renders them as one atomic `nft -f` transaction.
+ * Injection is impossible, because every string is generated here or validated by parse-objects.ts,
+ * and Kubernetes object names never appear in the script.
+ */
+
+import type { Direction } from '../../../../host/filter/filter-rule.js';
+import { DROP_NFLOG_GROUP, renderRule } from '../../../../host/filter/filter-rule.js';
+import {
+  type NftChainSpec,
+  type NftSetSpec,
+  type NftSets,
+  type NftTableSpec,
+  renderTableDiffScript,
+  renderTablesScript,
+} from '../../../../host/firewall/nft-table-spec.js';
+import { NPC_NFT_TABLE } from '../../../../lib/api/host-resource-names.js';
+import { FAMILIES, ipFamily } from '../../../../lib/core/ip.js';
+import {
+  BRIDGE_FILTER_TABLE,
+  buildBridgeFilterTable,
+  MULTICAST_REPORT_MATCHES,
+} from './bridge-filter-table.js';
+import type {
+  Chain,
+  ClusterPolicyChain,
+  GroupChain,
+  LocalTrafficMatchMethod,
+  Ruleset,
+} from './ruleset.js';
+
+const MAIN_TABLE = { family: 'inet', name: NPC_NFT_TABLE } as const;
+export const NETWORK_POLICY_TABLES = [MAIN_TABLE, BRIDGE_FILTER_TABLE] as const;
+
+/** Renders a script that replaces the tables completely. */
+export const renderRuleset = (ruleset: Ruleset): string => renderTablesScript(tablesOf(ruleset));
+
+/**
+ * Renders a script that changes `before` into `after`. Returns an empty string if nothing has
+ * changed.
+ */
+export const renderRulesetChange = (before: Ruleset, after: Ruleset): string =>
+  renderTableDiffScript(tablesOf(before), tablesOf(after));
+
+/** Caches a function's result for as long as its immutable argument exists. */
+function memoise<Key extends object, Value>(build: (key: Key) => Value): (key: Key) => Value {
+  const cache = new WeakMap<Key, Value>();
+  return (key) => {
+    if (!cache.has(key)) cache.set(key, build(key));
+    return cache.get(key) as Value;
+  };
+}
+
+const tablesOf = memoise((ruleset: Ruleset): NftTableSpec[] => {
+  const { ports, allowMulticast } = ruleset;
+  // If ports are not tracked, do not even delete the bridge table, because the kernel may not
+  // support the nftables bridge family.
+  if (ports === null) return [buildMainTable(ruleset)];
+  return [buildMainTable(ruleset), buildBridgeFilterTable(ports, allowMulticast)];
+});
+
+/** The compiler reuses the object of an unchanged chain, so each chain is rendered only once. */
+const chainSpecOf = memoise((chain: Chain): NftChainSpec => ({ rules: renderChainRules(chain) }));
+
+function buildMainTable(ruleset: Ruleset): NftTableSpec {
+  const sets: Record<string, NftSetSpec> = { ...verdictMaps(ruleset), ...hairpinSets(ruleset) };
+  for (const [name, { family, type, elements }] of ruleset.sets) {
+    const port = type === 'endpoint' ? ' . inet_service' : '';
+    const flags = type === 'range' ? ' flags interval;' : '';
+    sets[name] = { declaration: `type ipv${family}_addr${port};${flags}`, elements };
+  }
+  const chains: Record<string, NftChainSpec> = {};
+  for (const [name, rules] of Object.entries(buildStaticChains(ruleset))) {
+    chains[name] = { hook: hookOf(name, ruleset), rules };
+  }
+  for (const [name, chain] of ruleset.chains) chains[name] = chainSpecOf(chain);
+  return { ...MAIN_TABLE, sets, chains };
+}
+
+/** Returns the verdict maps from local pod addresses to their chains, each for IPv4 and IPv6. */
+function verdictMaps({ ingress, egress, toNode }: Ruleset): NftSets {
+  const maps: Record<string, NftSetSpec> = {};
+  for (const [name, chainByAddress] of Object.entries({ ingress, egress, 'to-node': toNode })) {
+    for (const family of FAMILIES) {
+      maps[`${name}${family}`] = {
+        declaration: `type ipv${family}_addr : verdict;`,
+        elements: [...chainByAddress]
+          .filter(([address]) => ipFamily(address) === family)
+          .map(([address, chain]) => `${address} : jump ${chain}`),
+      };
+    }
+  }
+  return maps;
+}
+
+const HAIRPIN_SET = 'self';
+
+/**
+ * Returns the nftables sets that let an isolated pod connect to itself, one set for each IP family.
+ * Each element has the pod's address as both source and destination. Such hairpin traffic occurs
+ * when a Service picks the sending pod as its backend.
+ */
+function hairpinSets({ ingress, egress }: Ruleset): NftSets {
+  const isolated = [...new Set([...ingress.keys(), ...egress.keys()])];
+  const sets: Record<string, NftSetSpec> = {};
+  for (const family of FAMILIES) {
+    sets[`${HAIRPIN_SET}${family}`] = {
+      declaration: `type ipv${family}_addr . ipv${family}_addr;`,
+      elements: isolated
+        .filter((address) => ipFamily(address) === family)
+        .map((address) => `${address} . ${address}`),
+    };
+  }
+  return sets;
+}
+
+/**
+ * The netfilter priority of the network policy chains. They run after the DNAT for Kubernetes
+ * Services (-100), and before ordinary filter chains (0).
+ */
+export const HOOK_PRIORITY = -5;
+
+/**
+ * The priority of the `input` chain. It runs after IPVS (99) has taken the packets for Services,
+ * which would otherwise look like connections to the node.
+ */
+const INPUT_HOOK_PRIORITY = 110;
+
+/**
+ * Reports whether the network policy chains must be attached to netfilter hooks. They are attached
+ * only during startup, or while a policy isolates a local pod.
+ *
+ * Detached chains keep their rules, because their `ct` rule keeps conntrack enabled. When the first
+ * policy is applied, conntrack therefore already knows the open connections.
+ */
+const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
+  closedBridge !== null || ingress.size + egress.size > 0;
+
+/**
+ * Returns the declaration that attaches a chain to its netfilter hook, or undefined if the chain is
+ * not attached. Each base chain is named after its hook.
+ */
+function hookOf(chain: string, ruleset: Ruleset): string | undefined {
+  const hook = (priority: number): string =>
+    `type filter hook ${chain} priority ${priority}; policy accept;`;
+  if (chain === 'input' && ruleset.toNode.size > 0) return hook(INPUT_HOOK_PRIORITY);
+  if ((chain === 'forward' || chain === 'output') && isHooked(ruleset)) return hook(HOOK_PRIORITY);
+  return undefined;
+}
+
+/**
+ * Returns the nftables chains that exist regardless of which policies are defined, with their
+ * rules.
+ *
+ * A single `forward` chain checks egress and then ingress, because a second hook would double the
+ * per-packet cost. An egress policy therefore cannot use `accept`, because that would skip the
+ * ingress check. Instead, the policy tags an allowed packet by setting the packet's priority field.
+ */
+export function buildStaticChains(ruleset: Ruleset): Readonly<
+  Record<'forward' | 'input' | Direction, readonly string[]>
+> & {
+  readonly output?: readonly string[];
+} {
+  const { allowMulticast, closedBridge, ports } = ruleset;
+  const known = 'ct state established,related accept';
+  const exemptions = [
+    // Always allow neighbour discovery, because IPv6 cannot work without it.
+    'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept',
+    `ip saddr . ip daddr @${HAIRPIN_SET}4 accept`,
+    `ip6 saddr . ip6 daddr @${HAIRPIN_SET}6 accept`,
+    ...(allowMulticast ? ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'] : []),
+    // Allow IGMP and MLD reports, which an isolated pod needs in order to receive multicast. The
+    // nftables bridge table ensures that the reports reach only the Weave Net router, and no other
+    // pod.
+    ...(ports === null
+      ? []
+      : Object.values(MULTICAST_REPORT_MATCHES).map((match) => `${match} accept`)),
+  ];
+  const filterRules = [...exemptions, 'jump egress', 'jump ingress'];
+  const checkSource = (map: string): string[] => [
+    // Egress policies tag allowed packets with a special value in the priority field. If a packet
+    // already has that value, for example because other software has set it, clear the field first.
+    `${IS_ALLOWED} ${CLEAR_MARK}`,
+    `ip saddr vmap @${map}4`,
+    `ip6 saddr vmap @${map}6`,
+    `${IS_ALLOWED} ${CLEAR_MARK} return`,
+  ];
+  const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
+  if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);
+  const chains = {
+    egress: checkSource('egress'),
+    ingress,
+    forward: [known, ...filterRules],
+    input: [known, ...exemptions, ...checkSource('to-node')],
+  };
+  if (ruleset.localTrafficMatch === null) return chains;
+  return { ...chains, output: [known, OWN_PACKETS[ruleset.localTrafficMatch], ...filterRules] };
+}
+
+const OWN_PACKETS: { readonly [O in LocalTrafficMatchMethod]: string } = {
+  addresses: 'fib saddr type local accept',
+  // Accept any packet that was sent from a local socket. The comparison is true for every valid
+  // UID, and fails only if the packet has no socket.
+  sockets: 'meta skuid != 4294967295 accept',
+};
+
+/**
+ * An nft script that tests whether the kernel supports the `fib` expression, which is used to
+ * identify packets from the node itself. The script changes nothing, and fails if `fib` is
+ * unsupported.
+ */
+export const NFT_FIB_SUPPORT_TEST_SCRIPT = [
+  `add table inet ${NPC_NFT_TABLE}-test`,
+  `add chain inet ${NPC_NFT_TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
+  `add rule inet ${NPC_NFT_TABLE}-test output ${OWN_PACKETS.addresses}`,
+  `delete table inet ${NPC_NFT_TABLE}-test\n`,
+].join('\n');
+
+/**
+ * The value that an egress policy writes to a packet's priority field to mark the packet as
+ * allowed. A pod cannot forge this value. The kernel never maps a TOS field to this value, and it
+ * resets the priority when a packet crosses a veth pair.
+ */
+const ALLOWED = '574e:4e50';
+const IS_ALLOWED = `meta priority ${ALLOWED}`;
+/** The value that a Pass rule writes to the priority field to skip the rest of the Admin tier. */
+const PASSED = '574e:4e51';
+const CLEAR_MARK = 'meta priority set none';
+const ALLOW: { readonly [D in Direction]: string } = {
+  egress: `meta priority set ${ALLOWED} return`,
+  ingress: 'accept',
+};
+
+/** Returns the nftables rules for a chain. */
+function renderChainRules(chain: Chain): string[] {
+  if (chain.kind === 'group') return groupRules(chain);
+  if (chain.kind === 'cluster-policy') return clusterPolicyRules(chain);
+  return chain.rules.map((rule) => renderRule(rule, chain.direction, ALLOW[chain.direction]));
+}
+
+const logDrop = (prefix: string): string => `log prefix "${prefix}" group ${DROP_NFLOG_GROUP}`;
+
+/** Returns the rules that evaluate the tiers in order. Reaching the end allows the packet. */
+function groupRules({ direction, admin, policies, baseline }: GroupChain): string[] {
+  // An ingress rule accepts a packet directly, whereas an egress rule only tags it.
+  const returnIfAllowed = direction === 'egress' ? [`${IS_ALLOWED} return`] : [];
+  const jumpInOrder = (names: readonly string[], condition = ''): string[] =>
+    names.flatMap((name) => [`${condition}jump ${name}`, ...returnIfAllowed]);
+  const clearPassed = `meta priority ${PASSED} ${CLEAR_MARK}`;
+  const adminRules =
+    admin.length === 0
+      ? []
+      : [clearPassed, ...jumpInOrder(admin, `meta priority != ${PASSED} `), clearPassed];
+  if (policies.length === 0) return [...adminRules, ...jumpInOrder(baseline)];
+  const jumps = policies.map((policy) => `jump ${policy}`);
+  return [...adminRules, ...jumps, ...returnIfAllowed, logDrop(direction), 'drop'];
+}
+
+function clusterPolicyRules({ direction, id, tier, rules }: ClusterPolicyChain): string[] {
+  const verdicts = {
+    Accept: ALLOW[direction],
+    Deny: `${logDrop(`${direction} ${id}`)} drop`,
+    // No tier follows the Baseline tier, and the default is to allow.
+    Pass: tier === 'Admin' ? `meta priority set ${PASSED} return` : ALLOW[direction],
+  };
+  return rules.map((rule) => renderRule(rule, direction, verdicts[rule.action]));
+}

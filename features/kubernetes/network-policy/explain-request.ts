@@ -1,0 +1,117 @@
+/**
+ * Answers `weave npc explain`. Policies apply after address translation, so a destination that is
+ * not a pod is first looked up among the Services and host ports. If the outcome depends on
+ * something that the router cannot see, the verdict is "unknown".
+ */
+import {
+  type PolicyExplanationReply,
+  parsePort,
+} from '../../../lib/api/network-policy-endpoints.js';
+import { errorText } from '../../../lib/core/errors.js';
+import type { Ip } from '../../../lib/core/ip.js';
+import type { KubernetesClient } from '../client/client.js';
+import { podAt } from './compiler/explain-connection.js';
+import { applyMeshPortBlock, type Connection, doubtNodeLocalDns } from './explain-node-effects.js';
+import { explainTranslation } from './explain-translation.js';
+import {
+  DEFAULT_PORT,
+  doubtAllowed,
+  type ExplainContext,
+  explainConnectionBetweenEndpoints,
+  isInPodRange,
+  nodeAt,
+  resolveEndpoints,
+  withdrawVerdict,
+} from './explain-verdicts.js';
+import { type FrontendLookup, findFrontends } from './find-frontends.js';
+
+export interface ExplainRequest {
+  /** The source, as `namespace/pod`, a node's name or an IP address. `to` has the same form. */
+  readonly from: string;
+  readonly to: string;
+  /** A port such as `80` or `80/udp`, or the name of a pod's or a Service's port. May be empty. */
+  readonly port: string;
+}
+
+type Client = Pick<KubernetesClient, 'requestJson'>;
+
+/**
+ * Explains whether a connection is allowed.
+ * @param client The API server's client, or undefined while the router is starting.
+ * @throws {RequestError} If a pod is unknown or has no address, or if the port is invalid.
+ */
+export async function explainRequest(
+  context: ExplainContext,
+  client: Client | undefined,
+  request: ExplainRequest,
+): Promise<PolicyExplanationReply> {
+  const { cluster } = context;
+  const { source, target } = resolveEndpoints(cluster, request.from, request.to).pair;
+  const sourceNode = nodeAt(cluster, source)?.name;
+  const node = nodeAt(cluster, target);
+  // A node's name stands for its router, whereas its address is reached outside the overlay.
+  const isOnUnderlay = node !== null && node.name !== request.to && node.addresses.includes(target);
+  const connection = { source, target, port: parsePort(request.port || DEFAULT_PORT) };
+  const reply = await explainAddresses(context, client, request, connection);
+  return {
+    ...(sourceNode !== undefined && { sourceNode }),
+    ...(isOnUnderlay && { delivery: { viaNode: node.name, backends: [] } }),
+    ...doubtNodeLocalDns(context, connection, reply),
+  };
+}
+
+async function explainAddresses(
+  context: ExplainContext,
+  client: Client | undefined,
+  { from, to, port: portText }: ExplainRequest,
+  connection: Connection,
+): Promise<PolicyExplanationReply> {
+  const { cluster, podSubnet, isSecondNetwork } = context;
+  const { source, target, port } = connection;
+  const explainDirect = () =>
+    applyMeshPortBlock(
+      context,
+      connection,
+      explainConnectionBetweenEndpoints(cluster, from, to, portText, podSubnet),
+    );
+  const isOutside = (address: Ip): boolean =>
+    podSubnet !== undefined && !isInPodRange(context, address) && podAt(cluster, address) === null;
+
+  if (podAt(cluster, target) !== null) {
+    if (!isOutside(source) || nodeAt(cluster, source) !== null) return explainDirect();
+    const reason = `${source} is outside the pod network, so this applies only if its packets are routed to the pod without source NAT`;
+    return withdrawVerdict(explainDirect(), reason);
+  }
+  if (isSecondNetwork && isOutside(target)) {
+    const reason = `${target} is outside Weave Net, so this applies only if the pod does not reach it through its primary network`;
+    return withdrawVerdict(explainDirect(), reason);
+  }
+
+  const node = nodeAt(cluster, target);
+  let lookup: FrontendLookup = { frontends: [], miss: null };
+  try {
+    if (client === undefined) throw new Error('the router is still starting');
+    // kube-proxy and host ports belong to the primary network.
+    if (!isSecondNetwork)
+      lookup = await findFrontends(client, cluster, { address: target, node, port });
+  } catch (error) {
+    const line = `unknown: cannot check whether ${target} belongs to a Service or a host port: ${errorText(error)}`;
+    return { allowed: null, lines: [line] };
+  }
+  const { frontends, miss } = lookup;
+  const [frontend, rival] = frontends;
+  const delivery = { viaNode: null, backends: [] };
+  if (frontend !== undefined && rival !== undefined) {
+    const line = `unknown: both ${frontend.owner} and ${rival.owner} claim this address and port`;
+    return { allowed: null, lines: [line], delivery };
+  }
+  if (frontend !== undefined) {
+    const { protocol } = port;
+    return explainTranslation(context, { from: source, to: target, protocol, frontend });
+  }
+  if (miss?.isClusterIp) return { allowed: false, lines: [`refused: ${miss.reason}`], delivery };
+  if (miss !== null) return { ...doubtAllowed(explainDirect(), miss.reason), delivery };
+  if (node !== null || !isInPodRange(context, target)) return explainDirect();
+  const reason = `no pod has the address ${target}; it is unused, or belongs to a host or workload outside the cluster`;
+  return doubtAllowed(explainDirect(), reason);
+}

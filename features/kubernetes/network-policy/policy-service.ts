@@ -1,0 +1,493 @@
+/**
+ * Enforces Kubernetes network policies for the pods on this node:
+ *
+ *   API server ─▶ validation ─▶ cluster state ─▶ compiler ─▶ nftables rules ─▶ kernel
+ *                                 ▲      ▲                                       │
+ *             other nodes' pod ports    pod bridge ports ◀─ unblocked afterwards ─┘
+ *
+ * The rules are always compiled from the complete cluster state, so repeated, late or reordered
+ * events are harmless. The rules stay in the kernel after the process exits. After a restart, they
+ * remain in force until the cluster state has been loaded again.
+ */
+
+import { Registry } from 'prom-client';
+import { ConntrackFlusher } from '../../../host/filter/conntrack-flusher.js';
+import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.js';
+import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.js';
+import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.js';
+import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
+import {
+  deriveLinkLocalAddress,
+  type PodBridgePort,
+} from '../../../host/firewall/port-security-set-elements.js';
+import type { HostNetwork } from '../../../host/host-network.js';
+import type { HostDeps } from '../../../host/linux/host-deps.js';
+import { METRICS_CACHE_TTL_MS } from '../../../lib/api/limits.js';
+import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
+import { cacheResult } from '../../../lib/core/cache-result.js';
+import type { Env } from '../../../lib/core/env.js';
+import { type Cidr, type Ip, ipFromBytes } from '../../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+import { collectFrom } from '../../../lib/core/metrics.js';
+import { createWarning } from '../../../lib/core/problem.js';
+import type { KubernetesApiRequest, KubernetesClient } from '../client/client.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
+import { ClusterObjectLoader } from './cluster-object-loader.js';
+import { DELETE_BRIDGE_TABLE_SCRIPT } from './compiler/bridge-filter-table.js';
+import type { PodPort as PolicyPort } from './compiler/cluster-objects.js';
+import { type ClusterObjectKind, ClusterState } from './compiler/cluster-state.js';
+import { PolicyCompiler } from './compiler/compiler.js';
+import {
+  NETWORK_POLICY_TABLES,
+  NFT_FIB_SUPPORT_TEST_SCRIPT,
+  renderRuleset,
+  renderRulesetChange,
+} from './compiler/render-ruleset.js';
+import {
+  buildStartupRuleset,
+  type LocalTrafficMatchMethod,
+  type Ruleset,
+} from './compiler/ruleset.js';
+import { NetworkPolicyCounters } from './counters.js';
+import { DropLog } from './drop-log.js';
+import { explainRequest } from './explain-request.js';
+import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
+import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
+import { PodAddressExchange, type PodAddressMesh } from './pod-address-exchange.js';
+import { type PolicyWarning, PolicyWarningReporter } from './policy-warning-reporter.js';
+import {
+  explainWhyNotEnforcing,
+  formatNetworkPolicyReport,
+  type NetworkPolicyReport,
+} from './status-report.js';
+import { findUnenforcedPolicies } from './unenforced-policies.js';
+import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './watched-resources.js';
+
+/** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
+const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
+
+/** Timeout for each request of a scan. It is short because `weave npc explain` waits for a scan. */
+const SCAN_TIMEOUT_MS = 2000;
+
+export interface PolicyOptions {
+  readonly version: string;
+  /** This host's node name in the API server. */
+  readonly nodeName: string;
+  readonly bridge: string;
+  readonly meshPort: number;
+  /** The port of the router's DNS server, or null if it is disabled. */
+  readonly dnsPort: number | null;
+  readonly allowMulticast: boolean;
+  /** The default IPAM subnet, or undefined if IPAM is disabled. */
+  readonly podSubnet?: Cidr | undefined;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  /**
+   * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
+   * objects instead of NetworkPolicy objects.
+   */
+  readonly isSecondNetwork: boolean;
+  /** The value of `--no-masq-local`. */
+  readonly noMasqLocal?: boolean;
+}
+
+/** The host services that are needed to enforce policies. */
+export interface PolicyHostServices {
+  readonly network: Pick<HostNetwork, 'nftTables' | 'portSecurity' | 'policyProblem'>;
+  readonly hostDeps: Pick<HostDeps, 'sysctl' | 'netns'>;
+}
+
+/** The API server watch that supplies the cluster's objects. */
+export interface PolicyClusterWatch {
+  readonly client: Pick<KubernetesClient, 'server' | 'requestJson'>;
+  /** Reports whether every watched resource kind has been listed. */
+  readonly isSynced: () => boolean;
+}
+
+export class PolicyService {
+  /** The resource kinds to watch for the lifetime of the process. */
+  readonly watchedResources: readonly WatchedResource[];
+  /**
+   * Returns only the policy metrics, for the port that Weave Net 2's policy controller used. The
+   * result is cached for up to a second.
+   */
+  readonly metrics: () => Promise<string>;
+  readonly #options: PolicyOptions;
+  readonly #env: Env;
+  readonly #cluster: ClusterState;
+  readonly #counters = new NetworkPolicyCounters();
+  readonly #enforcementDelays = createEnforcementDelayHistogram();
+  readonly #loader: ClusterObjectLoader;
+  readonly #warnings: PolicyWarningReporter;
+  /** The policies of unsupported kinds that the last successful scan found. */
+  #unenforcedPolicies: readonly PolicyWarning[] = [];
+  readonly #dropLog: DropLog;
+  readonly #dropReader: DroppedPacketReader;
+  readonly #conntrackFlusher: ConntrackFlusher;
+  readonly #podAddresses: PodAddressExchange;
+  /** The host's networking services, or null until `start` is called. */
+  #host: PolicyHostServices | null = null;
+  #clusterWatch: PolicyClusterWatch | null = null;
+  #managedTables: ManagedNftTables<Ruleset> | null = null;
+  /**
+   * Maps each pod bridge port, as reported by the port security module, to the equivalent object
+   * that is passed to the policy compiler.
+   */
+  #ports: ReadonlyMap<PodBridgePort, PolicyPort> = new Map();
+  #localTrafficMatch: LocalTrafficMatchMethod | null = null;
+  /** Whether the cluster's policies have been applied at least once since `start`. */
+  #isEnforcing = false;
+  /** Whether the watch was synced when the rules were last scheduled for compilation. */
+  #wasSynced = false;
+  /** Whether a new pod's port is waiting only for the hold-down of a reused address to end. */
+  #hasHeldDownPorts = false;
+  #lastError: string | null = null;
+
+  constructor(
+    options: PolicyOptions,
+    { env, mesh }: { readonly env: Env; readonly mesh: PodAddressMesh },
+  ) {
+    const { log, clock } = env;
+    this.#options = options;
+    this.#env = env;
+    this.#cluster = new ClusterState(options.nodeName);
+    const sources = options.isSecondNetwork
+      ? SECONDARY_NETWORK_RESOURCES
+      : PRIMARY_NETWORK_RESOURCES;
+    this.#loader = new ClusterObjectLoader({
+      sources,
+      cluster: this.#cluster,
+      ipv6Mapping: options.ipv6Mapping,
+      counters: this.#counters,
+      env,
+      onChange: () => this.#handleChange(),
+    });
+    this.watchedResources = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
+      const { path, isOptional = false } = sources[kind];
+      return path === null ? [] : { path, isOptional, sink: this.#loader.sink(kind) };
+    });
+    this.#warnings = new PolicyWarningReporter(options.nodeName, env);
+    const explain = explainDrop.bind(null, this.#cluster);
+    this.#dropLog = new DropLog({ log, explain }, clock.nowMs());
+    this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
+      env,
+      onPacket: ({ payload, prefix }) => this.#dropLog.handlePacket(payload, prefix, clock.nowMs()),
+      onLost: (what) => this.#counters.countLost(what),
+    });
+    this.#conntrackFlusher = new ConntrackFlusher(env);
+    this.#podAddresses = new PodAddressExchange({
+      ...options,
+      mesh,
+      cluster: this.#cluster,
+      env,
+      onChange: () => this.#managedTables?.handleChange(),
+      onRemoteReuse: (addresses) => this.#flushRemoteAddresses(addresses),
+    });
+    const registry = new Registry();
+    this.registerMetrics(registry);
+    this.metrics = cacheResult(() => registry.metrics(), METRICS_CACHE_TTL_MS, clock);
+  }
+
+  registerMetrics(registry: Registry): void {
+    const fromReport = collectFrom(async () => this.report(), this.#env.log);
+    registerPolicyMetrics(registry, fromReport);
+    registry.registerMetric(this.#enforcementDelays);
+  }
+
+  /**
+   * Starts enforcement. Call this after the host's network is set up, and before pods can be added.
+   */
+  async start(host: PolicyHostServices, source: PolicyClusterWatch): Promise<void> {
+    const { nodeName, bridge, allowMulticast, podSubnet } = this.#options;
+    const { log } = this.#env;
+    const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast, podSubnet });
+    this.#host = host;
+    this.#clusterWatch = source;
+    await this.#checkIpvs();
+    this.#podAddresses.start();
+    this.#managedTables = host.network.nftTables.manage<Ruleset>({
+      tables: NETWORK_POLICY_TABLES,
+      rules: {
+        start: () =>
+          buildStartupRuleset({
+            bridge,
+            allowMulticast,
+            localTrafficMatch: this.#localTrafficMatch,
+          }),
+        compile: () => ({ ...compiler.compile(), localTrafficMatch: this.#localTrafficMatch }),
+        renderAll: renderRuleset,
+        renderChange: (before, after) => renderRulesetChange(before, after) || null,
+      },
+      observer: {
+        onApplied: ({ state, full, waitedMs }) => {
+          if (full !== null) {
+            this.#counters.countApply(full);
+            this.#enforcementDelays.observe(waitedMs / 1000);
+          }
+          this.#setLastError(null);
+          this.#handleApplied(state);
+        },
+        onFailed: ({ code, error }) => {
+          this.#counters.countFailure(code);
+          this.#setLastError(error);
+        },
+        onRepaired: ({ sinceMs }) => {
+          this.#counters.repairs += 1;
+          log.warn('restored network policy rules that another program had changed', { sinceMs });
+        },
+      },
+    });
+    host.network.portSecurity.onPortsChanged = () => this.#updatePorts();
+    this.#updatePorts();
+    if (this.#cluster.ports === null) {
+      // The router isn't tracking pod bridge ports, so delete any nftables bridge table that an
+      // earlier router process left. The port names in that table may now belong to other pods.
+      // Ignore errors, because some kernels don't support bridge tables.
+      await host.network.nftTables.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
+    }
+    this.#managedTables.start();
+    this.#handleChange();
+  }
+
+  /**
+   * Processes the packets that the kernel has logged as dropped. It also updates the rules after
+   * the changes that no event reports. Call this every second.
+   */
+  async check(): Promise<void> {
+    this.#dropReader.poll();
+    this.#podAddresses.check();
+    if (this.#hasHeldDownPorts) this.#managedTables?.handleChange();
+    // The watch is shared with other features. If one of their resource kinds is the last to be
+    // listed, the watch becomes synced without a change to any policy object.
+    if (this.#isSynced && !this.#wasSynced) this.#handleChange();
+    if (await this.#checkIpvs()) this.#managedTables?.handleChange();
+  }
+
+  /** Looks for policies of kinds that Weave Net does not enforce. Call this periodically. */
+  async scanUnenforcedPolicies(): Promise<void> {
+    const client = this.#clusterWatch?.client;
+    // Those kinds apply to the primary network, so they are not a secondary network's concern.
+    if (client === undefined || this.#options.isSecondNetwork) return;
+    const requestJson = (call: KubernetesApiRequest) =>
+      client.requestJson({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
+    // During an API server outage, keep the last result. The watches report the outage.
+    this.#unenforcedPolicies = await findUnenforcedPolicies({ requestJson }).catch(
+      () => this.#unenforcedPolicies,
+    );
+  }
+
+  /** Reports the policies that are not enforced as written. Call this every second. */
+  async reportWarnings(): Promise<void> {
+    if (this.#clusterWatch !== null)
+      await this.#warnings.report(this.#policyWarnings(), this.#clusterWatch.client);
+  }
+
+  /**
+   * Stops updating the rules, but leaves them in force. The cluster state is still tracked, so the
+   * service can be started again.
+   */
+  async stop(): Promise<void> {
+    await this.#managedTables?.stop();
+    this.#managedTables = null;
+    this.#isEnforcing = false;
+    if (this.#host !== null) this.#host.network.portSecurity.onPortsChanged = () => {};
+    this.#dropReader.close();
+    this.#conntrackFlusher.close();
+  }
+
+  /**
+   * Checks whether network policies are being enforced. Returns null if they are, or otherwise a
+   * message that explains why not.
+   */
+  fault(): string | null {
+    const [failure] = this.#loader.watchFailures();
+    return explainWhyNotEnforcing(
+      { ...this.#state(), lastError: this.#lastError },
+      failure?.reason,
+    );
+  }
+
+  /** Returns the output of `weave status npc`. */
+  statusText(): string {
+    return formatNetworkPolicyReport(this.report());
+  }
+
+  /** @throws {RequestError} If the pod has finished. */
+  podAddresses(name: string): readonly Ip[] {
+    const pod = this.#cluster.pods.get(name);
+    if (pod !== undefined) assertNotFinished(pod);
+    return pod?.addresses ?? [];
+  }
+
+  /**
+   * Explains whether the policies allow a connection. `ExplainRequest` describes the parameters.
+   * @throws {RequestError} If a pod is unknown or the port is invalid.
+   */
+  async explain(from: string, to: string, port: string): Promise<PolicyExplanationReply> {
+    // The host firewall cannot prevent the source NAT of packets that IPVS forwards.
+    const keepsPodSources = this.#options.noMasqLocal === true && this.#localTrafficMatch === null;
+    const context = { ...this.#options, cluster: this.#cluster, keepsPodSources };
+    const [reply] = await Promise.all([
+      explainRequest(context, this.#clusterWatch?.client, { from, to, port }),
+      this.scanUnenforcedPolicies(),
+    ]);
+    const gaps = this.#policyWarnings().flatMap(({ isIgnored, message }) =>
+      isIgnored ? message : [],
+    );
+    if (!this.#isSynced) gaps.unshift('this node has not read all policies from the API server');
+    else if (this.#loader.watchFailures().length > 0)
+      gaps.unshift('this node cannot watch the API server, so its policies may be out of date');
+    if (this.#lastError !== null) gaps.unshift('this node failed to apply the current policies');
+    return qualifyVerdict(reply, gaps);
+  }
+
+  #policyWarnings(): PolicyWarning[] {
+    return [...this.#unenforcedPolicies, ...this.#loader.policyWarnings()];
+  }
+
+  /**
+   * Whether all policies are known. This becomes false again if a policy CRD is installed that the
+   * router is not allowed to list.
+   */
+  get #isSynced(): boolean {
+    return this.#clusterWatch?.isSynced() === true;
+  }
+
+  /** Schedules a recompilation of the rules after the cluster state has changed. */
+  #handleChange(): void {
+    this.#wasSynced = this.#isSynced;
+    this.#podAddresses.handleClusterChange();
+    if (this.#wasSynced) this.#managedTables?.handleSynced();
+    this.#managedTables?.handleChange();
+  }
+
+  #handleApplied({ closedBridge, portsToOpen }: Ruleset): void {
+    // If this was only the temporary ruleset that is used during startup, the cluster's policies
+    // are not in effect yet. The bridge ports of new pods must then stay blocked, as they must
+    // while some policies are unknown.
+    if (closedBridge !== null || !this.#isSynced) return;
+    if (!this.#isEnforcing) {
+      this.#env.log.info('cluster state synced; enforcing network policies');
+    }
+    this.#isEnforcing = true;
+    this.#openPorts(portsToOpen);
+  }
+
+  #updatePorts(): void {
+    const ports = this.#host?.network.portSecurity.ports() ?? null;
+    // Reuse the object for an unchanged port, so that the compiler can skip it.
+    this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
+    // Publish first, while the cluster state still shows each address with its former pod.
+    this.#podAddresses.publish(ports);
+    this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
+    this.#managedTables?.handleChange();
+  }
+
+  #openPorts(known: readonly PolicyPort[]): void {
+    const ready = [...this.#ports].flatMap(([port, converted]) =>
+      known.includes(converted) ? [port] : [],
+    );
+    const ports = ready.filter((port) => !this.#podAddresses.isHeldDown(port));
+    this.#hasHeldDownPorts = ports.length < ready.length;
+    if (ports.length === 0) return;
+    this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
+    this.#host?.network.portSecurity.openPorts(ports);
+  }
+
+  /** Keeps a new pod on another node from inheriting connections to this node's pods. */
+  #flushRemoteAddresses(addresses: ReadonlySet<Ip>): void {
+    const { policies, clusterPolicies } = this.#cluster;
+    if (this.#isEnforcing && policies.size + clusterPolicies.size > 0)
+      this.#conntrackFlusher.flush(addresses);
+  }
+
+  /**
+   * Checks whether the IPVS kernel module is loaded, and returns true if that has changed since the
+   * last call. Polling is necessary because the module can be loaded at any time without
+   * notification.
+   */
+  async #checkIpvs(): Promise<boolean> {
+    if (this.#host === null) return false;
+    const { network, hostDeps } = this.#host;
+    const hasIpvs = hostDeps.sysctl.read(hostDeps.netns.host, IPVS_SYSCTL) !== null;
+    if (hasIpvs === (this.#localTrafficMatch !== null)) return false;
+    if (!hasIpvs) this.#localTrafficMatch = null;
+    else {
+      const test = network.nftTables.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
+      this.#localTrafficMatch = await test.then(
+        () => 'addresses',
+        () => 'sockets',
+      );
+      this.#env.log.info('detected IPVS; also enforcing network policies on IPVS Service traffic');
+    }
+    return true;
+  }
+
+  #setLastError(error: string | null): void {
+    this.#lastError = error;
+    const text = `network policies are out of date because their nftables rules failed to apply: ${error}`;
+    this.#env.health.set(
+      'network policy rules',
+      error === null ? null : createWarning('policy-rules-failed', 'policies', text),
+    );
+  }
+
+  #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'error'> {
+    return {
+      phase:
+        this.#isEnforcing && this.#isSynced
+          ? 'enforcing'
+          : this.#managedTables === null
+            ? 'starting'
+            : 'waiting',
+      settled: this.#managedTables?.isSettled ?? false,
+      error: this.#host?.network.policyProblem ?? null,
+    };
+  }
+
+  report(): NetworkPolicyReport {
+    const { pods, namespaces, policies } = this.#cluster;
+    const { version, nodeName } = this.#options;
+    const counters = this.#counters;
+    return {
+      version,
+      node: nodeName,
+      ...this.#state(),
+      closedPorts: (this.#cluster.ports ?? []).filter(({ isClosed }) => isClosed).length,
+      objects: {
+        pods: pods.size,
+        localPods: [...pods.values()].filter(({ nodeName: node }) => node === nodeName).length,
+        namespaces: namespaces.size,
+        policies: policies.size,
+      },
+      api: {
+        server: this.#clusterWatch?.client.server ?? '',
+        failing: this.#loader.watchFailures(),
+        failures: counters.apiFailures,
+      },
+      rules: {
+        fullApplies: counters.fullApplies,
+        changeApplies: counters.changeApplies,
+        repairs: counters.repairs,
+        failures: Object.fromEntries(counters.failures()),
+        lastError: this.#lastError,
+      },
+      problems: this.#loader.problems(),
+      unenforced: this.#unenforcedPolicies.map(({ message }) => message),
+      problemsSinceStart: counters.objectProblems,
+      blocked: this.#dropLog.blockedCounts(),
+      linesSuppressed: this.#dropLog.suppressedLineCount,
+      lost: {
+        packets: counters.lostPackets,
+        malformed: counters.malformedMessages + this.#dropLog.malformedPacketCount,
+      },
+    };
+  }
+}
+
+const policyPort = ({ name, pod, mac, addresses, isClosed }: PodBridgePort): PolicyPort => ({
+  name,
+  pod,
+  isClosed,
+  addresses,
+  linkLocal: ipFromBytes(deriveLinkLocalAddress(mac)),
+});

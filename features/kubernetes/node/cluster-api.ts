@@ -1,0 +1,286 @@
+/**
+ * Wraps the requests that a node sends to the Kubernetes API server. They access the `weave-net`
+ * ConfigMap, the password Secret, other Node objects and this node's own status.
+ * Source: docs/weave-net-2/kubernetes.md 4, 7.
+ */
+
+import * as z from 'zod';
+import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
+import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
+import type { PasswordSecret } from '../options.js';
+import type { StoredClusterRecord } from './address-range-reclaimer.js';
+import { type Annotations, peerNameSchema } from './cluster-record.js';
+import type { RotationNote, StoredPassword } from './load-or-generate-password.js';
+
+export const NODES_PATH = '/api/v1/nodes';
+const NAMESPACE = 'kube-system';
+const CONFIG_MAP = 'weave-net';
+const CONFIG_MAP_PATH = `/api/v1/namespaces/${NAMESPACE}/configmaps/${CONFIG_MAP}`;
+const JSON_TYPE = 'application/json';
+/** The annotation of the password Secret that contains a `RotationNote` as JSON. */
+const ROTATION_ANNOTATION = 'weave-net/rotation';
+
+/** The label selector for the DaemonSet's pods. */
+export const POD_LABEL = 'name=weave-net';
+/**
+ * Timeout for listing pods. It is short because the request is made while the kubelet waits for
+ * this container to exit.
+ */
+const PODS_TIMEOUT_MS = 1_000;
+
+const podsSchema = z.looseObject({
+  items: z.array(
+    z.looseObject({ metadata: z.looseObject({ deletionTimestamp: z.string().nullish() }) }),
+  ),
+});
+const configMapSchema = z.looseObject({
+  metadata: z.looseObject({
+    resourceVersion: z.string(),
+    uid: z.string(),
+    annotations: z.record(z.string(), z.string()).nullish(),
+  }),
+});
+const serviceRangesSchema = z.object({
+  items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
+});
+const uidSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
+const secretSchema = z.looseObject({
+  metadata: z.looseObject({ annotations: z.record(z.string(), z.string()).nullish() }),
+  data: z.record(z.string(), z.string()).nullish(),
+});
+const rotationNoteSchema = z.object({
+  previousCaKey: z.string().nullable(),
+  removedPeers: z.array(peerNameSchema),
+});
+type ConfigMap = z.infer<typeof configMapSchema>;
+
+const fromBase64 = (text: string): string => Buffer.from(text, 'base64').toString('utf8');
+
+const secretPath = (namespace: string, name: string): string =>
+  `/api/v1/namespaces/${encodeURIComponent(namespace)}/secrets/${encodeURIComponent(name)}`;
+
+export class ClusterApi {
+  readonly #client: KubernetesClient;
+  /** The ConfigMap as it was last read or written. */
+  #configMap: ConfigMap | null = null;
+  #secret: z.infer<typeof secretSchema> | null = null;
+
+  constructor(client: KubernetesClient) {
+    this.#client = client;
+  }
+
+  /**
+   * Clears the node's NetworkUnavailable condition and publishes its bridge address.
+   * @throws {KubernetesApiError} If the request is rejected. Connection errors are passed through.
+   */
+  async markNetworkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
+    const now = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
+    const condition = {
+      type: 'NetworkUnavailable',
+      status: 'False',
+      reason: 'WeaveIsUp',
+      message: 'Weave pod has set this',
+      lastTransitionTime: now,
+      lastHeartbeatTime: now,
+    };
+    await this.#client.requestJson({
+      method: 'PATCH',
+      path: `${NODES_PATH}/${encodeURIComponent(nodeName)}/status`,
+      permission: 'patch nodes/status',
+      body: {
+        type: 'application/strategic-merge-patch+json',
+        value: {
+          metadata: { annotations: { [BRIDGE_ADDRESS_ANNOTATION]: bridgeAddress } },
+          status: { conditions: [condition] },
+        },
+      },
+    });
+  }
+
+  /**
+   * Asks the API server for a Node's UID, because the cached node list may be stale. Returns null
+   * if there is no such Node.
+   */
+  async nodeUid(name: string): Promise<string | null> {
+    const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
+    const found = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission: 'get nodes' }),
+    );
+    return found === null ? null : uidSchema.parse(found).metadata.uid;
+  }
+
+  /**
+   * Returns the UID of the kube-system namespace, or null if it is not found. The UID identifies
+   * the cluster and survives a restore from backup.
+   */
+  async clusterId(): Promise<string | null> {
+    const path = `/api/v1/namespaces/${NAMESPACE}`;
+    const permission = 'get namespaces';
+    const found = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
+    return found === null ? null : uidSchema.parse(found).metadata.uid;
+  }
+
+  /**
+   * Returns the cluster's Service CIDRs. The result is empty before Kubernetes 1.33, which has no
+   * ServiceCIDR API.
+   */
+  async serviceRanges(): Promise<readonly string[]> {
+    const path = '/apis/networking.k8s.io/v1/servicecidrs';
+    const permission = 'list servicecidrs';
+    const found = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
+    const items = found === null ? [] : serviceRangesSchema.parse(found).items;
+    return items.flatMap(({ spec }) => spec.cidrs);
+  }
+
+  /**
+   * Reports whether this node's Weave Net pod is terminating and a replacement pod already exists.
+   */
+  async isPodReplaced(nodeName: string): Promise<boolean> {
+    const value = await this.#client.requestJson({
+      method: 'GET',
+      path: '/api/v1/pods',
+      query: new URLSearchParams({
+        labelSelector: POD_LABEL,
+        fieldSelector: `spec.nodeName=${nodeName}`,
+      }),
+      permission: 'list pods',
+      timeoutMs: PODS_TIMEOUT_MS,
+    });
+    const { items } = podsSchema.parse(value);
+    const terminating = items.filter(({ metadata }) => metadata.deletionTimestamp != null);
+    return terminating.length > 0 && terminating.length < items.length;
+  }
+
+  /**
+   * Reads the `weave-net` ConfigMap, which stores the cluster's peer list. Returns null if the
+   * ConfigMap does not exist.
+   */
+  async readRecord(): Promise<StoredClusterRecord | null> {
+    const value = await this.#getConfigMap();
+    this.#configMap = null;
+    return value === null ? null : this.#cacheConfigMap(value);
+  }
+
+  /** Reads the ConfigMap's annotations without changing which version `writeRecord` replaces. */
+  async peekRecord(): Promise<Annotations> {
+    const value = await this.#getConfigMap();
+    return (value === null ? null : configMapSchema.parse(value).metadata.annotations) ?? {};
+  }
+
+  #getConfigMap(): Promise<unknown | null> {
+    const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const path = CONFIG_MAP_PATH;
+    return orNull(404, () => this.#client.requestJson({ method: 'GET', path, permission }));
+  }
+
+  /**
+   * Writes the annotations of the `weave-net` ConfigMap, and returns the stored result. Returns
+   * null if the ConfigMap has changed since it was last read.
+   */
+  async writeRecord(annotations: Annotations): Promise<StoredClusterRecord | null> {
+    const value = await this.#write(annotations);
+    return value === null ? null : this.#cacheConfigMap(value);
+  }
+
+  async #write(annotations: Annotations): Promise<unknown | null> {
+    const old = this.#configMap ?? (await this.#createConfigMap());
+    if (old === null) return null;
+    const value = { ...old, metadata: { ...old.metadata, annotations } };
+    const permission = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const call = {
+      method: 'PUT',
+      path: CONFIG_MAP_PATH,
+      permission,
+      body: { type: JSON_TYPE, value },
+    } as const;
+    // Treat a 404 as a write conflict too, because it means that the ConfigMap was deleted after it
+    // was read.
+    return await orNull(409, () => orNull(404, () => this.#client.requestJson(call)));
+  }
+
+  /**
+   * Creates the empty ConfigMap. Returns null if another node has already written to it. This uses
+   * server-side apply, because RBAC cannot restrict a POST request to one name.
+   */
+  async #createConfigMap(): Promise<ConfigMap | null> {
+    const metadata = { name: CONFIG_MAP, namespace: NAMESPACE };
+    const applied = await this.#client.requestJson({
+      method: 'PATCH',
+      path: CONFIG_MAP_PATH,
+      permission: `patch configmaps/${CONFIG_MAP} in ${NAMESPACE}`,
+      query: new URLSearchParams({ fieldManager: 'weave-net' }),
+      body: {
+        type: 'application/apply-patch+yaml',
+        value: { apiVersion: 'v1', kind: 'ConfigMap', metadata },
+      },
+    });
+    const configMap = configMapSchema.parse(applied);
+    return Object.keys(configMap.metadata.annotations ?? {}).length === 0 ? configMap : null;
+  }
+
+  /** Reads the network password from its Secret. Returns null if the Secret does not exist. */
+  async readPassword({ namespace, name, key }: PasswordSecret): Promise<StoredPassword | null> {
+    const permission = `get secrets/${name} in ${namespace}`;
+    const path = secretPath(namespace, name);
+    const value = await orNull(404, () =>
+      this.#client.requestJson({ method: 'GET', path, permission }),
+    );
+    if (value === null) return null;
+    this.#secret = secretSchema.parse(value);
+    const { data, metadata } = this.#secret;
+    const encoded = data?.[key];
+    return {
+      password: encoded === undefined ? null : fromBase64(encoded),
+      rotation: parseRotationNote(metadata.annotations?.[ROTATION_ANNOTATION]),
+      keys: Object.keys(data ?? {}),
+    };
+  }
+
+  /**
+   * Writes the password and its rotation note to the Secret, which must have been read first.
+   * Returns false if the Secret has changed since that read.
+   */
+  async writePassword(
+    { namespace, name, key }: PasswordSecret,
+    password: string,
+    rotation: RotationNote | null = null,
+  ): Promise<boolean> {
+    const old = this.#secret;
+    const data = { ...old?.data, [key]: Buffer.from(password, 'utf8').toString('base64') };
+    const { [ROTATION_ANNOTATION]: _, ...annotations } = old?.metadata.annotations ?? {};
+    if (rotation !== null) annotations[ROTATION_ANNOTATION] = JSON.stringify(rotation);
+    const value = { ...old, metadata: { ...old?.metadata, annotations }, data };
+    const call = {
+      method: 'PUT',
+      path: secretPath(namespace, name),
+      permission: `update secrets/${name} in ${namespace}`,
+      body: { type: JSON_TYPE, value },
+    } as const;
+    return (await orNull(409, () => this.#client.requestJson(call))) !== null;
+  }
+
+  #cacheConfigMap(value: unknown): StoredClusterRecord {
+    this.#configMap = configMapSchema.parse(value);
+    const { resourceVersion, uid, annotations } = this.#configMap.metadata;
+    return { resourceVersion, uid, annotations: annotations ?? {} };
+  }
+}
+
+/** Parses the rotation annotation. Returns null if it is absent or malformed. */
+function parseRotationNote(text: string | undefined): RotationNote | null {
+  return rotationNoteSchema.safeParse(parseJsonOrNull(text ?? '')).data ?? null;
+}
+
+async function orNull<T>(status: number, call: () => Promise<T>): Promise<T | null> {
+  try {
+    return await call();
+  } catch (error) {
+    if (error instanceof KubernetesApiError && error.status === status) return null;
+    throw error;
+  }
+}

@@ -1,0 +1,442 @@
+/**
+ * Keeps the router in sync with the Kubernetes cluster. It watches the nodes, updates the list of
+ * peers that the router connects to, maintains the `weave-net` ConfigMap, and reclaims the IP
+ * address ranges of deleted nodes.
+ *
+ * Each node puts the following load on the API server:
+ *
+ * - One list request for nodes, followed by a watch that is renewed every five minutes.
+ * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
+ *
+ * For each deleted node, one of the other nodes sends five additional requests. Failed requests are
+ * retried with a backoff that grows from one second to one minute.
+ */
+
+import type { Env } from '../../../lib/core/env.js';
+import { errorCode, errorText } from '../../../lib/core/errors.js';
+import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
+import type { Ip } from '../../../lib/core/ip.js';
+import { createFault, createWarning } from '../../../lib/core/problem.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
+import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
+import { type ClusterApi, NODES_PATH } from './cluster-api.js';
+import { type ClusterRecord, decodeClusterRecord, type NodeUids } from './cluster-record.js';
+import {
+  type ClusterMembershipSnapshot,
+  DeletedNodeTracker,
+  listUncertifiedNodes,
+} from './deleted-node-tracker.js';
+import { NodeList, type NodeState } from './node-list.js';
+import type { RouterMembershipOperations } from './node-membership.js';
+import type { RouterPeerOperations } from './router-services.js';
+
+type Membership = Pick<RouterMembershipOperations, 'isMember'>;
+
+export interface ClusterMembershipOptions {
+  readonly nodeName: string;
+  /**
+   * Whether the router automatically connects to all nodes in the cluster. If false, the user has
+   * configured an explicit list of peers.
+   */
+  readonly connectsToNodes: boolean;
+  /**
+   * Additional peers for the router to dial, such as the nodes of another cluster on the same
+   * network.
+   */
+  readonly otherPeers: readonly string[];
+}
+
+export interface ClusterMembershipDeps {
+  readonly api: ClusterApi;
+  /** Returns the IP addresses of this host. */
+  readonly localAddresses: () => readonly Ip[];
+  /**
+   * Called once this node has been added to the peer list in the `weave-net` ConfigMap. `peer` is
+   * this node's peer name, and `configMapUid` is the ConfigMap's UID.
+   */
+  readonly onListed: (peer: string, configMapUid: string) => void;
+  readonly env: Pick<Env, 'clock' | 'random' | 'log' | 'health'>;
+}
+
+/**
+ * Debounce delay for updating the list of peers that the router dials. Nodes appear one by one
+ * while a cluster is starting.
+ */
+const TARGETS_DELAY_MS = 1_000;
+const TARGETS_JITTER_MS = 4_000;
+const TARGETS_RETRY_MS = 10_000;
+/** Maximum number of node names in one warning. */
+const MAX_NAMED_NODES = 5;
+
+export class ClusterMembershipController {
+  readonly #options: ClusterMembershipOptions;
+  readonly #deps: ClusterMembershipDeps;
+  readonly #nodes: NodeList;
+  /**
+   * The Kubernetes resources that this controller needs. The caller must start watching them before
+   * it calls `peers`.
+   */
+  readonly watchedResources: readonly WatchedResource[];
+  /** The running router, or null if it is stopped. */
+  #router: RouterPeerOperations | null = null;
+  #reclaimer: AddressRangeReclaimer | null = null;
+  #deletedNodeTracker: DeletedNodeTracker | null = null;
+  #timer: NodeJS.Timeout | undefined;
+  #targetsTimer: NodeJS.Timeout | undefined;
+  #dialTargetsKey: string | null = null;
+  #onNodeListComplete: (() => void)[] = [];
+  #lastProblem: string | null = null;
+  #listedInClusterUid: string | null = null;
+  /** The UID of the last Node that described this machine. */
+  #ownNodeUid: string | undefined;
+  /** Whether the Node with this node's name exists and describes this machine. */
+  #isNodeLocal = false;
+
+  constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    const { log } = deps.env;
+    this.#nodes = new NodeList({
+      onChange: () => this.#nodesChanged(),
+      onFailure: (reason) => {
+        if (reason === null) log.info("watching the cluster's nodes");
+        else log.warn('failed to watch nodes; the node list may be stale', { error: reason });
+      },
+    });
+    this.watchedResources = [{ path: NODES_PATH, sink: this.#nodes }];
+  }
+
+  /**
+   * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap. Returns
+   * null if it has, or otherwise a message that explains why not.
+   */
+  notListedReason(): string | null {
+    if (this.#listedInClusterUid !== null) return null;
+    return (
+      this.#reclaimer?.problem ?? 'this node has not been added to the weave-net ConfigMap yet'
+    );
+  }
+
+  /**
+   * Checks whether another node has the same peer name as this node, which would cause duplicate
+   * pod addresses. Returns an error message if so, or null otherwise.
+   */
+  nameConflict(): string | null {
+    return this.#reclaimer?.nameConflict ?? null;
+  }
+
+  /** Returns the Node that has this node's name, even if it belongs to another machine. */
+  nodeWithOwnName(): NodeState | undefined {
+    return this.#nodes.stateOf(this.#options.nodeName);
+  }
+
+  /**
+   * Returns this machine's Node. Returns undefined if it has been deleted, if another machine has
+   * taken over its name, or if the nodes have not been listed yet.
+   */
+  ownNode(): NodeState | undefined {
+    return this.#isNodeLocal && !this.#reclaimer?.isReplaced ? this.nodeWithOwnName() : undefined;
+  }
+
+  /** Checks whether this machine still has its Node. Call this regularly, as addresses change. */
+  checkOwnNode(): void {
+    if (!this.#nodes.isComplete) return;
+    const { nodeName } = this.#options;
+    const { clock, health } = this.#deps.env;
+    const node = this.nodeWithOwnName();
+    this.#isNodeLocal = node !== undefined && this.#describesThisMachine(node);
+    if (this.#isNodeLocal) this.#ownNodeUid = node?.uid;
+    if (this.#reclaimer === null) return;
+    // Hide another machine's Node, so that this router does not register under it.
+    const nodes = new Map(this.#nodes.uids);
+    if (!this.#isNodeLocal) nodes.delete(nodeName);
+    this.#reclaimer.handleNodes(nodes, clock.nowMs());
+    this.#armTimer();
+    const hasAddresses = node !== undefined && node.families.length > 0;
+    const problem = createFault(
+      'node-replaced',
+      'membership',
+      `the Node "${nodeName}" belongs to another machine, so this one no longer counts as part of the cluster`,
+      "shut this machine down; if it is the right one, shut the other one down, and then delete this node's Weave Net pod",
+    );
+    health.set('own Node', hasAddresses && this.ownNode() === undefined ? problem : null);
+  }
+
+  #describesThisMachine({ uid, internalIps, families }: NodeState): boolean {
+    // A recreated Node has no addresses until the cloud controller sets them, and may turn out to
+    // be another machine's.
+    if (internalIps.length === 0) return families.length > 0 || uid === (this.#ownNodeUid ?? uid);
+    const local = this.#deps.localAddresses();
+    return internalIps.some((address) => local.includes(address));
+  }
+
+  /**
+   * Waits until the cluster's nodes have been listed, and returns the node addresses that the
+   * router should connect to. Returns null on timeout.
+   */
+  async peers(timeoutMs: number): Promise<readonly string[] | null> {
+    if (!this.#nodes.isComplete) {
+      await waitAtMost(
+        new Promise<void>((resolve) => this.#onNodeListComplete.push(resolve)),
+        timeoutMs,
+      );
+    }
+    if (!this.#nodes.isComplete) return null;
+    const peers = this.#nodes.peers(this.#options.nodeName);
+    this.#dialTargetsKey = peers.join();
+    return peers;
+  }
+
+  /** Returns the names of the nodes that have no address to which the local router can connect. */
+  unreachableNodes(): readonly string[] {
+    return this.#nodes.unreachableNodes(this.#options.nodeName);
+  }
+
+  /**
+   * Returns the IP ranges that appear in the cluster's Node objects. See `NodeList.addressRanges`.
+   */
+  addressRanges(): ReturnType<NodeList['addressRanges']> {
+    return this.#nodes.addressRanges();
+  }
+
+  nodeCount(): number {
+    return this.#nodes.uids.size;
+  }
+
+  /**
+   * Returns the number of routers in the cluster, including nodes whose addresses are not known
+   * yet.
+   */
+  routerCount(): number {
+    return this.#nodes.routerCount(this.#options.nodeName);
+  }
+
+  /**
+   * Registers a newly started router in the `weave-net` ConfigMap, and starts keeping the peer list
+   * there up to date.
+   * @param peer The router's peer name, formatted as a MAC address.
+   * @param members The router's membership, or null if the network has no password. If it has one,
+   *   the ConfigMap marks the network as encrypted.
+   */
+  join(peer: string, router: RouterPeerOperations, members: Membership | null): void {
+    const { clock } = this.#deps.env;
+    const random = (): number => this.#deps.env.random.float();
+    const self = { peer, node: this.#options.nodeName };
+    const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
+    const isMember = (other: string): boolean => members?.isMember(other) ?? false;
+    this.#router = router;
+    this.#listedInClusterUid = null;
+    this.#deletedNodeTracker = new DeletedNodeTracker(peer);
+    this.#reclaimer = new AddressRangeReclaimer(
+      self,
+      { random, isReady, isMember, isEncrypted: members !== null },
+      clock.nowMs(),
+    );
+    this.#nodesChanged();
+  }
+
+  /**
+   * Stops updating the `weave-net` ConfigMap and the router's peers. Call this when the router has
+   * stopped.
+   */
+  leave(): void {
+    this.#router = null;
+    this.#reclaimer = null;
+    // The next router starts with the peers from the pod's start.
+    this.#dialTargetsKey = null;
+    clearTimeout(this.#timer);
+    clearTimeout(this.#targetsTimer);
+    this.#targetsTimer = undefined;
+  }
+
+  /**
+   * Returns the name of the node on which a peer runs, or null if the peer belongs to no existing
+   * node.
+   */
+  nodeOf(peer: string): string | null {
+    // Ignore the UID, because the cached record may predate the machine's new registration.
+    const peers = this.#reclaimer?.record.peers ?? [];
+    const node = peers.find((entry) => entry.peer === peer)?.node;
+    if (node === undefined || this.#nodes.stateOf(node) === undefined) return null;
+    return peers.findLast((entry) => entry.node === node)?.peer === peer ? node : null;
+  }
+
+  /**
+   * Removes the peers of deleted Kubernetes nodes from the mesh. Only one node in the cluster
+   * performs these removals. On all other nodes, this method changes nothing.
+   * @param rotate Changes the network password and removes the given peers.
+   */
+  async removeDeletedNodes(
+    members: Membership,
+    rotate: (removedPeers: readonly string[]) => Promise<void>,
+  ): Promise<void> {
+    const { api } = this.#deps;
+    const { clock, log, health } = this.#deps.env;
+    const deletedNodes = this.#deletedNodeTracker;
+    const reclaim = this.#reclaimer;
+    if (deletedNodes === null || reclaim === null || this.ownNode() === undefined) return;
+    const snapshotOf = (record: ClusterRecord, nodes: NodeUids): ClusterMembershipSnapshot => ({
+      record,
+      nodes,
+      isReady: (node) => this.#nodes.stateOf(node)?.isReady ?? false,
+      isInitializing: (node) => this.#nodes.stateOf(node)?.families.length === 0,
+      isMember: (peer) => members.isMember(peer),
+    });
+    let view = snapshotOf(reclaim.record, this.#nodes.uids);
+    let due = deletedNodes.peersToRemove(view, clock.nowMs());
+    if (due.length > 0) {
+      // The cached record may be minutes old, and a machine may have registered again since then.
+      view = snapshotOf(decodeClusterRecord(await api.peekRecord()), this.#nodes.uids);
+      due = deletedNodes.peersToRemove(view, clock.nowMs());
+    }
+    const warn = (reason: string | null): void => {
+      const nodes = formatNodeNames(due.map(({ node }) => node));
+      const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
+      health.set(
+        'deleted nodes',
+        reason === null ? null : createWarning('deleted-nodes-admitted', 'membership', text),
+      );
+    };
+    if (due.length === 0) return warn(null);
+    const uncertified = listUncertifiedNodes(view);
+    if (uncertified.length > 0) {
+      return warn(
+        `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)}); upgrade, repair or delete those nodes`,
+      );
+    }
+    // Confirm each deletion with the API server, because the node list may be stale.
+    const uids = await Promise.all(due.map(({ node }) => api.nodeUid(node)));
+    const removed = due.filter(({ node }, index) => uids[index] === (view.nodes.get(node) ?? null));
+    if (removed.length === 0) return warn(null);
+    try {
+      await rotate(removed.map(({ peer }) => peer));
+    } catch (error) {
+      return warn(errorText(error));
+    }
+    deletedNodes.handleRemoved(clock.nowMs());
+    const nodes = removed.map(({ node }) => node).join(' ');
+    log.info('removed deleted nodes from the network and rotated the password', { nodes });
+    warn(null);
+  }
+
+  #nodesChanged(): void {
+    if (!this.#nodes.isComplete) return;
+    for (const resolve of this.#onNodeListComplete.splice(0)) resolve();
+    this.checkOwnNode();
+    if (this.#reclaimer === null) return;
+    this.#scheduleTargetUpdate(
+      TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_JITTER_MS,
+    );
+  }
+
+  #scheduleTargetUpdate(delayMs: number): void {
+    if (!this.#options.connectsToNodes || this.#targetsTimer !== undefined) return;
+    this.#targetsTimer = setTimeout(() => {
+      this.#targetsTimer = undefined;
+      void this.#updateTargets();
+    }, delayMs);
+  }
+
+  async #updateTargets(): Promise<void> {
+    const { log } = this.#deps.env;
+    const peers = this.#nodes.peers(this.#options.nodeName);
+    const targets = peers.join();
+    if (targets === this.#dialTargetsKey || this.#router === null) return;
+    try {
+      await this.#router.connect([...peers, ...this.#options.otherPeers], true);
+      this.#dialTargetsKey = targets;
+      log.info('updated peers from the node list', { count: peers.length });
+    } catch (error) {
+      log.warn("failed to update the router's peers; retrying", { error: errorText(error) });
+      this.#scheduleTargetUpdate(TARGETS_RETRY_MS);
+    }
+  }
+
+  #armTimer(): void {
+    clearTimeout(this.#timer);
+    const dueMs = this.#reclaimer?.nextTimeoutMs() ?? Infinity;
+    if (dueMs === Infinity) return;
+    const waitMs = Math.max(0, dueMs - this.#deps.env.clock.nowMs());
+    this.#timer = setTimeout(() => void this.#drive(), waitMs);
+  }
+
+  async #drive(): Promise<void> {
+    const reclaim = this.#reclaimer;
+    if (reclaim === null) return;
+    const { clock } = this.#deps.env;
+    reclaim.handleTimeout(clock.nowMs());
+    for (;;) {
+      const action = reclaim.pollAction();
+      const router = this.#router;
+      if (router === null || reclaim !== this.#reclaimer) return;
+      if (action === null) break;
+      try {
+        await this.#perform(reclaim, action, router);
+      } catch (error) {
+        this.#deps.env.log.debug('failed to process the peer list in the weave-net ConfigMap', {
+          step: action.kind,
+          code: errorCode(error),
+        });
+        reclaim.handleFailure(errorText(error), clock.nowMs());
+      }
+    }
+    this.#report(reclaim);
+    this.#armTimer();
+  }
+
+  async #perform(
+    reclaim: AddressRangeReclaimer,
+    action: AddressReclaimAction,
+    router: RouterPeerOperations,
+  ): Promise<void> {
+    const { api } = this.#deps;
+    const { clock, log } = this.#deps.env;
+    switch (action.kind) {
+      case 'read':
+        reclaim.handleRecord(await api.readRecord(), clock.nowMs());
+        return;
+      case 'write': {
+        const stored = await api.writeRecord(action.annotations);
+        if (stored === null) reclaim.handleConflict(clock.nowMs());
+        else reclaim.handleRecord(stored, clock.nowMs());
+        return;
+      }
+      case 'look-up':
+        reclaim.handleNodeLookup(await api.nodeUid(action.node), clock.nowMs());
+        return;
+      case 'remove': {
+        const { peer, node } = action;
+        // It is safe to force the removal. This node has reserved the peer's address ranges in the
+        // `weave-net` ConfigMap, so no other node will try to take them over.
+        const { addresses } = await router.removePeer(peer, { force: true, isDeleted: true });
+        log.info('reclaimed the addresses of a deleted node', { node, peer, addresses });
+        reclaim.handleRemoved();
+        return;
+      }
+      case 'clear':
+        // Don't force this removal. The peer's address ranges are not reserved in the `weave-net`
+        // ConfigMap, so the routers must agree among themselves which router takes them over.
+        await router.removePeer(action.peer, { force: false, isDeleted: true });
+        reclaim.handleCleared();
+    }
+  }
+
+  #report(reclaim: AddressRangeReclaimer): void {
+    const { onListed } = this.#deps;
+    const { log } = this.#deps.env;
+    const { problem } = reclaim;
+    if (problem !== this.#lastProblem && problem !== null) {
+      log.warn('failed to reconcile the peer list in the weave-net ConfigMap', { reason: problem });
+    }
+    this.#lastProblem = problem;
+    const { listedInClusterUid, self } = reclaim;
+    if (listedInClusterUid === null || listedInClusterUid === this.#listedInClusterUid) return;
+    this.#listedInClusterUid = listedInClusterUid;
+    onListed(self.peer, listedInClusterUid);
+  }
+}
+
+function formatNodeNames(nodes: readonly string[]): string {
+  const more = nodes.length > MAX_NAMED_NODES ? ` and ${nodes.length - MAX_NAMED_NODES} more` : '';
+  return `${nodes.slice(0, MAX_NAMED_NODES).join(', ')}${more}`;
+}

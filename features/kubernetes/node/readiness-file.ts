@@ -1,0 +1,97 @@
+/**
+ * Reports this pod's readiness to the kubelet through a file that is private to the pod. An HTTP or
+ * TCP readiness probe would not work, because the old and the new pod both use the host's network
+ * during an update. A broken new pod could make the old pod look unready, and the DaemonSet
+ * controller would then delete the old pod.
+ *
+ * The file has three lines:
+ *
+ * 1. The expiry time, as host uptime in seconds, so that a hung router becomes unready.
+ * 2. `ok`, or the reason why the pod is not ready.
+ * 3. `standby` if another router has taken over.
+ *
+ * The volume outlives the container, so the pod's next process can read the file.
+ */
+
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { dirname } from 'node:path';
+import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
+
+/** Why the node is not ready while no router is running. */
+export const ROUTER_STARTING = 'the router is starting';
+
+/** The file that the readiness probe in the manifests reads. */
+const PATH = '/run/ready/weave';
+const READY = 'ok';
+const STANDBY = 'standby';
+/**
+ * How long the readiness file stays valid after it is written, in seconds. This is several times
+ * the interval between writes.
+ */
+const VALID_S = 20;
+
+export class ReadinessFile {
+  readonly #path: string;
+  #state: string;
+  #isStandby: boolean;
+
+  constructor(path = PATH) {
+    this.#path = path;
+    const [, state = '', standby] = (readTextOrNull(path) ?? '').split('\n');
+    this.#state = state;
+    this.#isStandby = standby === STANDBY;
+  }
+
+  /**
+   * Whether the pod is ready. The initial value is read from the readiness file, which the previous
+   * process in this pod may have written.
+   */
+  get isReady(): boolean {
+    return this.#state === READY;
+  }
+
+  /** Whether another pod's router has taken over from this one. */
+  get isStandby(): boolean {
+    return this.#isStandby;
+  }
+
+  /**
+   * Marks the pod as ready if `problem` is null, or as not ready otherwise. The text of `problem`
+   * appears in the output of `kubectl describe pod`.
+   */
+  write(problem: string | null): void {
+    this.#state = problem ?? READY;
+    this.#isStandby = false;
+    this.refresh();
+  }
+
+  /**
+   * Records that another pod's router has taken over this node, without changing this pod's
+   * readiness. This pod must stay ready so that the DaemonSet controller doesn't delete it. This
+   * pod can then take the node back if the new pod fails.
+   */
+  enterStandby(): void {
+    this.#isStandby = true;
+    this.refresh();
+  }
+
+  /**
+   * Rewrites the file with a new expiry time. Write errors are ignored, because the next refresh
+   * retries.
+   */
+  refresh(): void {
+    const validUntil = Math.floor(uptimeSeconds()) + VALID_S;
+    const lines = [validUntil, this.#state.replaceAll('\n', ' '), this.#isStandby ? STANDBY : ''];
+    try {
+      mkdirSync(dirname(this.#path), { recursive: true });
+      // Replace the file atomically, so that the probe never finds it empty.
+      writeFileSync(`${this.#path}.new`, `${lines.join('\n')}\n`);
+      renameSync(`${this.#path}.new`, this.#path);
+    } catch {
+      // Ignoring the error is safe. The kubelet's readiness probe fails if the file is missing,
+      // empty or expired.
+    }
+  }
+}
+
+const uptimeSeconds = (): number => Number.parseFloat(readFileSync('/proc/uptime', 'latin1'));

@@ -1,0 +1,167 @@
+/**
+ * Sets up the node for pods during one run of the router, maintains that setup, and reports the
+ * pod's readiness. The steps themselves are in set-up-node.ts and node-maintenance.ts.
+ */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/limits.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
+import { WeaveError } from '../../../lib/core/errors.js';
+import type { Scheduler } from '../../../lib/core/io/scheduler.js';
+import { createWarning } from '../../../lib/core/problem.js';
+import type { PodCniOperations } from '../second-network/pod-connector.js';
+import type { SecondNetworkController } from '../second-network/second-network-controller.js';
+import type { NodeComponents } from './node-components.js';
+import { NodeMaintenance } from './node-maintenance.js';
+import type { NodeRouterServices } from './router-services.js';
+import { explainMissingQuorum, setUpNode, waitUntilSafeToAllocate } from './set-up-node.js';
+
+const READY_INTERVAL_MS = 5_000;
+const MAINTENANCE_INTERVAL_MS = 30_000;
+
+export class SetupFeature {
+  readonly #components: NodeComponents;
+  readonly #router: NodeRouterServices;
+  /**
+   * Aborted when the router stops, to cancel the setup. A task that was scheduled after that would
+   * never be stopped.
+   */
+  readonly #aborter = new AbortController();
+  readonly #sleep = (ms: number): Promise<void> =>
+    sleep(ms, undefined, { signal: this.#aborter.signal });
+  #isSetUp = false;
+
+  constructor(components: NodeComponents, router: NodeRouterServices) {
+    this.#components = components;
+    this.#router = router;
+  }
+
+  start(pods: PodCniOperations, scheduler: Scheduler): void {
+    scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
+    this.#setUp(pods, scheduler).catch((error: unknown) => {
+      if (!this.#aborter.signal.aborted) throw error;
+    });
+  }
+
+  stop(): void {
+    this.#aborter.abort();
+    this.#components.secondNetwork?.end();
+  }
+
+  /** Returns why the router is not ready, or null if it is. */
+  async notReadyReason(): Promise<string | null> {
+    const { ok, text } = await this.#router.reporter.health.checkReadiness();
+    return ok ? null : text;
+  }
+
+  async #updateReadiness(): Promise<void> {
+    const { readinessFile } = this.#components;
+    const { health } = this.#router.reporter;
+    // Once setup is complete, ignore problems on other nodes when reporting readiness. Otherwise
+    // one broken node could make every Weave Net pod unready, and the DaemonSet controller would
+    // replace them all at the same time.
+    const { ok, text } = this.#isSetUp
+      ? health.checkLocalReadiness()
+      : await health.checkReadiness();
+    if (readinessFile.isStandby || this.#aborter.signal.aborted) return;
+    if (ok) readinessFile.write(this.#isSetUp ? null : 'the node is being set up');
+    else readinessFile.write(text);
+  }
+
+  async #setUp(pods: PodCniOperations, scheduler: Scheduler): Promise<void> {
+    const { secondNetwork } = this.#components;
+    if (secondNetwork === null) await this.#setUpPrimary(scheduler);
+    else await this.#setUpSecondary(secondNetwork, pods, scheduler);
+    this.#isSetUp = true;
+    await this.#updateReadiness();
+  }
+
+  /** Sets up the node with Weave Net as a second network. */
+  async #setUpSecondary(
+    second: SecondNetworkController,
+    pods: PodCniOperations,
+    scheduler: Scheduler,
+  ): Promise<void> {
+    const { membership, env } = this.#components;
+    const { health, log } = env;
+    await waitUntilSafeToAllocate({ router: this, cluster: membership, log, sleep: this.#sleep });
+    log.info('the second network is ready for pods');
+    const host = await this.#components.nodeFiles;
+    this.#aborter.signal.throwIfAborted();
+    const install = async (): Promise<void> => {
+      const text = await host.installForMultus();
+      health.set('Multus', text === null ? null : createWarning('multus-disabled', 'pods', text));
+    };
+    scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
+    second.begin(pods, this.#router.names, scheduler);
+  }
+
+  /** Sets up the node with Weave Net as the cluster's primary network. */
+  async #setUpPrimary(scheduler: Scheduler): Promise<void> {
+    const router = this.#router;
+    const { signal } = this.#aborter;
+    const notReadyReason = () => this.notReadyReason();
+    const { kubernetes, api, membership, env } = this.#components;
+    const { log } = env;
+    const { nodeName } = kubernetes;
+    const host = await this.#components.nodeFiles;
+    const networkAvailable = async (address: string): Promise<void> => {
+      if (membership.ownNode() === undefined)
+        throw new WeaveError(
+          'no-own-node',
+          `the cluster has no Node "${nodeName}" for this machine`,
+        );
+      await api.markNetworkAvailable(nodeName, address);
+    };
+    const exposedCidrs = await setUpNode(kubernetes, {
+      router: {
+        notReadyReason,
+        expose: async (cidr) => {
+          const limit = AbortSignal.any([
+            signal,
+            AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS),
+          ]);
+          const options = { masquerade: true, signal: limit };
+          const { addresses } = await router.attachments
+            .expose(cidr === null ? [] : [cidr], options)
+            .catch(async (error) => {
+              const reason = explainMissingQuorum((await router.reporter.report()).IPAM ?? null);
+              throw reason === null ? error : new WeaveError('too-few-nodes', reason);
+            });
+          return addresses;
+        },
+      },
+      host,
+      cluster: {
+        notListedReason: () => membership.notListedReason(),
+        nameConflict: () => membership.nameConflict(),
+        networkAvailable,
+      },
+      log,
+      sleep: this.#sleep,
+    });
+    const maintenance = new NodeMaintenance({
+      host,
+      router: {
+        notReadyReason,
+        workloadAddresses: async () => {
+          const attachments = await router.attachments.list();
+          return attachments.flatMap(({ target, cidrs }) =>
+            target === EXPOSE_PSEUDO_CONTAINER_ID ? [] : cidrs,
+          );
+        },
+        hide: async (cidr) => void (await router.attachments.hide([cidr])),
+      },
+      cluster: { node: () => membership.ownNode(), networkAvailable },
+      exposedCidrs,
+      env,
+    });
+    for (const [name, check] of Object.entries(maintenance.checks)) {
+      signal.throwIfAborted();
+      scheduler.every(MAINTENANCE_INTERVAL_MS, name, check);
+      // Also run each check immediately, so that the bridge's addresses are saved to disk even if
+      // the router restarts before the first scheduled check.
+      await check().catch(() => {});
+    }
+  }
+}

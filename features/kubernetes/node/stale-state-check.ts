@@ -1,0 +1,145 @@
+/**
+ * Checks whether the state on disk still belongs to this node in this cluster. If it does not, its
+ * address ranges may have new owners, and using them would allocate addresses twice.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { errorText } from '../../../lib/core/errors.js';
+import type { Logger } from '../../../lib/core/log.js';
+import { KubernetesApiError } from '../client/client.js';
+import type { ClusterApi } from './cluster-api.js';
+import { decodeClusterRecord } from './cluster-record.js';
+import type { NodeFileManager } from './node-file-manager.js';
+
+/**
+ * How long to keep retrying API server requests while checking whether the state on disk is stale.
+ * If pods are already running on this node, the requests are not retried.
+ */
+const API_TIMEOUT_MS = 120_000;
+const API_RETRY_MS = 1_000;
+const FORBIDDEN = 403;
+
+export interface StaleStateCheckDeps {
+  readonly nodeFiles: Promise<NodeFileManager>;
+  readonly api: ClusterApi;
+  readonly log: Logger;
+}
+
+export class StaleStateCheck {
+  readonly #nodeName: string;
+  readonly #deps: StaleStateCheckDeps;
+  /**
+   * The cluster ID that was read from disk but could not be verified with the API server at
+   * startup. Null if there is no unverified ID. The ID is written back unchanged, so that it can be
+   * verified at the next start.
+   */
+  #unverifiedCluster: string | null = null;
+
+  constructor(nodeName: string, deps: StaleStateCheckDeps) {
+    this.#nodeName = nodeName;
+    this.#deps = deps;
+  }
+
+  /**
+   * Deletes the router's saved state if this node has moved to another cluster, or was removed from
+   * this cluster. Call this only while no router is running on this host.
+   */
+  async check(): Promise<void> {
+    const { log } = this.#deps;
+    const host = await this.#deps.nodeFiles;
+    const limitMs = host.hasPods() ? 0 : API_TIMEOUT_MS;
+    const untilMs = performance.now() + limitMs;
+    try {
+      if (await this.#retryUntil(() => this.#hasMoved(), untilMs)) {
+        log.warn(
+          'this node previously belonged to another cluster; removing its old network state',
+        );
+        // Delete the state files last. If the cleanup is interrupted, the next start then finds the
+        // old state and repeats the cleanup.
+        host.removeInterfaces();
+        await host.deleteState();
+      }
+    } catch (error) {
+      this.#unverifiedCluster = (await host.loadRegistration())?.clusterId ?? null;
+      const fields = { error: errorText(error) };
+      log.warn('failed to check whether this node belonged to another cluster', fields);
+    }
+    try {
+      if (!(await this.#retryUntil(() => this.#isRemoved(), untilMs))) return;
+      // Remove the bridge address too, because another node may have allocated it to a pod.
+      host.clearBridge();
+      await host.deleteState();
+      log.warn('this node was removed from the cluster; discarding its old IP address allocations');
+    } catch (error) {
+      const fields = { error: errorText(error) };
+      log.warn('failed to check whether this node was removed from the cluster', fields);
+    }
+  }
+
+  /**
+   * Saves this node's peer name and cluster identity to disk, so that `check` can detect stale
+   * state at the next start. `configMapUid` is the UID of the `weave-net` ConfigMap.
+   */
+  async saveRegistration(peerName: string, configMapUid: string): Promise<void> {
+    const { api } = this.#deps;
+    const host = await this.#deps.nodeFiles;
+    // Save the registration immediately, and add the cluster ID in a second write, because fetching
+    // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
+    // start that it was removed from the cluster.
+    const savedId = (await host.loadRegistration())?.clusterId ?? null;
+    await host.saveRegistration({ peerName, configMapUid, clusterId: savedId });
+    if (this.#unverifiedCluster !== null) return;
+    const clusterId = await api.clusterId().catch(() => null);
+    if (clusterId !== null) await host.saveRegistration({ peerName, configMapUid, clusterId });
+  }
+
+  /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
+  async #hasMoved(): Promise<boolean> {
+    const { api } = this.#deps;
+    const host = await this.#deps.nodeFiles;
+    const listed = await host.loadRegistration();
+    if (listed !== null) {
+      const cluster = listed.clusterId === null ? null : await api.clusterId();
+      return cluster !== null && cluster !== listed.clusterId;
+    }
+    // The state on disk may come from Weave Net 2, which did not save a cluster ID. In that case,
+    // assume that the node has moved if this cluster's `weave-net` ConfigMap does not list it.
+    if (!host.hasUnusedLegacyDatabase()) return false;
+    const { peers } = decodeClusterRecord((await api.readRecord())?.annotations ?? {});
+    return !peers.some(({ node }) => node === this.#nodeName);
+  }
+
+  /**
+   * Reports whether other nodes have removed this node from the peer list in the `weave-net`
+   * ConfigMap. If they have, they have also taken over its IP address ranges.
+   */
+  async #isRemoved(): Promise<boolean> {
+    const { api } = this.#deps;
+    const host = await this.#deps.nodeFiles;
+    const listed = await host.loadRegistration();
+    if (listed === null) return false;
+    const stored = await api.readRecord();
+    // If the ConfigMap was recreated after this node registered, a missing entry does not mean that
+    // the node was removed. A new ConfigMap starts out empty, and each node adds itself again.
+    if (stored === null || listed.configMapUid !== stored.uid) return false;
+    const { peers } = decodeClusterRecord(stored.annotations);
+    return !peers.some(({ peer }) => peer === listed.peerName);
+  }
+
+  /**
+   * Retries an API request until `untilMs`. After a reboot, the API server may be unreachable until
+   * kube-proxy has started. A 403 response is not retried.
+   */
+  async #retryUntil<T>(request: () => Promise<T>, untilMs: number): Promise<T> {
+    for (let hasLogged = false; ; await sleep(API_RETRY_MS)) {
+      try {
+        return await request();
+      } catch (error) {
+        const isForbidden = error instanceof KubernetesApiError && error.status === FORBIDDEN;
+        if (isForbidden || performance.now() >= untilMs) throw error;
+        if (!hasLogged)
+          this.#deps.log.info('waiting for the API server', { error: errorText(error) });
+        hasLogged = true;
+      }
+    }
+  }
+}

@@ -1,0 +1,371 @@
+/**
+ * Runs Weave Net as a second pod network: each annotated pod gets an additional interface. The
+ * primary network's files and rules, and the Node object, are left unchanged.
+ *
+ *   container runtime (NRI) ── pod starts ──┐
+ *   Multus ── CNI plugin ───────────────────┼▶ CNI ADD ─▶ bridge port ─▶ reconcile ─▶ pod status
+ *   reconcile ── pod has no interface ──────┘
+ *
+ * Reconciliation runs up to twice a second, and would eventually attach every pod on its own. The
+ * runtime's Node Resource Interface (NRI) is used as well, so that a pod has its interface before
+ * its first container starts.
+ */
+
+import { join } from 'node:path';
+import { formatPodId } from '../../../lib/api/cni-endpoint.js';
+import { CNI_TIMEOUT_MS } from '../../../lib/api/limits.js';
+import type { Env } from '../../../lib/core/env.js';
+import { errorText } from '../../../lib/core/errors.js';
+import type { Scheduler } from '../../../lib/core/io/scheduler.js';
+import { createWarning } from '../../../lib/core/problem.js';
+import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
+import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
+import type { KubernetesClient } from '../client/client.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
+import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
+import { CriClient } from '../runtime/cri-client.js';
+import { findContainerRuntime } from '../runtime/find-runtime.js';
+import { NriClient, type NriListener } from '../runtime/nri-client.js';
+import type { Sandbox } from '../runtime/sandbox.js';
+import { AnnotatedServiceCache, buildEndpointSlices } from './annotated-service-cache.js';
+import { runWithConcurrencyLimit } from './concurrency-limit.js';
+import { EndpointSliceWriter } from './endpoint-slice-writer.js';
+import { LeakedAttachmentTracker } from './leaked-attachment-tracker.js';
+import { type LocalPod, LocalPodCache } from './local-pod-cache.js';
+import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
+import { MAX_CONCURRENT_API_REQUESTS, PodApi } from './pod-api.js';
+import { type PodCniOperations, PodConnector } from './pod-connector.js';
+import { PodDnsRegistrar } from './pod-dns-registrar.js';
+import { type PodReconcilePlan, PodReconciler } from './pod-reconciler.js';
+
+const RECONCILE_INTERVAL_MS = 500;
+/**
+ * The reconciliation interval when nothing has changed or the last attempt failed. Periodic
+ * reconciliation detects pod interfaces that other software has removed.
+ */
+const IDLE_INTERVAL_MS = 5_000;
+const SWEEP_INTERVAL_MS = 20_000;
+const NRI_SOCKET = '1/root/run/nri/nri.sock';
+/** The NRI plugin name that appears in the runtime's log. */
+const PLUGIN_NAME = 'weave-net';
+
+export interface SecondNetworkOptions {
+  readonly nodeName: string;
+  /** The mount point of the host's /proc. */
+  readonly procPath: string;
+}
+
+export interface SecondNetworkDeps {
+  readonly client: KubernetesClient;
+  /** Returns the UID of this node's Node object, or null if there is none. */
+  readonly nodeUid: () => string | null;
+  readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
+}
+
+export class SecondNetworkController implements NriListener {
+  readonly #options: SecondNetworkOptions;
+  readonly #deps: SecondNetworkDeps;
+  readonly #api: PodApi;
+  readonly #nri: NriClient;
+  readonly #reconciler = new PodReconciler();
+  readonly #leakTracker = new LeakedAttachmentTracker();
+  readonly pods: LocalPodCache;
+  /** The resource kinds to watch while the router is running. */
+  readonly watchedResources: readonly WatchedResource[];
+  readonly #services: AnnotatedServiceCache;
+  readonly #sliceWriter: EndpointSliceWriter;
+  #cni: PodCniOperations | null = null;
+  #dnsRegistrar: PodDnsRegistrar | null = null;
+  #connector: PodConnector | null = null;
+  /** The UIDs of the local pods that are currently being attached to the second network. */
+  readonly #connectingPods = new Set<string>();
+  /**
+   * A queue that sends Kubernetes events one at a time, because a hundred pods may be attached
+   * concurrently.
+   */
+  readonly #eventQueue = new SerialQueue();
+  /**
+   * Pod startup is delayed until the router is ready, and these callbacks resume it. There is one
+   * callback for each waiting pod, and `begin` calls them all.
+   */
+  #startWaiters: (() => void)[] = [];
+  #reconcileAtMs = Number.NEGATIVE_INFINITY;
+  #waitingPodCount = 0;
+
+  constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
+    const { nodeName, procPath } = options;
+    this.#options = options;
+    this.#deps = deps;
+    this.#api = new PodApi(deps.client, nodeName);
+    this.#nri = new NriClient(
+      { name: PLUGIN_NAME, socketPath: join(procPath, NRI_SOCKET) },
+      deps.env,
+      this,
+    );
+    this.pods = new LocalPodCache({
+      onChange: () => this.#scheduleReconcile(),
+      onFailure: (reason) => {
+        const text = `the list of this node's pods may be stale: ${reason}`;
+        deps.env.health.set(
+          'local pods',
+          reason === null ? null : createWarning('watch-failed', 'pods', text),
+        );
+      },
+    });
+    this.#sliceWriter = new EndpointSliceWriter(deps.client, nodeName);
+    this.#services = new AnnotatedServiceCache(
+      () => this.#scheduleReconcile(),
+      (reason) => {
+        const text = `pod names in cluster DNS may be stale: ${reason}`;
+        deps.env.health.set(
+          'services',
+          reason === null ? null : createWarning('watch-failed', 'Services', text),
+        );
+      },
+    );
+    const fieldSelector = `spec.nodeName=${nodeName}`;
+    this.watchedResources = [
+      { path: '/api/v1/pods', fieldSelector, sink: this.pods },
+      { path: '/api/v1/services', sink: this.#services },
+    ];
+  }
+
+  /**
+   * Connects to the container runtime's Node Resource Interface (NRI) to be notified when pods
+   * start. Until `begin` is called, the start of any pod that requests a Weave Net interface is
+   * delayed.
+   */
+  listen(): void {
+    this.#nri.start();
+  }
+
+  /** Starts attaching pods. Call this once the router can allocate addresses. */
+  begin(cni: PodCniOperations, names: DnsNameOperations | null, scheduler: Scheduler): void {
+    this.#cni = cni;
+    this.#dnsRegistrar = names === null ? null : new PodDnsRegistrar(names);
+    this.#connector = new PodConnector(cni);
+    for (const resume of this.#startWaiters.splice(0)) resume();
+    this.#scheduleReconcile();
+    scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', () => this.#reconcile());
+    scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () =>
+      this.#removeLeakedAttachments(),
+    );
+  }
+
+  /** Stops attaching pods when the router stops. `begin` may be called again later. */
+  end(): void {
+    this.#cni = null;
+    this.#connector = null;
+  }
+
+  /** Stops attaching pods and disconnects from NRI, so that another process can take over. */
+  close(): void {
+    this.end();
+    this.#nri.stop();
+  }
+
+  /**
+   * The name and version of the container runtime, or an empty string if there is no NRI connection
+   * to it. Without that connection, pods get their interface only after they have started.
+   */
+  get runtimeName(): string {
+    return this.#nri.runtimeName ?? '';
+  }
+
+  /** The number of pods that have requested an interface but don't have one yet. */
+  get waitingPodCount(): number {
+    return this.#waitingPodCount;
+  }
+
+  handlePods(): void {
+    // Ignore the container runtime's pod list and just schedule a reconciliation, which finds the
+    // pods that need an interface.
+    this.#scheduleReconcile();
+  }
+
+  async handlePodStarting(sandbox: Sandbox): Promise<void> {
+    const known = this.pods.find(formatPodId(sandbox));
+    const interfaceRequest = parseNetworkAnnotation(
+      known?.annotation ?? sandbox.annotations.get(POD_NETWORK_ANNOTATION),
+    );
+    if (interfaceRequest === null || sandbox.netns === null) return;
+    if (this.#connector === null) {
+      await new Promise<void>((resolve) => this.#startWaiters.push(resolve));
+    }
+    const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
+    await this.#connector?.connect(sandbox, interfaceRequest, signal);
+    this.#scheduleReconcile();
+  }
+
+  handlePodStopped(sandbox: Sandbox): void {
+    this.#connector?.disconnect(sandbox.id).catch((error: unknown) => {
+      // Logging the error is enough, because nothing leaks. The kernel deletes the interface
+      // together with the pod's network namespace, and `#removeLeakedAttachments` later releases
+      // the address.
+      const fields = { pod: `${sandbox.namespace}/${sandbox.name}`, error: errorText(error) };
+      this.#deps.env.log.warn('failed to detach a terminating pod', fields);
+    });
+  }
+
+  #scheduleReconcile(): void {
+    this.#reconcileAtMs = Number.NEGATIVE_INFINITY;
+  }
+
+  async #reconcile(): Promise<void> {
+    const { clock, health } = this.#deps.env;
+    const nowMs = clock.nowMs();
+    if (nowMs < this.#reconcileAtMs || this.#cni === null || !this.pods.isComplete) return;
+    const ownedInterfaces = await this.#resolveOwners(this.#cni.connectedPods());
+    const tasks = this.#reconciler.plan(this.pods.all, ownedInterfaces, nowMs);
+    this.#waitingPodCount = tasks.waitingPodCount;
+    this.#reconcileAtMs = nowMs + (tasks.waitingPodCount > 0 ? 0 : IDLE_INTERVAL_MS);
+    const results = await Promise.allSettled([
+      this.#connectAll(tasks.podsToConnect),
+      this.#writeConditions(tasks.statusUpdates),
+      this.#dnsRegistrar?.update(tasks.connectedPods),
+      this.#writeEndpointSlices(tasks.connectedPods),
+    ]);
+    const errors = results.flatMap((result) =>
+      result.status === 'rejected' ? [result.reason] : [],
+    );
+    const text = 'failed to update pod interfaces or names on the second network';
+    health.set(
+      'second network',
+      errors.map((error, index) =>
+        createWarning('second-network-failed', `pods/${index}`, `${text}: ${errorText(error)}`),
+      ),
+    );
+    if (errors.length > 0) this.#reconcileAtMs = nowMs + IDLE_INTERVAL_MS;
+  }
+
+  /**
+   * Fills in the `pod` field of any interface whose pod is unknown, by querying the container
+   * runtime. The router itself records which pod owns an interface only when port security is
+   * enabled.
+   */
+  async #resolveOwners(
+    connected: readonly AttachedPodInterface[],
+  ): Promise<readonly AttachedPodInterface[]> {
+    if (connected.every(({ pod }) => pod !== '')) return connected;
+    const sandboxes = await this.#findRuntime().sandboxes();
+    const owners = new Map(sandboxes.map((sandbox) => [sandbox.id, formatPodId(sandbox)]));
+    return connected.map((attached) => ({
+      ...attached,
+      pod: attached.pod || (owners.get(attached.containerId) ?? ''),
+    }));
+  }
+
+  async #writeEndpointSlices(pods: PodReconcilePlan['connectedPods']): Promise<void> {
+    const uid = this.#deps.nodeUid();
+    // An empty list of Services would delete the slices that were written before a restart.
+    if (uid === null || !this.#services.isComplete) return;
+    const node = { name: this.#options.nodeName, uid };
+    await this.#sliceWriter.write(buildEndpointSlices(this.#services.all, pods, node));
+  }
+
+  /**
+   * Starts attaching the given pods without waiting for them, so that one slow allocation does not
+   * delay the others.
+   */
+  async #connectAll(tasks: PodReconcilePlan['podsToConnect']): Promise<void> {
+    const due = tasks.filter(({ pod }) => !this.#connectingPods.has(pod.uid));
+    if (due.length === 0) return;
+    const runtime = this.#findRuntime();
+    const sandboxes = await runtime.sandboxes();
+    const running = new Map(sandboxes.map((sandbox) => [formatPodId(sandbox), sandbox]));
+    for (const { pod, interfaceRequest } of due) {
+      const found = running.get(pod.runtimeUid);
+      // Skip a pod that the container runtime doesn't list yet, because its primary network is
+      // still being set up. The next reconciliation tries again.
+      if (found !== undefined) void this.#connect(pod, interfaceRequest, found, runtime);
+    }
+  }
+
+  async #connect(
+    pod: LocalPod,
+    interfaceRequest: PodInterfaceRequest,
+    found: Omit<Sandbox, 'netns'>,
+    runtime: CriClient,
+  ): Promise<void> {
+    const { clock, log } = this.#deps.env;
+    const name = `${pod.namespace}/${pod.name}`;
+    this.#connectingPods.add(pod.uid);
+    try {
+      const sandbox = { ...found, netns: await runtime.sandboxNetns(found.id) };
+      const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
+      const interfaces = (await this.#connector?.connect(sandbox, interfaceRequest, signal)) ?? [];
+      if (pod.hasStarted && interfaces.length > 0) this.#recordLateAttach(pod, interfaces);
+    } catch (error) {
+      const problem = errorText(error);
+      if (this.#reconciler.handleFailure(pod.uid, problem, clock.nowMs())) {
+        log.warn('failed to attach a pod to the second network', { pod: name, error: problem });
+      }
+    }
+    this.#connectingPods.delete(pod.uid);
+  }
+
+  #findRuntime(): CriClient {
+    const runtime = findContainerRuntime(this.#options.procPath);
+    const problem =
+      "cannot attach pods to the second network: this node's container runtime was not found";
+    this.#deps.env.health.set(
+      'pod runtime',
+      runtime === null ? createWarning('runtime-not-found', 'pods', problem) : null,
+    );
+    if (runtime === null) throw new Error(problem);
+    return new CriClient(runtime.socketPath);
+  }
+
+  async #writeConditions(tasks: PodReconcilePlan['statusUpdates']): Promise<void> {
+    await runWithConcurrencyLimit(
+      tasks,
+      MAX_CONCURRENT_API_REQUESTS,
+      async ({ pod, condition }) => {
+        await this.#api.setCondition(pod, condition);
+        const { status, message } = condition;
+        if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
+        this.#reconciler.handleStatusWritten(pod.uid, condition, this.#deps.env.clock.nowMs());
+      },
+    );
+  }
+
+  #recordLateAttach(pod: LocalPod, interfaces: readonly PodInterface[]): void {
+    const names = interfaces.map(({ interface: name, ips }) => `${name} (${ips.join(', ')})`);
+    const text = `the interface ${names.join(', ')} was added after the pod's containers had started`;
+    this.#recordEvent(pod, 'Normal', 'NetworkLate', text);
+  }
+
+  /**
+   * Records a Kubernetes event for a pod. A failure is logged but not retried, because the pod's
+   * status carries the same information.
+   */
+  #recordEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, text: string): void {
+    const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
+    this.#eventQueue.run('', add).catch((error: unknown) => {
+      const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };
+      this.#deps.env.log.warn('failed to record a Kubernetes event', fields);
+    });
+  }
+
+  /**
+   * Releases the addresses of pods that no longer exist. Multus and container runtimes sometimes
+   * fail to report that a pod was deleted.
+   */
+  async #removeLeakedAttachments(): Promise<void> {
+    const cni = this.#cni;
+    const lost = cni?.lostAttachments() ?? [];
+    if (cni === null || lost.length === 0) return;
+    const running = (await this.#findRuntime().sandboxes()).map(({ id }) => id);
+    for (const ident of this.#leakTracker.findLeaked(
+      lost,
+      new Set(running),
+      this.#deps.env.clock.nowMs(),
+    )) {
+      await cni.discardAttachment(ident);
+      this.#deps.env.log.info('released the address of a terminated pod', {
+        attachment: ident,
+      });
+    }
+  }
+}

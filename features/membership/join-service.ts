@@ -1,0 +1,561 @@
+/**
+ * Lets new hosts join with a token. This service issues and stores tokens, and handles join
+ * requests on the mesh port. The protocol is in lib/api/join/exchange.ts.
+ */
+import * as z from 'zod';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import {
+  computeNetworkTag,
+  JOIN_GREETING,
+  JoinExchange,
+  type JoinIdentity,
+  type JoiningHost,
+  JoinRejectionCode,
+  type JoinTokenIssuer,
+  runJoinResponder,
+} from '../../lib/api/join/exchange.js';
+import type {
+  JoinTokenReply,
+  JoinTokenState,
+  ListedJoinToken,
+  NetworkWideOptions,
+  RevokeJoinTokenReply,
+} from '../../lib/api/join/join-endpoints.js';
+import { formatJoinToken } from '../../lib/api/join/token.js';
+import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
+import { computeHostId } from '../../lib/core/crypto/host-key.js';
+import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
+import { DurableFile } from '../../lib/core/io/durable-file.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
+import type {
+  JoinClientConnection,
+  JoinClientHandler,
+  JoinProtocol,
+} from '../../mesh/io/mesh-runner.js';
+import type { JoinGrant, UsedJoinToken } from '../../mesh/members/membership-types.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import { computeHostKeyId } from '../../mesh/members/trust-record.js';
+import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
+import {
+  getTokenState,
+  type IssuedJoinToken,
+  type JoinTokenContext,
+  type JoinTokenLimits,
+  JoinTokenRegistry,
+} from './join-token-registry.js';
+
+/**
+ * The time limit for a client to complete the join protocol. Because new attempts are also
+ * rate-limited, this timeout bounds the number of joins in progress.
+ */
+const EXCHANGE_TIMEOUT_MS = 10_000;
+const SYNC_POLL_MS = 100;
+/** How long an expired token stays in the list. */
+const LISTED_AFTER_EXPIRY_MS = 7 * 86_400_000;
+
+const REJECTION_CODES: Readonly<Record<Exclude<JoinTokenState, 'valid'>, JoinRejectionCode>> = {
+  'used-up': JoinRejectionCode.usedUp,
+  revoked: JoinRejectionCode.revoked,
+  'password-changed': JoinRejectionCode.passwordChanged,
+  expired: JoinRejectionCode.expired,
+};
+
+const tokensSchema = z.array(
+  z.object({
+    id: z.string(),
+    secret: z.string(),
+    issuedAtMs: z.number(),
+    expiresAtMs: z.number(),
+    usesLeft: z.number().int().nullable(),
+    useCount: z.number().int().default(0),
+    lastKeyId: z.string().optional(),
+    isReusable: z.boolean(),
+    isAdmin: z.boolean(),
+    replaces: z.number().optional(),
+    removeAfterSeconds: z.number().optional(),
+    epoch: z.string(),
+  }),
+);
+
+export interface JoinServiceOptions {
+  readonly dbPrefix: string;
+  readonly identity: JoinIdentity;
+  /** The router options that joining hosts copy. */
+  readonly networkOptions: NetworkWideOptions;
+}
+
+export interface JoinServiceDeps {
+  readonly env: Env;
+  /** This host's membership, or null if the network is not encrypted. */
+  readonly members: NetworkMembership | null;
+  /** Writes the membership to disk before it returns, and throws if that fails. */
+  readonly saveMembers: () => void;
+  /** Returns whether a host name is unavailable to a joining host, although no member has it. */
+  readonly isNameWithheld: (label: string, peer: PeerName) => boolean;
+  /** Returns whether a running host with this peer name is connected to the mesh. */
+  readonly isReachable: (name: PeerName) => boolean;
+  /** Returns whether the router's peers have had time to send their records since it started. */
+  readonly isSynced: () => boolean;
+}
+
+export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port'> {
+  readonly expiresAtMs: number;
+}
+
+interface QueuedJoinConnection {
+  readonly connection: JoinClientConnection;
+  /**
+   * Starts the join protocol on this connection. `early` holds the bytes that the client sent while
+   * it was waiting.
+   */
+  readonly start: (early: Uint8Array) => void;
+}
+
+export class JoinService {
+  /** Returns whether a Weave Net 2 host has this name. It is set once IPAM has started. */
+  isLegacyPeer: (name: PeerName) => boolean = () => false;
+  readonly #options: JoinServiceOptions;
+  readonly #deps: JoinServiceDeps;
+  /** A rate-limited log for events that unauthenticated clients can trigger. */
+  readonly #log: RateLimitedLog;
+  readonly #tokenFile: DurableFile<IssuedJoinToken[]>;
+  #tokens: JoinTokenRegistry | null = null;
+  /**
+   * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
+   * token.
+   */
+  readonly #rateLimiter = new AcceptRateLimiter();
+  /**
+   * Join connections that the rate limiter has not let through yet, by connection ID. BOUNDED by
+   * the size of the rate limiter's queue.
+   */
+  readonly #queuedConnections = new Map<number, QueuedJoinConnection>();
+  #nextConnId = 0;
+  #acceptTimer: NodeJS.Timeout | null = null;
+  #joinedCount = 0;
+  #refusedCount = 0;
+
+  constructor(options: JoinServiceOptions, deps: JoinServiceDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    this.#log = new RateLimitedLog(deps.env);
+    this.#tokenFile = new DurableFile(
+      { path: `${options.dbPrefix}${StateFileName.joinTokens}`, schema: tokensSchema },
+      deps.env,
+    );
+    let epoch = deps.members?.tokenEpoch ?? '';
+    deps.members?.subscribe(({ caKeyChange }) => {
+      if (caKeyChange === null) return;
+      const context = this.#readTokenContext();
+      this.#logVoidedTokens({ ...context, epoch });
+      epoch = context.epoch;
+    });
+  }
+
+  /** Reports the tokens that a password change has ended. On Kubernetes, no command reports it. */
+  #logVoidedTokens(before: JoinTokenContext): void {
+    const tokens = this.#tokenFile.peek() ?? [];
+    if (!tokens.some((token) => getTokenState(token, before) === 'valid')) return;
+    this.#deps.env.log.warn('the password change has revoked the join tokens of this host');
+  }
+
+  get counters(): Readonly<Record<string, number>> {
+    return {
+      'hosts-joined-by-token': this.#joinedCount,
+      'join-attempts-refused': this.#refusedCount,
+    };
+  }
+
+  /**
+   * The handler for join requests. They arrive on the same TCP port as peer connections and are
+   * recognised by their first bytes, `JOIN_GREETING`.
+   */
+  get protocol(): JoinProtocol {
+    return { greeting: JOIN_GREETING, open: (connection) => this.#acceptConnection(connection) };
+  }
+
+  /**
+   * Issues a join token and stores it on disk. The caller must have checked that this host is an
+   * admin. A token from a worker would be rejected when it is redeemed.
+   * @throws {RequestError} If an admin token is requested for several hosts, or if the token cannot
+   *   be stored. Such a token would stop working when the router restarts.
+   */
+  issueToken(limits: JoinTokenLimits): JoinTokenDetails {
+    const { members, saveMembers } = this.#deps;
+    if (limits.isAdmin && limits.uses !== 1) {
+      throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
+    }
+    const { replaces } = limits;
+    if (limits.removeAfterSeconds !== undefined && (limits.isAdmin || members === null)) {
+      const text = limits.isAdmin
+        ? 'only workers can be ephemeral; omit --admin or --ephemeral'
+        : 'a network without a password has no members that could expire; omit --ephemeral';
+      throw new RequestError('join-token-invalid', text);
+    }
+    if (replaces !== undefined && limits.uses !== 1) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a token that replaces a member can be used by only one host',
+      );
+    }
+    if (replaces !== undefined && members === null) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a network without a password has no members to replace; omit --replace',
+      );
+    }
+    if (replaces === this.#options.identity.name) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a host cannot issue the token that replaces it; run this command on another admin',
+      );
+    }
+    const context = this.#readTokenContext();
+    const tokens = this.#loadTokens();
+    const token = tokens.issue(limits, context);
+    try {
+      // The token is valid only in the current epoch, so the epoch must survive a restart too.
+      saveMembers();
+      this.#tokenFile.replaceSync([...tokens.list()]);
+    } catch (error) {
+      this.#tokens = null;
+      throw new RequestError(
+        'state-unwritable',
+        `cannot store the join token: ${errorText(error)}`,
+        500,
+      );
+    }
+    const { name, hostKey } = this.#options.identity;
+    const issuer = computeHostId(name, hostKey.publicKey);
+    const password = members?.password() ?? null;
+    return {
+      id: toHex(token.id),
+      token: formatJoinToken({ ...token, issuer, replaces }),
+      expiresAtMs: context.wallMs + limits.validMs,
+      role: members && (limits.isAdmin ? 'admin' : 'worker'),
+      isPasswordGuessable: password !== null && !isGeneratedPassword(password),
+    };
+  }
+
+  /** Describes the tokens that this host has issued, except those that expired long ago. */
+  listTokens(): ListedJoinToken[] {
+    const { members } = this.#deps;
+    const context = this.#readTokenContext();
+    const used = members?.usedTokens();
+    return this.#loadTokens()
+      .list()
+      .filter(({ expiresAtMs }) => context.wallMs < expiresAtMs + LISTED_AFTER_EXPIRY_MS)
+      .map((token) => ({
+        id: token.id,
+        role: members && (token.isAdmin ? 'admin' : 'worker'),
+        state: getTokenState(token, context),
+        issued: new Date(token.issuedAtMs).toISOString(),
+        expires: new Date(token.expiresAtMs).toISOString(),
+        uses: token.useCount,
+        maxUses: token.usesLeft === null ? null : token.useCount + token.usesLeft,
+        replaces: token.replaces === undefined ? null : formatPeerName(token.replaces as PeerName),
+        removeAfterSeconds: token.removeAfterSeconds ?? null,
+        members: this.#listMembersOf(used?.get(token.id)),
+      }));
+  }
+
+  /**
+   * Revokes a token that this host has issued, or that any host has joined with. The caller must
+   * have checked that this host is an admin.
+   * @throws {RequestError} If the token is unknown, or if the network has no password.
+   */
+  revokeToken(id: string): RevokeJoinTokenReply {
+    const { members, saveMembers, isReachable } = this.#deps;
+    if (members === null) {
+      const text =
+        'a token cannot be revoked, because any host can connect to a network without a password';
+      throw new RequestError('join-token-invalid', text, 409);
+    }
+    const own = this.#loadTokens().get(id);
+    const used = members.usedTokens().get(id);
+    const isRevoked =
+      members.store.revokedTokens.has(id) ||
+      (own === undefined
+        ? used === undefined && members.list().some(({ tokenId }) => tokenId === id)
+        : own.epoch !== members.tokenEpoch);
+    if (!isRevoked && own === undefined && used === undefined) {
+      const text = `this host did not issue a join token ${id}, and knows of no host that joined with it; check 'weave join-token list' on each admin, and revoke the token where it is listed`;
+      throw new RequestError('join-token-unknown', text, 409);
+    }
+    if (!isRevoked) members.revokeToken(id);
+    try {
+      saveMembers();
+    } catch (error) {
+      const text = `the token is revoked, but this host failed to save that: ${errorText(error)}`;
+      throw new RequestError('state-unwritable', text, 500);
+    }
+    const issuer = used?.issuer ?? members.name;
+    const isInformed = issuer === members.name || isReachable(issuer);
+    return {
+      id,
+      changed: !isRevoked,
+      members: this.#listMembersOf(used),
+      unreachableIssuer: isInformed ? null : this.#nameOf(issuer),
+    };
+  }
+
+  #listMembersOf(token: UsedJoinToken | undefined): string[] {
+    return [...(token?.hosts ?? [])]
+      .filter((name) => this.#deps.members?.store.holderOf(name))
+      .map((name) => this.#nameOf(name));
+  }
+
+  #nameOf(peer: PeerName): string {
+    return this.#deps.members?.hostNames.nameOf(peer) ?? formatPeerName(peer);
+  }
+
+  #readTokenContext(): JoinTokenContext {
+    const { members, env } = this.#deps;
+    return {
+      wallMs: env.clock.wallMs(),
+      epoch: members?.tokenEpoch ?? '',
+      caKey: members?.caKey ?? null,
+      revokedIds: members?.store.revokedTokens ?? new Set(),
+    };
+  }
+
+  #loadTokens(): JoinTokenRegistry {
+    this.#tokens ??= new JoinTokenRegistry(this.#tokenFile.load() ?? [], this.#deps.env.random);
+    return this.#tokens;
+  }
+
+  #acceptConnection(connection: JoinClientConnection): JoinClientHandler {
+    const { remoteAddr } = connection;
+    const connId = this.#nextConnId++;
+    const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS);
+    let serve: ((chunk: Uint8Array) => void) | null = null;
+    const start = (early: Uint8Array): void => {
+      serve = this.#startJoinProtocol(connection);
+      if (early.length > 0) serve(early);
+    };
+    this.#queuedConnections.set(connId, { connection, start });
+    const rejected = this.#rateLimiter.add({ connId, remoteAddr, localAddr: '' });
+    if (rejected !== null) {
+      this.#refusedCount++;
+      this.#queuedConnections.get(rejected.connId)?.connection.close();
+      this.#queuedConnections.delete(rejected.connId);
+    }
+    this.#startQueuedConnections();
+    return {
+      handleBytes: (chunk) => {
+        if (serve !== null) serve(chunk);
+        else if (!this.#rateLimiter.bufferEarlyBytes(connId, chunk)) connection.close();
+      },
+      handleClosed: () => {
+        clearTimeout(timer);
+        this.#rateLimiter.remove(connId);
+        this.#queuedConnections.delete(connId);
+      },
+    };
+  }
+
+  /**
+   * Starts the join protocol on as many waiting connections as the rate limit allows, and sets a
+   * timer for the rest.
+   */
+  #startQueuedConnections(): void {
+    const nowMs = this.#deps.env.clock.nowMs();
+    if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
+    this.#acceptTimer = null;
+    if (this.#rateLimiter.waitingCount > 0 && this.#mayLackRevocations()) {
+      this.#acceptTimer = setTimeout(() => this.#startQueuedConnections(), SYNC_POLL_MS).unref();
+      return;
+    }
+    for (
+      let next = this.#rateLimiter.take(nowMs);
+      next !== null;
+      next = this.#rateLimiter.take(nowMs)
+    ) {
+      const { connId } = next.connection;
+      const waiting = this.#queuedConnections.get(connId);
+      this.#queuedConnections.delete(connId);
+      waiting?.start(next.earlyBytes);
+    }
+    const atMs = this.#rateLimiter.nextTimeoutMs(nowMs);
+    if (atMs === Infinity) return;
+    this.#acceptTimer = setTimeout(
+      () => this.#startQueuedConnections(),
+      Math.ceil(atMs - nowMs),
+    ).unref();
+  }
+
+  /**
+   * Returns whether another admin may have revoked a token while this router was stopped. A removed
+   * host could otherwise keep trying, and join in the moment before that revocation arrives.
+   */
+  #mayLackRevocations(): boolean {
+    const { members, isSynced } = this.#deps;
+    if (members === null || isSynced()) return false;
+    return members.list().some(({ name, isAdmin }) => isAdmin && name !== members.name);
+  }
+
+  /**
+   * Starts the server side of the join protocol for a connection. Returns the function that handles
+   * the bytes received on that connection.
+   */
+  #startJoinProtocol(connection: JoinClientConnection): (chunk: Uint8Array) => void {
+    const { clock, random } = this.#deps.env;
+    const { remoteAddr } = connection;
+    const { identity } = this.#options;
+    const issuer: JoinTokenIssuer = {
+      identity,
+      findTokenSecret: (id) => {
+        const token = this.#findToken(id);
+        return typeof token === 'number' ? token : fromHex(token.secret);
+      },
+      admitHost: (id, host) => this.#admitHost(id, host, remoteAddr),
+    };
+    const exchange = new JoinExchange(runJoinResponder(issuer, random));
+    return (chunk) => {
+      if (exchange.result !== null) return;
+      connection.write(exchange.handleBytes(chunk));
+      if (exchange.result === null) return;
+      connection.close();
+      if (exchange.result === 'joined') {
+        this.#joinedCount++;
+        this.#rateLimiter.refundToken(remoteAddr, clock.nowMs());
+        return;
+      }
+      this.#refusedCount++;
+      const text = 'rejected a request to join the network with a token';
+      this.#log.info('refused', text, { remoteAddr }, clock.nowMs());
+    };
+  }
+
+  /** Returns a stored token, whether or not it is still valid. */
+  #findToken(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
+    const { clock } = this.#deps.env;
+    try {
+      return this.#loadTokens().get(toHex(id)) ?? JoinRejectionCode.unknownToken;
+    } catch (error) {
+      // Catch disk errors, so that a remote client cannot crash the router.
+      const text = 'cannot read the join tokens';
+      this.#log.warn('unreadable', text, { error: errorText(error) }, clock.nowMs());
+      return JoinRejectionCode.unknownToken;
+    }
+  }
+
+  /**
+   * Admits a host that has presented a valid join token, and returns its certificate and the
+   * network's settings. The use of the token is saved to disk first, so that a crash cannot allow
+   * more joins than the token permits.
+   */
+  #admitHost(
+    id: Uint8Array,
+    host: JoiningHost,
+    remoteAddr: string,
+  ): ReturnType<JoinTokenIssuer['admitHost']> {
+    const token = this.#findToken(id);
+    if (typeof token === 'number') return token;
+    const keyId = computeHostKeyId(host.publicKey);
+    const member = this.#deps.members?.list().find((known) => known.keyId === keyId);
+    // A host whose join was interrupted does not need another use.
+    const isRepeated = token.lastKeyId === keyId || member?.tokenId === token.id;
+    const usesLeft = isRepeated ? null : token.usesLeft;
+    // Token IDs are not secret, so only a client that has proved the secret may learn the state.
+    const state = getTokenState({ ...token, usesLeft }, this.#readTokenContext());
+    if (state !== 'valid') {
+      const text = 'a host tried to join with a token that is no longer valid';
+      const fields = { tokenId: token.id, state, remoteAddr };
+      this.#log.warn('invalid', text, fields, this.#deps.env.clock.nowMs());
+      return REJECTION_CODES[state];
+    }
+    if (this.#deps.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
+    const refusal = this.#checkIdentity(host, token);
+    if (refusal !== null) return refusal;
+    const tokens = this.#loadTokens();
+    const unused = tokens.list();
+    const certificate = this.#deps.members?.store.findCertificate(host.name, host.publicKey);
+    const becomesPermanent =
+      certificate?.ephemeral !== undefined && token.removeAfterSeconds === undefined;
+    const hasRole = member !== undefined && (member.isAdmin || !token.isAdmin) && !becomesPermanent;
+    if (!isRepeated && !hasRole) tokens.consumeUse(id, keyId);
+    if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
+    const grant = this.#certify(host, token);
+    if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
+    if (typeof grant === 'number') return grant;
+    const role = grant === null ? {} : { role: token.isAdmin ? 'admin' : 'worker' };
+    const fields = { peer: formatPeerName(host.name), ...role, tokenId: token.id, remoteAddr };
+    this.#deps.env.log.info('host joined with a token', fields);
+    return { grant, isReusable: token.isReusable, options: this.#options.networkOptions };
+  }
+
+  /** Returns the reason why the host cannot join with this name and key, or null if it can. */
+  #checkIdentity(host: JoiningHost, token: IssuedJoinToken): JoinRejectionCode | null {
+    const { members, isReachable } = this.#deps;
+    const { name, publicKey, networkTag } = host;
+    if (networkTag !== null) {
+      const expected = members && computeNetworkTag(members.psk, fromHex(token.id));
+      const isSameNetwork = expected !== null && equalBytes(networkTag, expected);
+      if (!isSameNetwork) return JoinRejectionCode.otherNetwork;
+    }
+    if (members === null) return null;
+    if ((token.replaces ?? name) !== name) return JoinRejectionCode.unknownToken;
+    if (name === members.name) return JoinRejectionCode.nameHeld;
+    const standing = members.checkJoiningHost(host);
+    if (standing === 'key-revoked') return JoinRejectionCode.keyRevoked;
+    // The key has expired. This host no longer knows that, but others may still refuse the key.
+    if (standing === 'new' && host.hasEphemeralKey) return JoinRejectionCode.keyRevoked;
+    const keyId = computeHostKeyId(publicKey);
+    const known = members.list();
+    // A revocation applies to a key under all of its names, so each name needs its own key.
+    if (known.some((member) => member.keyId === keyId && member.name !== name)) {
+      return JoinRejectionCode.keyRevoked;
+    }
+    if (token.replaces === name)
+      return isReachable(name) ? JoinRejectionCode.replacedHostRunning : null;
+    // Admitting the host would revoke all other keys for its name.
+    const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
+    if (hasRival) return JoinRejectionCode.nameHeld;
+    // If the member with this key is running but the joining host's router is not, the joining host
+    // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
+    const isAnotherHost = standing !== 'member' || networkTag === null;
+    if (isAnotherHost && isReachable(name)) return JoinRejectionCode.nameHeld;
+    // A host that went back to Weave Net 2 has only revoked keys, but still owns its addresses.
+    const isDowngraded = standing === 'new' && members.revocationReasonOf(name) === 'replaced';
+    const isLegacy = isDowngraded || this.isLegacyPeer(name);
+    // A host with the password could use a Weave Net 2 host's name without any token.
+    return !token.isAdmin && isLegacy ? JoinRejectionCode.legacyNameHeld : null;
+  }
+
+  /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */
+  #certify(host: JoiningHost, token: IssuedJoinToken): JoinGrant | JoinRejectionCode | null {
+    const { members, saveMembers, env } = this.#deps;
+    if (members === null) return null;
+    try {
+      const label = members.chooseHostName(host.name, host.nickname, (candidate) =>
+        this.#deps.isNameWithheld(candidate, host.name),
+      );
+      const { isAdmin, id: tokenId, removeAfterSeconds } = token;
+      const grant = members.admit(host, { isAdmin, tokenId, label, removeAfterSeconds });
+      saveMembers();
+      return grant;
+    } catch (error) {
+      env.log.error('failed to issue a certificate to a joining host', { error: errorText(error) });
+      const isFull = errorCode(error) === 'membership-full';
+      return isFull ? JoinRejectionCode.membershipFull : JoinRejectionCode.certificateUnsaved;
+    }
+  }
+
+  /** Replaces the stored tokens. Returns false, and keeps the tokens on disk, if that fails. */
+  #saveTokens(tokens: readonly IssuedJoinToken[]): boolean {
+    const { log, random } = this.#deps.env;
+    try {
+      this.#tokenFile.replaceSync([...tokens]);
+      this.#tokens = new JoinTokenRegistry(tokens, random);
+      return true;
+    } catch (error) {
+      log.error('failed to record the use of a join token', { error: errorText(error) });
+      this.#tokens = null;
+      return false;
+    }
+  }
+}

@@ -1,0 +1,142 @@
+/** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
+import type { JoinTokenState } from '../../lib/api/join/join-endpoints.js';
+import { deriveTokenId } from '../../lib/api/join/repeated-join.js';
+import { type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.js';
+import { toHex } from '../../lib/core/bytes.js';
+import { RequestError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
+
+/**
+ * Maximum number of stored tokens. Invalid tokens are kept until their space is needed, so that
+ * they are rejected with the right reason, and so that a wrong clock cannot delete a valid one.
+ */
+export const MAX_JOIN_TOKENS = 1000;
+/**
+ * A token is rejected if the system clock shows a time more than this long before the token was
+ * issued. The clock must then be wrong, for example after booting without an RTC battery, so there
+ * is no way to tell whether the token has expired.
+ */
+const MAX_STEP_MS = 10 * 60_000;
+
+export interface IssuedJoinToken {
+  readonly id: string;
+  /** The token's secret, in hex. */
+  readonly secret: string;
+  /** The issue time, in Unix milliseconds. */
+  readonly issuedAtMs: number;
+  /** The expiry time, in Unix milliseconds. */
+  readonly expiresAtMs: number;
+  /** The number of remaining uses, or null for unlimited. */
+  readonly usesLeft: number | null;
+  /** The number of joins so far. */
+  readonly useCount: number;
+  /** The key ID of the last host that used the token. That host may repeat its join. */
+  readonly lastKeyId?: string | undefined;
+  /** Whether the token was issued for more than one host. */
+  readonly isReusable: boolean;
+  /** Whether the token makes a host an admin. */
+  readonly isAdmin: boolean;
+  /** The peer name of the member that the token replaces, if any. */
+  readonly replaces?: number | undefined;
+  /** How long the token's hosts may be absent, if they are ephemeral. */
+  readonly removeAfterSeconds?: number | undefined;
+  /** The membership's `tokenEpoch` when the token was issued. */
+  readonly epoch: string;
+}
+
+/** The current facts on which the validity of a token depends. */
+export interface JoinTokenContext {
+  /** The Unix time in milliseconds. */
+  readonly wallMs: number;
+  readonly epoch: string;
+  readonly revokedIds: ReadonlySet<string>;
+  /** The current public CA key, or null if the network is not encrypted. */
+  readonly caKey: string | null;
+}
+
+export function getTokenState(
+  token: IssuedJoinToken,
+  { wallMs, epoch, revokedIds }: JoinTokenContext,
+): JoinTokenState {
+  if (revokedIds.has(token.id)) return 'revoked';
+  if (token.usesLeft === 0) return 'used-up';
+  if (token.epoch !== epoch) return 'password-changed';
+  const isCurrent = wallMs >= token.issuedAtMs - MAX_STEP_MS && wallMs < token.expiresAtMs;
+  return isCurrent ? 'valid' : 'expired';
+}
+
+export interface JoinTokenLimits {
+  readonly validMs: number;
+  /** The number of hosts that may use the token, or null for unlimited. */
+  readonly uses: number | null;
+  readonly isAdmin?: boolean | undefined;
+  readonly replaces?: PeerName | undefined;
+  readonly removeAfterSeconds?: number | undefined;
+}
+
+export class JoinTokenRegistry {
+  /** The tokens by hex ID. BOUNDED by MAX_JOIN_TOKENS. */
+  readonly #tokens: Map<string, IssuedJoinToken>;
+  readonly #random: Random;
+
+  constructor(stored: readonly IssuedJoinToken[], random: Random) {
+    this.#tokens = new Map(stored.map((token) => [token.id, token]));
+    this.#random = random;
+  }
+
+  /** Returns all tokens, for saving to disk. */
+  list(): readonly IssuedJoinToken[] {
+    return [...this.#tokens.values()];
+  }
+
+  /**
+   * Creates a token. If the registry is full, the oldest invalid token makes room.
+   * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
+   */
+  issue(
+    { validMs, uses, isAdmin = false, replaces, removeAfterSeconds }: JoinTokenLimits,
+    context: JoinTokenContext,
+  ): Pick<JoinToken, 'id' | 'secret'> {
+    const { wallMs, epoch, caKey } = context;
+    if (this.#tokens.size >= MAX_JOIN_TOKENS) {
+      const invalid = this.list().find((token) => getTokenState(token, context) !== 'valid');
+      if (invalid === undefined) {
+        const text = `this host has reached the limit of ${MAX_JOIN_TOKENS} valid join tokens; revoke some with 'weave join-token revoke', and use --uses to share one token between hosts`;
+        throw new RequestError('join-token-limit', text, 409);
+      }
+      this.#tokens.delete(invalid.id);
+    }
+    const secret = this.#random.bytes(TOKEN_SECRET_BYTES);
+    const workerRole = removeAfterSeconds === undefined ? 'worker' : 'ephemeral';
+    const role = isAdmin ? 'admin' : workerRole;
+    const id = deriveTokenId(secret, caKey, caKey === null ? null : role);
+    this.#tokens.set(toHex(id), {
+      id: toHex(id),
+      secret: toHex(secret),
+      issuedAtMs: wallMs,
+      expiresAtMs: wallMs + validMs,
+      usesLeft: uses,
+      useCount: 0,
+      isReusable: uses !== 1,
+      isAdmin,
+      replaces,
+      removeAfterSeconds,
+      epoch,
+    });
+    return { id, secret };
+  }
+
+  /** Returns the token with this hex ID, whether or not it is valid. */
+  get(id: string): IssuedJoinToken | undefined {
+    return this.#tokens.get(id);
+  }
+
+  /** Consumes one use of a valid token. */
+  consumeUse(id: Uint8Array, lastKeyId: string): void {
+    const token = this.#tokens.get(toHex(id));
+    if (token === undefined) return;
+    const usesLeft = token.usesLeft === null ? null : token.usesLeft - 1;
+    this.#tokens.set(token.id, { ...token, usesLeft, useCount: token.useCount + 1, lastKeyId });
+  }
+}

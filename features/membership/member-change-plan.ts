@@ -1,0 +1,295 @@
+/**
+ * Plans the removal of hosts from the network, or a rotation of the network password. The plan
+ * lists which hosts, access rules and route approvals are kept and which are dropped. The same code
+ * plans both the preview that the user sees and the actual change, so that the two are consistent.
+ */
+
+import { describeRingLeftovers } from '../../ipam/removal/ring-forgery-check.js';
+import type { ListedJoinToken } from '../../lib/api/join/join-endpoints.js';
+import type {
+  ListedEntry,
+  ListedHost,
+  MembersChangeSummary,
+  RevokedJoinToken,
+} from '../../lib/api/membership-endpoints.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
+import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
+import { formatPolicyKey } from '../../mesh/members/trust-store.js';
+import {
+  fingerprintOf,
+  formatPolicyText,
+  type MemberDirectory,
+  type MemberDirectoryDeps,
+  readMemberDirectory,
+} from './member-directory.js';
+
+/**
+ * The hosts, access rules and route approvals that remain valid after a password rotation. The keys
+ * are the strings returned by `formatEntryId`.
+ */
+export type KeptTrustEntries = ReadonlyMap<string, ListedEntry>;
+
+export interface MemberChangeIntent {
+  readonly peersToRemove: ReadonlySet<PeerName>;
+  /**
+   * Whether to force a password rotation. Removing only worker hosts does not normally need one,
+   * because workers do not know the password.
+   */
+  readonly mustRotate: boolean;
+  /**
+   * A cutoff, as a Unix time in milliseconds. Hosts, rules and route approvals that were first seen
+   * after this time are dropped. Infinity means that there is no cutoff.
+   */
+  readonly cutoffMs: number;
+  /**
+   * The hosts, rules and route approvals that the user agreed to keep when previewing the change,
+   * or null if there was no preview.
+   */
+  readonly approvedEntries: KeptTrustEntries | null;
+  /** Whether the tokens with which the removed workers joined stay valid. */
+  readonly keepToken?: boolean | undefined;
+}
+
+export interface MemberChangePlanDeps extends MemberDirectoryDeps {
+  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
+  readonly kubernetesNodeOf: (peer: string) => string | null;
+  /** Returns a warning for each name of a rule's target that ends with the given hosts. */
+  readonly describeEndingNames: (hosts: ReadonlySet<PeerName>) => readonly string[];
+  /** Returns the join tokens that this host has issued. */
+  readonly listTokens: () => readonly ListedJoinToken[];
+}
+
+export interface MemberChangePlan {
+  readonly summary: MembersChangeSummary;
+  readonly keptEntries: KeptTrustEntries;
+  /** Whether the hosts were already removed, so that at most their tokens are left to revoke. */
+  readonly isRepeat: boolean;
+  /**
+   * The peer names of all hosts that this change removes: members that are left without a valid
+   * key, and removed Weave Net 2 hosts, which have no key.
+   */
+  readonly removedNames: readonly PeerName[];
+  /** The join tokens to revoke if the change has no rotation. */
+  readonly tokenIds: readonly string[];
+  /** The removed hosts that run Weave Net 2. */
+  readonly removedLegacyPeers: readonly PeerName[];
+  /** The other hosts that are still members of the network after the change. */
+  readonly remainingHosts: ReadonlyMap<PeerName, ListedHost>;
+}
+
+type MemberOrPolicy = MemberSummary | PolicySummary;
+type EntryOutcome = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadowed';
+
+const isHost = (entry: MemberOrPolicy): entry is MemberSummary => 'keyId' in entry;
+
+/**
+ * Returns a unique ID for a host, rule or route approval. A host's ID includes both its peer name
+ * and its key, because the same key can be certified for several peer names.
+ */
+export const formatEntryId = (entry: MemberOrPolicy): string =>
+  isHost(entry)
+    ? `host ${entry.name} ${Buffer.from(entry.publicKey).toString('base64')}`
+    : formatPolicyKey(entry);
+
+export function planChange(
+  intent: MemberChangeIntent,
+  deps: MemberChangePlanDeps,
+): MemberChangePlan {
+  const { members, mesh, kubernetesNodeOf } = deps;
+  const { peersToRemove, approvedEntries } = intent;
+  const directory = readMemberDirectory(deps);
+  // Find the hosts to remove that have no certificate, even if they once had one. They
+  // authenticate with the network password, so removing them requires a password rotation.
+  const keyless = [...peersToRemove].filter(
+    (name) =>
+      members.store.holderOf(name) === null &&
+      (!members.isRevoked(name) || directory.legacyPeers.includes(name)),
+  );
+  const rotates =
+    intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...peersToRemove]);
+  const keys = directory.certifiedKeys.filter(({ name }) => name !== members.name);
+  const isRepeat = !rotates && !keys.some(({ name }) => peersToRemove.has(name));
+  const policies = rotates
+    ? [...members.policies('rule'), ...members.policies('route')].filter(
+        (policy) => policy.isActive,
+      )
+    : [];
+
+  const fates = new Map<MemberOrPolicy, EntryOutcome>();
+  const keptNames = new Set<PeerName>();
+  const decide = (entry: MemberOrPolicy): EntryOutcome => {
+    if (isHost(entry) && peersToRemove.has(entry.name)) return 'removed';
+    // An admin host that has left the network still knows the password, so it can only be removed
+    // by rotating the password.
+    const hasLeft = !isRepeat && isHost(entry) && mesh.hasLeftPermanently(entry.name);
+    if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
+    if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
+    if (entry.firstSeenMs > intent.cutoffMs) return 'too-new';
+    if (rotates && approvedEntries?.has(formatEntryId(entry)) === false) return 'unapproved';
+    return 'kept';
+  };
+  // If several host keys have the same peer name, only the first acceptable key is kept. The keys
+  // for each name are already sorted in byte order, which is their order of precedence.
+  for (const entry of [...keys, ...policies]) {
+    fates.set(entry, decide(entry));
+    if (isHost(entry) && fates.get(entry) === 'kept') keptNames.add(entry.name);
+  }
+
+  const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
+  const select = (fate: EntryOutcome): MemberOrPolicy[] =>
+    newestFirst.filter((entry) => fates.get(entry) === fate);
+  const describe = (entry: MemberOrPolicy): ListedEntry => describeEntry(entry, directory);
+  const describeHosts = (hosts: readonly MemberSummary[]): ListedHost[] =>
+    hosts.map((key) => describeKey(key, directory));
+  const keptKeys = select('kept').filter(isHost);
+  const removedKeys = select('removed').filter(isHost);
+  // This includes the tokens of a host that was removed earlier without them.
+  const usedTokens = [...members.usedTokens()].filter(([, { hosts }]) =>
+    [...hosts].some((name) => peersToRemove.has(name)),
+  );
+  const tokenIds = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
+  const tokenUsers = new Set(usedTokens.flatMap(([, { hosts }]) => [...hosts]));
+  const hasSameToken = ({ name, tokenId }: MemberSummary): boolean =>
+    tokenUsers.has(name) || tokenIds.has(tokenId ?? '');
+  const tokensToRevoke = usedTokens
+    .filter(([id]) => intent.keepToken !== true && !members.store.revokedTokens.has(id))
+    .map(([id, { issuer }]) => ({ id, issuer }));
+  // A host keeps the name that the preview showed, even if a stolen admin has renamed it since.
+  const keptEntries = new Map(
+    select('kept').map((entry) => [
+      formatEntryId(entry),
+      approvedEntries?.get(formatEntryId(entry)) ?? describe(entry),
+    ]),
+  );
+  const remainingHosts = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
+  const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
+
+  const rotation = {
+    isNewCa: !members.isAdmin,
+    kept: [...keptEntries.values()],
+    tooNew: select('too-new').map(describe),
+    addedAfterPreview: select('unapproved').map(describe),
+    removedAfterPreview: [...(approvedEntries ?? [])].flatMap(([id, entry]) =>
+      keptEntries.has(id) ? [] : entry,
+    ),
+    unknownEntries: members.unknownEntryCount,
+    demoted: [...remainingHosts.values()].filter(
+      ({ role, peer }) => role === 'admin' && kubernetesNodeOf(peer) === null,
+    ),
+    disconnected: directory.legacyPeers
+      .filter((name) => !peersToRemove.has(name))
+      .map(describeLegacy),
+  };
+  const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
+  const removedNames = new Set([...droppedNames, ...keyless]);
+  const ring = deps.ipam?.client.status();
+  const isAccountedFor = (name: PeerName): boolean =>
+    removedNames.has(name) || members.store.holderOf(name) !== null;
+  return {
+    summary: {
+      removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
+      departed: describeHosts(select('departed').filter(isHost)),
+      sameToken: describeHosts(keptKeys.filter(hasSameToken)),
+      revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, deps, directory),
+      unreachable: listUnreachable(remainingHosts, mesh),
+      aftermath: [
+        ...deps.describeEndingNames(removedNames),
+        ...(rotates ? describeRenames(members, keptNames) : []),
+        ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
+      ],
+      rotation: rotates ? rotation : null,
+    },
+    keptEntries,
+    isRepeat,
+    removedNames: [...removedNames],
+    tokenIds: tokensToRevoke.map(({ id }) => id),
+    removedLegacyPeers: keyless,
+    remainingHosts,
+  };
+}
+
+/** Describes the given tokens, except those that this host knows to be invalid already. */
+function describeRevokedTokens(
+  tokens: readonly { readonly id: string; readonly issuer: PeerName }[] | 'all',
+  { members, listTokens }: MemberChangePlanDeps,
+  { displayNameOf }: MemberDirectory,
+): RevokedJoinToken[] {
+  const own = new Map<string, ListedJoinToken>();
+  try {
+    for (const token of listTokens()) own.set(token.id, token);
+  } catch {
+    // An unreadable token file admits no host, and must not prevent a removal.
+  }
+  return (tokens === 'all' ? [...own.keys()].map((id) => ({ id, issuer: members.name })) : tokens)
+    .filter(({ id, issuer }) => issuer !== members.name || own.get(id)?.state === 'valid')
+    .map(({ id, issuer }) => ({ id, issuer: displayNameOf(issuer), details: own.get(id) ?? null }));
+}
+
+/**
+ * Lists the remaining hosts whose names have changed under the current password. A stolen admin may
+ * have renamed them, so that other rules apply to them.
+ */
+function describeRenames(
+  members: MemberChangePlanDeps['members'],
+  kept: ReadonlySet<PeerName>,
+): string[] {
+  const firstNames = new Map<PeerName, string>();
+  for (const entry of [...members.store.records.values()].flatMap(({ entries }) => entries)) {
+    if (entry.type !== 'certificate' || !isConfirmedName(entry.hostName)) continue;
+    if (!firstNames.has(entry.name)) firstNames.set(entry.name, entry.hostName.label);
+  }
+  return [members.name, ...kept].flatMap((name) => {
+    const former = firstNames.get(name);
+    const current = members.hostNames.nameOf(name);
+    if (former === undefined || former === current) return [];
+    const peer = formatPeerName(name);
+    return `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`;
+  });
+}
+
+/** Lists the hosts that will miss a change. The route to a stopped router briefly outlasts it. */
+export const listUnreachable = (
+  hosts: MemberChangePlan['remainingHosts'],
+  mesh: Pick<MemberChangePlanDeps['mesh'], 'canReach' | 'isExpectedAbsent'>,
+): ListedHost[] =>
+  [...hosts].flatMap(([name, host]) =>
+    mesh.canReach(name) && !mesh.isExpectedAbsent(name) ? [] : host,
+  );
+
+function describeEntry(entry: MemberOrPolicy, directory: MemberDirectory): ListedEntry {
+  if (isHost(entry)) return describeKey(entry, directory);
+  return {
+    type: entry.type,
+    text: formatPolicyText(entry, directory.displayNameOf),
+    author: directory.displayNameOf(entry.author),
+    firstSeen: new Date(entry.firstSeenMs).toISOString(),
+  };
+}
+
+function describeKey(key: MemberSummary, { displayNameOf }: MemberDirectory): ListedHost {
+  return {
+    type: 'host',
+    peer: formatPeerName(key.name),
+    label: displayNameOf(key.name),
+    ...(key.hostName !== null && { hostName: key.hostName }),
+    role: key.isAdmin ? 'admin' : 'worker',
+    status: key.status,
+    fingerprint: fingerprintOf(key),
+    author: displayNameOf(key.admittedBy),
+    firstSeen: new Date(key.firstSeenMs).toISOString(),
+  };
+}
+
+function describeLegacyPeer(name: PeerName, { displayNameOf }: MemberDirectory): ListedHost {
+  return {
+    type: 'host',
+    peer: formatPeerName(name),
+    label: displayNameOf(name),
+    role: 'admin',
+    status: 'active',
+    fingerprint: null,
+    author: null,
+    firstSeen: null,
+  };
+}

@@ -1,0 +1,142 @@
+/**
+ * Builds a list of the known hosts and their display names from the trust store and the mesh
+ * topology. The list is used in the status report, in events and in command output.
+ */
+
+import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import { createHostLabeler, type HostLabeler } from '../../lib/api/host-labels.js';
+import { computeHostId, formatFingerprint } from '../../lib/core/crypto/host-key.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
+import { toSafeWord } from '../../lib/core/untrusted-text.js';
+import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
+import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import type { PolicyEntry } from '../../mesh/members/trust-record.js';
+import type { StoredMembershipState } from './state.js';
+
+/**
+ * Matches the text of a route approval: a CIDR, the gateway's peer name and the gateway's key ID.
+ */
+const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
+
+export interface MemberDirectoryDeps {
+  /** The IPAM service, or null if it is disabled. */
+  readonly ipam: { readonly client: Pick<IpamClient, 'status'> } | null;
+  readonly members: NetworkMembership;
+  readonly mesh: Pick<
+    MeshRunner,
+    'status' | 'canReach' | 'isExpectedAbsent' | 'hasLeftPermanently'
+  >;
+  readonly store: Pick<StoredState<StoredMembershipState>, 'state' | 'update'>;
+}
+
+/** The known hosts at one point in time. */
+export interface MemberDirectory {
+  /** All host keys that have a certificate and have not been revoked. */
+  readonly certifiedKeys: readonly MemberSummary[];
+  /**
+   * The peers that have no certificate. They are assumed to be Weave Net 2 routers, which
+   * authenticate using only the network password.
+   */
+  readonly legacyPeers: readonly PeerName[];
+  /** Returns the host's unescaped nickname, or an empty string if it is unknown. */
+  nicknameOf(name: PeerName): string;
+  /**
+   * Returns a display name for the host that is safe to print and that other hosts cannot spoof.
+   */
+  displayNameOf(name: PeerName): string;
+}
+
+/**
+ * Lists the known hosts, in O(n) time. Also saves each host's nickname, so that the nickname can
+ * still be shown when the host is offline or has been removed.
+ */
+export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory {
+  const { members, mesh, ipam, store } = deps;
+  const { connections, peers, protocolMinVersion } = mesh.status();
+  const owners = (ipam?.client.status().owners ?? []).map(({ peer, nickname }) => ({
+    name: peer,
+    nickname,
+  }));
+  const certifiedKeys = members.list();
+  const certified = new Set([members.name, ...certifiedKeys.map(({ name }) => name)]);
+  const revoked = new Set([...members.store.revocations.values()].map(({ name }) => name));
+  // An offline Weave Net 2 host has no certificate and is not in the topology. It can only be found
+  // among the owners of IPAM address ranges.
+  const unremoved = owners.filter(({ name }) => !members.isRevoked(name));
+  const offline = protocolMinVersion === 3 ? [] : unremoved;
+  const legacyPeers = [...new Set([...peers, ...offline].map(({ name }) => name))].filter(
+    (name) => !certified.has(name),
+  );
+
+  // Take nicknames only from accepted connections, because a rejected peer could have sent any peer
+  // name and nickname.
+  const neighbours = connections.flatMap(({ peer, state }) =>
+    peer !== null && (state === 'established' || state === 'pending') ? [peer] : [],
+  );
+  const seen = new Map(
+    [...owners, ...neighbours, ...peers].map((host) => [host.name, host.nickname]),
+  );
+  const saved = store.state.memberNicknames;
+  const nicknames = new Map<PeerName, string>();
+  const entries: [peer: string, nickname: string][] = [];
+  let hasChanged = false;
+  for (const name of new Set([...certified, ...revoked, ...legacyPeers])) {
+    const peer = formatPeerName(name);
+    // A removed host keeps its last name, even if another host has been given that name since.
+    const isGone = revoked.has(name) && !certified.has(name) && !mesh.canReach(name);
+    const nickname =
+      (isGone && saved[peer]) ||
+      members.hostNames.displayName(name, seen.get(name) || saved[peer] || '');
+    if (!nickname) continue;
+    nicknames.set(name, nickname);
+    entries.push([peer, nickname]);
+    hasChanged ||= nickname !== saved[peer];
+  }
+  if (hasChanged || entries.length !== Object.keys(saved).length) {
+    store.update({ memberNicknames: Object.fromEntries(entries) });
+  }
+
+  let label: HostLabeler | undefined;
+  return {
+    certifiedKeys,
+    legacyPeers,
+    nicknameOf: (name) => nicknames.get(name) ?? '',
+    displayNameOf: (name) => {
+      label ??= createHostLabeler(new Map(entries));
+      return label(formatPeerName(name));
+    },
+  };
+}
+
+/** Matches a rule's canonical text, such as `web [db]:5432/TCP`. */
+const RULE_TEXT = /^([\w.:/-]+) \[([\w.:/-]+)\](?::([\d-]+)\/(\w+))?$/;
+
+/**
+ * Formats a policy entry for display. An access rule uses the output format of `weave allow`, and a
+ * route approval is shown as `NETWORK via HOST`. Unrecognised text is percent-encoded. The decoder
+ * cannot do that, because the text must be signed again unchanged when the password is rotated.
+ */
+export function formatPolicyText(
+  { type, text }: Pick<PolicyEntry, 'type' | 'text'>,
+  labelOf: MemberDirectory['displayNameOf'],
+): string {
+  const [, network, gateway] = (type === 'route' && ROUTE_TEXT.exec(text)) || [];
+  if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
+  const [, from, to, ports, protocol] = (type === 'rule' && RULE_TEXT.exec(text)) || [];
+  if (to === undefined) return toSafeWord(text, 255);
+  const service = protocol === undefined ? '' : ` ${protocol.toLowerCase()}/${ports}`;
+  return `${from} -> ${to}${service}`;
+}
+
+/** A cache of host key fingerprints. Every status report needs the fingerprint of every member. */
+const fingerprints = new WeakMap<Uint8Array, { name: PeerName; text: string }>();
+
+export function fingerprintOf({ name, publicKey }: AuthenticatedHost): string {
+  const cached = fingerprints.get(publicKey);
+  if (cached?.name === name) return cached.text;
+  const text = formatFingerprint(computeHostId(name, publicKey));
+  fingerprints.set(publicKey, { name, text });
+  return text;
+}

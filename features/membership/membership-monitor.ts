@@ -1,0 +1,289 @@
+/**
+ * Generates health warnings and events when members, access rules or route approvals change. If the
+ * trust store has changed, the monitor compares its contents with those at the previous poll.
+ *
+ * The first comparison is against the state that was loaded from disk. Events are therefore not
+ * repeated after a restart, and changes made while this host was offline are reported when it
+ * receives them.
+ */
+import { joinLabels } from '../../lib/api/host-labels.js';
+import type { NetworkEvent } from '../../lib/api/network-overview.js';
+import type { Env } from '../../lib/core/env.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { MemberSummary } from '../../mesh/members/membership-types.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.js';
+import {
+  formatPolicyText,
+  type MemberDirectory,
+  type MemberDirectoryDeps,
+  readMemberDirectory,
+} from './member-directory.js';
+import { listMembershipWarnings } from './membership-warnings.js';
+
+/**
+ * Maximum number of membership changes of one kind to report as individual events. If a poll finds
+ * more changes than this, they are reported in a single summary event.
+ */
+const MAX_EVENTS_PER_KIND = 10;
+/**
+ * How long to hold back further events after emitting a summary event. Changes are batched during
+ * this time, so that a long synchronisation does not flood the event log.
+ */
+const SUMMARY_PAUSE_MS = 10_000;
+/**
+ * Maximum number of events to queue between calls to `takeEvents`. The oldest are dropped first.
+ */
+const MAX_QUEUED_EVENTS = 200;
+const MAX_NAMED_AUTHORS = 3;
+
+const POLICY_VERBS = {
+  rule: { active: 'added', inactive: 'removed' },
+  route: { active: 'approved', inactive: 'withdrew the approval of' },
+} as const;
+
+export interface MembershipMonitorDeps extends MemberDirectoryDeps {
+  readonly env: Pick<Env, 'clock' | 'health'>;
+}
+
+interface TrustState {
+  readonly caKey: string;
+  /** The host keys that have not been revoked, indexed by peer name and key ID (see `identify`). */
+  readonly keys: ReadonlyMap<string, MemberSummary>;
+  readonly revocations: ReadonlyMap<string, KeyRevocation>;
+  readonly policies: ReadonlyMap<string, PolicyEntry>;
+}
+
+interface MembershipChangeEvent {
+  /** The host that the event is about. Its name is displayed in front of `text`. */
+  readonly subject: PeerName;
+  readonly text: string;
+  readonly author: PeerName;
+}
+
+export class MembershipMonitor {
+  readonly #deps: MembershipMonitorDeps;
+  /** The contents of the trust store when events were last generated. */
+  #lastReportedState: TrustState;
+  #events: NetworkEvent[] = [];
+  #hasUnreportedChanges = false;
+  #areWarningsStale = true;
+  #pausedUntilMs = 0;
+
+  constructor(deps: MembershipMonitorDeps) {
+    const { members } = deps;
+    this.#deps = deps;
+    this.#lastReportedState = readTrustState(members, members.list());
+    this.#saveAdminCaKey();
+    members.subscribe(() => {
+      this.#hasUnreportedChanges = true;
+      this.#areWarningsStale = true;
+    });
+  }
+
+  /** Generates events and warnings for new membership changes. Call this about once a second. */
+  poll(): void {
+    const isPaused = this.#deps.env.clock.nowMs() < this.#pausedUntilMs;
+    const hasEvents = this.#hasUnreportedChanges && !isPaused;
+    if (!hasEvents && !this.#areWarningsStale) return;
+    const directory = readMemberDirectory(this.#deps);
+    if (hasEvents) this.#createEvents(directory);
+    if (this.#areWarningsStale) this.updateWarnings(directory);
+  }
+
+  /** Updates the health warnings if they do not reflect the current membership yet. */
+  updateStaleWarnings(): void {
+    if (this.#areWarningsStale) this.updateWarnings();
+  }
+
+  /** Updates the health warnings, and saves the nicknames of the hosts that are online. */
+  updateWarnings(directory = readMemberDirectory(this.#deps)): void {
+    const { members, env, store } = this.#deps;
+    this.#areWarningsStale = false;
+    this.#saveAdminCaKey();
+    const hasNewName = store.state.nameConflict !== null;
+    env.health.set('membership', listMembershipWarnings(members, directory, hasNewName));
+  }
+
+  /** Returns the events since the last call, oldest first. */
+  takeEvents(): readonly NetworkEvent[] {
+    return this.#events.splice(0);
+  }
+
+  #saveAdminCaKey(): void {
+    const { members, store } = this.#deps;
+    const { isAdmin, caKey } = members;
+    if (isAdmin && store.state.adminCaKey !== caKey) store.update({ adminCaKey: caKey });
+  }
+
+  #createEvents(directory: MemberDirectory): void {
+    const { members, env } = this.#deps;
+    const before = this.#lastReportedState;
+    const wallMs = env.clock.wallMs();
+    const now = readTrustState(members, directory.certifiedKeys);
+    this.#lastReportedState = now;
+    this.#hasUnreportedChanges = false;
+
+    const add = (subject: PeerName, text: string): void => {
+      const host = directory.displayNameOf(subject);
+      this.#events.push({ atSeconds: Math.floor(wallMs / 1000), level: 'ok', host, text });
+    };
+    const rotatedBy = members.rotatedBy ?? members.name;
+    if (now.caKey !== before.caKey) add(rotatedBy, 'changed the network password');
+    const comparison = {
+      before,
+      after: now,
+      members,
+      rotatedBy,
+      displayNameOf: directory.displayNameOf,
+    };
+    const kinds = [
+      ['removals', findRemovals(comparison)],
+      ['admissions', findAdmissions(comparison)],
+      ['renamed hosts', findRenames(comparison)],
+      ['rule changes', findPolicyChanges('rule', comparison)],
+      ['route changes', findPolicyChanges('route', comparison)],
+    ] as const;
+    for (const [kind, changes] of kinds) {
+      if (changes.length <= MAX_EVENTS_PER_KIND) {
+        for (const { subject, text } of changes) add(subject, text);
+        continue;
+      }
+      const authors = changes.map(({ author }) => directory.displayNameOf(author));
+      const by = joinLabels(authors, MAX_NAMED_AUTHORS);
+      add(members.name, `learned of ${changes.length} ${kind} by ${by}`);
+      this.#pausedUntilMs = env.clock.nowMs() + SUMMARY_PAUSE_MS;
+    }
+    this.#events = this.#events.slice(-MAX_QUEUED_EVENTS);
+  }
+}
+
+/**
+ * Returns a unique ID for a certificate. The ID includes the peer name, because a compromised admin
+ * host could certify the same key for several peer names.
+ */
+const identify = ({ name, keyId }: MemberSummary): string => `${name} ${keyId}`;
+
+function readTrustState(members: NetworkMembership, keys: readonly MemberSummary[]): TrustState {
+  return {
+    caKey: members.caKey,
+    keys: new Map(keys.map((key) => [identify(key), key])),
+    revocations: new Map(members.store.revocations),
+    policies: new Map(members.store.policies),
+  };
+}
+
+interface TrustStateComparison extends Pick<MemberDirectory, 'displayNameOf'> {
+  readonly before: TrustState;
+  readonly after: TrustState;
+  readonly members: NetworkMembership;
+  /** The admin host that last rotated the password. Defaults to the local host if unknown. */
+  readonly rotatedBy: PeerName;
+}
+
+function findAdmissions({
+  before,
+  after,
+  members,
+  rotatedBy,
+  displayNameOf,
+}: TrustStateComparison): MembershipChangeEvent[] {
+  return [...after.keys.values()].flatMap((key) => {
+    const { name, isAdmin, admittedBy } = key;
+    const known = before.keys.get(identify(key));
+    if (known === undefined) {
+      const text =
+        admittedBy === name && isAdmin
+          ? 'became an admin by using the password'
+          : `was admitted as ${isAdmin ? 'an admin' : 'a worker'} by ${displayNameOf(admittedBy)}`;
+      return { subject: name, text, author: admittedBy };
+    }
+    // Do not report a promotion for the host that rotated the password. A rotation records every
+    // host as a worker, and the rotating host then issues itself a new admin certificate.
+    if (!isAdmin || known.isAdmin || name === rotatedBy) return [];
+    const author = findPromoter(key, members);
+    const text =
+      author === name
+        ? 'became an admin by using the password'
+        : `was made an admin by ${displayNameOf(author)}`;
+    return { subject: name, text, author };
+  });
+}
+
+/** Returns the peer name of the host that granted the admin role to this member. */
+function findPromoter({ name, publicKey }: MemberSummary, members: NetworkMembership): PeerName {
+  const records = members.store.findCertificate(name, publicKey)?.records ?? [];
+  const promotion = records
+    .flatMap(({ entries }) => entries)
+    .find((entry) => entry.type === 'certificate' && entry.name === name && entry.isAdmin);
+  return promotion?.type === 'certificate' ? promotion.author : name;
+}
+
+function findRenames({
+  before,
+  after,
+  members,
+  rotatedBy,
+}: TrustStateComparison): MembershipChangeEvent[] {
+  return [...after.keys].flatMap(([id, { name, publicKey, hostName }]) => {
+    const former = before.keys.get(id)?.hostName ?? hostName;
+    if (former === hostName) return [];
+    const author = members.store.findCertificate(name, publicKey)?.records.at(-1)?.author;
+    return { subject: name, text: `was renamed from ${former}`, author: author ?? rotatedBy };
+  });
+}
+
+function findRemovals({
+  before,
+  after,
+  members,
+  rotatedBy,
+  displayNameOf,
+}: TrustStateComparison): MembershipChangeEvent[] {
+  const revoked = [...after.revocations.values()]
+    .filter(({ keyId }) => !before.revocations.has(keyId))
+    // A host that has just joined receives all earlier removals, but not the names of those hosts.
+    .filter(({ name }) => before.keys.size > 1 || displayNameOf(name) !== formatPeerName(name))
+    .map(({ name, reason, author }) => {
+      if (reason === 'expired') return { subject: name, text: 'expired', author };
+      const action = reason === 'removed' ? 'was removed' : 'had its old key revoked';
+      return { subject: name, text: `${action} by ${displayNameOf(author)}`, author };
+    });
+  const unlisted = [...before.keys.values()]
+    .filter((key) => !after.keys.has(identify(key)) && !after.revocations.has(key.keyId))
+    .map(({ name, keyId, admittedBy }) => {
+      // This host was offline for so long that the revocation has been discarded.
+      if (before.caKey === after.caKey || members.store.expiredKeys.has(keyId)) {
+        return { subject: name, text: 'expired', author: admittedBy };
+      }
+      const text = `lost its certificate when ${displayNameOf(rotatedBy)} changed the password`;
+      return { subject: name, text, author: rotatedBy };
+    });
+  return [...revoked, ...unlisted];
+}
+
+function findPolicyChanges(
+  type: PolicyEntry['type'],
+  comparison: TrustStateComparison,
+): MembershipChangeEvent[] {
+  const { before, after, rotatedBy, displayNameOf } = comparison;
+  const describe = (entry: PolicyEntry): string =>
+    `${type} ${formatPolicyText(entry, displayNameOf)}`;
+  const changed = [...after.policies].flatMap(([key, entry]) => {
+    const known = before.policies.get(key);
+    // A password rotation resets all versions to zero, which does not count as a change. Any other
+    // new version is reported, even if the entry was changed and then reverted between two polls.
+    const isChanged =
+      entry.isActive !== (known?.isActive ?? false) ||
+      (entry.version !== 0 && entry.version !== known?.version);
+    if (entry.type !== type || !isChanged) return [];
+    const verb = POLICY_VERBS[type][entry.isActive ? 'active' : 'inactive'];
+    return { subject: entry.author, text: `${verb} ${describe(entry)}`, author: entry.author };
+  });
+  const dropped = [...before.policies].flatMap(([key, entry]) => {
+    if (entry.type !== type || !entry.isActive || after.policies.has(key)) return [];
+    const text = `dropped ${describe(entry)} by changing the password`;
+    return { subject: rotatedBy, text, author: rotatedBy };
+  });
+  return [...changed, ...dropped];
+}

@@ -1,0 +1,348 @@
+/**
+ * Implements `weave remove` and `weave password rotate`. Removing workers revokes their keys.
+ * Removing an admin or a Weave Net 2 host rotates the password, because such a host knows it.
+ *
+ * The CLI first asks for a preview, and then confirms that preview by its ID. A rotation keeps only
+ * what the preview listed, so a stolen admin gains nothing by adding entries in between.
+ */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { LRUCache } from 'lru-cache';
+import type { RangeOwnerStatus } from '../../ipam/allocator-types.js';
+import { joinLabels } from '../../lib/api/host-labels.js';
+import type {
+  ChangeMembersReply,
+  ChangeMembersRequest,
+  ListedHost,
+  MembersChangePreview,
+  MembersChangeResult,
+} from '../../lib/api/membership-endpoints.js';
+import { toHex } from '../../lib/core/bytes.js';
+import type { Env } from '../../lib/core/env.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import { formatProblem } from '../../lib/core/problem.js';
+import { explainLocalMemberStatus } from '../../lib/health/connection-problems.js';
+import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
+import {
+  formatEntryId,
+  type KeptTrustEntries,
+  listUnreachable,
+  type MemberChangeIntent,
+  type MemberChangePlan,
+  type MemberChangePlanDeps,
+  planChange,
+} from './member-change-plan.js';
+import { readMemberDirectory } from './member-directory.js';
+import type { MembershipStore } from './membership-store.js';
+
+const POLL_MS = 50;
+/** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
+const CONFIRMATION_TIMEOUT_MS = 5_000;
+/** How long to wait for IPAM to release the addresses of removed hosts, so as to report them. */
+const RELEASE_TIMEOUT_MS = 5_000;
+/** Maximum number of previews that can await confirmation. The oldest one is discarded. */
+const MAX_PREVIEWS = 8;
+const MAX_NAMED_ADMINS = 5;
+
+export type RemovalAndRotationServiceDeps = MemberChangePlanDeps & {
+  readonly env: Pick<Env, 'clock' | 'random'>;
+  readonly membersStore: Pick<MembershipStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
+  /** Returns the neighbours that have confirmed the last change made on this host. */
+  readonly confirmations: () => readonly PeerName[];
+  /**
+   * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a
+   * description of the Secret. The rotation must not happen if this fails.
+   */
+  readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
+};
+
+/** How a rotation treats this host's own certificate. */
+interface OwnCertificateChange {
+  /** Whether `--force` was given, which lifts the certificate's unknown restrictions. */
+  readonly force: boolean;
+  /** The host name at the time of the preview, or null to keep the current one. */
+  readonly hostName: string | null;
+}
+
+export class RemovalAndRotationService {
+  readonly #deps: RemovalAndRotationServiceDeps;
+  /** The entries that each pending preview listed. `kept` is null if it showed no rotation. */
+  readonly #previews = new LRUCache<string, { readonly kept: KeptTrustEntries | null }>({
+    max: MAX_PREVIEWS,
+  });
+  /** This host's name at the time of each preview, whose entries list only the other hosts. */
+  readonly #previewedOwnNames = new WeakMap<KeptTrustEntries, string | null>();
+
+  constructor(deps: RemovalAndRotationServiceDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Previews or performs a removal or a password rotation.
+   * @throws {RequestError} With code `not-admin` on a worker, `not-member` if this host is not a
+   *   member, `member-invalid` or `member-is-node` if a host cannot be removed, or
+   *   `preview-expired` if the preview ID is unknown.
+   */
+  async changeMembers(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
+    const { members } = this.#deps;
+    const { force = false, since, dryRun = false, previewId, keepToken } = request;
+    const peersToRemove = new Set(request.remove.map(parseName));
+    if (!force) this.assertAdmin();
+    // Another admin can influence these checks, so they must not block a confirmed change.
+    if (previewId === undefined) this.#validate(peersToRemove, force);
+    const approvedEntries = previewId === undefined ? null : this.#takePreview(previewId);
+    const mustRotate =
+      peersToRemove.size === 0 ||
+      since !== undefined ||
+      approvedEntries !== null ||
+      !members.isAdmin;
+    const cutoffMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
+    const intent = { peersToRemove, mustRotate, cutoffMs, approvedEntries, keepToken };
+    const plan = this.#planRepeat(intent) ?? planChange(intent, this.#deps);
+    if (keepToken === true && plan.summary.rotation !== null) {
+      const text =
+        'nothing was changed, because this removal changes the password, which revokes all join tokens; omit --keep-token';
+      throw new RequestError('member-invalid', text, 409);
+    }
+    const isRotationUnconfirmed =
+      previewId !== undefined && approvedEntries === null && plan.summary.rotation !== null;
+    const own = {
+      force,
+      hostName: (approvedEntries && this.#previewedOwnNames.get(approvedEntries)) ?? null,
+    };
+    return dryRun || isRotationUnconfirmed
+      ? this.#preview(plan)
+      : await this.#apply(plan, peersToRemove, own);
+  }
+
+  /**
+   * Rotates to a password from `generatePassword` that is already in the Kubernetes Secret, and
+   * removes the given peers. On a worker, the rotation has no link to the former CA key.
+   * @throws If the new state cannot be saved. Nothing has changed in that case.
+   */
+  rotateTo(password: string, removedPeers: readonly string[]): void {
+    const peersToRemove = new Set(removedPeers.map(parseName));
+    const intent = {
+      peersToRemove,
+      mustRotate: true,
+      cutoffMs: Number.POSITIVE_INFINITY,
+      approvedEntries: null,
+    };
+    this.#rotate(planChange(intent, this.#deps), password);
+  }
+
+  /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
+  assertAdmin(): void {
+    const { members, mesh } = this.#deps;
+    if (members.isAdmin) return;
+    const { certifiedKeys, displayNameOf } = readMemberDirectory(this.#deps);
+    const admins = certifiedKeys
+      .filter(
+        ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
+      )
+      .map(({ name }) => name)
+      .filter((name) => !mesh.hasLeftPermanently(name))
+      .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
+    const advice =
+      admins.length === 0
+        ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
+        : `Run this command on an admin: ${joinLabels(admins.map(displayNameOf), MAX_NAMED_ADMINS)}.`;
+    throw new RequestError(
+      'not-admin',
+      `${displayNameOf(members.name)} is a worker. ${advice}`,
+      403,
+    );
+  }
+
+  /**
+   * Returns the plan for hosts that were already removed, or null if they were not. Such a plan
+   * never changes the password, although `--since` or an earlier preview asks for that.
+   * @throws {RequestError} With code `member-invalid` if `--since` still has entries to drop.
+   */
+  #planRepeat(intent: MemberChangeIntent): MemberChangePlan | null {
+    const { peersToRemove, cutoffMs, approvedEntries } = intent;
+    if (peersToRemove.size === 0 || !this.#deps.members.isAdmin) return null;
+    // A stolen admin must not be able to cancel a confirmed `--since` by removing the hosts first.
+    if (approvedEntries !== null && Number.isFinite(cutoffMs)) return null;
+    const unforced = {
+      mustRotate: false,
+      cutoffMs: Number.POSITIVE_INFINITY,
+      approvedEntries: null,
+    };
+    const plan = planChange({ ...intent, ...unforced }, this.#deps);
+    if (!plan.isRepeat) return null;
+    if (!planChange(intent, this.#deps).summary.rotation?.tooNew.length) return plan;
+    const text =
+      "nothing was changed, because those hosts were already removed; to drop the entries that are newer than the --since time, run 'weave password rotate' with that option";
+    throw new RequestError('member-invalid', text, 409);
+  }
+
+  #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
+    const { members, kubernetesNodeOf } = this.#deps;
+    if (remove.has(members.name)) {
+      const text =
+        "a host cannot remove itself; run this command on another admin, or run 'weave reset' on this host";
+      throw new RequestError('member-invalid', text, 409);
+    }
+    for (const name of remove) {
+      // A removed node would read the new password from the Kubernetes Secret and rejoin.
+      const node = kubernetesNodeOf(formatPeerName(name));
+      if (node === null) continue;
+      const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
+      throw new RequestError('member-is-node', text, 409);
+    }
+    const problem = force ? null : explainLocalMemberStatus(members);
+    if (problem === null) return;
+    const text = `${formatProblem(problem)}. To make the change on this host anyway, add --force`;
+    throw new RequestError('not-member', text, 409);
+  }
+
+  #preview({ summary, keptEntries }: MemberChangePlan): MembersChangePreview {
+    const previewId = toHex(this.#deps.env.random.bytes(8));
+    this.#previews.set(previewId, { kept: summary.rotation === null ? null : keptEntries });
+    const { hostNames, name } = this.#deps.members;
+    this.#previewedOwnNames.set(keptEntries, hostNames.nameOf(name));
+    return { ...summary, isApplied: false, previewId };
+  }
+
+  #takePreview(previewId: string): KeptTrustEntries | null {
+    const preview = this.#previews.get(previewId);
+    this.#previews.delete(previewId);
+    if (preview !== undefined) return preview.kept;
+    const text =
+      'nothing was changed, because the router no longer has the preview of this change; run the command again';
+    throw new RequestError('preview-expired', text, 409);
+  }
+
+  /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
+  async #apply(
+    plan: MemberChangePlan,
+    requested: ReadonlySet<PeerName>,
+    own: OwnCertificateChange,
+  ): Promise<MembersChangeResult> {
+    const { members, membersStore, mesh, storeInSecret } = this.#deps;
+    const { summary, removedNames, remainingHosts } = plan;
+    const removed = new Set([...removedNames, ...requested]);
+    const addresses = countAddresses(this.#listOwners(removed));
+    const changed = !plan.isRepeat || plan.tokenIds.length > 0;
+    const faults: string[] = [];
+    let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
+    if (summary.rotation === null) {
+      members.removeWorkers(removedNames, plan.tokenIds);
+      faults.push(...this.#saveRevocations());
+      saved = { passwordFile: null, password: null };
+    } else {
+      const password = members.generatePassword();
+      const secret =
+        storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
+      this.#rotate(plan, password, own);
+      const passwordFile = secret ?? membersStore.passwordFile;
+      saved = { passwordFile, password: passwordFile === null ? password : null };
+    }
+    // After a forced rotation, this host is alone.
+    const isAlone = summary.rotation?.isNewCa === true;
+    const confirmations = isAlone || !changed ? 0 : await this.#awaitConfirmations(remainingHosts);
+    const pending = await this.#awaitRelease(removed);
+    const unreachable = listUnreachable(remainingHosts, mesh);
+    return {
+      ...summary,
+      ...saved,
+      isApplied: true,
+      changed,
+      unreachable,
+      members: remainingHosts.size + 1,
+      confirmations,
+      addresses: Math.max(0, addresses - countAddresses(pending)),
+      faults: [
+        ...faults,
+        ...pending.map((owner) => this.#explainPendingRelease(owner, unreachable)),
+      ],
+    };
+  }
+
+  /** Returns a message if saving fails. The revocations are in effect and spread regardless. */
+  #saveRevocations(): string[] {
+    try {
+      this.#deps.membersStore.saveSync();
+      return [];
+    } catch (error) {
+      return [`the removal is in effect, but this host failed to save it: ${errorText(error)}`];
+    }
+  }
+
+  #rotate(plan: MemberChangePlan, password: string, own?: OwnCertificateChange): void {
+    const { keptEntries: kept, removedLegacyPeers } = plan;
+    const { members, membersStore } = this.#deps;
+    const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
+    const hostNameOf = (member: MemberSummary): string | null => {
+      if (member.name === members.name) return own?.hostName ?? null;
+      const listed = kept.get(formatEntryId(member));
+      return listed?.type === 'host' ? (listed.hostName ?? null) : null;
+    };
+    membersStore.commitRotation(
+      members.prepareRotation({
+        keepsMember: keeps,
+        keepsPolicy: keeps,
+        hostNameOf,
+        removedLegacyPeers,
+        resetsOwnCertificate: own?.force === true,
+        password,
+      }),
+    );
+  }
+
+  /** Waits for the remaining neighbours to confirm the change, and returns how many have. */
+  async #awaitConfirmations(remaining: MemberChangePlan['remainingHosts']): Promise<number> {
+    const { mesh, confirmations, env } = this.#deps;
+    const neighbours = mesh
+      .status()
+      .connections.flatMap(({ peer, state }) =>
+        peer !== null && (state === 'established' || state === 'pending') ? [peer.name] : [],
+      )
+      .filter((name) => remaining.has(name));
+    for (const untilMs = env.clock.nowMs() + CONFIRMATION_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+      const confirmed = new Set(confirmations().filter((name) => remaining.has(name)));
+      const isComplete = neighbours.every((name) => confirmed.has(name) || !mesh.canReach(name));
+      if (isComplete || env.clock.nowMs() >= untilMs) return confirmed.size;
+    }
+  }
+
+  /** Returns the ring's owners among the given hosts. */
+  #listOwners(names: ReadonlySet<PeerName>): readonly RangeOwnerStatus[] {
+    return (this.#deps.ipam?.client.status().owners ?? []).filter(({ peer }) => names.has(peer));
+  }
+
+  /** Waits for IPAM to release the ranges of revoked hosts, and returns those that remain. */
+  async #awaitRelease(names: ReadonlySet<PeerName>): Promise<readonly RangeOwnerStatus[]> {
+    const { clock } = this.#deps.env;
+    for (const untilMs = clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+      const owners = this.#listOwners(names);
+      if (owners.length === 0 || clock.nowMs() >= untilMs) return owners;
+    }
+  }
+
+  #explainPendingRelease({ peer }: RangeOwnerStatus, unreachable: readonly ListedHost[]): string {
+    const subject = `the addresses of ${formatPeerName(peer)} will be released`;
+    const admins = unreachable.filter((host) => {
+      return this.#deps.members.hasAdminCertificate(parsePeerName(host.peer));
+    });
+    if (admins.length === 0) return `${subject} once the other hosts have replied`;
+    const labels = joinLabels(
+      admins.map(({ label }) => label),
+      MAX_NAMED_ADMINS,
+    );
+    return `${subject} once more admins are reachable (${labels}); remove any that are permanently gone with 'weave remove'`;
+  }
+}
+
+const countAddresses = (owners: readonly RangeOwnerStatus[]): number =>
+  owners.reduce((sum, { addresses }) => sum + addresses, 0);
+
+function parseName(text: string): PeerName {
+  try {
+    return parsePeerName(text);
+  } catch (error) {
+    throw new RequestError('member-invalid', errorText(error));
+  }
+}

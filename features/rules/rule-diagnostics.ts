@@ -1,0 +1,185 @@
+/**
+ * Explains what the access rules do, for `weave status`, `weave doctor`, `weave trace` and
+ * `weave remove`. Nothing here changes the rules or the tables.
+ */
+
+import type {
+  AllowRulesReport,
+  RuleTargetProbeResult,
+} from '../../lib/api/allow-and-route-endpoints.js';
+import type { PolicyExplanationReply } from '../../lib/api/network-policy-endpoints.js';
+import { parsePort } from '../../lib/api/network-policy-endpoints.js';
+import { RequestError } from '../../lib/core/errors.js';
+import { type Ip, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { truncateText } from '../../lib/core/truncate-and-escape.js';
+import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
+import { formatAllowRule, isNamedEndpoint } from './rule.js';
+import { getLocalHostIdentityForRules, type LocalIdentitySources } from './rule-enforcer.js';
+import type { RuleEvaluator } from './rule-evaluator.js';
+import type { RuleFaultExchange } from './rule-fault-exchange.js';
+import { createRuleFault } from './rule-faults.js';
+import type { RuleSource } from './rule-source.js';
+import {
+  chooseProbeSources,
+  listLanTargets,
+  planTargetProbes,
+  runTargetProbes,
+} from './target-probe.js';
+import { findUnmatchedRules } from './unmatched-rules.js';
+
+export interface RuleDiagnosticsDeps extends KnownTargetsDeps {
+  readonly source: Pick<RuleSource, 'hasUnparsableRules' | 'describeOrigins'>;
+  readonly faults: Pick<RuleFaultExchange, 'listUnenforcingHosts'>;
+  /** Null if DNS is disabled. */
+  readonly identities: LocalIdentitySources | null;
+  readonly hasRemoteNames: () => boolean;
+}
+
+export class RuleDiagnostics {
+  readonly #deps: RuleDiagnosticsDeps;
+  readonly #probeQueue = new SerialQueue();
+
+  constructor(deps: RuleDiagnosticsDeps) {
+    this.#deps = deps;
+  }
+
+  /** Builds the rules section of the status report. Returns null if there are no rules. */
+  report(): AllowRulesReport | null {
+    const { enforcement, source, faults, identities, hasRemoteNames, env } = this.#deps;
+    if (enforcement.rules.length === 0 && !source.hasUnparsableRules) return null;
+    const isComplete = identities !== null && hasRemoteNames();
+    return {
+      Rules: enforcement.rules.map(formatAllowRule),
+      Origins: source.describeOrigins(),
+      Unmatched: isComplete
+        ? findUnmatchedRules(
+            this.#createEvaluator(),
+            createKnownTargets(this.#deps, identities),
+            enforcement.names,
+          )
+        : [],
+      Unenforced: faults.listUnenforcingHosts(),
+      NameWarnings: enforcement.names.listWarnings(),
+      Denied: enforcement.enforcer?.blockedFlows.list(env.clock.nowMs()) ?? [],
+    };
+  }
+
+  /**
+   * Tests in the kernel that each local target drops a packet that no rule allows.
+   * @throws {RequestError} If the kernel cannot trace packets.
+   */
+  probeTargets(): Promise<RuleTargetProbeResult[]> {
+    return this.#probeQueue.run('', async () => {
+      const { enforcement, identities, mesh, listOffers, host, hostDeps, env } = this.#deps;
+      const { enforcer } = enforcement;
+      if (enforcer === null || identities === null) return [];
+      const { bridge, dnsPort } = enforcement.options;
+      const { ports, evaluator } = enforcer.describePorts();
+      // A port without carrier, such as that of a stopped VM, receives no frames at all.
+      const links = hostDeps.ip.links(hostDeps.netns.host);
+      const running = new Set(links.flatMap(({ index, carrier }) => (carrier ? index : [])));
+      const self = getLocalHostIdentityForRules(this.#deps, identities);
+      const lans = (listOffers().get(mesh.topology.self.name) ?? []).map(parseCidr);
+      const targets = [
+        { ...self, portIndex: null },
+        ...listLanTargets(lans, evaluator),
+        ...ports.flatMap((port) =>
+          running.has(port.index) ? { ...port, portIndex: port.index } : [],
+        ),
+      ];
+      const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
+      const sources = chooseProbeSources(exposed, hostDeps.ipv6Mapping);
+      const probes = planTargetProbes(targets, evaluator, sources, [dnsPort]);
+      return await runTargetProbes(probes, bridge, hostDeps, () => env.clock.nowMs());
+    });
+  }
+
+  /** Returns a warning for each target name that would end if the given hosts were removed. */
+  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+    if (hosts.size === 0) return [];
+    const {
+      options: { exemption },
+      rules,
+      names,
+    } = this.#deps.enforcement;
+    const usesNames = rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
+    if (exemption !== null && usesNames) {
+      return [
+        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, which may leave their addresses open; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
+      ];
+    }
+    return names.describeRemoval(hosts, rules);
+  }
+
+  /**
+   * Explains whether the rules allow a connection. Returns null if there are no rules.
+   * @param from The source, as an IP address or a host's peer name. `to` has the same form.
+   * @param port The destination port, in the syntax of `parsePort`.
+   * @throws {RequestError} If an endpoint or the port is invalid.
+   */
+  explain(from: string, to: string, port: string): PolicyExplanationReply | null {
+    const { identities, enforcement, faults } = this.#deps;
+    if (identities === null) return null;
+    // Report the result as unknown if a newer version of Weave Net has published a rule that this
+    // version cannot parse. That rule might allow or block the connection.
+    if (this.#deps.source.hasUnparsableRules)
+      return { allowed: null, lines: [`unknown: ${createRuleFault('version').text}`] };
+    if (enforcement.rules.length === 0) return null;
+    const evaluator = this.#createEvaluator();
+    const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
+    const { number, protocol } = parsePort(port);
+    if (number === null)
+      return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
+    const isDns = number === enforcement.options.dnsPort && ['TCP', 'UDP'].includes(protocol);
+    if (isDns && listHostEntries(identities).some(({ data }) => data === target))
+      return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
+    const attempt = { from: source, protocol, port: number };
+    const { rules, allowing, isAllowed } = evaluator.evaluate(
+      evaluator.identityAt(target),
+      attempt,
+    );
+    const name = evaluator.displayName(target);
+    const service = `${protocol.toLowerCase()}/${number}`;
+    const lines =
+      allowing !== undefined
+        ? [`allowed by the rule ${formatAllowRule(allowing)}`]
+        : isAllowed
+          ? [`${name} has no rules, so it accepts all traffic`]
+          : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
+    const unenforced = faults.listUnenforcingHosts();
+    if (!isAllowed && unenforced.length > 0)
+      lines.push(`not enforced on: ${unenforced.join(', ')}`);
+    return { allowed: isAllowed, lines };
+  }
+
+  /** Returns whether the rules are known to block this host's pings to an address. */
+  blocksPing(address: Ip): boolean {
+    const { identities, source, mesh } = this.#deps;
+    if (identities === null || source.hasUnparsableRules) return false;
+    const own = listHostEntries(identities).find(
+      ({ origin }) => origin === mesh.topology.self.name,
+    );
+    if (own === undefined) return false;
+    const evaluator = this.#createEvaluator();
+    const ping = { from: own.data as Ip, protocol: 'ICMP', port: 0 } as const;
+    return !evaluator.evaluate(evaluator.identityAt(address), ping).isAllowed;
+  }
+
+  #addressOf(end: string, identities: LocalIdentitySources): Ip {
+    const host = listHostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
+    const address = parseIpOrNull(host?.data ?? end);
+    if (address !== null) return address;
+    throw new RequestError(
+      'endpoint-invalid',
+      `cannot find an overlay address for ${truncateText(end, 100)}`,
+    );
+  }
+
+  /** Creates an evaluator that predicts how each target's own host applies the rules. */
+  #createEvaluator(): RuleEvaluator {
+    const { names, rules } = this.#deps.enforcement;
+    return names.createEvaluator(rules, 'predict');
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * Defines the notices in which hosts share what they know about the names in access rules. Peers
+ * send codes and validated parameters, and each host writes the warnings for its own user.
+ */
+import * as z from 'zod';
+import { decodeUtf8 } from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { isSafeWord } from '../../lib/core/untrusted-text.js';
+import {
+  formerNameSchema,
+  ruleNameSchema,
+  savedRecordSchema,
+  staticRecordSchema,
+} from './state.js';
+import { formatDnsCommand } from './target-record-trust.js';
+
+export const NAME_NOTICES_PER_RECORD = 16;
+export const MAX_NAME_HOLDER_CHARS = 100;
+
+const common = { name: ruleNameSchema, address: formerNameSchema.shape.address.optional() };
+/** The name of a host, the ID of a workload, or the DNS name or MAC address of a VM. */
+const holder = z.string().refine((text) => isSafeWord(text, MAX_NAME_HOLDER_CHARS));
+
+const warningSchema = z.discriminatedUnion('code', [
+  z.object({ code: z.enum(['former-host', 'former-workload']), ...common, holder }),
+  z.object({ code: z.enum(['vm-name-taken', 'vm-name-free']), ...common, holder }),
+  z.object({ code: z.enum(['host-renamed', 'outranked']), ...common }),
+  z.object({ code: z.literal('vm-renamed'), ...common, holder, requested: ruleNameSchema }),
+]);
+export type RuleNameWarning = z.infer<typeof warningSchema>;
+
+const noticeSchema = z.object({
+  /**
+   * A saved DNS record that no trusted host publishes any more, relayed for hosts that missed it.
+   */
+  saved: savedRecordSchema.omit({ relay: true, isLocalOnly: true }).optional(),
+  /** A DNS record that an operator removed with `weave dns-remove` on the sending host. */
+  deleted: staticRecordSchema.optional(),
+  /** A name that protects the sending host or one of its workloads, but is not in DNS. */
+  former: formerNameSchema.optional(),
+  /** A warning for the user. An unknown or invalid one does not invalidate the other notices. */
+  warning: warningSchema.optional().catch(undefined),
+});
+export type RuleNameNotice = z.infer<typeof noticeSchema>;
+
+/** @throws {DecodeError} If the record is malformed. */
+export function decodeRuleNameNotices(content: Uint8Array): RuleNameNotice[] {
+  try {
+    return z
+      .array(noticeSchema)
+      .max(NAME_NOTICES_PER_RECORD)
+      .parse(JSON.parse(decodeUtf8(content)));
+  } catch {
+    throw new DecodeError(
+      'record-invalid',
+      'a peer sent a malformed list of DNS names for access rules',
+    );
+  }
+}
+
+export function formatRuleNameWarning(warning: RuleNameWarning, domain: string): string {
+  const { name, address } = warning;
+  const advise = (lead: string, verb: 'add' | 'remove', place: string): string =>
+    address === undefined
+      ? ''
+      : `${lead} run '${formatDnsCommand(verb, { name, data: address }, domain)}' on ${place}`;
+  switch (warning.code) {
+    case 'former-host':
+      return `the host ${warning.holder} is still protected under its former name ${name}; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
+    case 'former-workload':
+      return `the workload ${warning.holder} is still protected under its former name ${name}; to give it that name again, run 'weave dns-add ${warning.holder} -h ${name}.${domain.slice(0, -1)}' on its host; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
+    case 'host-renamed':
+      return `a protected host was renamed to ${name}, but the existing rules for ${name} do not apply to it${advise('; to apply them,', 'add', 'that host')}`;
+    case 'outranked':
+      return `the rules for ${name} do not apply to ${address ?? 'a target'}, because other rules protect it and its own host did not give it that name${advise('; if you intended that name,', 'add', 'its host or gateway')}`;
+    case 'vm-name-taken':
+      return `the VM ${warning.holder} asked to be named ${name} and is protected by the rules for ${name}, but that name resolves to another machine; if it replaces a stopped VM, run 'weave detach ${name}' on the stopped VM's host, and otherwise change its hostname`;
+    case 'vm-name-free':
+      return `the VM ${warning.holder} is protected by the rules for ${name}, but did not get that name because it was taken, and ${name} no longer resolves${advise('; to give it that name,', 'add', "the VM's host")}`;
+    case 'vm-renamed':
+      return `the VM ${warning.holder} asked to be named ${warning.requested}, but keeps the name ${name} because rules protect it${advise('; to accept the new name,', 'remove', "the VM's host")}`;
+  }
+}

@@ -1,0 +1,146 @@
+/**
+ * Keeps the access rules in `state.json` in step with the network's rules, which an admin signs
+ * with the CA key.
+ */
+
+import type { Env } from '../../lib/core/env.js';
+import { RequestError } from '../../lib/core/errors.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { createWarning } from '../../lib/core/problem.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
+import {
+  EnforcedPolicies,
+  isEnforcedPolicy,
+  type PolicyAuthority,
+  type PolicyFormat,
+} from '../../mesh/members/enforced-policies.js';
+import { type AllowRule, formatAllowRule, parseCanonicalRule } from './rule.js';
+import { formatRuleFileLine } from './rule-file.js';
+import type { AllowRulesState } from './state.js';
+
+export interface RuleChange {
+  /** The rule's canonical text. */
+  readonly text: string;
+  readonly isActive: boolean;
+}
+
+export interface RuleSource {
+  /** Whether the network has an active rule that this version of Weave Net cannot parse. */
+  readonly hasUnparsableRules: boolean;
+  /** Processes pending changes to the access rules. Call this periodically. */
+  check(): void;
+  /**
+   * Returns whether a change is still needed, which it is not if the network has already made it.
+   * @throws {RequestError} With code `not-admin`, or `rule-unknown` if a rule to remove has not
+   *   existed since the last password rotation. A typo must not pass for a removal.
+   */
+  isNeeded(change: RuleChange): boolean;
+  /** Adds and removes rules in one step. Check each change with `isNeeded` first. */
+  set(changes: readonly RuleChange[]): void;
+  /**
+   * Returns the additions and removals needed to replace the network's rules with `wanted`, which
+   * is a set of rules in canonical text form.
+   */
+  diff(wanted: ReadonlySet<string>): RuleChange[];
+  /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
+  describeOrigins(): Record<string, string>;
+}
+
+export interface RuleSourceDeps {
+  readonly authority: PolicyAuthority;
+  readonly store: Pick<StoredState<AllowRulesState>, 'state' | 'update'>;
+  readonly env: Pick<Env, 'health' | 'log'>;
+  /** The network's DNS domain, with which advice spells out names. */
+  readonly domain: string;
+  /** Called after the rules in `store` have changed. */
+  readonly onChange: () => void;
+}
+
+/** Returns the saved access rules that this host must enforce, in canonical text form. */
+export const listSavedRules = ({ signedRules }: AllowRulesState): Set<string> =>
+  new Set(signedRules.entries.filter(isEnforcedPolicy).map(({ text }) => text));
+
+export function createRuleSource(deps: RuleSourceDeps): RuleSource {
+  const { authority, store, env, domain, onChange } = deps;
+  const { members } = authority;
+  const policies = new EnforcedPolicies(store.state.signedRules, createRuleFormat(domain), {
+    ...authority,
+    log: env.log,
+    onChange: (state) => {
+      store.update({ signedRules: state });
+      onChange();
+    },
+  });
+  const find = (text: string) => policies.entries.find((entry) => entry.text === text);
+  return {
+    get hasUnparsableRules() {
+      return policies.hasIgnoredEntries;
+    },
+    check: () => {
+      policies.update();
+      env.health.set('unsigned rules', policies.warnings);
+    },
+    isNeeded: ({ text, isActive }) => {
+      const status = find(text)?.status;
+      // Changing a rule requires an admin host, with one exception: a worker may discard an
+      // unsigned rule that exists only in its local state.
+      if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
+      if (isActive) return status !== 'signed';
+      if (status !== undefined) return true;
+      if (members.policies('rule').some((policy) => policy.text === text)) return false;
+      throw unknownRuleError();
+    },
+    set: (changes) => {
+      if (members.isAdmin || changes.some(({ isActive }) => isActive))
+        policies.signChanges(changes);
+      else policies.discard(changes.map(({ text }) => text));
+    },
+    diff: (wanted) => {
+      // A wanted rule that only this host enforces is added too, so that all hosts receive it.
+      const signed = new Set(
+        policies.entries.flatMap(({ text, status }) => (status === 'signed' ? text : [])),
+      );
+      const added = [...wanted].filter((text) => !signed.has(text));
+      const removed = [...listSavedRules(store.state)].filter((text) => !wanted.has(text));
+      return [
+        ...added.map((text) => ({ text, isActive: true })),
+        ...removed.map((text) => ({ text, isActive: false })),
+      ];
+    },
+    describeOrigins: () =>
+      Object.fromEntries(
+        policies.entries
+          .filter(isEnforcedPolicy)
+          .map(({ text, status, author }) => [
+            formatAllowRule(parseCanonicalRule(text) as AllowRule),
+            status === 'signed'
+              ? `added by ${authority.nicknameOf(author as PeerName)}`
+              : "unsigned, but still enforced by this host; see 'weave status'",
+          ]),
+      ),
+  };
+}
+
+const createRuleFormat = (domain: string): PolicyFormat => ({
+  type: 'rule',
+  subjectOf: (text) => parseCanonicalRule(text)?.to ?? null,
+  describeUnsigned: ({ text, status }) => {
+    const rule = parseCanonicalRule(text) as AllowRule;
+    const shown = formatAllowRule(rule);
+    // The advice puts each command in single quotes, which cannot be nested.
+    const args = formatRuleFileLine(rule, domain);
+    const problem =
+      status === 'lost'
+        ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`
+        : `the rule ${shown} is not signed with the current network password, but this host still enforces it`;
+    return createWarning(
+      'rule-unsigned',
+      `rules/${shown}`,
+      problem,
+      `restore it on an admin with 'weave allow ${args}', or discard it here with 'weave allow --remove ${args}'`,
+    );
+  },
+});
+
+const unknownRuleError = (): RequestError =>
+  new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");

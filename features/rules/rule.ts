@@ -1,0 +1,169 @@
+/**
+ * Parses and formats `weave allow` rules. Rules are stored and replicated in their canonical text
+ * form.
+ */
+
+import type { Protocol } from '../../host/filter/filter-rule.js';
+import { isUnicastNetwork } from '../../lib/core/cidr-validation.js';
+import { parseHostName, ROOT_DOMAIN } from '../../lib/core/domain-name.js';
+import { RequestError } from '../../lib/core/errors.js';
+import {
+  type Cidr,
+  formatCidr,
+  getAddressBitLength,
+  networkOf,
+  parseCidr,
+  parseIpOrNull,
+} from '../../lib/core/ip.js';
+import {
+  createValidatorFromParser,
+  truncateForErrorMessage,
+} from '../../lib/core/truncate-and-escape.js';
+
+export const ANY_SOURCE_KEYWORD = 'any';
+export const DENY_ALL_SOURCE_KEYWORD = 'nobody';
+export const MAX_RULES = 1000;
+/**
+ * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
+ */
+const MAX_NAME_CHARS = 100;
+
+export interface AllowRule {
+  /**
+   * The source that the rule allows. It is a DNS name without the domain, a CIDR, or one of the
+   * keywords `any` and `nobody`.
+   */
+  readonly from: string;
+  /** The destination that the rule protects. It is a DNS name without the domain, or a CIDR. */
+  readonly to: string;
+  /** The allowed protocol and port range, or null for all ports and protocols. */
+  readonly ports: {
+    readonly protocol: Protocol;
+    readonly first: number;
+    readonly last: number;
+  } | null;
+}
+
+const invalid = (text: string): RequestError => new RequestError('rule-invalid', text);
+
+export const isNamedEndpoint = (endpoint: string): boolean =>
+  !endpoint.includes('/') &&
+  endpoint !== ANY_SOURCE_KEYWORD &&
+  endpoint !== DENY_ALL_SOURCE_KEYWORD;
+
+/** Parses a rule's source or target as a CIDR. Returns null if it is a name. */
+export const parseEndpointCidr = (endpoint: string): Cidr | null =>
+  endpoint.includes('/') ? parseCidr(endpoint) : null;
+
+/**
+ * Parses a rule from its command-line arguments.
+ * @param target For example `db`, `db:53/udp`, `db:8000-8010`, `192.0.2.0/24:80` or
+ *   `[2001:db8::/64]:80`.
+ * @param domain The network's DNS domain, which is stripped from names.
+ * @throws {RequestError} `rule-invalid`
+ */
+export function parseRule(source: string, target: string, domain = ROOT_DOMAIN): AllowRule {
+  const [, host = target, port] =
+    /^\[(.*)\](?::(.*))?$/.exec(target) ?? /^([^:]*):([^:]*)$/.exec(target) ?? [];
+  const from = parseRuleEndpoint(source, domain);
+  const to = parseRuleEndpoint(host, domain);
+  if (to === ANY_SOURCE_KEYWORD || to === DENY_ALL_SOURCE_KEYWORD) {
+    throw invalid(`"${to}" can't be a target: name the workload, host or network to protect`);
+  }
+  if (from === DENY_ALL_SOURCE_KEYWORD && port !== undefined) {
+    throw invalid(
+      `rules cannot block individual ports; allow the ports that ${to} needs, and all others are blocked`,
+    );
+  }
+  return { from, to, ports: port === undefined ? null : parsePorts(port, target) };
+}
+
+function parseRuleEndpoint(text: string, domain: string): string {
+  const ip = parseIpOrNull(text);
+  const cidr = ip === null ? text : `${ip}/${getAddressBitLength(ip)}`;
+  if (cidr.includes('/') && createValidatorFromParser(parseCidr)(cidr)) {
+    const network = networkOf(parseCidr(cidr));
+    if (!isUnicastNetwork(network))
+      throw invalid(`${text} is not a valid unicast address or network`);
+    if (network.prefixLength > 0) return formatCidr(network);
+    throw invalid(
+      `${text} matches every address; use "${ANY_SOURCE_KEYWORD}" as the source, or specify a smaller network`,
+    );
+  }
+  const name = stripDnsDomain(text, domain);
+  if (name.length > MAX_NAME_CHARS) {
+    throw invalid(
+      `a name in a rule is limited to ${MAX_NAME_CHARS} characters without the domain; give "${truncateForErrorMessage(text)}" a shorter alias`,
+    );
+  }
+  if (!/^(?![\d.]+$)\w[\w.-]*$/.test(name) || !createValidatorFromParser(parseHostName)(text)) {
+    throw invalid(
+      `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
+    );
+  }
+  if (!isNamedEndpoint(name) && name !== stripDnsDomain(text, ROOT_DOMAIN))
+    throw invalid(`"${name}" is a keyword, so rules cannot refer to ${text}; use another name`);
+  return name;
+}
+
+/**
+ * Converts a name to lower case and removes the DNS domain, so `DB.weave.local.` becomes `db`.
+ * `domain` must be in lower case and end with a dot.
+ */
+export function stripDnsDomain(name: string, domain: string): string {
+  const full = name.toLowerCase().replace(/\.?$/, ROOT_DOMAIN);
+  return full.slice(0, full.endsWith(`.${domain}`) ? -domain.length - 1 : -1);
+}
+
+function parsePorts(text: string, target: string): AllowRule['ports'] {
+  const [, low, high = low, protocol = 'tcp'] =
+    /^(\d{1,5})(?:-(\d{1,5}))?(?:\/(tcp|udp|sctp))?$/i.exec(text) ?? [];
+  const first = Number(low);
+  const last = Number(high);
+  if (first > 0 && first <= last && last < 65_536) {
+    return { protocol: protocol.toUpperCase() as Protocol, first, last };
+  }
+  throw invalid(
+    `expected a port like 5432, 53/udp or 8000-8010 in "${truncateForErrorMessage(target)}"`,
+  );
+}
+
+const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
+  first === last ? `${first}` : `${first}-${last}`;
+
+/** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */
+export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
+  `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`;
+
+/**
+ * Parses a rule in the format that `formatCanonicalRule` produces. Returns null unless the text is
+ * exactly in that format.
+ */
+export function parseCanonicalRule(text: string): AllowRule | null {
+  const [source = '', target = ''] = text.split(' ');
+  const rule = createValidatorFromParser(() => parseRule(source, target))(text)
+    ? parseRule(source, target)
+    : null;
+  return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
+}
+
+/** Parses canonical rule texts, skips the invalid ones, and sorts the rules by target. */
+export const parseAndSortRules = (texts: Iterable<string>): AllowRule[] =>
+  [...texts]
+    .flatMap((text) => parseCanonicalRule(text) ?? [])
+    .sort((a, b) =>
+      `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
+    );
+
+/** Formats a rule as the arguments of `weave allow`, such as `web db:53/udp`. */
+export function formatRuleArguments({ from, to, ports }: AllowRule): string {
+  if (ports === null) return `${from} ${to}`;
+  const protocol = ports.protocol === 'TCP' ? '' : `/${ports.protocol.toLowerCase()}`;
+  const service = `:${formatPortRange(ports)}${protocol}`;
+  // The quotes keep the shell from expanding the brackets around an IPv6 network.
+  return to.includes(':') ? `${from} '[${to}]${service}'` : `${from} ${to}${service}`;
+}
+
+/** Formats a rule for display, such as `web -> db tcp/5432`. */
+export const formatAllowRule = ({ from, to, ports }: AllowRule): string =>
+  `${from} -> ${to}${ports === null ? '' : ` ${ports.protocol.toLowerCase()}/${formatPortRange(ports)}`}`;

@@ -1,0 +1,77 @@
+/** Defines the `weave allow` section of `state.json`. */
+import * as z from 'zod';
+import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
+
+const peerName = z
+  .int()
+  .min(0)
+  .transform((name) => name as PeerName);
+
+const ip = z.string().transform((text, context) => {
+  const address = parseIpOrNull(text);
+  if (address === null) context.addIssue('expected an IP address');
+  return address as Ip;
+});
+export const ruleNameSchema = z.string().regex(/^\w[\w.-]{0,253}$/);
+
+/** An address record or a CNAME. Names are in lower case, without the DNS domain. */
+export const staticRecordSchema = z.object({
+  name: ruleNameSchema,
+  data: z.union([ip, ruleNameSchema]),
+});
+export type StaticRecord = z.infer<typeof staticRecordSchema>;
+
+/** The ID of a host key, or null if the host has no certificate. */
+const keyId = z
+  .string()
+  .regex(/^[\da-f]{32}$/)
+  .nullable()
+  .default(null);
+
+export const savedRecordSchema = staticRecordSchema.extend({
+  origin: peerName,
+  keyId,
+  /** The host that passed the record on, or null if this host saw the original. */
+  relay: z.object({ origin: peerName, keyId }).nullable().default(null),
+  /** The address for which the publisher had authority, or null if it had authority for all. */
+  scope: ip.nullable(),
+  /** Set if this host published the record without that authority, so other hosts ignore it. */
+  isLocalOnly: z.literal(true).optional(),
+});
+export type SavedRecord = z.infer<typeof savedRecordSchema>;
+
+export const formerNameSchema = z.object({ name: ruleNameSchema, address: ip });
+export type FormerName = z.infer<typeof formerNameSchema>;
+
+/** Everything that this host remembers about the names in its rules. See rule-name-tracker.ts. */
+const ruleNamesSchema = z.object({
+  /** The `weave dns-add` records that lead to a target, oldest first. */
+  records: z.array(savedRecordSchema).default([]),
+  /** The saved records that an operator deleted on this host. */
+  deletions: z.array(staticRecordSchema).default([]),
+  /** The names under which this host is protected. */
+  hostNames: z.array(z.string()).default([]),
+  /** This host's latest name, and whether it is barred from selecting rules. */
+  hostLabel: z.object({ label: z.string(), isIgnored: z.boolean() }).nullable().default(null),
+  /** The names under which each workload is protected, oldest workload first. */
+  workloads: z.array(z.tuple([z.string(), z.array(z.string())])).default([]),
+  /** The name of each protected VM, oldest VM first. */
+  vms: z.array(z.tuple([z.string(), z.string()])).default([]),
+  /**
+   * The first owner of each DNS name that a rule uses as its source. The owner is a host's peer
+   * name, or null if the name first belonged to a workload.
+   */
+  sourceOwners: z.array(z.tuple([z.string(), peerName.nullable()])).default([]),
+});
+export type RuleNamesState = z.infer<typeof ruleNamesSchema>;
+export const EMPTY_RULE_NAMES: RuleNamesState = ruleNamesSchema.parse({});
+
+export const allowRulesStateSchema = z.object({
+  /** The access rules. They are enforced even if `members.json` is lost. */
+  signedRules: savedPoliciesSchema,
+  ruleNames: ruleNamesSchema.default(EMPTY_RULE_NAMES),
+});
+
+export type AllowRulesState = z.infer<typeof allowRulesStateSchema>;

@@ -1,0 +1,233 @@
+/** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
+import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
+import type { PolicyExplanationReply } from './network-policy-endpoints.js';
+
+export const AllowRuleEndpoints = {
+  change: definePostEndpoint<AllowRuleChangeRequest, AllowRuleChangeReply>('/rules'),
+  /** Makes the rules equal to a rule file, or compares them with it. */
+  applyFile: definePostEndpoint<RuleFileRequest, RuleFileReply>('/rules/file'),
+  /** Returns the current rules as a rule file. */
+  exportFile: defineGetEndpoint<{ readonly text: string }>('/rules/file'),
+  /** Sends each local target a packet that no rule allows, and reports what the kernel does. */
+  probe: definePostEndpoint<object, { readonly results: readonly RuleTargetProbeResult[] }>(
+    '/rules/probe',
+  ),
+  /** Counts the neighbours that have confirmed the last rule or approval signed on this host. */
+  confirmations: defineGetEndpoint<{ readonly count: number }>('/rules/confirmations'),
+  /**
+   * Explains whether the rules allow a connection. `from` and `to` are addresses or peer names.
+   * The reply is null if there are no rules.
+   */
+  explain: defineGetEndpoint<PolicyExplanationReply | null, 'from' | 'to' | 'port'>(
+    '/rules/explain',
+    {
+      query: ['from', 'to', 'port'],
+    },
+  ),
+};
+
+export const LanRouteEndpoints = {
+  list: defineGetEndpoint<readonly AdvertisedRouteInfo[]>('/routes'),
+  change: definePostEndpoint<LanRouteChangeRequest, LanRouteChangeReply>('/routes'),
+};
+
+/** Body of `POST /rules`. */
+export interface AllowRuleChangeRequest {
+  readonly from: string;
+  /** The destination, as `TO[:PORT]`. */
+  readonly to: string;
+  readonly action: 'add' | 'remove';
+  /** Whether to report the effect of the change without applying it. */
+  readonly isDryRun?: boolean | undefined;
+}
+
+export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
+  /** The rule as a line of a rule file if it is newly added, and otherwise an empty list. */
+  readonly added: readonly string[];
+  /** The rule in the same format if it is newly removed, and otherwise an empty list. */
+  readonly removed: readonly string[];
+  readonly target: string;
+  /**
+   * All rules that apply to the destination after the change, each formatted like `web -> db
+   * tcp/5432`.
+   */
+  readonly rules: readonly string[];
+  /** Names in the rule that do not currently resolve to an address. */
+  readonly unknown: readonly string[];
+  /** The rule to write instead if those names exist within a Compose project, or else null. */
+  readonly advice: string | null;
+  /** Why the target's name selects nothing although it is in DNS, or null if that is not so. */
+  readonly untrustedTarget: { readonly reason: string; readonly fix: string } | null;
+  /** Whether the target is a network that lies outside the overlay and all offered routes. */
+  readonly isExternal: boolean;
+}
+
+/** Body of `POST /rules/file`. */
+export interface RuleFileRequest {
+  /** The content of the file. See features/rules/rule-file.ts. */
+  readonly text: string;
+  /**
+   * `check` and `preview` both report the difference without applying it. Only `check` is allowed
+   * on a worker.
+   */
+  readonly mode: 'check' | 'preview' | 'apply';
+}
+
+export interface RuleFileReply extends AllowRuleChangeEffect {
+  /** The rules that only the file has, formatted as lines of the file. */
+  readonly added: readonly string[];
+  /** The rules that the file lacks, in the same format. */
+  readonly removed: readonly string[];
+  /** The targets that lose their last rule. */
+  readonly opened: readonly string[];
+  /** The number of distinct rules in the file. */
+  readonly count: number;
+  /** The rules in the file that currently match nothing. */
+  readonly unmatched: readonly UnmatchedRule[];
+}
+
+export interface UnmatchedRule {
+  /** The rule, formatted like `web -> db tcp/5432`. */
+  readonly Rule: string;
+  /** The rule as the arguments of `weave allow`, without quotes. */
+  readonly Arguments: string;
+  /**
+   * The side that matches nothing. If it is the target, the rule protects nothing. If it is the
+   * source, the rule allows nothing.
+   */
+  readonly Side: 'source' | 'target';
+  /** The name or network on that side. */
+  readonly Endpoint: string;
+  /** `untrusted` marks a name that exists but is ignored. For the others, see absent-hosts.ts. */
+  readonly Cause: 'missing' | 'unreachable' | 'unchecked' | 'untrusted';
+  readonly Reason: string;
+  /** How to make the rule match. Present for an untrusted target or a missing Compose project. */
+  readonly Fix?: string;
+}
+
+/** The result of sending a local target a TCP SYN that no rule allows. */
+export interface RuleTargetProbeResult {
+  readonly target: string;
+  readonly from: string;
+  readonly to: string;
+  readonly port: number;
+  /** `unknown` means that the probe was not sent, or vanished without a firewall verdict. */
+  readonly outcome: 'dropped' | 'accepted' | 'unknown';
+}
+
+export interface AllowRuleChangeEffect {
+  /** Whether the change is signed with the CA key, in which case other hosts confirm it. */
+  readonly isSigned: boolean;
+  /**
+   * The clients that have open TCP connections to the destination and would be blocked by the
+   * change. Only connections that this host knows about are considered.
+   */
+  readonly deniedConnections: readonly string[];
+  /**
+   * The hosts that this change would restrict for the first time. A restricted host only accepts
+   * overlay traffic that matches an allow rule.
+   */
+  readonly restrictedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
+}
+
+/** The `weave allow` section of the report. It is only present while there are rules. */
+export interface AllowRulesReport {
+  readonly Rules: readonly string[];
+  /** Where each entry of `Rules` comes from, such as `added by host1`. */
+  readonly Origins?: Readonly<Record<string, string>>;
+  /** The rules that currently match nothing. It is empty until the names have been synchronised. */
+  readonly Unmatched: readonly UnmatchedRule[];
+  /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
+  readonly Unenforced: readonly string[];
+  /**
+   * Warnings about name changes. There is one for each target that is still protected under a
+   * former name, and one for each host or workload that has taken a name without getting its rules.
+   */
+  readonly NameWarnings?: readonly string[];
+  /**
+   * Traffic denied on this host in the last hour, newest first. During a packet flood, not every
+   * packet is counted.
+   */
+  readonly Denied: readonly { readonly Text: string; readonly Packets: number }[];
+}
+
+/** The argument of `weave route add` that makes a host an exit to the Internet. */
+export const EXIT_ROUTE = 'default';
+
+/** Body of `POST /routes`. */
+export interface LanRouteChangeRequest {
+  /** A network in CIDR notation. `add` and `remove` also take `EXIT_ROUTE`. */
+  readonly network: string;
+  /**
+   * `add` and `remove` change this host's offer. `approve` and `revoke` change an approval.
+   * `accept` and `decline` choose whether this host uses the route.
+   */
+  readonly action: 'add' | 'remove' | 'approve' | 'revoke' | 'accept' | 'decline';
+  /**
+   * The site name for `weave route add`. Gateways with the same site name are connected to the same
+   * LAN, and can fail over to each other.
+   */
+  readonly site?: string | undefined;
+  /** Whether the gateway masquerades traffic on an added route. The default is true. */
+  readonly masquerade?: boolean | undefined;
+  /** The gateway's nickname or peer name, for `approve` and `revoke`. */
+  readonly gateway?: string | undefined;
+}
+
+export interface LanRouteChangeReply {
+  /** False if the requested state already held. */
+  readonly changed: boolean;
+  /** Whether an approval was changed with the CA key, in which case other hosts confirm it. */
+  readonly isSigned: boolean;
+}
+
+/** A gateway that offers a network, is approved for it, or both. */
+export interface RouteGatewayInfo {
+  /** The gateway's nickname, or its peer name if the nickname is unknown or ambiguous. */
+  readonly gateway: string;
+  readonly isOffered: boolean;
+  /** The admin that approved the gateway, or null if the offer is waiting for approval. */
+  readonly approvedBy: string | null;
+}
+
+/** The route to the overlay that a LAN needs if its gateway does not masquerade. */
+export interface ReturnRoute {
+  /** The gateway's nickname. */
+  readonly gateway: string;
+  /** The overlay's IPv4 subnets, in CIDR notation. */
+  readonly subnets: readonly string[];
+  /** The gateway's address on the LAN, or null if it has none. */
+  readonly via: string | null;
+}
+
+/** Returns the instruction for adding a return route, as a clause to embed in a sentence. */
+export function formatReturnRouteAdvice({ gateway, subnets, via }: ReturnRoute): string {
+  const advice = `add a static route to ${subnets.join(' and ')} via ${via ?? gateway} on that network's router or VPN clients`;
+  const command = subnets.map((subnet) => `ip route replace ${subnet} via ${via}`).join('; ');
+  return via === null ? advice : `${advice}; on Linux, '${command}' adds it until the next reboot`;
+}
+
+/** An external network that is offered or approved, as listed by `/routes`. */
+export interface AdvertisedRouteInfo {
+  readonly network: string;
+  /** Nicknames of the usable gateways. The first is the active gateway. */
+  readonly gateways: readonly string[];
+  /** The peer name of the active gateway, or null if there is none. */
+  readonly activeGateway: string | null;
+  /** Nicknames of the gateways that would be used, but are unreachable or have lost their LAN. */
+  readonly unavailable: readonly string[];
+  /** Nicknames of the gateways that are not used, because they may lead to a different LAN. */
+  readonly otherSites: readonly string[];
+  /** The offers and approvals for this network. It is empty if the network has no password. */
+  readonly approvals: readonly RouteGatewayInfo[];
+  /** One message for each host that cannot fully use the route, explaining why. */
+  readonly exceptions: readonly string[];
+  /** One entry for each of `gateways` that does not masquerade, in the same order. */
+  readonly returnRoutes: readonly ReturnRoute[];
+}
+
+export const formatDeniedTraffic = ({
+  Text,
+  Packets,
+}: AllowRulesReport['Denied'][number]): string =>
+  `${Text} (${Packets} ${Packets === 1 ? 'packet' : 'packets'})`;

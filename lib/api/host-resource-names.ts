@@ -1,0 +1,136 @@
+/**
+ * Names of the interfaces, tables and files that the router creates on its host. `weave reset
+ * --force` uses them to clean up when no router is running.
+ * Source: docs/weave-net-2/host-network.md 3.
+ */
+export const DEFAULT_BRIDGE_NAME = 'weave';
+/** Name prefix of the interfaces that belong to Weave Net, including Weave Net 2. */
+export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
+/**
+ * The name prefix of the bridge ports that lead to other hosts (the TAP and VXLAN devices). All
+ * other interfaces that start with the prefix above belong to workloads.
+ */
+export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
+/**
+ * Name of the router's main nftables table. It exists in the ip and ip6 families on the host, and
+ * in the ip family in each workload's namespace.
+ */
+export const NFT_TABLE = 'weave';
+/** The nftables table that limits what a host routes for other hosts (bridge, ip and ip6). */
+export const TRANSIT_NFT_TABLE = 'weave-transit';
+/** The nftables table of a host that uses an exit node (ip and ip6). */
+export const EXIT_NFT_TABLE = 'weave-exit';
+/** Temporary nftables table that exists while the firewall or the rule targets are being probed. */
+export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
+/** The nftables table for Kubernetes network policies (families inet and bridge). */
+export const NPC_NFT_TABLE = 'weave-npc';
+/** The nftables table that restricts what each bridge port may send (family bridge). */
+export const BRIDGE_PORT_NFT_TABLE = 'weave-ports';
+/** The NFLOG group through which the bridge port table passes DHCP requests to the router. */
+export const DHCP_NFLOG_GROUP = 22350;
+/** The NFLOG group through which that table reports VMs' packets that exceed the bridge's MTU. */
+export const OVERSIZED_NFLOG_GROUP = 22351;
+/**
+ * The nftables table for `weave allow` (families inet and bridge). It exists only while there are
+ * rules.
+ */
+export const ALLOW_RULES_NFT_TABLE = 'weave-rules';
+
+/**
+ * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.
+ */
+export const ROUTING_RULE_PROTOCOL_ID = 87;
+/**
+ * ID of the policy routing table for reply traffic. The number is "WN" in ASCII. See
+ * host/linux/reply-routes.ts.
+ */
+export const REPLY_ROUTING_TABLE = 0x574e;
+/** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
+export const UNDERLAY_ROUTING_TABLE = 0x574f;
+/** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
+export const LAN_ROUTING_TABLE = 0x5750;
+/**
+ * IDs of the routing tables for `weave route use`. See features/gateway/exit-node/exit-routes.ts.
+ */
+export const EXIT_ROUTING_TABLE = 0x5751;
+export const EXIT_DNS_ROUTING_TABLE = 0x5752;
+
+/** Unix sockets on which Docker discovers the network plugins. */
+export const DOCKER_PLUGIN_SOCKET_PATHS = {
+  network: '/run/docker/plugins/weave.sock',
+  mesh: '/run/docker/plugins/weavemesh.sock',
+} as const;
+
+/** Reports whether a systemd unit file starts this router rather than, for example, Weave Net 2. */
+export const isWeaveRouterUnit = (unitFile: string): boolean =>
+  /^ExecStart=.*(\/weaver|\/router\/main\.js)\b/m.test(unitFile);
+
+/** Matches the paths that the unit's `ProtectHome` and `PrivateTmp` hide from the router. */
+const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
+
+/** Returns an error message if an option names a path that the systemd service cannot access. */
+export function findOptionHiddenFromService(options: readonly string[]): string | null {
+  const hidden = options.find((option) => HIDDEN.test(option));
+  if (hidden === undefined) return null;
+  return `${hidden} is not accessible to the systemd service, which cannot read /home, /root or /tmp; put the files in /etc/weave`;
+}
+
+/** Names of the router's state files. Each path is `--db-prefix` followed by the name. */
+export const StateFileName = {
+  lock: 'lock',
+  router: 'state.json',
+  /** An empty file that shows that `state.json` has existed, so that its deletion is noticed. */
+  routerMarker: 'has-state',
+  addresses: 'ipam.json',
+  addressJournal: 'ipam.journal',
+  joinTokens: 'join-tokens.json',
+  /** The file that stores the host's 32-byte private key. See lib/api/join/io/host-key-file.ts. */
+  hostKey: 'host-key',
+  /**
+   * The file that stores the network's keys and certificates, and on an admin also the password.
+   * See features/membership/membership-store.ts.
+   */
+  members: 'members.json',
+  /** The file that stores the result of `weave join` until the router has applied it. */
+  pendingJoin: 'pending-join.json',
+  /** The file that makes `weave join` safe to repeat. See lib/api/join/io/join-history.ts. */
+  joinHistory: 'join-history.json',
+  /**
+   * The file that stores the DNS names, attachments and addresses of local workloads. See
+   * workloads/registry/workload-store.ts.
+   */
+  workloads: 'workloads.json',
+  /**
+   * An empty file that exists while this host uses an exit node. It keeps Internet traffic blocked
+   * if `state.json` is lost.
+   */
+  exitNodeMarker: 'uses-exit-node',
+  /** The file in which the Weave Net container on a Kubernetes node stores its cluster state. */
+  cluster: 'cluster.json',
+  /** The file that stores the bridge's IP addresses on a Kubernetes node. */
+  bridge: 'bridge.json',
+  /** The file that records why the router last exited. It contains a `RouterExitRecord` as JSON. */
+  exitReason: 'exit-reason.json',
+} as const;
+
+/**
+ * The directory for the state files of a temporary test router. Such a router is started to check
+ * new settings before the running router is replaced. See router/upgrade/dry-run.ts.
+ */
+export const DRY_RUN_DIRECTORY = 'dry-run';
+
+export interface RouterExitRecord {
+  /** The router's PID and start time. */
+  readonly process: string;
+  /**
+   * The reason why the router exited. Ignore this field while the process identified by `process`
+   * is still running.
+   */
+  readonly reason: string;
+}
+
+/**
+ * Names of the Weave Net 2 database files on standalone hosts and on Kubernetes nodes. Each path is
+ * `--db-prefix` followed by the name.
+ */
+export const LEGACY_DATABASE_FILES = ['data.db', '-netdata.db'] as const;

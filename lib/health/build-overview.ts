@@ -1,0 +1,322 @@
+/**
+ * Builds the dashboard's overview from the router's report. The types are in
+ * lib/api/network-overview.ts.
+ */
+
+import { createMemberLabeler } from '../api/host-labels.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
+import { buildMulticastStatusRows } from '../api/multicast-status-rows.js';
+import {
+  type FrameDropSummary,
+  type HostStatusSummary,
+  MAX_HEALTHY_LINKS_IN_OVERVIEW,
+  type NetworkOverview,
+  OverviewLinkState,
+  type PeerConnectionSummary,
+} from '../api/network-overview.js';
+import type { PeerStatusReport, RouterStatusReport } from '../api/status-report.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../api/workload-endpoints.js';
+import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
+import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-reason-descriptions.js';
+import {
+  assessHostHealth,
+  HOST_AREA,
+  type HostHealth,
+  isUnencryptedConnection,
+  levelOf,
+  listRemovals,
+} from './host-health.js';
+import { listWorkloads } from './list-workloads.js';
+import { lossPercentOf } from './packet-loss.js';
+import { problemsOf } from './problem-list.js';
+import { summarizeHealth } from './summarize-health.js';
+import { summarizeRoutes, summarizeRules } from './summarize-rules-and-routes.js';
+
+/** Maximum number of removed hosts to list. */
+const MAX_REMOVED = 20;
+/** Maximum number of problems to list. A network partition causes one for every host. */
+const MAX_PROBLEMS = 20;
+
+/** Builds the network overview that the dashboard displays. */
+export function buildDashboardOverview(
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
+  events: NetworkOverview['events'] = [],
+): NetworkOverview {
+  const extras = report.WeaveNet;
+  const classified = assessHostHealth(report);
+  const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
+  const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
+  const workloads = listWorkloads(report, attachments);
+  const names = new Map(
+    workloads.flatMap(({ name, addresses, state }) =>
+      state === 'down' ? [] : addresses.map((address) => [address, name] as const),
+    ),
+  );
+  const problems = problemsOf(report);
+  const bySubject = new Map(
+    classified.map(({ nickname }, index) => [`${HOST_AREA}/${nickname}`, index]),
+  );
+  // Nicknames are not always unique, so prefer the host that has this very problem.
+  const hostOf = (problem: Problem): number => {
+    const id = identifyProblem(problem);
+    const index = classified.findIndex(
+      (host) => host.problem !== null && identifyProblem(host.problem) === id,
+    );
+    return index >= 0 ? index : (bySubject.get(problem.subject) ?? 0);
+  };
+  return {
+    version: report.Version,
+    summary: summarizeHealth(classified, problems),
+    problems: problems
+      .slice(0, MAX_PROBLEMS)
+      .map((problem) => ({ ...problem, host: hostOf(problem) })),
+    hosts: hostsOf(report, classified, counts, attachments, namedHosts(report)),
+    links,
+    removed: removedHosts(report),
+    events,
+    workloads: workloads.map(({ peer, records: _, attachments: __, cidrs: ___, ...workload }) => ({
+      ...workload,
+      host: indexOf.get(peer) ?? null,
+    })),
+    rules: summarizeRules(report),
+    denied: (extras?.Rules?.Denied ?? []).map(({ Text, Packets }) => ({
+      flow: Text,
+      packets: Packets,
+    })),
+    routes: summarizeRoutes(report),
+    groups: buildMulticastStatusRows(extras?.Multicast),
+    drops: dropsOf(report),
+    flows:
+      extras?.Flows?.map(({ Source, Destination, Service, BytesPerSecond }) => ({
+        from: names.get(Source) ?? Source,
+        to: names.get(Destination) ?? Destination,
+        service: Service,
+        bytesPerSecond: BytesPerSecond,
+      })) ?? null,
+  };
+}
+
+/**
+ * The part of the network overview that is needed to record events and history. It omits the links
+ * between hosts and their overlay names and addresses, which are expensive in a large network.
+ */
+export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts'> {
+  /** The problems of the local host. Those of other hosts are in `hosts`. */
+  readonly problems: readonly Problem[];
+  /**
+   * Peer names of the hosts that are reached through another host, because a direct connection to
+   * them failed.
+   */
+  readonly relayedPeers: ReadonlySet<string | null>;
+  /** Peer names of the hosts that were removed from the network. */
+  readonly removedPeers: ReadonlySet<string>;
+  /** The current run of each host in the topology, by peer name. */
+  readonly runs: ReadonlyMap<string | null, HostRun>;
+}
+
+export interface HostRun {
+  /** The router's UID, which changes whenever the router starts. */
+  readonly uid: string;
+  readonly bootId: string | null;
+}
+
+export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapshot {
+  const classified = assessHostHealth(report);
+  const failed = classified.filter(
+    ({ state, connectionIndex }) => state === 'relayed' && connectionIndex !== null,
+  );
+  const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
+  const bootIds = new Map(report.WeaveNet?.Routers?.map(({ Peer, BootId }) => [Peer, BootId]));
+  return {
+    version: report.Version,
+    hosts: hostsOf(report, classified, [], [], new Map()),
+    runs: new Map(
+      report.Router.Peers?.map(({ Name, UID }) => [
+        Name,
+        { uid: `${UID}`, bootId: bootIds.get(Name) ?? null },
+      ]),
+    ),
+    removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
+    problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
+    relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
+  };
+}
+
+function hostsOf(
+  report: RouterStatusReport,
+  classified: readonly HostHealth[],
+  linkCounts: readonly number[],
+  attachments: readonly WorkloadAttachmentInfo[],
+  named: ReturnType<typeof namedHosts>,
+): HostStatusSummary[] {
+  const { IPAM: ipam, WeaveNet: extras } = report;
+  const [cidr] =
+    attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
+  const holders = extras?.Members?.Hosts.filter(({ Status }) => Status !== 'shadowed');
+  const members = new Map(holders?.map((holder) => [holder.Peer, holder]));
+  const legacy = new Set(extras?.Members?.LegacyPeers.map(({ Peer }) => Peer));
+  const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
+  const routers = new Map(extras?.Routers?.map((router) => [router.Peer, router]));
+  const traffic = new Map(
+    (extras?.DataPlane?.Traffic ?? []).map((totals) => [totals.Peer, totals]),
+  );
+  return classified.map(({ name, nickname, state, problem, connectionIndex }, index) => {
+    const entry = named.get(name ?? '');
+    const router = routers.get(name ?? '');
+    const owner = owners.get(name ?? '');
+    const member = members.get(name ?? '');
+    const isLegacy = legacy.has(name ?? '') && router === undefined;
+    const used = owner === undefined ? null : owner.Addresses - owner.Free;
+    return {
+      name,
+      nickname,
+      state,
+      level: levelOf({ problem }),
+      problem: problem?.message ?? '',
+      address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
+      dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
+      fingerprint: member?.Fingerprint ?? null,
+      role: isLegacy ? 'admin' : (member?.Role ?? null),
+      isLegacy,
+      version: router?.Version ?? null,
+      uptimeSeconds: router?.UptimeSeconds ?? null,
+      addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
+      linkCount: linkCounts[index] ?? 0,
+      path:
+        connectionIndex === null ? null : pathOf(report, connectionIndex, traffic.get(name ?? '')),
+    };
+  });
+}
+
+function removedHosts(report: RouterStatusReport): string[] {
+  const members = report.WeaveNet?.Members ?? null;
+  if (members === null) return [];
+  const labelOf = createMemberLabeler(members);
+  return listRemovals(report)
+    .filter(({ Reason }) => Reason !== 'expired')
+    .slice(-MAX_REMOVED)
+    .map(({ Peer, RemovedBy }) => `${labelOf(Peer)} by ${labelOf(RemovedBy)}`);
+}
+
+/**
+ * Returns each host's DNS name and address, by peer name. A Weave Net 2 host has a DNS name only if
+ * one was set with `weave expose -h`.
+ */
+function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
+  const exposed = (dns?.Entries ?? [])
+    .filter(
+      ({ ContainerID, Tombstone }) => ContainerID === EXPOSE_PSEUDO_CONTAINER_ID && Tombstone === 0,
+    )
+    // A host may have both an IPv4 and an IPv6 entry, and the IPv4 entry is listed first. Reverse
+    // the list so that the IPv4 entry overwrites the IPv6 entry in the map below.
+    .reverse()
+    .map(({ Origin: Peer, Hostname, Address }) => ({ Peer, Hostname, Address }));
+  return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
+}
+
+type Traffic = NonNullable<
+  NonNullable<RouterStatusReport['WeaveNet']>['DataPlane']
+>['Traffic'][number];
+
+function pathOf(
+  { Router: router, WeaveNet: extras }: RouterStatusReport,
+  index: number,
+  traffic: Traffic | undefined,
+): PeerConnectionSummary | null {
+  const { Address: underlay = '', State, Attrs = null } = router.Connections?.[index] ?? {};
+  if (State !== 'established') return null;
+  const { Overlay = null, RoundTrip = null } = extras?.Connections[index] ?? {};
+  const mtu = Attrs?.['mtu'];
+  return {
+    underlay,
+    overlay: Overlay,
+    encrypted: !isUnencryptedConnection(Attrs, router.Encryption),
+    mtu: typeof mtu === 'number' ? mtu : null,
+    milliseconds: RoundTrip?.Milliseconds ?? null,
+    lossPercent: lossPercentOf(extras?.Connections[index]),
+    bytesSent: traffic?.BytesSent ?? 0,
+    bytesReceived: traffic?.BytesReceived ?? 0,
+  };
+}
+
+/**
+ * Determines the state of the link between each pair of hosts, and counts each host's working
+ * links. Both ends normally report a link. If only one end reports it, the link is classified as
+ * one-way.
+ */
+function linksOf(
+  peers: readonly PeerStatusReport[],
+  indexOf: ReadonlyMap<string | null, number>,
+): { readonly links: number[]; readonly counts: number[] } {
+  const counts = new Array<number>(indexOf.size).fill(0);
+  // A large network can have a million connections, so each connection is packed into one integer:
+  // `2 * hostIndex + isEstablished`.
+  const [outgoing, incoming] = [0, 1].map(() => counts.map((): number[] => [])) as [
+    number[][],
+    number[][],
+  ];
+  for (const { Name, Connections } of peers) {
+    const from = indexOf.get(Name) as number;
+    for (const { Name: other, Established } of Connections ?? []) {
+      const to = indexOf.get(other);
+      if (to === undefined) continue;
+      outgoing[from]?.push(2 * to + Number(Established));
+      incoming[to]?.push(2 * from + Number(Established));
+    }
+  }
+  const working: number[] = [];
+  const failing: number[] = [];
+  /**
+   * The state of each outgoing connection of `host` (the loop variable below), indexed by the
+   * remote host: 0 for none, 1 for pending and 2 for established. The array is cleared after each
+   * iteration.
+   */
+  const reported = new Uint8Array(counts.length);
+  for (const host of counts.keys()) {
+    for (const code of outgoing[host] ?? []) reported[code >> 1] = 1 + (code & 1);
+    for (const code of incoming[host] ?? []) {
+      const other = code >> 1;
+      const works = reported[other] === 2 && (code & 1) === 1;
+      if (works) counts[host] = (counts[host] as number) + 1;
+      if (reported[other] === 0) failing.push(other, host, OverviewLinkState.oneWay);
+      else if (host > other) continue;
+      else if (!works) failing.push(host, other, OverviewLinkState.pending);
+      else if (working.length <= 3 * MAX_HEALTHY_LINKS_IN_OVERVIEW)
+        working.push(host, other, OverviewLinkState.works);
+    }
+    for (const code of outgoing[host] ?? []) reported[code >> 1] = 0;
+  }
+  return {
+    links: working.length > 3 * MAX_HEALTHY_LINKS_IN_OVERVIEW ? failing : [...failing, ...working],
+    counts,
+  };
+}
+
+const portOwner = (port: string): string =>
+  port.startsWith(OVERLAY_INTERFACE_NAME_PREFIX) ? 'other hosts' : `the workload on port ${port}`;
+
+/**
+ * Returns the counters of dropped frames, leaving out those that are zero. Drops that indicate a
+ * problem are listed before drops that are normal. Within each group, the highest count is first.
+ */
+function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
+  const byPlane = Object.entries(extras?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
+    const [text, isNormal] = DROP_REASON_DESCRIPTIONS[reason] ?? [reason, false];
+    return { text, count, isNormal };
+  });
+  const byPort = (extras?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
+    text: PORT_DROP_DESCRIPTIONS[Reason](portOwner(Port)),
+    count,
+    isNormal: false,
+  }));
+  const byRule = (extras?.Rules?.Denied ?? []).map(({ Text, Packets: count }) => {
+    return { text: `denied by allow rules: ${Text}`, count, isNormal: false };
+  });
+  return [...byPlane, ...byPort, ...byRule]
+    .filter(({ count }) => count > 0)
+    .sort((a, b) => Number(a.isNormal) - Number(b.isNormal) || b.count - a.count);
+}

@@ -1,0 +1,24 @@
+/** Helpers that parse router command lines for the Docker tests. */
+import assert from 'node:assert/strict';
+import { parseStartupAction } from '../../../../router/options/router-config.js';
+
+const start = (argv: readonly string[]) =>
+  parseStartupAction({
+    argv,
+    env: {},
+    readFile: (path) => ({ ok: false, isMissing: true, text: `${path} does not exist` }),
+    hostName: 'host1',
+    version: '3.0.0',
+  });
+
+export function parseRouterConfig(...argv: string[]) {
+  const request = start(argv);
+  assert.ok(request.kind === 'run', JSON.stringify(request));
+  return request.loaded.config;
+}
+
+export function routerConfigError(...argv: string[]): string {
+  const request = start(argv);
+  assert.ok(request.kind === 'exit' && request.code === 2, JSON.stringify(request));
+  return request.stderr;
+}

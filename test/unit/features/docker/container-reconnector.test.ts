@@ -1,0 +1,97 @@
+/**
+ * Tests recovery when the engine fails while a container is being reconnected to get a new address.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  ContainerReconnector,
+  type PendingContainerReconnect,
+} from '../../../../features/docker/container-reconnector.js';
+import { testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
+
+const SOCKET = '/run/docker.sock';
+const WEB: PendingContainerReconnect = {
+  engine: SOCKET,
+  container: { id: 'c'.repeat(64), name: 'web' },
+  network: 'n'.repeat(64),
+  aliases: ['www'],
+};
+
+function rig(stored: readonly PendingContainerReconnect[] = []) {
+  const state = {
+    isConnected: true,
+    exists: true,
+    hasNetwork: true,
+    fault: null as Error | null,
+    sockets: [SOCKET] as string[],
+    saved: [] as number[],
+    calls: [] as string[],
+  };
+  const env = testEnv();
+  const fail = (): void => {
+    if (state.fault !== null) throw state.fault;
+  };
+  const reconnections = new ContainerReconnector(stored, {
+    env,
+    save: async () => state.saved.push(reconnections.list().length),
+    engines: {
+      responsiveSockets: async () => state.sockets,
+      container: async () => (state.exists ? ({} as never) : null),
+      network: async () => (state.hasNetwork ? ({} as never) : null),
+      aliases: async () => new Map(state.isConnected ? [[WEB.network, []]] : []),
+      disconnect: async () => {
+        state.calls.push('disconnect');
+        state.isConnected = false;
+      },
+      connect: async (_socket, _network, _container, { aliases } = {}) => {
+        state.calls.push(`connect as ${aliases}`);
+        fail();
+        state.isConnected = true;
+      },
+    },
+  });
+  return { state, health: env.health, reconnections };
+}
+
+test('a failed attempt to reconnect a container is retried, and a warning is shown until it succeeds', async () => {
+  const { state, health, reconnections } = rig();
+  state.fault = new Error('no address is free');
+  const between = async (): Promise<void> => {
+    // A retry must do nothing here, or the container would get its old address back.
+    await reconnections.retry();
+    state.calls.push('released');
+  };
+  await assert.rejects(reconnections.start(WEB, between), /no address is free/);
+  assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
+  assert.deepEqual(state.saved, [1], 'the state was saved before the disconnect');
+  assert.match(
+    problemLines(health).join(),
+    /^failed to reconnect container web .*: no address is free; retrying$/,
+  );
+  await reconnections.retry();
+  assert.equal(problemLines(health).length, 1);
+  state.fault = null;
+  await reconnections.retry();
+  assert.deepEqual([state.isConnected, problemLines(health), state.saved], [true, [], [1, 0]]);
+  await reconnections.retry();
+  assert.equal(state.calls.length, 5);
+});
+
+test('a container reconnection interrupted by a router restart is resumed if it is still needed', async () => {
+  const next = rig([WEB]);
+  next.state.isConnected = false;
+  next.state.sockets = [];
+  await next.reconnections.retry();
+  assert.equal(next.reconnections.list().length, 1, 'the engine may be starting');
+  next.state.sockets = [SOCKET];
+  await next.reconnections.retry();
+  assert.deepEqual(next.state.calls, ['connect as www']);
+  for (const gone of [{ exists: false }, { hasNetwork: false }, { isConnected: true }]) {
+    const { state, reconnections } = rig([WEB]);
+    Object.assign(state, { isConnected: false, ...gone });
+    await reconnections.retry();
+    assert.deepEqual([state.calls, reconnections.list()], [[], []], JSON.stringify(gone));
+  }
+});

@@ -1,0 +1,176 @@
+/** Tests address conflicts, the default network and the shutdown of the Docker service. */
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
+import { type TestContext, test } from 'node:test';
+import {
+  DockerService,
+  type DockerServiceDeps,
+} from '../../../../features/docker/docker-service.js';
+import type { StoredLease } from '../../../../features/docker/state.js';
+import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { testEnv } from '../../../support/env.js';
+import { waitFor } from '../../../support/wait.js';
+import { parseRouterConfig } from './config-rig.js';
+
+const ADDRESS = '10.36.0.5';
+
+function makeService({
+  stored = [],
+  held = new Map(),
+  meshSocket = null,
+  engineSockets = [],
+}: {
+  readonly stored?: readonly StoredLease[];
+  readonly held?: Map<Ip, string>;
+  readonly meshSocket?: string | null;
+  readonly engineSockets?: readonly string[];
+}) {
+  const kept = new Map<string, () => unknown>();
+  const client = {
+    findOwner: (address: Ip) => held.get(address) ?? null,
+    freeIfOwnedBy: async (_: string, address: Ip) => void held.delete(address),
+  };
+  const service = new DockerService(
+    {
+      config: {
+        ...parseRouterConfig().docker,
+        meshSocket,
+        globalSocket: null,
+      },
+      bridge: 'weave',
+      engineSockets,
+    },
+    {
+      workloadStore: {
+        section: () => ({
+          loaded: { leases: stored, networks: [], reconnections: [], failedStarts: [] },
+          registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
+          markDirty: () => {},
+          waitUntilSaved: async () => null,
+        }),
+      },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
+      env: testEnv(),
+      names: null,
+    } as unknown as DockerServiceDeps,
+  );
+  return { service, leases: () => kept.get('leases')?.() };
+}
+
+test("a stopped container's address is released if another host is using the same address", async () => {
+  const held = new Map([[parseIp(ADDRESS), ADDRESS]]);
+  const lease: StoredLease = {
+    cidr: `${ADDRESS}/16`,
+    isReleased: true,
+    isExternal: false,
+    endpoint: null,
+    container: { id: 'c'.repeat(64), name: 'web', engine: '/run/docker.sock' },
+  };
+  const { service, leases } = makeService({ stored: [lease], held });
+  assert.deepEqual(leases(), [lease]);
+  assert.equal(await service.renumber(parseIp(ADDRESS)), null);
+  assert.deepEqual([leases(), held.size], [[], 0]);
+});
+
+test('the Docker plugin socket is not opened if Docker becomes available while the router is shutting down', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const asked: string[] = [];
+  let answer = (): void => {};
+  const engine = createServer((request, response) => {
+    asked.push(request.url ?? '');
+    answer = () => void response.end('{"Components":[]}');
+    if (asked.length > 1) answer();
+  });
+  const engineSocket = join(folder, 'engine.sock');
+  const meshSocket = join(folder, 'mesh.sock');
+  engine.listen(engineSocket);
+  await once(engine, 'listening');
+  t.after(() => engine.close());
+  const { service } = makeService({ meshSocket, engineSockets: [engineSocket] });
+  t.after(() => service.stop());
+  const listed = service.handleContainersListed();
+  await waitFor('the first request', 2000, () => asked.length > 0);
+  await service.stop();
+  answer();
+  await listed;
+  assert.deepEqual([asked.length, existsSync(meshSocket)], [1, false]);
+});
+
+/** Starts a fake engine. `respond` returns the body of a response, or null for status 404. */
+async function startEngine(t: TestContext, respond: (path: string) => unknown) {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const posted = new Map<string, Record<string, unknown>>();
+  const engine = createServer(async (request, response) => {
+    const path = request.url ?? '';
+    if (request.method === 'POST') posted.set(path, JSON.parse(await text(request)));
+    const body = request.method === 'POST' ? {} : respond(path);
+    response.writeHead(body === null ? 404 : 200).end(JSON.stringify(body));
+  });
+  const socket = join(folder, 'engine.sock');
+  await once(engine.listen(socket), 'listening');
+  t.after(() => engine.close());
+  return { folder, socket, posted };
+}
+
+test("the default network uses the driver that is named after the plugin's socket", async (t) => {
+  const { folder, socket, posted } = await startEngine(t, (path) => {
+    if (path === '/version') return {};
+    return path === '/networks/weave' ? null : [];
+  });
+  const { service } = makeService({
+    meshSocket: join(folder, 'mesh.sock'),
+    engineSockets: [socket],
+  });
+  t.after(() => service.stop());
+  await service.handleContainersListed();
+  assert.equal(posted.get('/networks/create')?.['Driver'], 'mesh');
+});
+
+/**
+ * Renumbers a container that stops in the meantime, so that it gets no new endpoint. Another
+ * container is on the same network.
+ * @param pings The number of `/version` requests that the engine answers.
+ */
+async function renumberStopping(t: TestContext, pings: number) {
+  let pingsLeft = pings;
+  const { socket, posted } = await startEngine(t, (path) => {
+    if (path === '/version') return pingsLeft-- > 0 ? {} : null;
+    if (path === '/networks/net')
+      return { Id: 'net', Name: 'weave', Driver: 'weavemesh', IPAM: {} };
+    const Networks = posted.size > 0 ? {} : { weave: { NetworkID: 'net', Aliases: ['www'] } };
+    const settings = { State: { Running: true }, Config: {}, HostConfig: {} };
+    return { Id: 'web', ...settings, NetworkSettings: { Networks } };
+  });
+  const leaseOf = (id: string, address: string): StoredLease => ({
+    cidr: `${address}/16`,
+    isReleased: false,
+    isExternal: false,
+    endpoint: { id, network: 'net', sandbox: '', hasMulticastRoute: false },
+    container: { id, name: id, engine: socket },
+  });
+  const { service } = makeService({
+    stored: [leaseOf('web', ADDRESS), leaseOf('db', '10.36.0.6')],
+    held: new Map([ADDRESS, '10.36.0.6'].map((address) => [parseIp(address), address])),
+    engineSockets: [socket],
+  });
+  const address = await service.renumber(parseIp(ADDRESS));
+  return { address, connected: posted.get('/networks/net/connect') };
+}
+
+test("renumbering a container never reports another container's address", async (t) => {
+  assert.equal((await renumberStopping(t, Number.POSITIVE_INFINITY)).address, null);
+});
+
+test('a renumbered container keeps its aliases if the engine misses a health check', async (t) => {
+  const { connected } = await renumberStopping(t, 1);
+  assert.deepEqual(connected?.['EndpointConfig'], { Aliases: ['www'] });
+});

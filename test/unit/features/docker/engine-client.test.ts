@@ -1,0 +1,83 @@
+/** Tests the plugin's queries to container engines, using fake engine sockets. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer, type RequestListener } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { DockerEngineClient } from '../../../../features/docker/engine-client.js';
+import { DockerNetworkManager } from '../../../../features/docker/network-manager.js';
+import { removeNetworks } from '../../../../features/docker/remove-networks.js';
+import { testEnv } from '../../../support/env.js';
+import { waitFor } from '../../../support/wait.js';
+
+async function listen(t: TestContext, path: string, answer: RequestListener): Promise<string> {
+  const server = createServer(answer);
+  await new Promise<void>((resolve) => server.listen(path, resolve));
+  t.after(() => {
+    server.close();
+    server.closeAllConnections();
+  });
+  return path;
+}
+
+function createDirectory(t: TestContext): string {
+  const directory = mkdtempSync(join(tmpdir(), 'engines-'));
+  t.after(() => rmSync(directory, { recursive: true }));
+  return directory;
+}
+
+test('an engine is silent only while it accepts connections without answering', async (t) => {
+  const folder = createDirectory(t);
+  const engines = new DockerEngineClient([]);
+  let answer: (() => void) | null = null;
+  const docker = await listen(t, join(folder, 'docker'), (_, response) => {
+    if (answer === null) answer = () => void response.end('OK');
+    else response.end('OK');
+  });
+  assert.equal(await engines.isSilent(docker), true);
+  (answer as (() => void) | null)?.();
+  await waitFor('the answer', 5000, async () => !(await engines.isSilent(docker)));
+  assert.equal(await engines.isSilent(join(folder, 'missing')), false);
+});
+
+test('an engine that does not answer is an error, but the socket of a stopped engine is not', async (t) => {
+  const directory = createDirectory(t);
+  const plugin = join(directory, 'weavemesh.sock');
+  const silent = await listen(t, join(directory, 'silent'), ({ socket }) => socket.destroy());
+  await assert.rejects(new DockerEngineClient([silent]).findByEntryPoint(['/w/w']));
+  assert.match(`${await removeNetworks([silent], plugin)}`, /cannot remove .* Docker networks/);
+
+  const stopped = join(directory, 'stopped');
+  writeFileSync(stopped, '');
+  assert.deepEqual(await new DockerEngineClient([stopped]).findByEntryPoint(['/w/w']), []);
+  assert.deepEqual(await removeNetworks([stopped], plugin), []);
+});
+
+test('a network that Docker refuses to delete is reported, and the others are still deleted', async (t) => {
+  const networks = ['busy', 'idle'].map((Id) => ({ Id, Name: Id, Driver: 'weavemesh', IPAM: {} }));
+  const deleted: unknown[] = [];
+  const socket = await listen(
+    t,
+    join(createDirectory(t), 'docker'),
+    ({ method, url }, response) => {
+      if (method === 'GET') {
+        response.end(JSON.stringify(networks.find(({ Id }) => url?.endsWith(Id)) ?? networks));
+      } else if (url === '/networks/busy') {
+        response.writeHead(403).end('{"message":"has active endpoints"}');
+      } else {
+        deleted.push(url);
+        response.writeHead(204).end();
+      }
+    },
+  );
+  const manager = new DockerNetworkManager(
+    { meshSocket: null, globalSocket: null, defaultSubnet: null },
+    [],
+    { engines: new DockerEngineClient([socket]), onChange: () => {}, env: testEnv() },
+  );
+  assert.deepEqual(await manager.removeAll([socket]), [
+    'cannot remove the Docker network "busy": Docker: has active endpoints',
+  ]);
+  assert.deepEqual(deleted, ['/networks/idle']);
+});

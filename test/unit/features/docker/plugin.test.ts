@@ -1,0 +1,659 @@
+/**
+ * Tests the Docker network and IPAM drivers through the plugin protocol, with an in-memory
+ * allocator and fake interfaces.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { DeferredStarts } from '../../../../features/docker/deferred-starts.js';
+import type {
+  DockerContainerConfig,
+  ListedContainer,
+} from '../../../../features/docker/engine-client.js';
+import {
+  type DockerAddressAllocator,
+  IpamDriver,
+} from '../../../../features/docker/ipam-driver.js';
+import { DockerLeases } from '../../../../features/docker/leases.js';
+import {
+  type DockerNetworkSettings,
+  NetworkDriver,
+} from '../../../../features/docker/network-driver.js';
+import { createPluginListener } from '../../../../features/docker/plugin-request-handler.js';
+import { ReservationMatcher } from '../../../../features/docker/reservation-matcher.js';
+import { cidrToHostRange } from '../../../../ipam/space/address-range.js';
+import { RequestError } from '../../../../lib/core/errors.js';
+import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import { createFault } from '../../../../lib/core/problem.js';
+import { testEnv } from '../../../support/env.js';
+import { inject } from '../../../support/inject.js';
+
+const NETWORK = 'b'.repeat(64);
+const endpointId = (digit: number): string => `${digit}`.repeat(64);
+/** Describes a container. The name `shop-app-1.x` stands for version x of a Compose replica. */
+function container(name: string, state = 'exited'): ListedContainer {
+  const [, project, service = '', number] = /^(\w+)-(\w+)-(\d+|run)/.exec(name) ?? [];
+  const replica =
+    project === undefined ? undefined : { project, service, number: Number(number) || null };
+  return {
+    id: `id-${name}`,
+    name: name.replace(/\..*/, ''),
+    engine: 'x',
+    state,
+    networkMode: '',
+    replica,
+  };
+}
+
+/** A fake allocator that returns the lowest free address. */
+class FakeAddresses implements DockerAddressAllocator {
+  readonly defaultSubnet = parseCidr('10.36.0.0/16');
+  readonly universe = parseCidr('10.32.0.0/12');
+  readonly held = new Map<Ip, string>();
+  readonly client: {
+    -readonly [Name in keyof DockerAddressAllocator['client']]: DockerAddressAllocator['client'][Name];
+  } = {
+    allocate: async ({ subnet }, { signal } = {}) => {
+      const range = subnet ?? this.defaultSubnet;
+      const { start, end } = cidrToHostRange(toIpv4Cidr(range));
+      for (let number = start as Ipv4; number < end; number++) {
+        const address = formatIpv4(number);
+        if (this.held.has(address)) continue;
+        this.held.set(address, address);
+        return { cidr: { address, prefixLength: range.prefixLength }, fresh: true };
+      }
+      if (signal?.aborted === false) {
+        await new Promise((resolve) => signal.addEventListener('abort', resolve));
+      }
+      throw new RequestError('ipam-cancelled', 'cancelled');
+    },
+    claim: async ({ cidr }) => {
+      this.held.set(cidr.address, cidr.address);
+      return true;
+    },
+    freeIfOwnedBy: async (ident, address) => {
+      if (this.held.get(address) === ident) this.held.delete(address);
+    },
+    findOwner: (address) => this.held.get(address) ?? null,
+    listProblems: () => [createFault('none-free', 'addresses', 'all addresses are in use')],
+  };
+}
+
+class PluginRig {
+  readonly addresses = new FakeAddresses();
+  readonly leases: DockerLeases;
+  readonly links = new Map<string, string>();
+  /** MTU of the most recently created interface. */
+  mtu: number | null = null;
+  readonly counters = { 'docker-requests': 0, 'docker-request-failures': 0 };
+  /** The engine's containers, by ID. */
+  readonly containers = new Map<string, ListedContainer>();
+  /** The IDs of the containers that the engine has locked. */
+  readonly locked = new Set<string>();
+  /** Whether the engine is restoring its containers, and does not answer. */
+  isRestoring = false;
+  /** Whether the engine sends container names, like Docker 29. */
+  sendsNames = false;
+  isStandalone = false;
+  startingId: string | null = null;
+  foreignNetwork: { Name: string; Driver: string } | null = null;
+  nowMs = 0;
+  isPresent = async (_: Ip): Promise<boolean> => false;
+  readonly ipam: IpamDriver;
+  readonly #app;
+
+  constructor(scope: 'local' | 'global' = 'local') {
+    const clock = { nowMs: () => this.nowMs, wallMs: () => this.nowMs };
+    this.leases = new DockerLeases([], clock, () => {});
+    this.ipam = new IpamDriver({
+      allocator: this.addresses,
+      leases: this.leases,
+      reservations: new ReservationMatcher({
+        engines: {
+          isSilent: async () => this.isRestoring,
+          listContainers: async () => [...this.containers.values()],
+          waitUntilUnlocked: ({ id }) => new Promise((resolve) => this.locked.has(id) || resolve()),
+        },
+        isWatched: () => false,
+        deferredStarts: this,
+      }),
+      findForeignNetwork: async () => this.foreignNetwork,
+      isAddressPresent: (address) => this.isPresent(address),
+      timeoutSignal: (ms) => {
+        const controller = new AbortController();
+        setTimeout(() => controller.abort(), ms / 1000);
+        return controller.signal;
+      },
+      onReleased: () => {},
+      env: testEnv(),
+    });
+    const { ipam } = this;
+    const networks = new Map<string, DockerNetworkSettings>();
+    const network = new NetworkDriver({
+      leases: this.leases,
+      ipam,
+      universe: this.addresses.universe,
+      isEngineStandalone: async () => this.isStandalone,
+      veths: {
+        create: async (endpoint, mac, mtu) => {
+          this.mtu = mtu;
+          this.links.set(endpoint, mac ?? '0e:00:00:00:00:01');
+          return mac ?? '0e:00:00:00:00:01';
+        },
+        containerVethName: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
+        remove: async (endpoint) => void this.links.delete(endpoint),
+      },
+      networks: {
+        get: (id) => networks.get(id) ?? null,
+        set: (id, settings) => networks.set(id, settings),
+        delete: (id) => networks.delete(id),
+      },
+      env: testEnv(),
+    });
+    const deps = { network, ipam, counters: this.counters, onRequest: () => {}, log: silentLogger };
+    this.#app = createPluginListener({ scope }, deps);
+  }
+
+  async send(method: string, body: string | Buffer): Promise<{ status: number; text: string }> {
+    const request = { method: 'POST', url: `/${method}`, payload: body } as const;
+    const { status, body: text } = await inject(this.#app, request);
+    return { status, text };
+  }
+
+  async ask(method: string, body: object = {}): Promise<Record<string, unknown>> {
+    return JSON.parse((await this.send(method, JSON.stringify(body))).text);
+  }
+
+  /**
+   * Makes the driver calls that an engine makes to start a container. Returns its address or the
+   * error message.
+   */
+  async start(name: string, digit: number, pool = POOL, address = ''): Promise<unknown> {
+    const id = this.lock(name);
+    const Options = this.sendsNames
+      ? { 'com.docker.network.endpoint.name': container(name).name }
+      : null;
+    const answer = await this.ask('IpamDriver.RequestAddress', {
+      PoolID: pool,
+      Address: address,
+      Options,
+    });
+    this.locked.delete(id);
+    if (answer['Err'] !== undefined) return answer['Err'];
+    const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(digit) };
+    const Interface = { Address: answer['Address'], MacAddress: '' };
+    await this.ask('NetworkDriver.CreateEndpoint', { ...endpoint, Interface });
+    await this.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: `/run/${name}` });
+    const cidr = parseCidr(answer['Address'] as string);
+    this.leases.update(cidr.address, { container: container(name) });
+    this.containers.set(id, container(name, 'running'));
+    return answer['Address'];
+  }
+
+  /** Creates a container if necessary, and locks it as the engine does to start it. */
+  lock(name: string, state = 'created'): string {
+    const { id } = container(name);
+    this.containers.set(id, container(name, state));
+    this.locked.add(id);
+    return id;
+  }
+
+  /** Starts containers one after the other, and returns the last byte of each address. */
+  async up(...names: string[]): Promise<number[]> {
+    const found: number[] = [];
+    for (const name of names) {
+      const reply = String(await this.start(name, 1));
+      found.push(Number(/^10\.36\.0\.(\d+)/.exec(reply)?.[1] ?? assert.fail(reply)));
+      await this.ask('NetworkDriver.DeleteEndpoint', {
+        NetworkID: NETWORK,
+        EndpointID: endpointId(1),
+      });
+    }
+    return found;
+  }
+
+  /** Stops the containers that `up` has started. */
+  async halt(...names: string[]): Promise<void> {
+    for (const name of names) {
+      const { id } = container(name);
+      const lease = this.leases
+        .list()
+        .find((each) => each.container?.id === id && !each.isReleased);
+      await this.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: lease?.cidr.address });
+      this.containers.set(id, container(name));
+    }
+  }
+
+  /** Stops and removes the containers that `up` has started. */
+  async down(...names: string[]): Promise<void> {
+    await this.halt(...names);
+    for (const { id } of names.map((name) => container(name))) {
+      this.containers.delete(id);
+      await this.ipam.forgetContainer(id);
+    }
+  }
+
+  async expireAfter(minutes: number): Promise<void> {
+    this.nowMs += minutes * 60_000;
+    await this.ipam.expireReservations(({ id }) => !this.containers.has(id));
+  }
+
+  async stop(address: string, digit: number): Promise<void> {
+    const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(digit) };
+    await this.ask('NetworkDriver.Leave', endpoint);
+    await this.ask('NetworkDriver.DeleteEndpoint', endpoint);
+    const [Address] = address.split('/');
+    await this.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address });
+  }
+}
+
+const POOL = 'weave-10.36.0.0/16-10.36.0.0/16';
+
+test('the Docker network and IPAM drivers respond in the format that container engines expect', async () => {
+  const rig = new PluginRig();
+  const NetworkID = NETWORK;
+  const EndpointID = endpointId(7);
+  assert.deepEqual(JSON.parse((await rig.send('Plugin.Activate', '')).text), {
+    Implements: ['NetworkDriver', 'IpamDriver'],
+  });
+  assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '', Options: null }), {
+    PoolID: POOL,
+    Pool: '0.0.0.0/0',
+    Data: { 'com.docker.network.gateway': '0.0.0.0/0' },
+  });
+  assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '10.36.8.0/24' }), {
+    PoolID: 'weave-10.36.8.0/24-10.36.8.0/24',
+    Pool: '10.36.8.0/24',
+    Data: { 'com.docker.network.gateway': '10.36.8.0/24' },
+  });
+  const Options = { 'com.docker.network.generic': { 'works.weave.multicast': '' } };
+  assert.deepEqual(await rig.ask('NetworkDriver.CreateNetwork', { NetworkID, Options }), {});
+  const Address = (await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL }))['Address'];
+  assert.equal(Address, '10.36.0.1/16');
+  const endpoint = { NetworkID, EndpointID };
+  const create = { ...endpoint, Interface: { Address, AddressIPv6: '', MacAddress: '' } };
+  assert.deepEqual(await rig.ask('NetworkDriver.CreateEndpoint', create), {
+    Err: '',
+    Interface: { MacAddress: '0e:77:0a:24:00:01' },
+  });
+  assert.deepEqual(await rig.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: '/run/a' }), {
+    Err: '',
+    InterfaceName: { SrcName: 'vethweg77777777', DstName: '', DstPrefix: 'ethwe' },
+    Gateway: '',
+    GatewayIPv6: '',
+    StaticRoutes: [{ Destination: '224.0.0.0/4', RouteType: 1, NextHop: '' }],
+    DisableGatewayService: false,
+  });
+});
+
+test('the IPAM driver accepts the release of an IPv6 address with an empty pool ID', async () => {
+  const rig = new PluginRig();
+  const release = { PoolID: '', Address: 'fd00:1:2::a24:1' };
+  assert.deepEqual(await rig.ask('IpamDriver.ReleaseAddress', release), {});
+});
+
+test("a stopped container's address is reserved for its restart rather than given to a new container", async () => {
+  const rig = new PluginRig();
+  assert.deepEqual(await rig.up('a', 'b'), [1, 2]);
+  await rig.halt('a', 'b');
+  assert.deepEqual(await rig.up('b', 'c', 'a'), [2, 3, 1]);
+  await rig.down('a');
+  assert.deepEqual(await rig.up('d'), [1]);
+});
+
+test('a Compose replica keeps its address when it is replaced, and no other service gets it', async () => {
+  const rig = new PluginRig();
+  assert.deepEqual(await rig.up('shop-app-1', 'shop-app-2', 'shop-db-1'), [1, 2, 3]);
+  // Compose 1 removes the old container after it has started the new one.
+  await rig.halt('shop-db-1');
+  assert.deepEqual(await rig.up('shop-db-1.b'), [3]);
+  await rig.ipam.forgetContainer(container('shop-db-1').id);
+  await rig.down('shop-app-1', 'shop-app-2', 'shop-db-1.b');
+  assert.deepEqual(await rig.up('blog-app-1', 'shop-app-run', 'plain'), [4, 5, 6]);
+  assert.deepEqual(await rig.up('shop-db-1.c', 'shop-app-2.c', 'shop-app-1.c'), [3, 2, 1]);
+  await rig.halt('shop-app-1.c');
+  assert.deepEqual(await rig.up('shop-app-3'), [7], "took a stopped replica's address");
+  await rig.down('shop-app-3', 'shop-app-run');
+  assert.deepEqual(await rig.up('shop-app-4', 'other'), [7, 5]);
+});
+
+test('containers that start together share reservations only within one service', async () => {
+  const rig = new PluginRig();
+  await rig.up('shop-app-1', 'shop-app-2', 'shop-db-1');
+  await rig.halt('shop-app-1', 'shop-app-2', 'shop-db-1');
+  rig.lock('shop-app-2');
+  assert.deepEqual((await rig.up('shop-app-1', 'shop-app-2')).sort(), [1, 2]);
+  // A running container is locked while it is being connected to a network.
+  const other = rig.lock('other', 'running');
+  assert.deepEqual(await rig.up('shop-db-1'), [4]);
+  rig.locked.delete(other);
+  await rig.halt('shop-db-1');
+  assert.deepEqual(await rig.up('shop-db-1'), [4], 'went back to an earlier address');
+  await rig.expireAfter(0);
+  await rig.expireAfter(61);
+  assert.deepEqual(await rig.up('new'), [3]);
+});
+
+test('an engine that names the container makes parallel starts and its own start exact', async () => {
+  const rig = new PluginRig();
+  rig.sendsNames = true;
+  await rig.up('shop-app-1', 'shop-db-1');
+  await rig.down('shop-app-1', 'shop-db-1');
+  rig.lock('shop-app-1.b');
+  assert.deepEqual(await rig.up('new', 'shop-db-1.b', 'shop-app-1.b'), [3, 2, 1]);
+  await rig.halt('new', 'shop-db-1.b', 'shop-app-1.b');
+  rig.isRestoring = true;
+  assert.deepEqual(await rig.up('shop-db-1.b', 'shop-app-1.b', 'new'), [2, 1, 3]);
+});
+
+test('containers that an engine restores anonymously are started one at a time', async () => {
+  const rig = new PluginRig();
+  await rig.up('db', 'app', 'broken');
+  await rig.halt('db', 'app', 'broken');
+  rig.isRestoring = true;
+  const errors = new Map([['id-sidecar', 'cannot join network of a non running container']]);
+  for (const name of ['app', 'db', 'broken']) {
+    errors.set(`id-${name}`, String(await rig.start(name, 1)));
+    rig.containers.set(`id-${name}`, container(name));
+  }
+  rig.isRestoring = false;
+  rig.containers.set('id-job', container('job'));
+  rig.containers.set('id-sidecar', { ...container('sidecar'), networkMode: 'container:id-app' });
+  // The first start collides with that of a container that keeps crashing.
+  const crashing = rig.lock('crashing', 'restarting');
+  const started: string[] = [];
+  const starts: DeferredStarts = new DeferredStarts([], {
+    engines: {
+      runningSockets: async () => ['x'],
+      listContainers: async () => [...rig.containers.values()].reverse(),
+      container: async (_, id) =>
+        ({ startError: errors.get(id) ?? '', hasRestartPolicy: true }) as DockerContainerConfig,
+      start: async (_, id) => {
+        const name = id.slice('id-'.length);
+        rig.startingId = starts.startingId;
+        const reply =
+          { broken: 'no such file', sidecar: '10' }[name] ?? String(await rig.start(name, 1));
+        rig.locked.delete(crashing);
+        errors.set(id, reply);
+        if (reply.startsWith('10')) return void started.push(`${name} ${reply}`);
+        rig.containers.set(id, container(name));
+        throw new Error(reply);
+      },
+    },
+    isStopping: () => false,
+    drivers: [],
+    onChange: () => {},
+    env: testEnv(),
+  });
+  await starts.startAll();
+  await starts.retry();
+  assert.deepEqual(started, ['app 10.36.0.2/16', 'sidecar 10', 'db 10.36.0.1/16']);
+});
+
+test("a removed replica's reservation expires, is reclaimed first, and is not kept for a fixed address", async () => {
+  const rig = new PluginRig();
+  const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
+  await rig.up('a', 'shop-app-1');
+  await rig.halt('a');
+  await rig.down('shop-app-1');
+  assert.equal(await rig.start('shop-db-1', 2, pool), '10.36.0.2/30');
+  await rig.start('shop-dns-1', 3, POOL, '10.36.4.4');
+  await rig.down('shop-db-1', 'shop-dns-1');
+  await rig.expireAfter(59);
+  assert.deepEqual([...rig.addresses.held.keys()], ['10.36.0.1', '10.36.0.2']);
+  // A replacement exits before it is identified.
+  rig.lock('shop-db-1.b');
+  assert.equal(
+    await rig.ipam.requestAddress({ PoolID: pool, Address: '', Options: {} }),
+    '10.36.0.2/30',
+  );
+  await rig.ipam.releaseAddress({ PoolID: pool, Address: '10.36.0.2' });
+  await rig.expireAfter(0);
+  await rig.expireAfter(60);
+  assert.deepEqual([...rig.addresses.held.keys()], ['10.36.0.1']);
+});
+
+test("a network with Docker's own IPAM driver is refused, unless Docker coordinates the hosts", async () => {
+  const create = (rig: PluginRig, AddressSpace: string) =>
+    rig.ask('NetworkDriver.CreateNetwork', {
+      NetworkID: NETWORK,
+      IPv4Data: [{ AddressSpace, Pool: '172.19.0.0/16' }],
+    });
+  const { Err } = await create(new PluginRig(), 'LocalDefault');
+  assert.match(String(Err), /^ {4}ipam: \{ driver: weavemesh \}$.*--ipam-driver=weavemesh/ms);
+  assert.deepEqual(await create(new PluginRig(), 'third-party'), {});
+  const global = new PluginRig('global');
+  assert.deepEqual(await create(global, 'LocalDefault'), {});
+  global.isStandalone = true;
+  assert.equal((await create(global, 'GlobalDefault'))['Err'], Err);
+});
+
+test("a network's gateway and auxiliary addresses may already be claimed by another host", async () => {
+  const rig = new PluginRig();
+  const Pool = '10.36.8.0/24';
+  const { PoolID } = await rig.ask('IpamDriver.RequestPool', { Pool });
+  const request = (Address: string, Options = {}) =>
+    rig.ask('IpamDriver.RequestAddress', { PoolID, Address, Options });
+  await request('10.36.8.3');
+  assert.ok(rig.addresses.held.has('10.36.8.3' as Ip));
+  rig.addresses.client.claim = () =>
+    Promise.reject(new RequestError('address-in-use', 'owned by h1'));
+  const gateway = { RequestAddressType: 'com.docker.network.gateway' };
+  assert.equal((await request('10.36.8.1', gateway))['Address'], '10.36.8.1/24');
+  assert.equal((await request('10.36.8.2'))['Address'], '10.36.8.2/24');
+  // A container that got such an answer still cannot start.
+  const endpoint = {
+    NetworkID: NETWORK,
+    EndpointID: endpointId(1),
+    Interface: { Address: '10.36.8.2/24' },
+  };
+  assert.equal((await rig.ask('NetworkDriver.CreateEndpoint', endpoint))['Err'], 'owned by h1');
+  const IPv4Data = [{ AddressSpace: 'weavelocal', Pool }];
+  await rig.ask('NetworkDriver.CreateNetwork', { NetworkID: NETWORK, IPv4Data });
+  assert.equal((await request('10.36.8.2'))['Err'], 'owned by h1');
+});
+
+test('a container that cannot work on its networks is refused with the lines to write', async () => {
+  const rig = new PluginRig();
+  const outside = 'weave-172.28.0.0/16-172.28.0.0/16';
+  assert.match(
+    String(await rig.start('a', 1, outside)),
+    /config: \[\{ subnet: 10\.47\.0\.0\/16 \}\]/,
+  );
+  assert.equal(await rig.start('a', 1, outside, '172.28.0.5'), '172.28.0.5/16');
+  await rig.start('a', 2);
+  await rig.start('a', 3);
+  const join = { NetworkID: NETWORK, EndpointID: endpointId(3), SandboxKey: '/run/a' };
+  assert.match(
+    String((await rig.ask('NetworkDriver.Join', join))['Err']),
+    /overlap.*10\.47\.0\.0\/16.*10\.46\.0\.0\/16/s,
+  );
+  const { PoolID } = await rig.ask('IpamDriver.RequestPool', { Pool: '10.36.8.0/24' });
+  rig.foreignNetwork = { Name: 'shop', Driver: 'bridge' };
+  assert.match(
+    String(await rig.start('b', 4, String(PoolID))),
+    /shop .* bridge driver.*driver: weavemesh/s,
+  );
+  rig.foreignNetwork = { Name: 'lan', Driver: 'macvlan' };
+  assert.equal(await rig.start('b', 4, String(PoolID)), '10.36.8.1/24');
+});
+
+test('the Docker IPAM driver does not reserve an address for a container that never ran', async () => {
+  const rig = new PluginRig();
+  await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL });
+  await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: '10.36.0.1' });
+  assert.equal(rig.addresses.held.size, 0);
+  assert.deepEqual(rig.leases.list(), []);
+});
+
+test('when the subnet is full, a new container reuses the address of the container that has been stopped the longest', async () => {
+  const rig = new PluginRig();
+  const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
+  assert.equal(await rig.start('a', 1, pool), '10.36.0.1/30');
+  assert.equal(await rig.start('b', 2, pool), '10.36.0.2/30');
+  const full = /after 20 s waiting for an address from 10\.36\.0\.0\/30: all addresses are in use$/;
+  assert.match(String(await rig.start('c', 3, pool)), full);
+  await rig.stop('10.36.0.2/30', 2);
+  await rig.stop('10.36.0.1/30', 1);
+  assert.equal(await rig.start('c', 3, pool), '10.36.0.2/30');
+});
+
+test('the Docker plugin rejects a static IP address that is already in use on this host', async () => {
+  const rig = new PluginRig();
+  assert.equal(await rig.start('a', 1, POOL, '10.36.4.4'), '10.36.4.4/16');
+  assert.match(String(await rig.start('b', 2, POOL, '10.36.4.4')), /already in use .* by a$/);
+  rig.addresses.held.set(parseCidr('10.36.5.5/16').address, 'weave:expose');
+  assert.match(String(await rig.start('b', 2, POOL, '10.36.5.5')), /by weave:expose$/);
+  assert.match(String(await rig.start('b', 2, POOL, '10.37.0.1')), /outside the network's subnet/);
+  // The address was never released, because the container stopped while the router was down.
+  rig.nowMs += 120_000;
+  assert.equal(await rig.start('a', 3, POOL, '10.36.4.4'), '10.36.4.4/16');
+  await rig.stop('10.36.4.4/16', 3);
+  assert.equal(await rig.start('b', 4, POOL, '10.36.4.4'), '10.36.4.4/16');
+});
+
+test('an address stays allocated if it is reassigned while its release is in progress', async () => {
+  const rig = new PluginRig();
+  for (const [digit, address] of ['10.36.4.4', '10.36.4.5'].entries()) {
+    await rig.start('a', digit, POOL, address);
+    await rig.stop(`${address}/16`, digit);
+  }
+  const { freeIfOwnedBy } = rig.addresses.client;
+  let store = (): void => {};
+  const isStored = new Promise<void>((resolve) => {
+    store = resolve;
+  });
+  rig.addresses.client.freeIfOwnedBy = async (ident, address) => {
+    await freeIfOwnedBy(ident, address);
+    await isStored;
+  };
+  const forgotten = rig.ipam.forgetContainer(container('a').id);
+  assert.equal(await rig.start('b', 3, POOL, '10.36.4.5'), '10.36.4.5/16');
+  store();
+  await forgotten;
+  assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
+  // A late release arrives while the driver is checking whether the address is still in use.
+  rig.nowMs += 120_000;
+  rig.isPresent = async (address) => {
+    await rig.ipam.dropLease(address);
+    return false;
+  };
+  assert.equal(await rig.start('c', 4, POOL, '10.36.4.5'), '10.36.4.5/16');
+  assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
+});
+
+test('an address chosen by the Docker engine is reserved in IPAM until its endpoint is deleted', async () => {
+  const rig = new PluginRig();
+  const create = (digit: number) =>
+    rig.ask('NetworkDriver.CreateEndpoint', {
+      NetworkID: NETWORK,
+      EndpointID: endpointId(digit),
+      Interface: { Address: '10.36.7.2/24', MacAddress: '0E:00:00:00:00:07' },
+    });
+  const taken = { Err: '', Interface: {} };
+  assert.deepEqual(await create(1), taken);
+  assert.equal(rig.links.get(endpointId(1)), '0E:00:00:00:00:07');
+  assert.match(String((await create(2))['Err']), /already in use on this host/);
+  const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(1) };
+  await rig.ask('NetworkDriver.DeleteEndpoint', endpoint);
+  assert.equal(rig.addresses.held.size, 0);
+  assert.deepEqual(await create(2), taken);
+});
+
+test("the Docker plugin adds a multicast route only for a container's first multicast-enabled network", async () => {
+  const rig = new PluginRig();
+  const join = async (network: string, digit: number, sandbox: string): Promise<boolean> => {
+    const endpoint = { NetworkID: network, EndpointID: endpointId(digit) };
+    const PoolID = `weave-10.36.${digit}.0/24-10.36.${digit}.0/24`;
+    const { Address } = await rig.ask('IpamDriver.RequestAddress', { PoolID });
+    await rig.ask('NetworkDriver.CreateEndpoint', { ...endpoint, Interface: { Address } });
+    const reply = await rig.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: sandbox });
+    return reply['StaticRoutes'] !== null;
+  };
+  const Options = { 'com.docker.network.generic': { 'works.weave.multicast': 'true' } };
+  const second = 'c'.repeat(64);
+  await rig.ask('NetworkDriver.CreateNetwork', { NetworkID: NETWORK, Options });
+  await rig.ask('NetworkDriver.CreateNetwork', { NetworkID: second, Options: {} });
+  assert.equal(await join(second, 1, '/run/a'), false, 'off by default');
+  assert.equal(await join(NETWORK, 2, '/run/a'), true);
+  assert.equal(await join(NETWORK, 3, '/run/a'), false);
+  assert.equal(await join(NETWORK, 4, '/run/b'), true);
+  const repeated = { NetworkID: NETWORK, EndpointID: endpointId(4), SandboxKey: '/run/b' };
+  assert.notEqual((await rig.ask('NetworkDriver.Join', repeated))['StaticRoutes'], null);
+});
+
+test("the Docker plugin applies the MTU given in the network's driver options", async () => {
+  const rig = new PluginRig();
+  const create = (mtu: string) => {
+    const Options = { 'com.docker.network.generic': { 'com.docker.network.driver.mtu': mtu } };
+    return rig.ask('NetworkDriver.CreateNetwork', { NetworkID: NETWORK, Options });
+  };
+  await create('1200');
+  await rig.start('one', 1);
+  assert.equal(rig.mtu, 1200);
+  await create('0');
+  await rig.start('two', 2);
+  assert.equal(rig.mtu, null);
+  assert.match(String((await create('big'))['Err']), /unrecognized value "big" .* 68 or more/);
+});
+
+test('the Docker drivers reject malformed requests with a descriptive error', async () => {
+  const rig = new PluginRig();
+  const ids = { NetworkID: NETWORK, EndpointID: endpointId(1) };
+  const refusals: [method: string, body: string, expected: RegExp][] = [
+    ['NetworkDriver.Join', '{', /not valid JSON/],
+    ['NetworkDriver.Join', '[]', /expected/],
+    ['NetworkDriver.Join', '{"NetworkID":7}', /NetworkID: expected a network ID/],
+    ['NetworkDriver.CreateEndpoint', JSON.stringify(ids), /the request has no Interface field/],
+    [
+      'NetworkDriver.CreateEndpoint',
+      JSON.stringify({ ...ids, Interface: { Address: '10.36.0.1/16', MacAddress: 'x' } }),
+      /Interface\.MacAddress: expected a MAC address/,
+    ],
+    ['IpamDriver.RequestPool', '{"Pool":"10.36.0.1/16"}', /subnet: /],
+    ['IpamDriver.RequestPool', '{"Pool":"fd00::/64","V6":true}', /without --ipv6/],
+    ['IpamDriver.RequestPool', '{"Pool":"10.36.0.0/16","SubPool":"10.37.0.0/24"}', /not within/],
+    ['IpamDriver.RequestAddress', '{"PoolID":"x"}', /Unrecognized pool ID: x/],
+    ['IpamDriver.RequestAddress', `{"PoolID":"${POOL}","Address":"x"}`, /invalid IP address/],
+    ['IpamDriver.ReleaseAddress', `{"PoolID":"${POOL}"}`, /invalid IP address/],
+  ];
+  for (const [method, body, expected] of refusals) {
+    const { status, text } = await rig.send(method, body);
+    assert.equal(status, 400, `${method} ${body}: ${text}`);
+    assert.match(JSON.parse(text).Err, expected);
+  }
+  assert.equal(rig.counters['docker-request-failures'], refusals.length);
+  assert.equal((await rig.send('NetworkDriver.Unknown', '{}')).status, 404);
+  assert.equal((await rig.send('IpamDriver.RequestPool', Buffer.alloc(300_000, 32))).status, 400);
+  assert.deepEqual([...rig.links], []);
+});
+
+test('a stale lease neither frees nor reuses an address that now belongs to another workload', async () => {
+  const rig = new PluginRig();
+  const { address } = parseCidr(String(await rig.start('aa', 1)));
+  await rig.stop(address, 1);
+  rig.addresses.held.set(address, 'db');
+  assert.match(String(await rig.start('aa', 2, POOL, address)), /already in use .* by db/);
+  assert.equal(await rig.start('aa', 2), '10.36.0.2/16');
+  await rig.ipam.forgetContainer(container('aa').id);
+  assert.equal(rig.addresses.held.get(address), 'db');
+});
+
+test("a late ReleaseAddress request does not release a running container's address", async () => {
+  const rig = new PluginRig();
+  const { address } = parseCidr(String(await rig.start('aa', 1)));
+  rig.isPresent = async () => true;
+  await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: address });
+  assert.equal(rig.leases.findByAddress(address)?.isReleased, false);
+});
+
+test('two concurrent requests never receive the same reserved address', async () => {
+  const rig = new PluginRig();
+  await rig.start('a', 1);
+  await rig.stop('10.36.0.1/16', 1);
+  rig.lock('a');
+  const request = () => rig.ipam.requestAddress({ PoolID: POOL, Address: '', Options: {} });
+  assert.deepEqual(await Promise.all([request(), request()]), ['10.36.0.1/16', '10.36.0.2/16']);
+});

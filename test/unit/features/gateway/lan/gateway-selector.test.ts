@@ -1,0 +1,155 @@
+/** Tests which gateway a host uses for a network, and which routes it consents to. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  GATEWAY_GRACE_MS,
+  GatewaySelector,
+} from '../../../../../features/gateway/lan/gateway-selector.js';
+import { chooseRoute, decideRoute } from '../../../../../features/gateway/lan/route-consent.js';
+import {
+  EMPTY_RECORD,
+  type Offer,
+  type RouteRecord,
+} from '../../../../../features/gateway/lan/route-record.js';
+import { lanGatewayStateSchema } from '../../../../../features/gateway/lan/state.js';
+import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../../../../lib/core/peer-name.js';
+import { MemoryState } from '../../../../support/policy-authority.js';
+
+const LAN = '192.168.1.0/24';
+const names = (...hosts: number[]): string[] => hosts.map((n) => formatPeerName(n as PeerName));
+
+class Client {
+  readonly records = new Map<PeerName, RouteRecord>();
+  readonly down = new Set<number>();
+  readonly left = new Set<number>();
+  readonly #store = new MemoryState(lanGatewayStateSchema.parse({}));
+  #nowMs = 0;
+  #selector = this.#open();
+
+  #open(): GatewaySelector {
+    return new GatewaySelector({
+      store: this.#store,
+      records: this.records,
+      nowMs: () => this.#nowMs,
+      canReach: (peer) => !this.down.has(peer),
+      hasLeft: (peer) => this.left.has(peer),
+      isApproved: () => true,
+    });
+  }
+
+  offer(host: number, details: Partial<Offer> = {}): void {
+    const defaults = {
+      rank: host,
+      site: null,
+      masquerade: true,
+      sameLan: [],
+      nic: null,
+      probeTargets: [],
+      isCutOff: false,
+      isSilent: false,
+      neighbours: [],
+    };
+    const offers = [{ network: LAN, isActive: true, ...defaults, ...details }];
+    const addresses = [parseIp(`10.32.0.${host}`)];
+    this.records.set(host as PeerName, { ...EMPTY_RECORD, addresses, offers });
+  }
+
+  restart(): void {
+    this.records.clear();
+    this.#selector = this.#open();
+  }
+
+  /** Lets time pass, and returns the active gateway. */
+  gatewayAfter(elapsedMs = 0): number | 'blocked' | 'default route' {
+    this.#selector.update();
+    this.#nowMs += elapsedMs;
+    this.#selector.update();
+    const selection = this.#selector.select().get(LAN);
+    return selection === undefined ? 'default route' : (selection.available[0]?.name ?? 'blocked');
+  }
+}
+
+const FAILOVERS: Readonly<Record<string, [Partial<Offer>, Partial<Offer>, 2 | 'blocked']>> = {
+  'have found each other on their LAN': [{ sameLan: names(2) }, { sameLan: names(1) }, 2],
+  'have the same site name': [{ site: 'vpc' }, { site: 'vpc' }, 2],
+  'have nothing in common': [{}, {}, 'blocked'],
+  'have different site names': [{ site: 'a' }, { site: 'b' }, 'blocked'],
+  'disagree about being on the same LAN': [{}, { sameLan: names(1) }, 'blocked'],
+};
+for (const [condition, [first, second, expected]] of Object.entries(FAILOVERS)) {
+  const outcome = expected === 'blocked' ? 'blocks the traffic' : 'fails over';
+  test(`a host ${outcome} if the first gateway is lost and the two gateways ${condition}`, () => {
+    const client = new Client();
+    client.offer(1, first);
+    client.offer(2, second);
+    assert.equal(client.gatewayAfter(), 1);
+    client.down.add(1);
+    assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), expected);
+    client.restart();
+    client.offer(2, second);
+    assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), expected);
+  });
+}
+
+test('a host does not fail over during a brief gateway restart, and does not fail back after a failover', () => {
+  const client = new Client();
+  for (const host of [1, 2]) client.offer(host, { site: 'office' });
+  assert.equal(client.gatewayAfter(), 1);
+  client.down.add(1);
+  client.records.delete(1 as PeerName);
+  assert.equal(client.gatewayAfter(3000), 1);
+  client.down.clear();
+  assert.equal(client.gatewayAfter(1000), 1);
+  client.offer(1, { site: 'office', isActive: false });
+  assert.equal(client.gatewayAfter(), 2);
+  client.offer(1, { site: 'office' });
+  assert.equal(client.gatewayAfter(), 2);
+});
+
+test('a host uses a gateway that is cut off from its LAN only if it has no other', () => {
+  const client = new Client();
+  for (const host of [1, 2]) client.offer(host, { site: 'office', isCutOff: true });
+  assert.equal(client.gatewayAfter(), 1);
+  client.offer(2, { site: 'office' });
+  assert.equal(client.gatewayAfter(), 2);
+});
+
+test('a host keeps its gateway when a gateway at another site later advertises the same subnet', () => {
+  const client = new Client();
+  client.offer(2, { rank: 1 });
+  client.offer(1, { rank: 2 });
+  assert.equal(client.gatewayAfter(), 2);
+  client.offer(1, { rank: 0 });
+  assert.equal(client.gatewayAfter(), 2);
+});
+
+test('a route is removed when its gateway withdraws it, leaves the network or is reinstalled', () => {
+  const endings: readonly ((client: Client) => unknown)[] = [
+    (client) => client.records.set(1 as PeerName, EMPTY_RECORD),
+    (client) => client.left.add(1),
+    (client) => client.records.clear(),
+  ];
+  for (const end of endings) {
+    const client = new Client();
+    client.offer(1);
+    assert.equal(client.gatewayAfter(), 1);
+    end(client);
+    assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), 'default route');
+  }
+});
+
+test('advertised routes are opt-in for public ranges and opt-out for private ranges', () => {
+  const decide = (choices: Parameters<typeof decideRoute>[0], ...networks: string[]) =>
+    networks.map((network) => decideRoute(choices, parseCidr(network)));
+  assert.deepEqual(decide({}, LAN, '198.0.0.0/8', '192.0.0.0/8'), ['used', 'public', 'public']);
+  const declined = chooseRoute({}, parseCidr(LAN), 'decline');
+  assert.deepEqual(decide(declined, LAN, '192.168.1.0/25', '192.168.0.0/16', '192.168.2.0/24'), [
+    'declined',
+    'declined',
+    'declined',
+    'used',
+  ]);
+  const accepted = chooseRoute({}, parseCidr('198.51.100.0/24'), 'accept');
+  assert.deepEqual(decide(accepted, '198.51.100.0/24', '198.0.0.0/8'), ['used', 'public']);
+});

@@ -1,0 +1,76 @@
+/** Tests how a gateway notices that its LAN has stopped answering. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { LanSurvey, SILENCE_MS } from '../../../../../features/gateway/lan/lan-survey.js';
+import { findRouteProblems } from '../../../../../features/gateway/lan/route-diagnostics.js';
+import type { LanProber } from '../../../../../host/linux/lan-prober.js';
+import type { Ip } from '../../../../../lib/core/ip.js';
+
+const NETWORK = '192.168.1.0/24';
+const PRINTER = '192.168.1.9' as Ip;
+
+test('a LAN is silent while no ARP request is answered, and is probed until it answers', async () => {
+  const lan = { isWorking: true, cache: [] as { address: Ip; isResolved: boolean }[] };
+  const prober: LanProber = {
+    neighbours: () => lan.cache,
+    async ping(addresses) {
+      lan.cache = addresses.map((address) => ({ address, isResolved: lan.isWorking }));
+      return lan.isWorking ? [...addresses] : [];
+    },
+    openArp: () => assert.fail('the survey uses the kernel for ARP'),
+  };
+  let nowMs = 0;
+  const survey = new LanSurvey(prober, () => nowMs);
+  const isSilentAfter = async (durationMs: number): Promise<boolean> => {
+    for (const endMs = nowMs + durationMs; nowMs < endMs; nowMs += 1000) {
+      const before = lan.cache;
+      await survey.run(NETWORK, 'eth1', [], null);
+      if (lan.cache.length === 0) lan.cache = before;
+    }
+    return survey.isSilent(NETWORK);
+  };
+  assert.equal(await isSilentAfter(60_000), false, 'nobody has asked for a machine');
+  lan.cache = [{ address: PRINTER, isResolved: true }];
+  assert.equal(await isSilentAfter(60_000), false);
+  lan.isWorking = false;
+  assert.equal(await isSilentAfter(31_000 + SILENCE_MS), true);
+  lan.cache = [];
+  assert.equal(await isSilentAfter(1000), true, 'the kernel has deleted the failed entry');
+  lan.isWorking = true;
+  assert.equal(await isSilentAfter(32_000), false);
+  lan.isWorking = false;
+  assert.equal(await isSilentAfter(31_000 + SILENCE_MS), true);
+  survey.forget(NETWORK);
+  assert.equal(survey.isSilent(NETWORK), false, 'a route that is offered again starts afresh');
+});
+
+test('a LAN is silent although a lost gateway still has a stale ARP entry', async () => {
+  const nic = { address: '192.168.1.1' as Ip, mac: '02:00:00:00:01:01' };
+  const prober: LanProber = {
+    neighbours: () => [
+      { address: nic.address, isResolved: true },
+      { address: PRINTER, isResolved: false },
+    ],
+    ping: async () => [],
+    openArp: () => assert.fail('the survey uses the kernel for ARP'),
+  };
+  let nowMs = 0;
+  const survey = new LanSurvey(prober, () => nowMs);
+  const isSilentWith = async (suggested: Ip[] | null): Promise<boolean> => {
+    await survey.run(NETWORK, 'eth1', [{ offer: { nic } }], suggested);
+    nowMs += SILENCE_MS;
+    return survey.isSilent(NETWORK);
+  };
+  assert.equal(await isSilentWith(null), false, 'the other gateway answers');
+  assert.equal(await isSilentWith([PRINTER]), true);
+});
+
+test('a host warns if no machine answers the gateway that it uses', () => {
+  const route = { network: NETWORK, otherSites: [], gateway: 'gw', via: '10.32.0.1' as Ip };
+  const codesFor = (isSilent: boolean) =>
+    findRouteProblems(
+      { ...route, kind: 'routed', probeTargets: [], returnRoute: null, isSilent },
+      true,
+    ).map(({ code }) => code);
+  assert.deepEqual([codesFor(false), codesFor(true)], [[], ['lan-silent']]);
+});

@@ -1,0 +1,165 @@
+/**
+ * Tests the Kubernetes client against an in-process API server: TLS, credential rotation and
+ * errors.
+ *
+ * @tools openssl
+ */
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { PassThrough } from 'node:stream';
+import { type TestContext, test } from 'node:test';
+import {
+  KubernetesApiError,
+  KubernetesClient,
+} from '../../../../../features/kubernetes/client/client.js';
+import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
+import { systemClock } from '../../../../../lib/core/clock.js';
+import { systemRandom } from '../../../../../lib/sys/random.js';
+import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
+import { requireTool } from '../../../../support/requirements.js';
+import { waitFor } from '../../../../support/wait.js';
+
+const LIMIT_MS = 20_000;
+const LIST_NODES = { method: 'GET', path: '/api/v1/nodes', permission: 'list nodes' } as const;
+
+function tempFolder(t: TestContext): string {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-api-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  return folder;
+}
+
+function certificate(folder: string): { readonly key: string; readonly cert: string } {
+  const key = join(folder, 'key.pem');
+  const cert = join(folder, 'cert.pem');
+  const subject = ['-subj', '/CN=api', '-addext', 'subjectAltName=IP:127.0.0.1'];
+  const form = ['-x509', '-newkey', 'rsa:2048', '-nodes', '-days', '2'];
+  execFileSync('openssl', ['req', ...form, '-keyout', key, '-out', cert, ...subject], {
+    stdio: 'ignore',
+  });
+  return { key: readFileSync(key, 'utf8'), cert: readFileSync(cert, 'utf8') };
+}
+
+async function patchAs(client: KubernetesClient, api: KubernetesApi): Promise<string | undefined> {
+  const body = { type: 'application/strategic-merge-patch+json', value: {} };
+  const path = '/api/v1/nodes/a/status';
+  await client.requestJson({ method: 'PATCH', path, permission: 'patch nodes/status', body });
+  return api.patches.at(-1)?.authorization;
+}
+
+test('the Kubernetes client picks up a rotated CA certificate and service account token', async (t) => {
+  if (!requireTool(t, 'openssl')) return;
+  const folder = tempFolder(t);
+  const first = certificate(folder);
+  writeFileSync(join(folder, 'ca.crt'), first.cert);
+  writeFileSync(join(folder, 'token'), 'one\n');
+  const api = KubernetesApi.start({ tls: first });
+  const client = new KubernetesClient({ KUBE_API: api.url, KUBE_CREDENTIALS: folder });
+  t.after(() => client.close());
+  assert.equal(await patchAs(client, api), 'Bearer one');
+  writeFileSync(join(folder, 'token'), 'two\n');
+  assert.equal(await patchAs(client, api), 'Bearer two');
+  const port = Number(new URL(api.url).port);
+  api.down();
+  const second = certificate(folder);
+  const next = KubernetesApi.start({ tls: second, port });
+  t.after(() => next.down());
+  await assert.rejects(patchAs(client, next), /self-signed|certificate/);
+  writeFileSync(join(folder, 'ca.crt'), second.cert);
+  assert.equal(await patchAs(client, next), 'Bearer two');
+});
+
+test('Kubernetes client errors identify a missing permission or an unresponsive API server', async (t) => {
+  const api = KubernetesApi.start();
+  t.after(() => api.down());
+  const client = new KubernetesClient({ KUBE_API: api.url });
+  t.after(() => client.close());
+  api.forbidden = 'nodes';
+  await assert.rejects(client.requestJson(LIST_NODES), (error) => {
+    assert.ok(error instanceof KubernetesApiError);
+    assert.equal(error.status, 403);
+    assert.match(error.message, /is not allowed to list nodes/);
+    return true;
+  });
+  api.isSilent = true;
+  await assert.rejects(
+    client.requestJson({ ...LIST_NODES, timeoutMs: 200 }),
+    /API server timed out/,
+  );
+});
+
+test('a Kubernetes watcher recovers from API outages, closed watches and expired resource versions', async (t) => {
+  const api = KubernetesApi.start();
+  t.after(() => api.down());
+  const client = new KubernetesClient({ KUBE_API: api.url });
+  const seen = new Set<string>();
+  const failures: (string | null)[] = [];
+  const nameOf = (object: unknown): string =>
+    (object as { metadata: { name: string } }).metadata.name;
+  const sink = {
+    replaceAll: (objects: readonly unknown[]) => {
+      seen.clear();
+      for (const object of objects) seen.add(nameOf(object));
+    },
+    set: (object: unknown) => seen.add(nameOf(object)),
+    remove: (object: unknown) => seen.delete(nameOf(object)),
+    setFailure: (reason: string | null) => failures.push(reason),
+  };
+  // A second subscriber to the same resource.
+  const seenByOther = new Set<string>();
+  const other = {
+    replaceAll: (objects: readonly unknown[]) => {
+      seenByOther.clear();
+      for (const object of objects) seenByOther.add(nameOf(object));
+    },
+    set: (object: unknown) => seenByOther.add(nameOf(object)),
+    remove: (object: unknown) => seenByOther.delete(nameOf(object)),
+    setFailure: () => {},
+  };
+  const kinds = [sink, other].map((consumer) => ({ path: LIST_NODES.path, sink: consumer }));
+  const follower = new ResourceWatcher(client, kinds, {
+    clock: systemClock,
+    random: { ...systemRandom, float: () => 0.5 },
+  });
+  follower.start();
+  t.after(() => follower.stop());
+  const node = (name: string) => ({ metadata: { name } });
+  for (let i = 0; i < 501; i++) api.put('nodes', node(`n${i}`));
+  await waitFor('two pages', LIMIT_MS, () => seen.size === 501);
+  await waitFor('the watch', LIMIT_MS, () => api.watchCount > 0);
+  assert.equal(api.watchCount, 1, 'the subscribers share one watch');
+  api.remove('nodes', node('n0'));
+  await waitFor('an event', LIMIT_MS, () => seen.size === 500);
+  api.endWatches();
+  api.compact();
+  api.remove('nodes', node('n1'));
+  await waitFor('a new watch', LIMIT_MS, () => seen.size === 499);
+  api.down();
+  await waitFor('a failure', LIMIT_MS, () => failures.length > 0);
+  assert.equal(seen.size, 499, 'cached objects are kept');
+  api.remove('nodes', node('n2'));
+  api.compact();
+  api.up();
+  await waitFor('the relist', LIMIT_MS, () => seen.size === 498);
+  assert.deepEqual(seenByOther, seen);
+  await waitFor('recovery', LIMIT_MS, () => failures.at(-1) === null);
+});
+
+test('a watch is closed after an event that cannot be parsed', async (t) => {
+  const response = new PassThrough();
+  response.write('not JSON\n');
+  let lists = 0;
+  const client = {
+    requestJson: async () => ({ metadata: { resourceVersion: `${++lists}` } }),
+    openStream: async () => (lists === 1 ? response : new PassThrough().end()),
+  } as unknown as KubernetesClient;
+  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {}, setFailure: () => {} };
+  const env = { clock: systemClock, random: systemRandom };
+  const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);
+  watcher.start();
+  t.after(() => watcher.stop());
+  await waitFor('the relist', LIMIT_MS, () => lists > 1);
+  assert.ok(response.destroyed);
+});

@@ -1,0 +1,162 @@
+/** Tests that the router's peers and the network's members follow the cluster's nodes. */
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import {
+  type Annotations,
+  addPeerToClusterRecord,
+  decodeClusterRecord,
+  encodeClusterRecord,
+} from '../../../../../features/kubernetes/node/cluster-record.js';
+import {
+  ClusterMembershipController,
+  type ClusterMembershipDeps,
+} from '../../../../../features/kubernetes/node/membership-controller.js';
+import { systemClock } from '../../../../../lib/core/clock.js';
+import { HealthTracker } from '../../../../../lib/core/health-tracker.js';
+import { silentLogger } from '../../../../../lib/core/log.js';
+
+test('a restarted router is given the nodes that were added since the pod started', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const deps = {
+    api: { readRecord: () => new Promise(() => {}) },
+    env: {
+      clock: systemClock,
+      random: { float: () => 0 },
+      log: silentLogger,
+      health: { set() {} },
+    },
+  } as unknown as ClusterMembershipDeps;
+  const options = { nodeName: 'a', connectsToNodes: true, otherPeers: [] };
+  const controller = new ClusterMembershipController(options, deps);
+  const sink = controller.watchedResources[0]?.sink;
+  sink?.replaceAll([{ metadata: { name: 'a' } }]);
+  assert.deepEqual(await controller.peers(0), []);
+  const addresses = [{ type: 'InternalIP', address: '192.0.2.2' }];
+  sink?.set({ metadata: { name: 'b' }, status: { addresses } });
+  for (const peer of ['7a:00:00:00:00:01', '7a:00:00:00:00:02']) {
+    const dialled: string[] = [];
+    const connect = async (peers: readonly string[]): Promise<string[]> => {
+      dialled.push(...peers);
+      return [];
+    };
+    controller.join(peer, { connect, removePeer: async () => ({ addresses: 0 }) }, null);
+    t.mock.timers.tick(5_000);
+    await new Promise(setImmediate);
+    controller.leave();
+    assert.deepEqual(dialled, ['192.0.2.2'], peer);
+  }
+});
+
+const A = '7a:00:00:00:00:0a';
+const B = '7a:00:00:00:00:0b';
+const OWN_ADDRESS = '192.0.2.1';
+
+/** Runs the controller of node a, in a cluster with the nodes a and b. */
+async function startController(t: TestContext) {
+  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
+  const clock = { nowMs: () => Date.now(), wallMs: () => Date.now() };
+  const health = new HealthTracker({ clock, log: silentLogger });
+  const uids = new Map<string, string>();
+  let annotations: Annotations = {};
+  const stored = () => ({ annotations, resourceVersion: '1', uid: 'uid' });
+  const api = {
+    readRecord: async () => stored(),
+    peekRecord: async () => annotations,
+    writeRecord: async (written: Annotations) => {
+      annotations = written;
+      return stored();
+    },
+    nodeUid: async (name: string) => uids.get(name) ?? null,
+  };
+  const controller = new ClusterMembershipController(
+    { nodeName: 'a', connectsToNodes: false, otherPeers: [] },
+    {
+      api,
+      onListed: () => {},
+      localAddresses: () => [OWN_ADDRESS],
+      env: { clock, health, random: { float: () => 0 }, log: silentLogger },
+    } as unknown as ClusterMembershipDeps,
+  );
+  const sink = controller.watchedResources[0]?.sink;
+  const members = { isMember: () => true };
+  const removed: string[] = [];
+  const rig = {
+    controller,
+    removed,
+    problems: () => health.all.map(({ code }) => code),
+    ownEntry: () => decodeClusterRecord(annotations).peers.find(({ peer }) => peer === A),
+    setNode(name: string, uid: string, ...ips: string[]): void {
+      uids.set(name, uid);
+      const addresses = ips.map((address) => ({ type: 'InternalIP', address }));
+      const conditions = [{ type: 'Ready', status: 'True' }];
+      sink?.set({ metadata: { name, uid }, status: { addresses, conditions } });
+    },
+    register(peer: string, node: string, nodeUid: string): void {
+      const record = addPeerToClusterRecord(decodeClusterRecord(annotations), {
+        peer,
+        node,
+        nodeUid,
+      });
+      annotations = encodeClusterRecord(annotations, record);
+    },
+    async run(seconds: number): Promise<void> {
+      for (let second = 0; second < seconds; second += 10) {
+        t.mock.timers.tick(10_000);
+        await new Promise(setImmediate);
+        controller.checkOwnNode();
+        await controller.removeDeletedNodes(members, async (peers) => void removed.push(...peers));
+      }
+    },
+  };
+  sink?.replaceAll([]);
+  rig.setNode('a', 'a1', OWN_ADDRESS);
+  rig.setNode('b', 'b1', '192.0.2.2');
+  rig.register(B, 'b', 'b1');
+  controller.join(
+    A,
+    { connect: async () => {}, removePeer: async () => ({ addresses: 0 }) },
+    members,
+  );
+  t.after(() => controller.leave());
+  await rig.run(10);
+  return rig;
+}
+
+test("a router does not adopt another machine's Node, and reports a fault", async (t) => {
+  const rig = await startController(t);
+  for (const ips of [[], ['192.0.2.9']]) {
+    rig.setNode('a', 'a2', ...ips);
+    await rig.run(20);
+    assert.equal(rig.controller.ownNode(), undefined);
+    assert.equal(rig.ownEntry()?.nodeUid, 'a1');
+    assert.deepEqual(rig.problems(), ips.length === 0 ? [] : ['node-replaced']);
+  }
+  rig.setNode('a', 'a3', OWN_ADDRESS);
+  await rig.run(20);
+  assert.equal(rig.controller.ownNode()?.uid, 'a3');
+  assert.equal(rig.ownEntry()?.nodeUid, 'a3');
+  assert.deepEqual(rig.problems(), []);
+});
+
+test('a router gives its Node up to a new machine, even if the Node shows its own address', async (t) => {
+  const rig = await startController(t);
+  rig.register('7a:00:00:00:00:0c', 'a', 'a2');
+  for (const ip of [OWN_ADDRESS, '192.0.2.9', OWN_ADDRESS]) {
+    rig.setNode('a', 'a2', ip);
+    if (rig.problems().length > 0) assert.equal(rig.controller.ownNode(), undefined);
+    await rig.run(20);
+    assert.deepEqual(rig.problems(), ['node-replaced']);
+  }
+});
+
+test('a machine that registers again after the record was last read is not removed', async (t) => {
+  const rig = await startController(t);
+  rig.setNode('b', 'b2', '192.0.2.2');
+  await rig.run(20);
+  rig.register(B, 'b', 'b2');
+  await rig.run(100);
+  assert.deepEqual(rig.removed, []);
+  rig.setNode('b', 'b3', '192.0.2.9');
+  await rig.run(80);
+  assert.deepEqual(rig.removed, [B]);
+});

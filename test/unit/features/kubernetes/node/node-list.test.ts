@@ -1,0 +1,138 @@
+/** Tests the node list and the peer addresses derived from it. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { NodeList } from '../../../../../features/kubernetes/node/node-list.js';
+
+const address = (type: string, text: string) => ({ type, address: text });
+const node = (name: string, ...addresses: object[]) => ({
+  metadata: { name },
+  status: { addresses },
+});
+
+function nodeList(): { readonly list: NodeList; readonly seen: { changes: number } } {
+  const seen = { changes: 0 };
+  const onChange = (): void => {
+    seen.changes += 1;
+  };
+  return { list: new NodeList({ onChange, onFailure: () => {} }), seen };
+}
+
+test('other nodes are dialled at their internal address if they have one, preferring IPv4 to IPv6', () => {
+  const { list } = nodeList();
+  assert.equal(list.isComplete, false);
+  list.replaceAll([
+    node('a', address('InternalIP', 'fd00::a'), address('InternalIP', '198.51.100.11')),
+    node('b', address('ExternalIP', '203.0.113.5'), address('InternalIP', '198.51.100.12')),
+    node('c', address('ExternalIP', '203.0.113.6'), address('Hostname', 'c')),
+    node('d', address('ExternalIP', '203.0.113.7'), address('InternalIP', 'FD00:0::1234')),
+    { metadata: { name: 'e' } },
+  ]);
+  assert.equal(list.isComplete, true);
+  assert.deepEqual(list.peers('a'), ['198.51.100.12', '203.0.113.6', '[fd00::1234]']);
+  assert.deepEqual(list.peers('b'), ['198.51.100.11', '203.0.113.6', '203.0.113.7']);
+  assert.deepEqual(list.unreachableNodes('a'), ['e']);
+  assert.deepEqual([...list.uids.keys()], ['a', 'b', 'c', 'd', 'e']);
+  const families = [...'abcde'].map((name) => list.stateOf(name)?.families.join());
+  assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
+});
+
+test('a node that shares no IP family with this node is counted in the cluster size but is not dialled', () => {
+  const { list } = nodeList();
+  list.replaceAll([
+    node('a', address('InternalIP', '198.51.100.11')),
+    node('ipv6', address('InternalIP', 'fd00::1'), address('Hostname', 'ipv6')),
+    node('both', address('InternalIP', '198.51.100.12'), address('InternalIP', 'fd00::2')),
+    node('none', address('Hostname', 'none')),
+  ]);
+  assert.deepEqual(list.peers('a'), ['198.51.100.12']);
+  assert.deepEqual(list.unreachableNodes('a'), ['ipv6', 'none']);
+  assert.deepEqual(list.peers('ipv6'), ['[fd00::2]']);
+  assert.deepEqual(list.peers('none'), ['198.51.100.11', '198.51.100.12', '[fd00::1]']);
+  for (const name of ['a', 'ipv6', 'unknown']) {
+    const others = name === 'unknown' ? 4 : 3;
+    assert.equal(
+      list.routerCount(name),
+      others + 1,
+      'otherwise each node could start its own network',
+    );
+  }
+});
+
+test('Windows, virtual-kubelet and Fargate nodes are not dialled and do not count towards the cluster size', () => {
+  const { list } = nodeList();
+  const labelled = (name: string, labels: object): object => ({
+    metadata: { name, labels },
+    status: { addresses: [address('InternalIP', '198.51.100.12')] },
+  });
+  list.replaceAll([
+    node('a', address('InternalIP', '198.51.100.11')),
+    labelled('windows', { 'kubernetes.io/os': 'windows' }),
+    labelled('azure', { 'kubernetes.io/os': 'linux', type: 'virtual-kubelet' }),
+    labelled('aws', { 'eks.amazonaws.com/compute-type': 'fargate' }),
+  ]);
+  assert.deepEqual(list.peers('a'), []);
+  assert.equal(list.routerCount('a'), 1);
+  // These nodes are still listed, so they are not mistaken for deleted nodes.
+  assert.equal(list.uids.size, 4);
+});
+
+test('a node with the same address as the local node counts towards the cluster size but is not dialled', () => {
+  const { list } = nodeList();
+  const nat = address('InternalIP', '10.0.2.15');
+  list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
+  assert.deepEqual(list.peers('a'), ['10.0.3.1']);
+  assert.deepEqual(list.unreachableNodes('a'), ['b']);
+  assert.equal(list.routerCount('a'), 3, 'otherwise both would claim the whole pod range');
+  assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
+});
+
+test('a node with several addresses is dialled at the first one', () => {
+  const { list } = nodeList();
+  // Later addresses may move between nodes, as a load balancer's address does.
+  const moving = address('InternalIP', '198.51.100.99');
+  list.replaceAll([node('b', address('InternalIP', '198.51.100.12'), moving)]);
+  assert.deepEqual(list.peers('a'), ['198.51.100.12']);
+});
+
+test('does not report a non-Linux node as a peer or as unreachable', () => {
+  const { list } = nodeList();
+  const addresses = [address('InternalIP', '198.51.100.12')];
+  const labels = { 'kubernetes.io/os': 'windows' };
+  list.replaceAll([
+    node('a', address('InternalIP', '198.51.100.11')),
+    { metadata: { name: 'w', labels }, status: { addresses } },
+    { metadata: { name: 'later', labels } },
+  ]);
+  assert.deepEqual(list.peers('a'), []);
+  assert.deepEqual(list.unreachableNodes('a'), []);
+  // The node is still listed, so it is not mistaken for a deleted node.
+  assert.ok(list.uids.has('w'));
+});
+
+test('the node list reports a change only when node names or addresses change', () => {
+  const { list, seen } = nodeList();
+  list.replaceAll([]);
+  assert.equal(seen.changes, 1);
+  list.set(node('a', address('InternalIP', '198.51.100.11')));
+  assert.equal(seen.changes, 2);
+  list.set(node('a', address('InternalIP', '198.51.100.11')));
+  list.replaceAll([node('a', address('InternalIP', '198.51.100.11'))]);
+  assert.equal(seen.changes, 2);
+  list.set(node('a', address('InternalIP', '198.51.100.99')));
+  list.remove(node('a'));
+  list.remove(node('a'));
+  assert.equal(seen.changes, 4);
+});
+
+test('the node list never throws on arbitrary JSON from the API server', () => {
+  fc.assert(
+    fc.property(fc.array(fc.jsonValue()), (values) => {
+      const { list } = nodeList();
+      list.replaceAll(values);
+      for (const value of values) list.set(value);
+      for (const value of values) list.remove(value);
+      assert.equal(list.uids.size, 0);
+    }),
+  );
+});

@@ -1,0 +1,173 @@
+/** Tests the periodic checks that repair a node after other software has changed it. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { NodeState } from '../../../../../features/kubernetes/node/node-list.js';
+import {
+  NodeMaintenance,
+  type NodeMaintenanceDeps,
+} from '../../../../../features/kubernetes/node/node-maintenance.js';
+import { silentLogger } from '../../../../../lib/core/log.js';
+import { newHealth } from '../../../../support/env.js';
+import { problemLines } from '../../../../support/problems.js';
+
+const FORMER = '10.40.0.0/12';
+const NOW = '10.50.0.1/16';
+const HEALTHY: NodeState = {
+  uid: 'uid-1',
+  families: [4],
+  isReady: true,
+  networkUnavailableReason: null,
+  runtimeError: null,
+  internalIps: [],
+  bridgeAddress: '10.50.0.1',
+  podCidrs: [],
+};
+
+class FakeNode {
+  missingFiles: string[] = [];
+  restored = 0;
+  isReadOnly = false;
+  precedenceProblem: string | null = null;
+  invalid: string | null = null;
+  conflistProblems: string | null = null;
+  noted: readonly string[] = [NOW];
+  isReady = true;
+  workloads: readonly string[] = [];
+  readonly hidden: string[] = [];
+  object: NodeState | undefined = HEALTHY;
+  isTokenStale = false;
+  readonly announced: string[] = [];
+  readonly board = newHealth();
+  readonly maintenance: NodeMaintenance;
+
+  constructor() {
+    const deps: NodeMaintenanceDeps = {
+      host: {
+        missingFiles: async () => this.missingFiles,
+        restoreFiles: async () => {
+          if (this.isReadOnly) throw new Error('EROFS');
+          this.restored += 1;
+          this.missingFiles = [];
+        },
+        precedenceProblem: async () => this.precedenceProblem,
+        invalidConfig: async () => this.invalid,
+        conflistProblems: async () => this.conflistProblems,
+        bridgeAddresses: async () => this.noted,
+        saveBridgeAddresses: async (addresses) => {
+          if (this.isReadOnly) throw new Error('EROFS');
+          this.noted = addresses;
+        },
+      },
+      router: {
+        notReadyReason: async () => (this.isReady ? null : 'no connection'),
+        workloadAddresses: async () => this.workloads,
+        hide: async (cidr) => void this.hidden.push(cidr),
+      },
+      cluster: {
+        node: () => this.object,
+        networkAvailable: async (address) => {
+          if (this.isTokenStale) throw new Error('denied');
+          this.announced.push(address);
+          this.object = HEALTHY;
+        },
+      },
+      exposedCidrs: [NOW],
+      env: { health: this.board, log: silentLogger },
+    };
+    this.maintenance = new NodeMaintenance(deps);
+  }
+
+  /** Runs every periodic check once and returns the current warnings. */
+  async look(): Promise<string> {
+    for (const check of Object.values(this.maintenance.checks)) await check().catch(() => {});
+    return problemLines(this.board).join();
+  }
+}
+
+test('deleted CNI files are restored after the deletions have stopped', async () => {
+  const node = new FakeNode();
+  node.missingFiles = ['weave-net'];
+  await node.look();
+  node.missingFiles = ['weave-net', 'weave-ipam'];
+  await node.look();
+  assert.equal(node.restored, 0);
+  await node.look();
+  assert.equal(node.restored, 1);
+  node.isReadOnly = true;
+  node.missingFiles = ['weave-net'];
+  await node.look();
+  assert.match(await node.look(), /will not use Weave Net: failed to restore .*: EROFS$/);
+});
+
+test("shows a warning while another network's CNI configuration takes precedence", async () => {
+  const node = new FakeNode();
+  node.precedenceProblem = 'the container runtime uses 10-flannel.conflist';
+  assert.equal(await node.look(), `new pods will not use Weave Net: ${node.precedenceProblem}`);
+  node.precedenceProblem = null;
+  assert.equal(await node.look(), '');
+});
+
+test('shows a warning while edits to the CNI configuration disable a setting', async () => {
+  const node = new FakeNode();
+  node.conflistProblems = 'the host ports of pods are ignored';
+  assert.equal(await node.look(), node.conflistProblems);
+  node.conflistProblems = null;
+  assert.equal(await node.look(), '');
+});
+
+test('when the container runtime reports that its network is not initialised, the warning suggests a fix', async () => {
+  const node = new FakeNode();
+  node.object = { ...HEALTHY, runtimeError: 'cni plugin not initialized' };
+  assert.equal(await node.look(), '', 'the router may have just started');
+  assert.match(await node.look(), /pods cannot start.*restart the runtime/);
+  node.invalid = '05-old.conf';
+  assert.match(await node.look(), /remove the invalid file 05-old\.conf/);
+  node.object = HEALTHY;
+  assert.equal(await node.look(), '');
+});
+
+test('clears the NetworkUnavailable condition once the router is ready', async () => {
+  const node = new FakeNode();
+  await node.look();
+  assert.deepEqual(node.announced, []);
+  node.object = { ...HEALTHY, networkUnavailableReason: 'NoRouteCreated' };
+  node.isReady = false;
+  await node.look();
+  assert.deepEqual(node.announced, [], 'not cleared while the router is not ready');
+  node.isReady = true;
+  await node.look();
+  assert.deepEqual(node.announced, ['10.50.0.1']);
+  // The Node object was deleted and recreated.
+  node.object = { ...HEALTHY, bridgeAddress: null };
+  await node.look();
+  assert.equal(node.announced.length, 2);
+  node.object = undefined;
+  await node.look();
+  assert.equal(node.announced.length, 2);
+});
+
+test('shows a warning while a recreated Node cannot get its bridge address', async () => {
+  const node = new FakeNode();
+  node.object = { ...HEALTHY, bridgeAddress: null };
+  node.isTokenStale = true;
+  assert.match(await node.look(), /recognise this node's traffic: denied; .*delete this Weave/);
+  node.isTokenStale = false;
+  assert.equal(await node.look(), '');
+});
+
+test('an old bridge address is removed only after the last pod in its subnet is deleted', async () => {
+  const node = new FakeNode();
+  node.noted = [FORMER];
+  node.workloads = ['10.40.0.7/12', '10.50.0.2/16'];
+  node.isReadOnly = true;
+  await node.look();
+  node.isReadOnly = false;
+  await node.look();
+  assert.deepEqual(node.noted, [NOW, FORMER]);
+  assert.deepEqual(node.hidden, []);
+  node.workloads = ['10.50.0.2/16'];
+  await node.look();
+  assert.deepEqual(node.hidden, [FORMER]);
+  assert.deepEqual(node.noted, [NOW]);
+});

@@ -1,0 +1,146 @@
+/** Tests the order of the node setup steps and the handling of failed steps. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/service-range-overlap.js';
+import {
+  explainMissingQuorum,
+  type NodeSetupDeps,
+  setUpNode,
+} from '../../../../../features/kubernetes/node/set-up-node.js';
+import type { IpamStatusReport } from '../../../../../lib/api/status-report.js';
+import { WeaveError } from '../../../../../lib/core/errors.js';
+import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
+
+const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
+
+/** A fake node whose setup steps each fail a configurable number of times. */
+class FakeNode {
+  readonly calls: string[] = [];
+  readonly waits: number[] = [];
+  readonly logged: string[] = [];
+  readonly failures: Map<string, number>;
+
+  constructor(failures: Record<string, number> = {}) {
+    this.failures = new Map(Object.entries(failures));
+  }
+
+  get deps(): NodeSetupDeps {
+    const note = (text: string, fields = {}) => {
+      this.logged.push(`${text} ${JSON.stringify(fields)}`);
+    };
+    return {
+      router: {
+        notReadyReason: async () => (this.#fails('ready') ? 'parts are starting' : null),
+        expose: async () => {
+          this.#step('expose');
+          return ['10.32.0.1/12'];
+        },
+      },
+      host: {
+        installPlugin: async () => this.#step('plugin'),
+        writeConflist: async () => {
+          this.#step('conflist');
+          return true;
+        },
+        precedenceProblem: async () =>
+          this.#fails('precedenceProblem') ? 'another plugin comes first' : null,
+      },
+      cluster: {
+        notListedReason: () => (this.#fails('listed') ? 'it was not written yet' : null),
+        nameConflict: () =>
+          this.#fails('nameConflict') ? 'another node has this peer name' : null,
+        networkAvailable: async (address) => this.#step(`condition ${address}`),
+      },
+      log: { error: note, warn: note, info: note, debug: note },
+      sleep: async (ms) => {
+        this.waits.push(ms);
+      },
+    };
+  }
+
+  #fails(step: string): boolean {
+    const left = this.failures.get(step) ?? 0;
+    this.failures.set(step, left - 1);
+    this.calls.push(left > 0 ? `${step} failed` : step);
+    return left > 0;
+  }
+
+  #step(step: string): void {
+    if (this.#fails(step)) throw new WeaveError('step-failed', `${step} does not work`);
+  }
+}
+
+test("node setup runs its steps in order and updates the node's network condition last", async () => {
+  const node = new FakeNode();
+  await setUpNode(OPTIONS, node.deps);
+  const order =
+    'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
+  assert.equal(node.calls.join(), order);
+  assert.deepEqual(node.waits, []);
+});
+
+test('node setup installs nothing before the router is ready', async () => {
+  const node = new FakeNode({ ready: 3 });
+  await setUpNode(OPTIONS, node.deps);
+  const failed = ['ready failed', 'ready failed', 'ready failed'];
+  const ready = [...failed, 'ready', 'listed', 'nameConflict', 'expose'];
+  assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
+  // Each reason is logged once, not on every poll.
+  assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
+});
+
+test('node setup retries a failed API server request with exponential backoff', async () => {
+  const node = new FakeNode({ 'condition 10.32.0.1': 12 });
+  await setUpNode(OPTIONS, node.deps);
+  assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
+  assert.deepEqual(node.waits.slice(0, 3), [250, 500, 1000]);
+  assert.equal(Math.max(...node.waits), 30_000);
+  assert.equal(node.calls.filter((call) => call === 'conflist').length, 1);
+  assert.equal(node.logged.filter((line) => line.includes('step-failed')).length, 1);
+});
+
+test('node setup pauses while another node has the same peer name', async () => {
+  const node = new FakeNode({ nameConflict: 1000 });
+  await setUpNode(OPTIONS, node.deps);
+  assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
+  assert.match(node.logged.join('\n'), /another node has this peer name/);
+});
+
+test('node setup continues after about 30 seconds if the peer list cannot be written', async () => {
+  const node = new FakeNode({ listed: 1000 });
+  await setUpNode(OPTIONS, node.deps);
+  assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
+  const waitedMs = node.waits.reduce((sum, ms) => sum + ms, 0);
+  assert.ok(waitedMs > 20_000 && waitedMs < 40_000, `${waitedMs}`);
+});
+
+test('node setup detects a Service IP that falls inside the pod address range', () => {
+  const fault = (service: string | undefined, network: string, own = '192.0.2.1') => {
+    const ipv6Range = parseCidr('fd00:10::/48');
+    const ipam = { defaultSubnet: parseCidr(network), ipv6Range, allowOverlap: false };
+    return findServiceRangeOverlap(service, ipam, [parseIp(own)]);
+  };
+  // k3s with the default range instead of the documented one.
+  assert.match(fault('10.43.0.1', '10.32.0.0/12') ?? '', /10\.43\.0\.1.* 10\.32\.0\.0\/12; set /);
+  assert.equal(fault('10.43.0.1', '10.42.0.0/16'), null);
+  const ipv6 = fault('fd00:10::a2b:1', '10.32.0.0/12') ?? '';
+  assert.match(ipv6, /fd00:10::a2b:1.* fd00:10::a20:0\/108; set IPALLOC_RANGE6 /);
+  assert.equal(fault('fd00:10::5:0:1', '10.32.0.0/12'), null, 'pods use a part of the range');
+  assert.equal(fault('10.43.0.1', '10.32.0.0/12', '10.43.0.1'), null, 'the node answers');
+  for (const other of ['10.96.0.1', 'fd00::1', 'api.test', undefined]) {
+    assert.equal(fault(other, '10.32.0.0/12'), null);
+  }
+  assert.equal(findServiceRangeOverlap('10.43.0.1', null, []), null, 'IPAM is disabled');
+});
+
+test('node setup reports when too few nodes are running a router to reach the IPAM quorum', () => {
+  const report = (Paxos: IpamStatusReport['Paxos']): IpamStatusReport =>
+    ({ Paxos }) as IpamStatusReport;
+  const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
+  assert.match(
+    explainMissingQuorum(two) ?? '',
+    /\(1 running, 3 required\)\. .*kubectl delete node/,
+  );
+  assert.equal(explainMissingQuorum(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
+  assert.equal(explainMissingQuorum(report(null)), null, 'consensus has been reached');
+});

@@ -1,0 +1,474 @@
+/** Tests the service that admits hosts with a join token. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { JoinService } from '../../../../features/membership/join-service.js';
+import type { JoinTokenLimits } from '../../../../features/membership/join-token-registry.js';
+import {
+  JoinExchange,
+  type JoiningIdentity,
+  runJoinInitiator,
+} from '../../../../lib/api/join/exchange.js';
+import { type JoinToken, parseJoinToken } from '../../../../lib/api/join/token.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { systemClock } from '../../../../lib/core/clock.js';
+import { HostKey } from '../../../../lib/core/crypto/host-key.js';
+import {
+  formatNetworkPassword,
+  parseNetworkPassword,
+} from '../../../../lib/core/crypto/network-password.js';
+import { silentLogger } from '../../../../lib/core/log.js';
+import { type PeerName, peerNameFromNumber } from '../../../../lib/core/peer-name.js';
+import { systemRandom } from '../../../../lib/sys/random.js';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
+import {
+  ACCEPT_INTERVAL_MS,
+  ACCEPT_RATE_LIMIT_BURST,
+} from '../../../../mesh/peer/accept-rate-limiter.js';
+import { testEnv } from '../../../support/env.js';
+import { replicate } from './member-rig.js';
+
+const ISSUER = peerNameFromNumber(1);
+const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));
+const NO_BYTES: Uint8Array = new Uint8Array(0);
+const PASSWORD = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
+const ANY = { validMs: 60_000, uses: null };
+const ONE = { validMs: 60_000, uses: 1 };
+const ADMIN = { ...ONE, isAdmin: true };
+const HOST = peerNameFromNumber(2);
+
+function serve(t: TestContext, name = ISSUER) {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const time = { nowMs: 1000, wallMs: 1_700_000_000_000, isSynced: true };
+  const lines: string[] = [];
+  const record = (text: string): void => void lines.push(text);
+  const identity = { name, hostKey: newKey() };
+  const membersOf = (password: string): NetworkMembership =>
+    new NetworkMembership(
+      { ...identity, password: parseNetworkPassword(encodeUtf8(password)) },
+      { random: systemRandom, wallMs: () => 0 },
+    );
+  const members = membersOf(PASSWORD);
+  const reachable = new Set<PeerName>();
+  const saved = { state: members.state() };
+  const start = (known = members): JoinService =>
+    new JoinService(
+      { dbPrefix: `${folder}/`, identity, networkOptions: {} },
+      {
+        env: testEnv({
+          clock: { ...systemClock, nowMs: () => time.nowMs, wallMs: () => time.wallMs },
+          log: { ...silentLogger, info: record, warn: record },
+        }),
+        members: known,
+        isNameWithheld: () => false,
+        saveMembers: () => {
+          saved.state = known.state();
+        },
+        isReachable: (name) => reachable.has(name),
+        isSynced: () => time.isSynced,
+      },
+    );
+  const restart = (): JoinService =>
+    start(
+      new NetworkMembership(
+        { ...identity, password: null, state: saved.state },
+        { random: systemRandom, wallMs: () => 0 },
+      ),
+    );
+  return {
+    restart,
+    folder,
+    reachable,
+    saved,
+    time,
+    lines,
+    members,
+    membersOf,
+    start,
+    service: start(),
+  };
+}
+
+const tokenOf = (service: JoinService, limits: JoinTokenLimits = ONE) =>
+  parseJoinToken(service.issueToken(limits).token) ?? assert.fail();
+
+let nextName = 100;
+
+/**
+ * Connects a joining host and sends its first message. The returned `proceed` function completes
+ * the exchange.
+ */
+function startJoin(
+  t: TestContext,
+  service: JoinService,
+  token: JoinToken,
+  remoteAddr = '192.0.2.9:1',
+  identity: JoiningIdentity = { name: peerNameFromNumber(nextName++), hostKey: newKey() },
+) {
+  const host = new JoinExchange(runJoinInitiator(token, identity, systemRandom));
+  const caller = { answer: NO_BYTES, isClosed: false };
+  const guest = service.protocol.open({
+    remoteAddr,
+    write: (bytes) => {
+      caller.answer = concatBytes(caller.answer, bytes);
+    },
+    close: () => {
+      caller.isClosed = true;
+    },
+  });
+  t.after(() => guest.handleClosed());
+  guest.handleBytes(host.handleBytes());
+  const proceed = () => {
+    while (host.result === null && caller.answer.length > 0) {
+      const { answer } = caller;
+      caller.answer = NO_BYTES;
+      guest.handleBytes(host.handleBytes(answer));
+    }
+    return host.result;
+  };
+  return { caller, proceed };
+}
+
+const joinAs = (
+  t: TestContext,
+  service: JoinService,
+  token: JoinToken,
+  identity: JoiningIdentity,
+) => startJoin(t, service, token, '192.0.2.9:1', identity).proceed()?.grant ?? assert.fail();
+
+test('only an admin token transfers the password, and the certificate is saved before the reply', (t) => {
+  const { service, members, saved } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  const { password, certificate } = joinAs(t, service, tokenOf(service), host);
+  assert.deepEqual([password, members.hasAdminCertificate(HOST)], [null, false]);
+  assert.ok(saved.state.records.includes(certificate));
+  assert.equal(joinAs(t, service, tokenOf(service, ADMIN), host).password, PASSWORD);
+  assert.equal(members.hasAdminCertificate(HOST), true);
+  assert.throws(() => service.issueToken({ ...ANY, isAdmin: true }), /only one host/);
+});
+
+test('a removal voids only the tokens that it names, and the removed key is refused without using up another', (t) => {
+  const { service, members } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  const old = tokenOf(service, ANY);
+  joinAs(t, service, old, host);
+  const token = tokenOf(service);
+  members.removeWorkers([HOST], [toHex(old.id)]);
+  assert.throws(() => startJoin(t, service, old).proceed(), /an admin revoked it/);
+  assert.throws(() => joinAs(t, service, token, host), { code: 'join-key-revoked' });
+  joinAs(t, service, token, { name: HOST, hostKey: newKey() });
+});
+
+test('an issuer that does not know an ephemeral key asks for a new one', (t) => {
+  const { service, members } = serve(t);
+  const token = tokenOf(service, { ...ANY, removeAfterSeconds: 60 });
+  const host = { name: HOST, hostKey: newKey() };
+  const marked = { ...host, hasEphemeralKey: true };
+  assert.throws(() => joinAs(t, service, token, marked), { code: 'join-key-revoked' });
+  joinAs(t, service, token, host);
+  joinAs(t, service, token, { ...marked, runningNetwork: { psk: members.psk } });
+});
+
+test('another admin revokes a token once a host has used it, and that survives a restart', (t) => {
+  const issuer = serve(t);
+  const other = serve(t, peerNameFromNumber(9));
+  const token = tokenOf(issuer.service, ANY);
+  const id = toHex(token.id);
+  assert.throws(() => other.service.revokeToken(id), { code: 'join-token-unknown' });
+  joinAs(t, issuer.service, token, { name: HOST, hostKey: newKey(), nickname: 'web' });
+  replicate(issuer.members, other.members);
+  const reply = { id, changed: true, members: ['web'], unreachableIssuer: '00:00:00:00:00:01' };
+  assert.deepEqual(other.service.revokeToken(id), reply);
+  assert.deepEqual(other.restart().revokeToken(id), { ...reply, changed: false });
+  replicate(other.members, issuer.members);
+  assert.equal(issuer.service.revokeToken(id).changed, false);
+  assert.throws(() => startJoin(t, issuer.restart(), token).proceed(), /an admin revoked it/);
+  assert.notEqual(issuer.members.keyOf(HOST), null);
+});
+
+test('an issuer that has just started waits for revocations if there is another admin', (t) => {
+  const { service, members, time } = serve(t);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const token = tokenOf(service, ANY);
+  time.isSynced = false;
+  assert.ok(startJoin(t, service, token).proceed()?.grant);
+  const other = serve(t, HOST).members;
+  replicate(other, members);
+  const early = startJoin(t, service, token);
+  assert.equal(early.proceed(), null);
+  other.revokeToken(toHex(token.id));
+  replicate(other, members);
+  time.isSynced = true;
+  t.mock.timers.tick(1000);
+  assert.throws(() => early.proceed(), /an admin revoked it/);
+});
+
+test('a revoked token stays invalid when its issuer discards the revocation', (t) => {
+  const { service, members } = serve(t);
+  const token = tokenOf(service, ANY);
+  const id = toHex(token.id);
+  assert.equal(service.revokeToken(id).changed, true);
+  for (const password of [members.generatePassword(), PASSWORD])
+    members.setPassword(parseNetworkPassword(encodeUtf8(password)));
+  assert.throws(() => startJoin(t, service, token).proceed(), /password has changed/);
+  assert.equal(service.revokeToken(id).changed, false);
+});
+
+test('a token survives a restart, and its issuer joining the same network again', (t) => {
+  const { service, members, restart } = serve(t);
+  const token = tokenOf(service, ANY);
+  assert.ok(startJoin(t, restart(), token).proceed()?.grant);
+  const self = { name: ISSUER, publicKey: members.hostKey.publicKey };
+  members.join(serve(t, HOST).members.admit(self, { isAdmin: true, tokenId: null }));
+  assert.ok(startJoin(t, service, token).proceed()?.grant);
+});
+
+test('lists tokens without secrets, and reveals their state only to a host that has the secret', (t) => {
+  const { service, time } = serve(t);
+  const shared = tokenOf(service, { validMs: 120_000, uses: 5000 });
+  const [used, revoked, expired] = [tokenOf(service, ADMIN), tokenOf(service), tokenOf(service)];
+  joinAs(t, service, shared, { name: HOST, hostKey: newKey(), nickname: 'web' });
+  startJoin(t, service, used).proceed();
+  service.revokeToken(toHex(revoked.id));
+  time.wallMs += ONE.validMs;
+  const list = service.listTokens();
+  assert.deepEqual(
+    list.map(({ role, state, uses, maxUses }) => `${role} ${state} ${uses}/${maxUses}`),
+    ['worker valid 1/5000', 'admin used-up 1/1', 'worker revoked 0/1', 'worker expired 0/1'],
+  );
+  assert.deepEqual(list[0]?.members, ['web']);
+  for (const token of [shared, used, revoked, expired]) {
+    assert.ok(!JSON.stringify(list).includes(toHex(token.secret)));
+    const guess = { ...token, secret: systemRandom.bytes(16) };
+    assert.throws(() => startJoin(t, service, guess).proceed(), /token is unknown/);
+  }
+});
+
+test('fifty hosts behind one address join at once with one token', (t) => {
+  const { service, time, members } = serve(t);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const token = tokenOf(service, { validMs: 60_000, uses: 50 });
+  const joins = Array.from({ length: 50 }, () => startJoin(t, service, token));
+  for (const { proceed } of joins) {
+    time.nowMs += ACCEPT_INTERVAL_MS;
+    t.mock.timers.tick(ACCEPT_INTERVAL_MS);
+    assert.ok(proceed()?.grant);
+  }
+  assert.equal(members.list().length, 51);
+});
+
+test('an ordinary token does not replace a stopped member', (t) => {
+  const { service, members } = serve(t);
+  joinAs(t, service, tokenOf(service, ADMIN), { name: HOST, hostKey: newKey() });
+  const attacker = { name: HOST, hostKey: newKey() };
+  for (const limits of [ONE, ANY, ADMIN]) {
+    assert.throws(() => joinAs(t, service, tokenOf(service, limits), attacker), {
+      code: 'join-name-held',
+    });
+  }
+  assert.deepEqual(members.revocations(), []);
+});
+
+test('a token replaces only the member that it names, and only while that is unreachable', (t) => {
+  const { start, service, members, reachable } = serve(t);
+  const holder = { name: HOST, hostKey: newKey() };
+  const other = { name: HOST, hostKey: newKey() };
+  joinAs(t, service, tokenOf(service, ADMIN), holder);
+  assert.throws(() => tokenOf(service, { ...ANY, replaces: HOST }), /only one host/);
+  assert.throws(() => tokenOf(service, { ...ONE, replaces: ISSUER }), /another admin/);
+  const edited = {
+    ...tokenOf(service, { ...ONE, replaces: peerNameFromNumber(3) }),
+    replaces: HOST,
+  };
+  assert.throws(() => joinAs(t, service, edited, other), /token is unknown/);
+  const token = tokenOf(service, { ...ONE, replaces: HOST });
+  assert.equal(token.replaces, HOST);
+  reachable.add(HOST);
+  assert.throws(() => joinAs(t, service, token, other), /still connected/);
+  assert.deepEqual(members.keyOf(HOST), holder.hostKey.publicKey);
+  reachable.clear();
+  joinAs(t, start(), token, other);
+  assert.deepEqual(members.keyOf(HOST), other.hostKey.publicKey);
+});
+
+test('a worker takes the name of a stopped Weave Net 2 host only with a token that names it', (t) => {
+  const { service } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  service.isLegacyPeer = (name) => name === HOST;
+  assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
+});
+
+test('a worker takes the name of a downgraded host only with a token that names it', (t) => {
+  const { service, members } = serve(t);
+  joinAs(t, service, tokenOf(service), { name: HOST, hostKey: newKey() });
+  members.admitLegacyPeer(HOST);
+  const host = { name: HOST, hostKey: newKey() };
+  assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
+});
+
+test('a token does not take the name of a running host that has no certificate', (t) => {
+  const { service, members, reachable } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  const token = tokenOf(service, ANY);
+  reachable.add(HOST);
+  for (const identity of [host, { ...host, runningNetwork: members }]) {
+    assert.throws(() => joinAs(t, service, token, identity), { code: 'join-name-held' });
+  }
+  assert.equal(members.keyOf(HOST), null);
+});
+
+test("a reachable member's key is accepted only from that member's running router", (t) => {
+  const { service, members, reachable } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  joinAs(t, service, tokenOf(service), host);
+  reachable.add(HOST);
+  const token = tokenOf(service, ADMIN);
+  assert.throws(() => joinAs(t, service, token, host), { code: 'join-name-held' });
+  const elsewhere = { ...host, runningNetwork: { psk: systemRandom.bytes(16) } };
+  assert.throws(() => joinAs(t, service, token, elsewhere), /in another network/);
+  assert.equal(members.hasAdminCertificate(HOST), false);
+  joinAs(t, service, token, { ...host, runningNetwork: members });
+  assert.equal(members.hasAdminCertificate(HOST), true);
+});
+
+test('a worker token neither demotes an admin nor certifies its key under a second name', (t) => {
+  const { service, members } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  const token = tokenOf(service, ANY);
+  joinAs(t, service, tokenOf(service, ADMIN), host);
+  joinAs(t, service, token, host);
+  assert.equal(members.hasAdminCertificate(HOST), true);
+  const renamed = { ...host, name: peerNameFromNumber(3) };
+  assert.throws(() => joinAs(t, service, token, renamed), { code: 'join-key-revoked' });
+});
+
+test('reports that a password is guessable until it has been replaced by a generated one', (t) => {
+  const { start, membersOf } = serve(t);
+  const members = membersOf('sesame');
+  assert.equal(start(members).issueToken(ONE).isPasswordGuessable, true);
+  members.prepareRotation().apply();
+  assert.equal(start(members).issueToken(ONE).isPasswordGuessable, false);
+});
+
+test('a host that repeats its join uses nothing up, even if the issuer has restarted', (t) => {
+  const { service, start, time } = serve(t);
+  const token = tokenOf(service, { ...ONE, uses: 2 });
+  const spare = tokenOf(service);
+  const first = { name: HOST, hostKey: newKey() };
+  const second = { name: peerNameFromNumber(3), hostKey: newKey() };
+  for (const host of [first, first, second, first, second]) joinAs(t, start(), token, host);
+  joinAs(t, start(), spare, first);
+  assert.deepEqual(
+    start()
+      .listTokens()
+      .map(({ uses }) => uses),
+    [2, 0],
+  );
+  assert.throws(() => startJoin(t, start(), token).proceed(), /already been used/);
+  time.wallMs += ONE.validMs;
+  assert.throws(() => joinAs(t, start(), token, second), /expired/);
+});
+
+test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {
+  const { service, start, members } = serve(t);
+  const token = tokenOf(service);
+  const first = startJoin(t, service, token);
+  const second = startJoin(t, service, token);
+  assert.ok(first.proceed()?.grant);
+  assert.throws(() => second.proceed(), /already been used/);
+  assert.throws(() => startJoin(t, start(), token).proceed(), /already been used/);
+  assert.equal(members.list().length, 2);
+});
+
+test('rejects a token that has expired or was issued before a password rotation', (t) => {
+  const { service, time, members, lines } = serve(t);
+  const early = tokenOf(service);
+  const late = tokenOf(service);
+  const waiting = startJoin(t, service, early);
+  members.prepareRotation().apply();
+  assert.deepEqual(lines, ['the password change has revoked the join tokens of this host']);
+  assert.throws(() => waiting.proceed(), /the token is no longer valid/);
+  assert.throws(() => startJoin(t, service, late).proceed(), /the token is no longer valid/);
+  const last = tokenOf(service);
+  time.wallMs += ONE.validMs;
+  assert.throws(() => startJoin(t, service, last).proceed(), /expired/);
+  assert.equal(members.list().length, 1);
+});
+
+test('a host rejects join tokens that it issued before moving to another network', (t) => {
+  const { service, start, membersOf } = serve(t);
+  const token = tokenOf(service);
+  const text = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
+  const elsewhere = start(membersOf(text));
+  assert.throws(() => startJoin(t, elsewhere, token).proceed(), /the token is no longer valid/);
+});
+
+test("a clone that joins under the token issuer's peer name does not replace the issuer's key", (t) => {
+  const { service, members } = serve(t);
+  const clone = { name: ISSUER, hostKey: newKey() };
+  assert.throws(() => joinAs(t, service, tokenOf(service), clone), { code: 'join-name-held' });
+  assert.deepEqual(members.keyOf(ISSUER), members.hostKey.publicKey);
+});
+
+test('does not consume a token when the join fails because the disk is full', (t) => {
+  const { folder, service, members } = serve(t);
+  const token = tokenOf(service);
+  const obstacle = join(folder, 'join-tokens.json.new');
+  mkdirSync(obstacle);
+  assert.throws(() => startJoin(t, service, token).proceed(), /disk is full/);
+  assert.equal(members.list().length, 1);
+  rmSync(obstacle, { recursive: true });
+  assert.ok(startJoin(t, service, token).proceed()?.grant);
+});
+
+test('rejects a join without crashing if the token file is unreadable', (t) => {
+  const { folder, service } = serve(t);
+  mkdirSync(join(folder, 'join-tokens.json'));
+  const [id, secret, issuer] = [8, 16, 16].map((count) => systemRandom.bytes(count));
+  const token = { id, secret, issuer } as JoinToken;
+  assert.throws(() => startJoin(t, service, token).proceed(), { code: 'join-refused' });
+});
+
+test('the join service admits as many concurrent hosts as its burst limit allows', (t) => {
+  const { service } = serve(t);
+  const token = tokenOf(service, ANY);
+  const calls = Array.from({ length: ACCEPT_RATE_LIMIT_BURST }, (_, i) =>
+    startJoin(t, service, token, `192.0.2.${i}:1`),
+  );
+  for (const { caller, proceed } of calls) {
+    assert.equal(caller.isClosed, false, 'no connection is closed to make room for another');
+    assert.ok(proceed()?.grant);
+  }
+});
+
+test('rate-limits join attempts without starving other source addresses', (t) => {
+  const { service, time } = serve(t);
+  const token = tokenOf(service, ANY);
+  const flood = Array.from({ length: 2 * ACCEPT_RATE_LIMIT_BURST }, () =>
+    startJoin(t, service, token, '198.51.100.7:1'),
+  );
+  // Count only the attempts that received more than the greeting.
+  const answered = flood.filter(({ caller }) => caller.answer.length > 5);
+  assert.equal(answered.length, ACCEPT_RATE_LIMIT_BURST);
+  const other = startJoin(t, service, token);
+  assert.equal(other.caller.answer.length, 0);
+  time.nowMs += 2 * ACCEPT_INTERVAL_MS;
+  startJoin(t, service, token, '198.51.100.7:1');
+  assert.ok(other.proceed()?.grant);
+});
+
+test('limits log output for join attempts with an unknown token', (t) => {
+  const { service, time, lines } = serve(t);
+  const token = { ...tokenOf(service), id: systemRandom.bytes(8) };
+  for (let i = 0; i < 50; i++) {
+    time.nowMs += ACCEPT_INTERVAL_MS;
+    startJoin(t, service, token, `198.51.100.${i}:1`);
+  }
+  assert.equal(service.counters['join-attempts-refused'], 50);
+  assert.equal(lines.length, 10);
+});

@@ -1,0 +1,119 @@
+/**
+ * Tests how multicast senders and listeners appear in the report, `weave status`, the dashboard,
+ * metrics and `weave doctor`.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { MulticastStreamStats } from '../../../../fastdp/status.js';
+import { buildMulticastReport } from '../../../../features/multicast/build-multicast-report.js';
+import { registerMulticastMetrics } from '../../../../features/multicast/metrics.js';
+import type { PortSecurityReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
+import { parseMac } from '../../../../lib/core/mac.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { stringifyReportJson } from '../../../../lib/core/report-json.js';
+import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
+import { buildReport } from '../../../../router/report/build-report.js';
+import { statusViewRenderers } from '../../../../router/report/status-views.js';
+import { scrapeReport } from '../../../support/metrics.js';
+import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../../router/report/report-rig.js';
+
+const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
+  ReturnType<typeof parseMac>,
+  ReturnType<typeof parseMac>,
+];
+const GROUP = '239.1.2.3';
+const WORKLOADS = [{ mac: '02:00:00:00:00:01', name: 'camera', portName: 'vethwepl1' }];
+
+const stream = (changed: Partial<MulticastStreamStats> = {}): MulticastStreamStats => ({
+  mac: camera,
+  group: GROUP,
+  framesPerSecond: 25_000,
+  frames: 100,
+  bytes: 130_000,
+  copies: 200,
+  unaskedCopies: 50,
+  droppedCopies: 0,
+  ...changed,
+});
+
+const STATUS = {
+  groups: [
+    {
+      group: GROUP,
+      listeners: [
+        { host: HOST1_PEER, workloads: [viewer] },
+        { host: HOST2_PEER, workloads: [] },
+      ],
+    },
+  ],
+  hostsReceivingAllGroups: [{ host: HOST2_PEER, reason: 'it runs Weave Net 2' }],
+};
+
+function reportInput(
+  streams: readonly MulticastStreamStats[],
+  dropped: PortSecurityReport['Dropped'] = [],
+) {
+  const ports: PortSecurityReport = { State: 'on', Pods: 0, Isolated: 0, Dropped: dropped };
+  const nicknameOf = (peer: PeerName) => (peer === HOST1_PEER ? 'host1' : 'host2');
+  const section = buildMulticastReport(
+    { status: STATUS, workloads: WORKLOADS },
+    streams,
+    ports,
+    nicknameOf,
+  );
+  return { sections: [{ extendedFields: { Ports: ports, Multicast: section } }] };
+}
+
+test('the JSON report has an empty sender list for a multicast group without senders', () => {
+  const { WeaveNet: own } = JSON.parse(
+    stringifyReportJson(buildReport(sampleReportInput(reportInput([])))),
+  ) as RouterStatusReport;
+  assert.deepEqual(own?.Multicast?.Groups[0]?.Senders, []);
+  assert.deepEqual(own?.Multicast?.Groups[0]?.Listeners[1]?.Workloads, []);
+});
+
+test('status, dashboard and metrics show the senders and listeners of each multicast group', async () => {
+  const parts = reportInput([stream(), stream({ group: '239.9.9.9', framesPerSecond: 1 })]);
+  const report = buildReport(sampleReportInput(parts));
+  assert.deepEqual(statusViewRenderers.get('multicast')?.(report)?.split('\n'), [
+    '239.1.2.3        from  camera, 25000 frames/s',
+    '                 to    host1 (02:00:00:00:00:02); host2',
+    '239.9.9.9        from  camera, 1 frames/s',
+    '                 to    nobody',
+    'every group      to    host2: it runs Weave Net 2',
+    '',
+  ]);
+  assert.deepEqual(buildDashboardOverview(report, []).groups[0], {
+    group: GROUP,
+    from: ['camera, 25000 frames/s'],
+    to: ['host1 (02:00:00:00:00:02)', 'host2'],
+  });
+  const text = await scrapeReport(report, registerMulticastMetrics);
+  assert.match(text, /^weave_multicast_groups 1$/m);
+  assert.match(text, /^weave_multicast_flooded_hosts 1$/m);
+  const copies = `weave_multicast_copies_total{workload="camera",group="${GROUP}"} 200`;
+  assert.ok(text.includes(`\n${copies}\n`));
+});
+
+test('weave doctor names the workload, group and rate when multicast frames are dropped', () => {
+  const lossesIn = (
+    changed: Partial<MulticastStreamStats>,
+    dropped?: PortSecurityReport['Dropped'],
+  ) => {
+    const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
+    const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
+    const findings = report.WeaveNet?.Problems ?? [];
+    return findings
+      .filter(({ subject }) => subject === 'multicast/camera')
+      .map(({ message }) => message);
+  };
+  const sends = 'camera sends 25000 frames per second to 239.1.2.3';
+  const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;
+  assert.deepEqual(lossesIn({}), []);
+  assert.deepEqual(lossesIn({}, tooMany), [
+    `${sends}; 7 frames were dropped by the multicast rate limit`,
+  ]);
+  assert.deepEqual(lossesIn({ droppedCopies: 9 }), [
+    `${sends}, and 9 frames were dropped while being flooded to hosts that receive all multicast groups`,
+  ]);
+});

@@ -1,0 +1,379 @@
+/**
+ * Tests the host health evaluation shared by `weave doctor`, `weave top`, the dashboard and the
+ * metrics.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import { explainUnmatchedRules } from '../../../../lib/health/absent-hosts.js';
+import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
+import {
+  assessHostHealth,
+  type HostHealth,
+  isUnencryptedConnection,
+  levelOf,
+} from '../../../../lib/health/host-health.js';
+import { emptyReport } from '../../../support/fakes/reporter.js';
+
+interface Neighbour {
+  readonly nickname: string;
+  readonly state?: string;
+  readonly code?: string;
+  readonly outbound?: boolean;
+  readonly address?: string;
+  readonly milliseconds?: number;
+  readonly lossPercent?: number;
+  readonly probes?: number;
+  readonly encrypted?: boolean;
+  /** Seconds since the host disappeared from the topology. */
+  readonly absent?: number;
+  readonly isRelayed?: boolean;
+  /** Whether the address has never replied, so that the peer behind it is unidentified. */
+  readonly isUnknown?: boolean;
+}
+
+function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
+  const base = emptyReport();
+  const [self] = base.Router.Peers ?? [];
+  const all = neighbours.map((neighbour, index) => ({
+    ...neighbour,
+    name: `82:00:00:00:01:0${index}`,
+    address: neighbour.address ?? `192.0.2.${index + 1}:6783`,
+  }));
+  const listed = all.filter(({ state }) => state !== undefined);
+  return {
+    ...base,
+    Router: {
+      ...base.Router,
+      Peers: [
+        ...all
+          .filter(({ absent, isUnknown }) => absent === undefined && !isUnknown)
+          .map(({ name, nickname }) => ({ ...self, Name: name, NickName: nickname })),
+        self,
+      ],
+      UnicastRoutes: all
+        .filter(({ isRelayed, state }) => isRelayed || state === 'established')
+        .map(({ name, isRelayed }) => ({ Dest: name, Via: isRelayed ? 'relay' : name })),
+      Connections: listed.map(({ address, state, outbound = true, encrypted = true }) => ({
+        Address: address,
+        Outbound: outbound,
+        State: state,
+        Info: 'as in the status',
+        Attrs: state === 'established' ? { mtu: 1412, encrypted } : null,
+      })),
+    },
+    WeaveNet: {
+      Connections: listed.map((neighbour) => ({
+        Address: neighbour.address,
+        ErrorCode: neighbour.code ?? null,
+        OverlayReason: null,
+        Peer: neighbour.isUnknown ? null : neighbour.name,
+        RoundTrip: {
+          Milliseconds: neighbour.milliseconds ?? 0.3,
+          LossPercent: neighbour.lossPercent ?? 0,
+          Probes: neighbour.probes ?? 30,
+        },
+      })),
+      Ipam: {
+        Owners: all
+          .filter(({ absent }) => absent !== undefined)
+          .map(({ name, nickname, absent }) => ({
+            Peer: name,
+            NickName: nickname,
+            Reachable: false,
+            UnreachableSeconds: absent,
+          })),
+      },
+    },
+  } as unknown as RouterStatusReport;
+}
+
+const established = { state: 'established' } as const;
+const refused = { state: 'failed', code: 'tcp-econnrefused' } as const;
+
+function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
+  const [self, other, ...more] = assessHostHealth(reportOf([{ nickname: 'two', ...neighbour }]));
+  assert.equal(self?.state, 'self');
+  assert.deepEqual(more, []);
+  return other as HostHealth;
+}
+
+test('the host health report derives a state, a severity and a reason from each connection state', () => {
+  const cases: readonly [Omit<Neighbour, 'nickname'>, state: string, level: string, RegExp][] = [
+    [established, 'connected', 'ok', /^$/],
+    [{ ...established, encrypted: false }, 'unencrypted', 'ok', /^$/],
+    [{ ...established, lossPercent: 12 }, 'lossy', 'warning', /^12 % packet loss$/],
+    [{ ...established, lossPercent: 4.9 }, 'connected', 'ok', /^$/],
+    // A single lost probe among the first few does not make the link lossy.
+    [{ ...established, lossPercent: 33.3, probes: 3 }, 'connected', 'ok', /^$/],
+    [{ ...established, milliseconds: 299 }, 'connected', 'ok', /^$/],
+    [{ ...established, milliseconds: 300 }, 'slow', 'warning', /300 ms/],
+    [{ isRelayed: true }, 'relayed', 'ok', /^$/],
+    [{ isRelayed: true, ...refused }, 'relayed', 'ok', /^$/],
+    [{ state: 'connecting' }, 'connecting', 'warning', /not connected yet/],
+    [refused, 'stopped', 'fault', /no router/],
+    [{ state: 'stopped', code: 'peer-stopped' }, 'stopped', 'ok', /^$/],
+    [{ state: 'stopped', code: 'peer-stopped', absent: 300 }, 'stopped', 'ok', /^$/],
+    [{ state: 'failed', code: 'tcp-etimedout' }, 'unreachable', 'fault', /^connection timed out$/],
+    [{ state: 'pending' }, 'unreachable', 'fault', /no UDP/],
+    [{}, 'unreachable', 'fault', /^unreachable$/],
+    [{ absent: 300 }, 'unreachable', 'fault', /^unreachable for 5 min$/],
+    [{ absent: 300, ...refused }, 'stopped', 'fault', /^unreachable for 5 min: .*no router/],
+    [{ isUnknown: true, ...refused }, 'stopped', 'fault', /no router/],
+  ];
+  for (const [neighbour, state, level, fault] of cases) {
+    const host = evaluateNeighbour(neighbour);
+    assert.deepEqual([host.state, levelOf(host)], [state, level], JSON.stringify(neighbour));
+    assert.match(host.problem?.message ?? '', fault);
+  }
+});
+
+test('a connection that is still being set up is reported as encrypted if the network uses encryption', () => {
+  assert.deepEqual(
+    [null, { name: 'sleeve' }, { mtu: 1412 }, { mtu: 1412, encrypted: true }].map((attributes) => [
+      isUnencryptedConnection(attributes, true),
+      isUnencryptedConnection(attributes, false),
+    ]),
+    [
+      [false, true],
+      [false, true],
+      [true, true],
+      [false, false],
+    ],
+  );
+});
+
+test('the host health report ignores a peer address that points to the local host', () => {
+  const own = { state: 'failed', code: 'connected-to-self', nickname: '' };
+  const hosts = assessHostHealth(reportOf([{ ...own, isUnknown: true }]));
+  assert.deepEqual(
+    hosts.map(({ state }) => state),
+    ['self'],
+  );
+  assert.equal(
+    evaluateNeighbour(own).problem?.message,
+    'the peer address is a local address of this host',
+  );
+});
+
+test('the host health report shows the nickname of an offline member that this router has never connected to', () => {
+  const report = reportOf([{ nickname: '', absent: 5 }]);
+  const Hosts = [{ Peer: '82:00:00:00:01:00', NickName: 'two' }];
+  const WeaveNet = { ...report.WeaveNet, Members: { LegacyPeers: [], Hosts } };
+  assert.equal(assessHostHealth({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
+});
+
+test('does not list a removed host that keeps trying to connect', () => {
+  const calls = { state: 'failed', code: 'peer-removed', outbound: false };
+  for (const nickname of ['attacker', '']) {
+    const hosts = assessHostHealth(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }]));
+    assert.equal(hosts.length, 1);
+  }
+});
+
+test('does not list a configured peer that has left the network', () => {
+  const left = { nickname: '', state: 'stopped', code: 'peer-left', isUnknown: true };
+  assert.equal(assessHostHealth(reportOf([left])).length, 1);
+});
+
+test('the host health report omits a non-member whose inbound connection was rejected', () => {
+  const calls = { nickname: '', state: 'failed', outbound: false, isUnknown: true };
+  for (const code of ['wrong-password', 'new-password', 'version-mismatch']) {
+    assert.equal(assessHostHealth(reportOf([{ ...calls, code }])).length, 1, code);
+  }
+});
+
+test('the host health report lists each host once, even if it has several connections', () => {
+  const hosts = assessHostHealth(
+    reportOf([
+      { nickname: 'zoe', ...established },
+      { nickname: 'ann', ...established },
+      { nickname: '', isUnknown: true, ...refused, address: '192.0.2.9:6783' },
+      // An inbound connection from the same host.
+      {
+        nickname: '',
+        isUnknown: true,
+        state: 'failed',
+        outbound: false,
+        address: '192.0.2.9:4711',
+      },
+    ]),
+  );
+  assert.deepEqual(
+    hosts.map(({ nickname }) => nickname),
+    ['host1', 'ann', 'zoe', '192.0.2.9:6783'],
+  );
+  const report = reportOf([{ nickname: 'two', ...established }]);
+  const [connection] = report.Router.Connections ?? [];
+  const [extra] = report.WeaveNet?.Connections ?? [];
+  const other = { ...connection, Address: '198.51.100.7:6783', State: 'failed' };
+  const twice = {
+    ...report,
+    Router: { ...report.Router, Connections: [other, connection] },
+    WeaveNet: { ...report.WeaveNet, Connections: [{ ...extra, RoundTrip: null }, extra] },
+  } as RouterStatusReport;
+  assert.deepEqual(
+    assessHostHealth(twice).map(({ state }) => state),
+    ['self', 'connected'],
+  );
+});
+
+test('the health report suggests weave rmpeer for an unreachable host whose nickname another host now uses', () => {
+  const former = { nickname: 'two', absent: 60 };
+  const [, first, second] = assessHostHealth(
+    reportOf([former, { nickname: 'two', ...established }]),
+  );
+  assert.match(
+    `${first?.problem?.message} -> ${first?.problem?.fix?.text}`,
+    /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
+  );
+  assert.equal(second?.problem, null);
+  assert.equal(
+    assessHostHealth(reportOf([former, { nickname: 'x', ...established }]))[1]?.problem?.fix,
+    null,
+  );
+});
+
+test('the health report suggests weave forget for a configured peer that has never responded', () => {
+  const peer = { nickname: 'two', ...refused, address: '192.0.2.7:6783' };
+  const [, unknown] = assessHostHealth(reportOf([{ ...peer, isUnknown: true }]));
+  assert.match(
+    `${unknown?.problem?.fix?.text}`,
+    /weave launch.* 'weave forget 192\.0\.2\.7' here$/,
+  );
+  const [, known] = assessHostHealth(reportOf([peer]));
+  assert.match(
+    `${known?.problem?.fix?.text}`,
+    /weave launch.* 'weave join-token' here and the printed command there$/,
+  );
+});
+
+test('on a password mismatch, the health report advises the new host to join the existing network', () => {
+  const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
+  for (const code of ['wrong-password', 'password-only-remote']) {
+    const alone = assessHostHealth(reportOf([{ ...stranger, code }]));
+    assert.match(
+      `${alone[1]?.problem?.fix?.text}`,
+      /join-token' on 192\.0\.2\.7; .* command on this host\./,
+    );
+    const left = { nickname: 'two', absent: 9 };
+    const cutOff = assessHostHealth(
+      reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]),
+    );
+    assert.match(
+      `${cutOff[3]?.problem?.fix?.text}`,
+      /whose network you want to keep \(this host or 192\.0\.2\.7\); /,
+    );
+    const both = assessHostHealth(
+      reportOf([
+        { nickname: 'two', ...established },
+        { ...stranger, code },
+      ]),
+    );
+    assert.match(
+      `${both[2]?.problem?.fix?.text}`,
+      /join-token' on an admin; .* command on 192\.0\.2\.7\./,
+    );
+  }
+});
+
+test('the health report shows a fault when a stopped host comes back with a different password', () => {
+  const stopped = { state: 'stopped', code: 'peer-stopped', absent: 5, address: '192.0.2.7:6783' };
+  const { Router, WeaveNet, ...report } = reportOf([{ nickname: 'two', ...stopped }]);
+  const call = {
+    Address: '192.0.2.7:40001',
+    Outbound: false,
+    State: 'failed',
+    Info: '',
+    Attrs: null,
+  };
+  const extra = { Address: call.Address, ErrorCode: 'wrong-password', Peer: null };
+  const [, host] = assessHostHealth({
+    ...report,
+    Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
+    WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },
+  } as RouterStatusReport);
+  assert.equal(host?.problem?.message, 'unreachable for 5 s: the peer has a different password');
+});
+
+test("a worker's failed connection to Weave Net 2 is a fault only if no admin relays the traffic", () => {
+  const failed = { nickname: 'old', state: 'failed', code: 'legacy-needs-admin' };
+  assert.equal(evaluateNeighbour({ ...failed, isRelayed: true }).problem, null);
+  const faultsOf = (isReachable: boolean): (string | null)[] => {
+    const report = reportOf([{ ...failed, isUnknown: true }]);
+    const Members = { Hosts: [], LegacyPeers: [{ Reachable: isReachable }] };
+    const WeaveNet = { ...report.WeaveNet, Members };
+    const hosts = assessHostHealth({ ...report, WeaveNet } as unknown as RouterStatusReport);
+    return hosts.flatMap(({ problem }) => (problem === null ? [] : [problem.fix?.text ?? null]));
+  };
+  assert.deepEqual(faultsOf(true), []);
+  assert.deepEqual(faultsOf(false), [
+    "run 'weave connect 192.0.2.1' on an admin, and keep that admin running",
+  ]);
+});
+
+test("the advice for an inbound connection without UDP names this network's port", () => {
+  const report = reportOf([
+    { nickname: 'two', state: 'pending', outbound: false, address: '192.0.2.7:40000' },
+  ]);
+  const [, host] = assessHostHealth({ ...report, Router: { ...report.Router, Port: 7000 } });
+  assert.match(host?.problem?.fix?.text ?? '', /ufw allow 7000\/udp/);
+});
+
+test('a stopped host is not confused with another host behind the same address', () => {
+  const [, stopped] = assessHostHealth(
+    reportOf([
+      {
+        nickname: 'a',
+        state: 'stopped',
+        code: 'peer-stopped',
+        absent: 5,
+        address: '192.0.2.7:6783',
+      },
+      { nickname: 'b', ...established, outbound: false, address: '192.0.2.7:40000' },
+    ]),
+  );
+  assert.deepEqual([stopped?.state, stopped?.problem], ['stopped', null]);
+});
+
+test('a host is found by its address although an earlier attempt from there has failed', () => {
+  const report = reportOf([
+    { nickname: '', ...refused, isUnknown: true, address: '192.0.2.7:7000' },
+    { nickname: 'two', ...established, address: '192.0.2.7:6783' },
+  ]);
+  const found = findEndpoint('192.0.2.7', { report, attachments: [], podAddresses: () => [] });
+  assert.equal(found.label, 'two');
+});
+
+test('suggested commands name an IPv6 peer in a form that the shell and the CLI accept', () => {
+  const fixFor = (code: string, address: string): string =>
+    evaluateNeighbour({ state: 'failed', code, address }).problem?.fix?.text ?? '';
+  const ambiguous = '[2001:db8::1:1234]:6783';
+  assert.match(fixFor('legacy-over-ipv6', ambiguous), /'weave forget "\[2001:db8::1:1234\]"'/);
+  assert.match(fixFor('legacy-needs-admin', ambiguous), /'weave connect "\[2001:db8::1:1234\]"'/);
+  assert.match(fixFor('legacy-over-ipv6', '[2001:db8::7]:6783'), /'weave forget 2001:db8::7'/);
+  assert.match(fixFor('legacy-over-ipv6', '[2001:db8::7]:1'), /forget "\[2001:db8::7\]:1"'/);
+});
+
+test('an IPv6-only workload is found by its name and by any spelling of its address', () => {
+  const report = reportOf([]);
+  const cidrs = ['fd00::a20:5/108'];
+  const attachments = [{ target: 'six', container: null, mac: '02:00:00:00:00:01', cidrs }];
+  for (const name of ['six', 'fd00::a20:5', 'FD00:0::10.32.0.5']) {
+    const { address, peer } = findEndpoint(name, { report, attachments, podAddresses: () => [] });
+    assert.deepEqual([address, peer], ['fd00::a20:5', report.Router.Name]);
+  }
+  const state = { report, attachments, podAddresses: () => [] };
+  assert.throws(() => findEndpoint('2001:db8::80', state), {
+    code: 'endpoint-unknown',
+    message: /probes only IPv4 addresses; test it with 'ping'/,
+  });
+});
+
+test("the advice to add a rule's Compose project is kept while another host is absent", () => {
+  const names = { Rule: 'any -> db', Arguments: 'any db', Endpoint: 'db', Reason: '' };
+  const rule = { ...names, Side: 'target', Cause: 'missing', Fix: 'use db.shop' } as const;
+  const [explained] = explainUnmatchedRules([rule], reportOf([{ nickname: 'two', absent: 60 }]));
+  assert.deepEqual([explained?.Cause, explained?.Fix], ['unchecked', 'use db.shop']);
+});

@@ -1,0 +1,228 @@
+/**
+ * Tests the router's network history: the event log and the last hour of statistics for each
+ * connection.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { HOST_STATES, type HostState } from '../../../../lib/api/host-state.js';
+import { formatEventSuffix } from '../../../../lib/api/overview-format.js';
+import { MAX_PEERS } from '../../../../lib/core/limits.js';
+import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
+import { LinkHistory } from '../../../../lib/health/link-history.js';
+import { NetworkEventLog, type StoredEventLog } from '../../../../lib/health/network-event-log.js';
+import {
+  nicknameOf,
+  type SimulatedFaults,
+  syntheticReport,
+} from '../../../support/browser/synthetic-network.js';
+
+const POLL_INTERVAL_MS = 10_000;
+const EMPTY_RECORD: StoredEventLog = { events: [], hostNicknames: {}, routerVersion: '' };
+const [, first, second, third] = [0, 1, 2, 3].map(nicknameOf);
+
+/** Returns a function that polls a simulated network several times and returns the new events. */
+function watcher(events: NetworkEventLog) {
+  let nowMs = 0;
+  return (count: number, faults: SimulatedFaults = {}, looks = 2, change = {}): string[] =>
+    Array.from({ length: looks }, () => {
+      nowMs += POLL_INTERVAL_MS;
+      const glimpse = { ...buildNetworkSnapshot(syntheticReport(count, faults)), ...change };
+      return events
+        .update(glimpse, nowMs, 1000 + nowMs)
+        .map((event) => event.host + formatEventSuffix(event));
+    }).flat();
+}
+
+test('the event log records one event whenever a host joins, fails, recovers or leaves', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  assert.deepEqual(see(3), [`${first} has joined`, `${second} has joined`]);
+  assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'a single lossy sample is ignored');
+  assert.deepEqual(see(3), []);
+  assert.deepEqual(see(3, { lossy: 1 }, 5), [`${first}: 12 % packet loss`]);
+  assert.deepEqual(see(3), [`${first} has recovered`]);
+  const [stopped] = see(3, { stopped: 2 });
+  assert.match(
+    stopped ?? '',
+    new RegExp(`^${second}: unreachable .*no router is running on that host$`),
+  );
+  assert.deepEqual(see(4), [`${third} has joined`, `${second} has recovered`]);
+  assert.deepEqual(see(3, {}, 11), [], 'no event while the host may still return');
+  assert.deepEqual(see(3, {}, 3), [`${third} has left`]);
+  const removal = {
+    atSeconds: 0,
+    level: 'ok',
+    host: 'x by y',
+    text: `was removed by ${first}`,
+  } as const;
+  events.append([removal]);
+  assert.deepEqual(events.list[0], removal, 'newest first');
+});
+
+test('the event log records that a host joined once it has exchanged data, even if the host is unhealthy', () => {
+  const isPresent: Record<Exclude<HostState, 'self'>, boolean> = {
+    connected: true,
+    unencrypted: true,
+    relayed: true,
+    slow: true,
+    lossy: true,
+    connecting: false,
+    stopped: false,
+    absent: false,
+    unreachable: false,
+  };
+  const [self, other] = buildNetworkSnapshot(syntheticReport(2)).hosts;
+  assert.ok(other?.name);
+  for (const state of HOST_STATES.filter((name) => name !== 'self')) {
+    for (const wasInTopology of [false, true]) {
+      const events = new NetworkEventLog(EMPTY_RECORD, 0);
+      if (wasInTopology) events.noteDeparture(other.name);
+      const hosts = [self, { ...other, state, level: 'warning', problem: state }];
+      const [event] = watcher(events)(2, {}, 2, { hosts });
+      const expected = isPresent[state] || wasInTopology ? `${first} has joined` : undefined;
+      assert.equal(event, expected, `${state}, was in the topology: ${wasInTopology}`);
+    }
+  }
+});
+
+test('the event log records both a join and a failure for a host that joins and fails between two polls', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  see(2);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.match(
+    see(3, { stopped: 2 }).join('\n'),
+    new RegExp(
+      `^${second} has joined\n${second}: unreachable .*no router is running on that host$`,
+    ),
+  );
+});
+
+test('the event log ignores forged peer names and tracks only a limited number of departed hosts', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  see(2);
+  for (let count = 0; count < MAX_PEERS; count++) events.noteDeparture(`invented ${count}`);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.deepEqual(see(3, { stopped: 2 }), []);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.equal(see(3, { stopped: 2 }).length, 2, 'a poll frees space for new departures');
+});
+
+test('the event log survives a router restart without duplicates and records a version upgrade', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  watcher(events)(3);
+  watcher(events)(3, { stopped: 2 });
+  const stored = JSON.parse(JSON.stringify(events.snapshot)) as StoredEventLog;
+  const later = new NetworkEventLog(stored, 0);
+  const see = watcher(later);
+  assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'the host was already stopped');
+  assert.deepEqual(see(3), [`${second} has recovered`]);
+  assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
+  assert.equal(later.list.length, 5);
+});
+
+test('the event log records a host as relayed only if its direct connection has failed', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  see(3);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), []);
+  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${first} is relayed through other hosts`]);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), [], 'between attempts');
+  assert.deepEqual(see(3), [`${first} is connected directly`]);
+});
+
+test('the dashboard keeps one hour of history per connection, storing the worst sample of each minute', () => {
+  const history = new LinkHistory();
+  const look = (minute: number, faults: SimulatedFaults = {}, seconds = 0): void =>
+    history.addSample(buildNetworkSnapshot(syntheticReport(3, faults, seconds)), minute * 60_000);
+  look(100);
+  look(130, { lossy: 2 }, 1);
+  look(130, {}, 1);
+  look(159);
+  const hour = history.hosts['7a:00:00:00:00:03'];
+  assert.ok(hour !== undefined);
+  assert.deepEqual([hour.levels.length, hour.bytes.length], [60, 60]);
+  assert.deepEqual([hour.levels[0], hour.levels[30], hour.levels[59]], ['ok', 'warning', 'ok']);
+  assert.deepEqual([hour.lossPercent[30], hour.lossPercent[31]], [12, null]);
+  assert.ok((hour.bytes[30] ?? 0) > 0 && hour.bytes[59] === 0);
+  look(160);
+  assert.equal(
+    history.hosts['7a:00:00:00:00:03']?.levels[0],
+    null,
+    'after an hour it is forgotten',
+  );
+  look(10_000);
+  assert.equal(history.hosts['7a:00:00:00:00:03']?.levels.filter(Boolean).length, 1);
+});
+
+test('the event log records one event when this host discovers a large network', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  assert.deepEqual(see(40), [`${nicknameOf(0)} discovered 39 hosts`]);
+});
+
+test('the event log does not record that a removed host has left', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  see(3);
+  const removedPeers = new Set(Object.keys(events.snapshot.hostNicknames).slice(-1));
+  assert.deepEqual(see(1, {}, 14, { removedPeers }), [`${first} has left`]);
+});
+
+test('a large network keeps history only for hosts with a direct link or a problem', () => {
+  const history = new LinkHistory();
+  const snapshot = buildNetworkSnapshot(syntheticReport(300));
+  const hosts = snapshot.hosts.map((host, index) => ({
+    ...host,
+    path: index === 1 ? host.path : null,
+    level: index === 2 ? ('fault' as const) : ('ok' as const),
+  }));
+  history.addSample({ ...snapshot, hosts }, 0);
+  assert.deepEqual(Object.keys(history.hosts), [hosts[1]?.name, hosts[2]?.name]);
+});
+
+/** Returns the fields of a two-host snapshot in which one host has the given identity. */
+function withIdentity(index: number, nickname: string, uid: string, bootId: string) {
+  const { hosts, runs } = buildNetworkSnapshot(syntheticReport(2));
+  return {
+    hosts: hosts.map((host, at) =>
+      at === index ? { ...host, nickname, fingerprint: null } : host,
+    ),
+    runs: new Map([...runs, [hosts[index]?.name ?? null, { uid, bootId }]]),
+  };
+}
+
+test('the event log records renames, reboots and router restarts that cause no visible outage', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  const seeRun = (...identity: [string, string, string]) =>
+    see(2, {}, 2, withIdentity(1, ...identity));
+  seeRun('old', '1', 'a');
+  assert.deepEqual(seeRun('new', '1', 'a'), ['new was renamed from old']);
+  assert.deepEqual(seeRun('new', '2', 'b'), ['new was rebooted']);
+  assert.deepEqual(seeRun('new', '3', 'b'), ['new had its router restarted']);
+  assert.deepEqual(seeRun('new', '4', 'b'), [], 'a crash loop is logged once');
+});
+
+test('the event log records a rename and a reboot of the local host after its router starts', () => {
+  const before = new NetworkEventLog(EMPTY_RECORD, 0);
+  watcher(before)(2, {}, 2, withIdentity(0, 'old', '1', 'a'));
+  const see = watcher(new NetworkEventLog(before.snapshot, 0));
+  assert.deepEqual(see(2, {}, 2, withIdentity(0, 'new', '2', 'b')), [
+    'new was renamed from old',
+    'new was rebooted',
+  ]);
+});
+
+test('an event names its host by nickname, even if the nickname is learnt later or forgotten', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  const peer = buildNetworkSnapshot(syntheticReport(2)).hosts[1]?.name ?? '';
+  const change = { atSeconds: 0, level: 'ok', host: peer, text: 'added rule a -> b' } as const;
+  events.append([change]);
+  see(2);
+  assert.deepEqual(
+    see(2, {}, 2, withIdentity(1, peer, '1', 'a')).filter((text) => text.includes(peer)),
+    [],
+  );
+  events.append([change]);
+  assert.deepEqual([...new Set(events.list.map(({ host }) => host))], [first]);
+});

@@ -1,0 +1,499 @@
+/**
+ * Implements the CNI commands: allocates addresses, creates and removes interfaces, and rolls back
+ * when a step fails. Commands for the same attachment are serialised, and all others run
+ * concurrently.
+ * Source: CNI specification 1.1.0 section 2; docs/weave-net-2/kubernetes.md 1.
+ */
+
+import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import {
+  CNI_ATTACHMENT_ID_PREFIX,
+  CniError,
+  CniErrorCode,
+  type CniReply,
+  type CniRequest,
+  cniNetworkIdPrefix,
+  formatCniAttachmentId,
+  isThirdPartyIpam,
+} from '../../lib/api/cni-endpoint.js';
+import { errorText } from '../../lib/core/errors.js';
+import {
+  type Cidr,
+  cidrContains,
+  type Family,
+  formatCidr,
+  getAddressBitLength,
+  type Ip,
+  ipFamily,
+  isLinkLocal,
+  networkOf,
+} from '../../lib/core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
+import type { PlannedRoute } from '../registry/workload-connector.js';
+import {
+  type CniConfig,
+  getBandwidthLimits,
+  getConfiguredSubnet,
+  parseCniConfig,
+  parseRequestedIpsAndMac,
+  type RequestedPodAddress,
+  type RequestedPodIpsAndMac,
+} from './network-config.js';
+import {
+  addRoutes,
+  buildCniResultFromAllocator,
+  buildCniResultFromDelegatedIpam,
+  createIpFamilyFilter,
+  planPodRoutes,
+} from './pod-addressing.js';
+import type { PodNetwork } from './pod-network.js';
+import { addressesFromPrevResult, type CniAttachmentResult, formatCniResult } from './result.js';
+
+/**
+ * The queue key for tasks that assign a gateway address to the bridge. Tasks with the same key run
+ * one at a time. This key cannot collide with the other keys, which are CNI attachment IDs.
+ */
+const EXPOSE_KEY = 'expose';
+
+/**
+ * The part of the IP allocator that the CNI commands use. A pod's address stays allocated until a
+ * CNI DEL or GC command releases it, even if the pod's interface disappears earlier.
+ */
+export interface PodAddressAllocator {
+  readonly defaultSubnet: Cidr;
+  /** The whole IP range from which addresses are allocated, across all subnets. */
+  readonly universe: Cidr;
+  readonly client: Pick<
+    IpamClient,
+    'allocate' | 'claim' | 'freeIfOwnedBy' | 'list' | 'lookup' | 'release'
+  >;
+}
+
+export type PodNetworkOperations = Pick<
+  PodNetwork,
+  | 'bridge'
+  | 'bridgeAddresses'
+  | 'attach'
+  | 'addresses'
+  | 'findMissingIdents'
+  | 'attachmentIdents'
+  | 'remove'
+>;
+
+interface PodAddressesAndRoutes {
+  readonly addresses: readonly Cidr[];
+  /** The installed routes whose gateway is this host's address in the pod's subnet. */
+  readonly routes: readonly PlannedRoute[];
+  /** The other installed routes. */
+  readonly staticRoutes: readonly PlannedRoute[];
+}
+
+export interface CniCommandHandlerDeps {
+  readonly network: PodNetworkOperations;
+  /** The IP allocator, or null if IPAM is disabled. */
+  readonly allocator: PodAddressAllocator | null;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  /** Returns whether `weave attach` has given addresses to the workload with this ID. */
+  readonly isAttachedOutsideCni: (id: string) => boolean;
+  /** Returns the address families that the cluster uses for pods. */
+  readonly podIpFamilies: () => readonly Family[];
+  /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
+  readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
+  readonly isReady: () => boolean;
+  /** Called after a pod has been attached to the bridge. */
+  readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
+  /** Called for each configuration field that is ignored. */
+  readonly onIgnoredField: (field: string) => void;
+}
+
+interface AttachmentRequest {
+  readonly request: CniRequest;
+  readonly config: CniConfig;
+  readonly ident: string;
+}
+
+export class CniCommandHandler {
+  readonly #deps: CniCommandHandlerDeps;
+  /**
+   * Runs the CNI commands for each pod interface one at a time. The queue's length is limited by
+   * the number of API connections.
+   */
+  readonly #queue = new SerialQueue();
+  readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
+
+  constructor(deps: CniCommandHandlerDeps) {
+    this.#deps = deps;
+  }
+
+  /** Runs a CNI command. It never rejects, because errors are returned in the reply. */
+  async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
+    try {
+      const { network, onIgnoredField } = this.#deps;
+      const config = parseCniConfig(request.config, request, network.bridge, onIgnoredField);
+      const { containerId, ifName, command } = request;
+      const ident = formatCniAttachmentId(config.name, containerId, ifName);
+      const attachment = { request, config, ident };
+      if (command === 'STATUS') return { result: this.#status() };
+      if (command === 'GC') return { result: await this.#garbageCollect(config) };
+      return await this.#queue.run(ident, async () => ({
+        result: await this.#runCommand(attachment, signal),
+      }));
+    } catch (error) {
+      this.counters.failures += 1;
+      const isCniError = error instanceof CniError;
+      return {
+        error: {
+          code: isCniError ? error.code : CniErrorCode.failed,
+          msg: errorText(error),
+          details: isCniError ? error.details : '',
+        },
+      };
+    }
+  }
+
+  async #runCommand(attachment: AttachmentRequest, signal: AbortSignal) {
+    const { plugin, command } = attachment.request;
+    switch (command) {
+      case 'ADD':
+        this.counters.adds += 1;
+        return plugin === 'weave-ipam'
+          ? await this.#allocate(attachment, signal)
+          : await this.#add(attachment, signal);
+      case 'DEL':
+        this.counters.deletes += 1;
+        await this.#delete(attachment);
+        return null;
+      default:
+        this.counters.checks += 1;
+        this.#check(attachment);
+        return null;
+    }
+  }
+
+  async #allocate({ request, config, ident }: AttachmentRequest, signal: AbortSignal) {
+    const { cidrs } = await this.#obtainAddress(
+      ident,
+      config,
+      parseRequestedIpsAndMac(config, request),
+      signal,
+    );
+    return formatCniResult(config.cniVersion, this.#buildResult(config, cidrs));
+  }
+
+  /**
+   * Obtains an IP address for a pod interface. It claims the requested static address if there is
+   * one, and otherwise allocates a free address. Calling it again for the same interface returns
+   * the same address.
+   */
+  async #obtainAddress(
+    ident: string,
+    config: CniConfig,
+    { addresses: wanted }: RequestedPodIpsAndMac,
+    signal: AbortSignal,
+  ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
+    const { client } = this.#requireAllocator();
+    const subnet = getConfiguredSubnet(config);
+    const holder = { ident, watched: false };
+    if (wanted.length === 0) {
+      const { cidr, fresh } = await client.allocate({ ...holder, subnet }, { signal });
+      return { cidrs: [cidr], fresh };
+    }
+    const { cidrs, ipv4: cidr } = this.#validateStaticAddresses(wanted, subnet);
+    const other = client.lookup(ident, null).find(({ address }) => address !== cidr.address);
+    if (other !== undefined) {
+      throw new CniError(
+        CniErrorCode.failed,
+        `cannot assign ${cidr.address}: this pod interface already has the address ${formatCidr(other)}`,
+        'run CNI DEL for the interface before requesting a different address',
+      );
+    }
+    const request = { ...holder, cidr, optimistic: false };
+    return { cidrs, fresh: await client.claim(request, { signal, isUnused: true }) };
+  }
+
+  /**
+   * Validates the static addresses that were requested for a pod. In the result, `cidrs` lists
+   * those addresses with their prefix lengths, and `ipv4` is the IPv4 address to claim from the
+   * allocator.
+   */
+  #validateStaticAddresses(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
+    const { ipv6Mapping } = this.#deps;
+    const { defaultSubnet, universe } = this.#requireAllocator();
+    const network = ipv6Mapping.requireIpv4Cidr(subnet ?? defaultSubnet);
+    const range = subnet === null ? universe : network;
+    const cidrs = wanted.map(({ ip, prefixLength }) => ({
+      address: ip,
+      prefixLength:
+        prefixLength ??
+        network.prefixLength + getAddressBitLength(ip) - getAddressBitLength(network.address),
+    }));
+    const [ipv4, ...others] = cidrs.map((cidr) => ipv6Mapping.requireIpv4Cidr(cidr));
+    if (ipv4 !== undefined && !cidrContains(range, ipv4.address)) {
+      throw new CniError(
+        CniErrorCode.invalidConfig,
+        `${ipv4.address} is not in ${formatCidr(range)}, the range of this network`,
+        "request a free address in the network's range, or omit the address to have one allocated",
+      );
+    }
+    if (ipv4 !== undefined && others.every(({ address }) => address === ipv4.address)) {
+      return { cidrs, ipv4 };
+    }
+    throw new CniError(
+      CniErrorCode.invalidConfig,
+      `cannot assign ${cidrs.map(formatCidr).join(' and ')}: a pod can only have one IPv4 address and the IPv6 address derived from it`,
+      'request only the IPv4 address',
+    );
+  }
+
+  async #add({ request, config, ident }: AttachmentRequest, signal: AbortSignal) {
+    const { network, allocator, onConnected } = this.#deps;
+    if (request.netns === '') {
+      throw new CniError(
+        CniErrorCode.invalidEnvironment,
+        'CNI_NETNS: ADD requires a network namespace',
+      );
+    }
+    const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
+    const requested = parseRequestedIpsAndMac(config, request);
+    const granted = usesThirdPartyIpam
+      ? null
+      : await this.#obtainAddress(ident, config, requested, signal);
+    try {
+      const offer =
+        granted === null
+          ? buildCniResultFromDelegatedIpam(request, config)
+          : this.#buildResult(config, granted.cidrs);
+      const hostAddresses = new Set<Ip>();
+      const given = await addRoutes(offer, config, async (cidr) => {
+        const gateway = await this.#gatewayFor(cidr, config, signal);
+        if (cidrContains(networkOf(cidr), gateway)) hostAddresses.add(gateway);
+        return gateway;
+      });
+      const planned = planPodRoutes(given);
+      const addresses = given.ips.map(({ address }) => address);
+      const { interfaces, routedElsewhere } = await network.attach({
+        ident,
+        netns: request.netns,
+        ifName: request.ifName,
+        addresses,
+        pod: request.pod ?? null,
+        routes: planned,
+        mac: requested.mac,
+        mtu: config.mtu || null,
+        hairpin: config.hairpinMode,
+        bandwidth: getBandwidthLimits(config),
+      });
+      const elsewhere = new Set(routedElsewhere.map(formatCidr));
+      const installed = planned.filter(
+        ({ destination }) => !elsewhere.has(formatCidr(destination)),
+      );
+      const isViaHost = ({ gateway }: PlannedRoute): boolean =>
+        gateway !== null && hostAddresses.has(gateway);
+      const [port = { name: '' }] = interfaces;
+      onConnected(ident, port.name, {
+        addresses,
+        routes: installed.filter(isViaHost),
+        staticRoutes: installed.filter((route) => !isViaHost(route)),
+      });
+      const routes = given.routes.filter(
+        ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
+      );
+      return formatCniResult(config.cniVersion, { ...given, interfaces, routes });
+    } catch (error) {
+      const fresh = granted?.fresh === true ? granted.cidrs : [];
+      for (const { address } of fresh) await allocator?.client.freeIfOwnedBy(ident, address);
+      throw error;
+    }
+  }
+
+  #buildResult(config: CniConfig, granted: readonly Cidr[]): CniAttachmentResult {
+    const { ipv6Mapping, podIpFamilies } = this.#deps;
+    return buildCniResultFromAllocator(config, granted, ipv6Mapping, podIpFamilies());
+  }
+
+  /**
+   * Returns the gateway for a pod, which is always one of the bridge's addresses. An address in the
+   * pod's subnet is preferred. The fallback is the bridge's first address in the same IP family. If
+   * the bridge has no address in that family, this method first tries to assign one to the bridge.
+   */
+  async #gatewayFor(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
+    const { network } = this.#deps;
+    const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
+    const find = (): Cidr | undefined => {
+      const all = network.bridgeAddresses().filter(createIpFamilyFilter(address.address));
+      const hostAddresses = all.filter((cidr) => !isLinkLocal(cidr));
+      return (
+        hostAddresses.find((cidr) => cidrContains(networkOf(address), cidr.address)) ??
+        hostAddresses[0]
+      );
+    };
+    let found = find();
+    if (found === undefined && (!usesThirdPartyIpam || this.#deps.allocator !== null)) {
+      // The first pods on a host often start concurrently. Serialise these requests so that the
+      // bridge is assigned an address only once.
+      found = await this.#queue.run(EXPOSE_KEY, async () => {
+        const subnet = usesThirdPartyIpam ? null : getConfiguredSubnet(config);
+        if (find() === undefined) await this.#deps.expose(subnet, signal);
+        return find();
+      });
+    }
+    if (found !== undefined) return found.address;
+    const text = `no gateway: the bridge has no IPv${ipFamily(address.address)} address`;
+    throw new CniError(
+      CniErrorCode.failed,
+      text,
+      'set ipam.gateway or run "weave expose CIDR --closed"',
+    );
+  }
+
+  /** Removes an attachment. Succeeds even if there is nothing to delete. */
+  async #delete({ request, config, ident }: AttachmentRequest): Promise<void> {
+    const { network, allocator: addresses } = this.#deps;
+    // Remove the interface first, because a released address may be reassigned immediately.
+    if (request.plugin === 'weave-net') await network.remove(ident);
+    if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
+    await addresses.client.release(ident);
+    // Also release any address that is registered under the plain container ID, which is the key
+    // that Weave Net 2 used. `weave attach` uses the same key, for an interface that stays.
+    if (this.#deps.isAttachedOutsideCni(request.containerId)) return;
+    await addresses.client.release(request.containerId);
+  }
+
+  #check({ request, config, ident }: AttachmentRequest): void {
+    const { network, allocator: addresses } = this.#deps;
+    const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
+    if (
+      !usesThirdPartyIpam &&
+      (addresses?.client.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
+    ) {
+      throw checkFailed("the pod's IP address is not allocated on this host");
+    }
+    if (request.plugin === 'weave-ipam') return;
+    const present = network.addresses(ident, request.netns, request.ifName);
+    if (present === null)
+      throw checkFailed(
+        `pod interface ${request.ifName} is missing or not connected to the bridge`,
+      );
+    if (config.prevResult === undefined) {
+      throw new CniError(
+        CniErrorCode.invalidConfig,
+        'prevResult: CHECK requires the result of the previous ADD',
+      );
+    }
+    const wanted = addressesFromPrevResult(config.prevResult, request.ifName);
+    const lost = wanted.find((address) => !present.includes(address));
+    if (lost !== undefined)
+      throw checkFailed(`pod interface ${request.ifName} has lost its address ${lost}`);
+  }
+
+  /**
+   * Handles the CNI GC command. Removes all attachments that the runtime no longer lists as valid,
+   * such as those left behind by a runtime crash.
+   */
+  async #garbageCollect(config: CniConfig): Promise<null> {
+    const valid = config['cni.dev/valid-attachments'];
+    if (valid === undefined) {
+      const text = 'cni.dev/valid-attachments: GC requires the list of valid attachments';
+      throw new CniError(CniErrorCode.invalidConfig, text);
+    }
+    const validIdents = new Set(
+      valid.map(({ containerID, ifname }) =>
+        formatCniAttachmentId(config.name, containerID, ifname),
+      ),
+    );
+    await this.#removeAllExcept(validIdents, cniNetworkIdPrefix(config.name), false);
+    return null;
+  }
+
+  /**
+   * Releases the IP addresses of pods whose interface no longer exists. Call this after a reboot,
+   * before serving new CNI requests.
+   */
+  async removeLostAttachments(): Promise<void> {
+    await this.#removeAllExcept(new Set(), CNI_ATTACHMENT_ID_PREFIX, true);
+  }
+
+  async #removeAllExcept(
+    validIdents: ReadonlySet<string>,
+    prefix: string,
+    keepsConnected: boolean,
+  ): Promise<void> {
+    const { network, allocator: addresses } = this.#deps;
+    const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
+    const present = [
+      ...network.attachmentIdents(prefix),
+      ...held.filter((ident) => ident.startsWith(prefix)),
+    ];
+    const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
+    const removals = [...dead].map((ident) =>
+      this.#queue.run(ident, async () => {
+        // Check for the interface only once this task is running, because a concurrent ADD command
+        // may have created the interface while the task was queued.
+        const isKept = keepsConnected && network.findMissingIdents([ident]).length === 0;
+        if (!isKept) await this.#removeAttachment(ident);
+      }),
+    );
+    await Promise.all(removals);
+  }
+
+  /**
+   * Returns the IP addresses that the router's allocator assigned to a pod interface. The list is
+   * empty if the pod uses a third-party IPAM plugin.
+   */
+  addressesOf(ident: string): readonly Ip[] {
+    const { allocator: addresses, ipv6Mapping, podIpFamilies } = this.#deps;
+    const all = ipv6Mapping.withDerived(addresses?.client.lookup(ident, null) ?? []);
+    return all.map(({ address }) => address).filter((ip) => podIpFamilies().includes(ipFamily(ip)));
+  }
+
+  /**
+   * Returns the IDs of the CNI attachments that still have an allocated IP address, but whose veth
+   * interface no longer exists on the host.
+   */
+  lostAttachments(): readonly string[] {
+    const { network, allocator: addresses } = this.#deps;
+    const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
+    return network.findMissingIdents(
+      held.filter((ident) => ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)),
+    );
+  }
+
+  /** Removes a pod's interface and releases its address. */
+  async discardAttachment(ident: string): Promise<void> {
+    await this.#queue.run(ident, () => this.#removeAttachment(ident));
+  }
+
+  async #removeAttachment(ident: string): Promise<void> {
+    await this.#deps.network.remove(ident);
+    await this.#deps.allocator?.client.release(ident);
+    this.counters.collected += 1;
+  }
+
+  #status(): null {
+    if (!this.#deps.isReady()) {
+      throw new CniError(
+        CniErrorCode.notAvailable,
+        'the router is starting',
+        'try again in a moment',
+      );
+    }
+    // This call only checks that the bridge exists. It throws if the bridge is missing, because
+    // pods cannot be attached without it.
+    this.#deps.network.bridgeAddresses();
+    return null;
+  }
+
+  #requireAllocator(): PodAddressAllocator {
+    const { allocator: addresses } = this.#deps;
+    if (addresses !== null) return addresses;
+    throw new CniError(
+      CniErrorCode.invalidConfig,
+      "the router's IP allocator is disabled",
+      'start the router with --ipalloc-range, or set ipam.type to another plugin',
+    );
+  }
+}
+
+const checkFailed = (text: string): CniError =>
+  new CniError(CniErrorCode.checkFailed, text, 'delete the pod, so that the runtime recreates it');

@@ -1,0 +1,51 @@
+#!/usr/bin/env node
+/**
+ * Entry point for the CNI plugins `weave-net` and `weave-ipam`. The plugin is selected by the first
+ * argument, or else by the name of the binary. WEAVE_SOCKET overrides the router's socket path, and
+ * WEAVE_CNI_STATE overrides the spool directory.
+ *
+ * The plugin starts once per request, so it imports rarely used code on demand. It is bundled as
+ * CommonJS, which does not allow top-level `await`.
+ */
+import { existsSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  DEFAULT_CNI_SPOOL_DIR,
+  DEFAULT_SOCKET_PATH,
+  NODE_SET_UP_MARKER_FILE,
+} from '../../../lib/api/default-addresses-and-paths.js';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
+import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.js';
+import { sendCniRequestToRouter } from './send-to-router.js';
+
+const { env } = process;
+const socketPath = env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH;
+const router = createHttpTransport([{ kind: 'unix', path: socketPath }]);
+const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL_DIR;
+
+async function readInput(): Promise<string> {
+  let text = '';
+  for await (const chunk of process.stdin.setEncoding('utf8')) text += chunk;
+  return text;
+}
+
+void runCniPlugin(pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? ''), {
+  env,
+  readStdin: readInput,
+  sendToRouter: (request) => sendCniRequestToRouter(router, request),
+  spoolRequest: async (key, request) => {
+    const { spoolRequest } = await import('../../../lib/api/io/cni-spool.js');
+    spoolRequest(spoolDirectory, key, request);
+  },
+  runDelegatedPlugin: async (type, command, stdin) => {
+    const { runDelegatedPlugin } = await import('./run-delegated-plugin.js');
+    return await runDelegatedPlugin(type, command, stdin, env);
+  },
+  isNodeSetUp: () => existsSync(join(dirname(socketPath), NODE_SET_UP_MARKER_FILE)),
+  nowMs: () => process.uptime() * 1000,
+  sleep,
+}).then(({ stdout, exitCode }) => {
+  process.exitCode = exitCode;
+  process.stdout.write(stdout);
+});
