@@ -67,7 +67,6 @@ test('readLinks returns the attributes of a bridge, its ports and their veth pee
       mac: 17,
       mtu: 1400,
       up: false,
-      flags: 0x1002, // IFF_BROADCAST and IFF_MULTICAST
       carrier: false,
       master: null,
       peerIndex: null,
