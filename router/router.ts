@@ -167,8 +167,10 @@ export class Router {
 
   #createInstance(): RouterInstance {
     const { log } = this.#deps;
+    // The problems of an instance end with it.
+    const env = { ...this.#context.env, health: this.#deps.health.createChild() };
     return new RouterInstance(
-      { ...this.#context, shutdown: new ShutdownCoordinator(log), linger: new Linger(log) },
+      { ...this.#context, env, shutdown: new ShutdownCoordinator(log), linger: new Linger(log) },
       {
         ...this.#deps,
         onIdentityChange: (change) => this.#handleIdentityChange(change),

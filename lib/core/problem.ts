@@ -11,10 +11,7 @@ const SEVERITIES = ['ok', 'unknown', 'warning', 'fault'] as const;
 export type Severity = (typeof SEVERITIES)[number];
 
 export interface Problem {
-  /**
-   * A constant in kebab case that names the kind of problem. It is a label in the metrics.
-   * Describe each new code in scripts/reference/problem-meanings.ts.
-   */
+  /** The code of the `ProblemKind`. It is a label in the metrics. */
   readonly code: string;
   readonly severity: Severity;
   /**
@@ -41,6 +38,40 @@ export const fixByCommand = (command: string, text = command): Fix => ({ text, c
 
 /** Returns a fix whose advice is a clause that quotes the command. */
 export const fixByRunning = (command: string): Fix => fixByCommand(command, `run '${command}'`);
+
+/**
+ * A kind of problem: everything that calls for the same action. Each kind is declared once, in the
+ * `problems.ts` of the directory that owns it, and `npm run docs` generates the reference from it.
+ */
+export interface ProblemKind {
+  /** A constant in kebab case. */
+  readonly code: string;
+  readonly severity: 'fault' | 'warning';
+  /** What is wrong, in complete sentences. */
+  readonly meaning: string;
+  /** What to do, as a clause with its commands in single quotes. It must be safe in every case. */
+  readonly advice: string;
+  /**
+   * Describes one occurrence.
+   * @param fix Advice for this case, which replaces the general advice. A string has no command.
+   */
+  create(subject: string, message: string, fix?: Fix | string): Problem;
+}
+
+const defineKind =
+  (severity: ProblemKind['severity']) =>
+  (code: string, { meaning, advice }: Pick<ProblemKind, 'meaning' | 'advice'>): ProblemKind => ({
+    code,
+    severity,
+    meaning,
+    advice,
+    create: (subject, message, fix = advice) => withSeverity(severity)(code, subject, message, fix),
+  });
+
+/** Declares a kind of problem that means that something is broken. */
+export const defineFault = defineKind('fault');
+/** Declares a kind of problem that needs attention, although traffic may still flow. */
+export const defineWarning = defineKind('warning');
 
 /** Returns a function that creates problems. A string as `fix` is advice without a command. */
 const withSeverity =

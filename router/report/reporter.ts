@@ -76,7 +76,10 @@ export class Reporter {
     this.#metrics = new RouterMetrics(sources.features, () => this.#makeProbedReport(), log);
     // Update the health warnings periodically, so that problems are logged even if no client asks
     // for the router's status.
-    scheduler.every(WARNING_INTERVAL_MS, 'router health', () => this.#updateWarnings());
+    scheduler.every(WARNING_INTERVAL_MS, 'router health', async () => {
+      await this.#updateWarnings();
+      context.env.health.list();
+    });
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new HealthProbeHandler({
       isStarted: isReady,
@@ -110,7 +113,7 @@ export class Reporter {
       wallMs: env.clock.wallMs(),
       apiRejections: api.rejectionCounters.rejections(),
       readiness,
-      problems: env.health.all,
+      problems: env.health.list(),
     });
   }
 

@@ -6,7 +6,7 @@ import { formatProblem, type Problem } from '../../lib/core/problem.js';
 import { assembleProblems } from '../../lib/health/problem-list.js';
 
 /** Returns a tracker's problems as `weave status --full` prints them. */
-export const problemLines = (health: HealthTracker): string[] => health.all.map(formatProblem);
+export const problemLines = (health: HealthTracker): string[] => health.list().map(formatProblem);
 
 /** Completes a handwritten report with the list of problems that a router would assemble. */
 export function withProblems(

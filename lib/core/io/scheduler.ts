@@ -2,7 +2,7 @@
 
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health-tracker.js';
-import { createWarning, type Problem } from '../problem.js';
+import { OPERATION_FAILED } from '../problems.js';
 import { PeriodicTask } from './periodic-task.js';
 
 export class Scheduler {
@@ -24,10 +24,10 @@ export class Scheduler {
   every(intervalMs: number, name: string, run: () => unknown, runNow = false): () => void {
     let isRunning = false;
     let failures = 0;
+    let reason = '';
     const check = async (): Promise<void> => {
       if (isRunning) return;
       isRunning = true;
-      let warning: Problem | null = null;
       try {
         // Most checks are synchronous, and an `await` costs an idle router more than they do.
         const result = run();
@@ -35,24 +35,24 @@ export class Scheduler {
         failures = 0;
       } catch (error) {
         failures += 1;
-        // Warn only after two consecutive failures, because a single failure may be caused by a
-        // component that is shutting down.
-        if (failures > 1)
-          warning = createWarning(
-            'periodic-check-failed',
-            `router/${name}`,
-            `periodic check of ${name} failed: ${errorText(error)}`,
-          );
+        reason = errorText(error);
       }
       isRunning = false;
-      if (this.#tasks.has(task)) this.#health.set(`check of ${name}`, warning);
     };
     const task = new PeriodicTask(intervalMs, () => void check());
     this.#tasks.add(task);
+    // Warn only after two consecutive failures, because a single failure may be caused by a
+    // component that is shutting down.
+    const unwatch = this.#health.watch(() =>
+      failures > 1 && this.#tasks.has(task)
+        ? OPERATION_FAILED.create(`router/${name}`, `periodic check of ${name} failed: ${reason}`)
+        : null,
+    );
     if (runNow) void check();
     return () => {
       task.stop();
-      if (this.#tasks.delete(task)) this.#health.set(`check of ${name}`, null);
+      this.#tasks.delete(task);
+      unwatch();
     };
   }
 

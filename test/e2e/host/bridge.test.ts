@@ -334,7 +334,7 @@ test("a workload's port that is set down is a problem until its fix is run", asy
   });
   const findProblem = async () => {
     await network.reconcile();
-    return rig.health.all.find(({ code }) => code === 'workload-port-down');
+    return rig.health.list().find(({ code }) => code === 'workload-port-down');
   };
   // A port whose attach is still in progress is down too.
   await rig.ip('link', 'add', 'vethwed1', 'master', 'weave', 'type', 'veth');

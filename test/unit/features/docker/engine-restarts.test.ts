@@ -49,7 +49,7 @@ function startRig(containers: Record<string, FakeContainer>, stored: readonly Fa
     onChange: () => {},
     env,
   });
-  return { starts, attempts, warnings: () => env.health.all.map(formatProblem) };
+  return { starts, attempts, warnings: () => env.health.list().map(formatProblem) };
 }
 
 test('only containers with a restart policy that missed the plugin are started', async () => {
@@ -116,7 +116,7 @@ test('an engine is reported if it has containers and stays unreachable', () => {
   const after = (seconds: number): string[] => {
     nowMs += seconds * 1000;
     monitor.check();
-    return env.health.all.map(({ subject }) => subject);
+    return env.health.list().map(({ subject }) => subject);
   };
   const reported = [`Docker/${ENGINE}`];
   assert.deepEqual([after(0), after(59), after(1)], [[], [], reported]);

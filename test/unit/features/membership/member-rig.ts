@@ -131,7 +131,7 @@ export class MemberRig {
 
   report() {
     const Members = buildMembersReport(this.deps, this.passwordFile);
-    const problems = this.env.health.all;
+    const problems = this.env.health.list();
     return buildReport(
       sampleReportInput({ sections: [{ extendedFields: { Members } }], problems }),
     );

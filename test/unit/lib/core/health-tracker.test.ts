@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { Scheduler } from '../../../../lib/core/io/scheduler.js';
 import { silentLogger } from '../../../../lib/core/log.js';
-import { createWarning } from '../../../../lib/core/problem.js';
+import { defineWarning, type Problem } from '../../../../lib/core/problem.js';
 import { newHealth } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
 
@@ -15,32 +15,74 @@ function boardWithLog() {
   return { lines, board: newHealth({ ...silentLogger, warn: note, info: note }) };
 }
 
-const wrong = (name: string) => createWarning('wrong', `routes/${name}`, `${name} is wrong`);
+const WRONG = defineWarning('wrong', { meaning: 'Something is wrong.', advice: 'fix it' });
+const wrong = (name: string) => WRONG.create(`routes/${name}`, `${name} is wrong`);
+const lineOf = (name: string): string => `${name} is wrong; fix it`;
 
-test('a repeated warning is logged only when it is first raised and when it is cleared', () => {
+test('a problem follows its source, and is logged only when it appears and goes away', () => {
   const { lines, board } = boardWithLog();
-  board.set('disk', null);
-  board.set('disk', createWarning('full', 'disk', 'the disk is full'));
-  board.set('disk', createWarning('full', 'disk', 'the disk is full'));
-  board.set('routes', [wrong('one'), wrong('two')]);
-  assert.deepEqual(problemLines(board), ['the disk is full', 'one is wrong', 'two is wrong']);
-  board.set('routes', [wrong('two'), wrong('three')]);
-  board.set('disk', null);
-  assert.deepEqual(problemLines(board), ['two is wrong', 'three is wrong']);
-  assert.deepEqual(lines, [
-    ...['the disk is full', 'one is wrong', 'two is wrong', 'three is wrong'],
-    'warning cleared',
-  ]);
+  let names = ['one', 'two'];
+  const unwatch = board.watch(() => names.map(wrong));
+  for (let i = 0; i < 2; i++) assert.deepEqual(problemLines(board), names.map(lineOf));
+  names = ['two', 'three'];
+  assert.deepEqual(problemLines(board), names.map(lineOf));
+  assert.deepEqual(lines, [...['one', 'two', 'three'].map(lineOf), 'warning cleared']);
+  unwatch();
+  assert.deepEqual(problemLines(board), []);
 });
 
 test('a warning whose text or subject keeps changing cannot flood the log', () => {
   const { lines, board } = boardWithLog();
-  for (let i = 0; i < 1000; i++)
-    board.set('names', createWarning('wrong', 'names', `the name ${i} is wrong`));
+  let problem: Problem | null = null;
+  board.watch(() => problem);
+  for (let i = 0; i < 1000; i++) {
+    problem = WRONG.create('names', `the name ${i} is wrong`);
+    board.list();
+  }
   assert.equal(lines.length, 1);
-  assert.deepEqual(problemLines(board), ['the name 999 is wrong']);
-  for (let i = 0; i < 1000; i++) board.set('names', wrong(`${i}`));
+  for (let i = 0; i < 1000; i++) {
+    problem = wrong(`${i}`);
+    board.list();
+  }
   assert.equal(lines.length, 10);
+});
+
+test('a source that throws is a problem, and hides no other source', () => {
+  const { board } = boardWithLog();
+  board.watch(() => assert.fail('EMFILE'));
+  board.watch(() => wrong('one'));
+  assert.deepEqual(
+    board.list().map(({ code }) => code),
+    ['operation-failed', 'wrong'],
+  );
+});
+
+test('the problems of one run of the router do not reach the next', () => {
+  const { board } = boardWithLog();
+  board.watch(() => wrong('process'));
+  const first = board.createChild();
+  first.watch(() => wrong('run'));
+  assert.deepEqual(problemLines(first), ['process', 'run'].map(lineOf));
+  assert.deepEqual(problemLines(board.createChild()), [lineOf('process')]);
+});
+
+test('an operation has a problem while its latest attempt has failed', async () => {
+  const { lines, board } = boardWithLog();
+  const operation = board.watchOperation(wrong);
+  assert.equal(
+    operation.attempt(() => assert.fail('one')),
+    undefined,
+  );
+  assert.deepEqual(lines, [lineOf('one')], 'the failure is logged before the list is read');
+  assert.equal(await operation.attemptAsync(async () => 1), 1);
+  assert.deepEqual(problemLines(board), []);
+  await operation.attemptAsync(() => Promise.reject(new Error('two')));
+  assert.deepEqual(problemLines(board), [lineOf('two')]);
+  assert.equal(
+    operation.attempt(() => 2),
+    2,
+  );
+  assert.deepEqual(problemLines(board), []);
 });
 
 test('runs of a periodic health check never overlap, and two consecutive failures raise a warning', async (t) => {
@@ -55,7 +97,7 @@ test('runs of a periodic health check never overlap, and two consecutive failure
     t.mock.timers.tick(1000);
     runs.at(-1)?.(fault);
     await turn();
-    return problemLines(board);
+    return board.list().map(({ message }) => message);
   };
   t.mock.timers.tick(5000);
   assert.equal(runs.length, 1, 'the first is still running');

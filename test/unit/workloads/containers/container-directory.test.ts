@@ -286,11 +286,11 @@ test('a Compose service with a volume gets a warning while another host runs it 
     const { tracker, container, env } = createTracker(local.directory);
     Object.assign(container, { labels, hasWritableVolume: true }, changes);
     await tracker.check();
-    const found = env.health.all.map(({ code, subject }) => `${code} ${subject}`);
+    const found = env.health.list().map(({ code, subject }) => `${code} ${subject}`);
     other.directory.publish([]);
     local.receiveFrom(other);
     await tracker.check();
-    assert.deepEqual(env.health.all, []);
+    assert.deepEqual(env.health.list(), []);
     return found;
   };
   assert.deepEqual(await problemsWith({}, replica), ['compose-service-split Docker/app.shop']);

@@ -188,7 +188,7 @@ test('a node publishes only changes, and withdraws a list that is too long for a
   assert.deepEqual(published.map(decodePodPortsRecord), [{ uid: 1n, nodeName: 'n1', ports }]);
   exchange.publish(Array.from({ length: 1000 }, () => port('x'.repeat(36), X)));
   assert.equal(published[1]?.length, 0);
-  assert.match(env.health.all[0]?.message ?? '', /too many pods/);
+  assert.match(env.health.list()[0]?.message ?? '', /too many pods/);
 });
 
 test('a record with an address of an invalid length is rejected', () => {

@@ -115,8 +115,8 @@ test('the warnings about the drop log and conntrack end when enforcement ends', 
   for (const reader of readers) reader.poll();
   const flusher = new ConntrackFlusher(env);
   flusher.flush(null as unknown as Set<Ip>);
-  const codes = env.health.all.map(({ code }) => code);
+  const codes = env.health.list().map(({ code }) => code);
   for (const part of [...readers, flusher]) part.close();
   assert.deepEqual(codes, ['drop-log-failed', 'conntrack-flush-failed']);
-  assert.deepEqual(env.health.all, []);
+  assert.deepEqual(env.health.list(), []);
 });

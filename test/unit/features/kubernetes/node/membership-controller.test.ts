@@ -83,7 +83,7 @@ async function startController(t: TestContext) {
   const rig = {
     controller,
     removed,
-    problems: () => health.all.map(({ code }) => code),
+    problems: () => health.list().map(({ code }) => code),
     ownEntry: () => decodeClusterRecord(annotations).peers.find(({ peer }) => peer === A),
     setNode(name: string, uid: string, ...ips: string[]): void {
       uids.set(name, uid);

@@ -1,0 +1,12 @@
+/** The kinds of problems that any part of the router can have. */
+import { defineFault, defineWarning } from './problem.js';
+
+export const OPERATION_FAILED = defineWarning('operation-failed', {
+  meaning: 'The router failed to do what the message says, and keeps trying.',
+  advice: "the router keeps trying; if this persists, see the router's log",
+});
+
+export const PROTECTION_FAILED = defineFault('protection-failed', {
+  meaning: 'The router failed to install rules that filter or confine traffic, and keeps trying.',
+  advice: "the router keeps trying; check that 'nft list tables' works, and see the router's log",
+});
