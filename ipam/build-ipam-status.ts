@@ -116,7 +116,7 @@ function summarize(inputs: IpamStatusInputs): string {
   return `awaiting consensus (quorum: ${ringConsensus.quorum}, known: ${ringConsensus.knownNodeCount})`;
 }
 
-export interface FreeSpaceCounts {
+interface FreeSpaceCounts {
   /** Number of free addresses on this host and on the peers that it can reach. */
   readonly obtainable: number;
   /** The unreachable peers that had free addresses when last seen, those with the most first. */
@@ -258,16 +258,4 @@ function listUnmanaged({
   return unmanagedAddresses.list.filter(
     ({ address }) => allocationState.allocations.findOwner(address) === undefined,
   );
-}
-
-/**
- * Describes the remote workload or device that is also using a duplicate address. `peerLabel` is
- * the display name of the other peer.
- */
-export function describeDuplicateAddressUser(
-  { peer, peerIdent }: DuplicateAddressStatus,
-  peerLabel: string,
-): string {
-  if (peer === UNKNOWN_PEER) return `by an unmanaged device with ${escapeUnprintable(peerIdent)}`;
-  return `at ${escapeUnprintable(peerLabel)}${peerIdent === '' ? '' : ` by ${escapeUnprintable(peerIdent)}`}`;
 }

@@ -28,7 +28,6 @@ import { AddressService, type AddressServiceDeps } from './addresses/address-ser
 import { ArpAddressProber } from './addresses/arp-address-prober.js';
 import { HostAddressAssigner } from './addresses/host-address-assigner.js';
 import { registerIpamMetrics } from './addresses/ipam-metrics.js';
-import { updateIpamWarnings } from './addresses/ipam-warnings.js';
 import type { IpamConfig } from './addresses/options.js';
 import { resolveEffectiveIpamConfig } from './addresses/stored-range.js';
 import {
@@ -47,7 +46,6 @@ import {
 import { LocalContainerTracker } from './containers/local-container-tracker.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-metrics.js';
-import { updateDnsWarnings } from './names/dns-warnings.js';
 import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
@@ -138,8 +136,8 @@ export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
   /** Returns whether a workload is missing from the saved state, or has an ambiguous label. */
   hasUnknownNames(id: string): boolean;
   /**
-   * Starts the periodic tasks: checking the workloads' gateways, detecting bridge loops, answering
-   * oversized packets from VMs, and updating the IPAM and DNS warnings.
+   * Starts the periodic tasks: checking the workloads' gateways, detecting bridge loops, and
+   * answering oversized packets from VMs.
    */
   startWatching(loops: BridgeLoopListener): void;
   /**
@@ -179,7 +177,7 @@ export function resolveAllocationRange(
   // nodes together and restarts all pods.
   const range = config.kubernetes === null ? store.state.range : null;
   const { ipam, fault } = resolveEffectiveIpamConfig(config.ipam, range);
-  env.health.set('allocation range', fault);
+  env.health.watch(() => fault);
   return { ipam, previousRange: range && parseCidr(range.cidr) };
 }
 
@@ -201,14 +199,7 @@ export async function startWorkloads(
   const hostAddress = createHostAddress(config, deps, parts);
   const listLostSettings = trackLostSettings(workloads.registry);
   let dhcp: DhcpService | null = null;
-  /** Updates the warnings, and returns the current IPAM and DNS status. */
-  const refreshStatus = () => {
-    const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
-    if (status.dns !== null) updateDnsWarnings(env.health, status.dns);
-    if (status.ipam !== null) updateIpamWarnings(env.health, status.ipam);
-    env.health.set('workload settings', listLostSettings().map(describeLostSettings));
-    return status;
-  };
+  env.health.watch(() => listLostSettings().map(describeLostSettings));
   return {
     ...parts,
     hasUnknownNames: (id) =>
@@ -226,7 +217,8 @@ export async function startWorkloads(
     },
     report: () =>
       buildWorkloadsReport({
-        ...refreshStatus(),
+        dns: names?.report() ?? null,
+        ipam: ipam?.report() ?? null,
         dhcp: dhcp?.state ?? null,
         vmProblems:
           vms === null ? [] : findVmPortProblems(config.bridge, { ...deps, vms, dhcp, arpProber }),
@@ -236,12 +228,14 @@ export async function startWorkloads(
         ownAddress: describeHostAddress(host.exposures(), hostAddress),
       }),
     startWatching: (loops) => {
+      if (names !== null)
+        shutdown.add(
+          'DNS problems',
+          env.health.watch(() => names.listProblems()),
+        );
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
       watchForBridgeLoops(config.bridge, { env, host, listener: loops });
       shutdown.add('path MTU discovery for VMs', answerOversizedPackets(deps));
-      // Update the warnings periodically, so that they are logged even if no client requests a
-      // status report.
-      env.scheduler.every(30_000, 'IPAM and DNS health check', () => void refreshStatus());
     },
     serve: async (previousRange) => {
       await attachments.removeOutdatedExposures(previousRange);

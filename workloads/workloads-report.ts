@@ -41,7 +41,7 @@ export interface WorkloadsStatus {
 export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
   const { ipam, dns, hosts, externalPorts, containers } = status;
   return {
-    problems: [...(ipam?.problems ?? []), ...status.vmProblems],
+    problems: status.vmProblems,
     legacySections: {
       IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
       DNS: dns === null ? undefined : buildDnsReport(dns),

@@ -13,7 +13,7 @@ import { nextBackoffMs } from '../../lib/core/backoff.js';
 import type { Clock } from '../../lib/core/clock.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import type { Logger } from '../../lib/core/log.js';
-import { createFault, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
   AddressInPeerRangeStatus,
@@ -25,6 +25,7 @@ import type {
   IpamStateDelta,
   IpamStateMachine,
 } from '../allocator-types.js';
+import { ALLOCATION_UNSAVED } from '../problems.js';
 import { mergeIpamChanges } from '../snapshot.js';
 import { PersistedStateGossipChannel } from './persisted-state-gossip.js';
 import { type ClockReadings, detectStall } from './stall-detection.js';
@@ -170,7 +171,8 @@ export class IpamRunner {
   /** Returns the disk write error, if there is one. */
   problems(): readonly Problem[] {
     if (this.#saveError === null) return [];
-    return [createFault('save-failed', 'addresses', formatIpamStoreError(this.#saveError))];
+    const text = `cannot save address data (${this.#saveError}), so allocation is paused`;
+    return [ALLOCATION_UNSAVED.create('addresses', text)];
   }
 
   /** Resolves when all changes so far are on disk. */
@@ -333,7 +335,8 @@ export class IpamRunner {
         this.#saveError = text;
         this.#saveFailureCount += 1;
         if (waitMs >= REFUSE_FROM_MS) {
-          const error = new RequestError('ipam-unsaved', formatRejection(text), 503);
+          const message = `cannot allocate an address because saving it to disk failed (${text}); ${ALLOCATION_UNSAVED.advice}`;
+          const error = new RequestError('ipam-unsaved', message, 503);
           for (const refuse of this.#diskFailureCallbacks) refuse(error);
           this.#diskFailureCallbacks.clear();
         }
@@ -398,12 +401,3 @@ export interface IpamAnswer {
   readonly result: IpamResult;
   readonly stallCount: number;
 }
-
-const formatIpamStoreError = (errorMessage: string): string =>
-  `cannot save address data (${errorMessage}), so allocation is paused; ${suggestSaveFix(errorMessage)}`;
-const formatRejection = (errorMessage: string): string =>
-  `cannot allocate an address because saving it to disk failed (${errorMessage}); ${suggestSaveFix(errorMessage)}`;
-const suggestSaveFix = (errorMessage: string): string =>
-  /ENOSPC|EDQUOT/.test(errorMessage)
-    ? 'free disk space'
-    : 'repair the disk, or choose another --db-prefix';

@@ -23,7 +23,6 @@ const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
   'allocation-delayed',
   'cut-off',
   'no-owners',
-  'not-told',
   'owner-gone',
 ]);
 

@@ -183,7 +183,7 @@ export class AddressService implements IpamOperations {
    */
   async start(): Promise<void> {
     const { mesh, host, hostDeps, workloads } = this.#deps;
-    const { scheduler } = this.#deps.env;
+    const { scheduler, health } = this.#deps.env;
     const snapshot = this.#store.load();
     const storedOwners = getStoredAddressOwners(
       snapshot,
@@ -212,6 +212,7 @@ export class AddressService implements IpamOperations {
     };
     mesh.onPeersChanged(scheduleRefresh);
     this.#deps.members?.subscribe(scheduleRefresh);
+    health.watch(() => this.client.listProblems());
     this.#stopChecks = scheduler.every(5000, 'address check', () => this.#check());
   }
 
@@ -250,7 +251,6 @@ export class AddressService implements IpamOperations {
       ipv6Range: range && formatCidr(range),
       renumbered: (this.#renumberer?.recentlyRenumbered ?? []).map(formatRenumberedWorkload),
       status: this.client.status(),
-      problems: this.client.listProblems(),
       store: this.runner.storeStatus(),
       counters: this.client.counters(),
     };
@@ -312,7 +312,6 @@ export class AddressService implements IpamOperations {
   async #checkUnmanagedAddresses(): Promise<void> {
     const { arpProber } = this.#deps;
     const { clock } = this.#deps.env;
-    arpProber.collectReplies();
     if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
     this.#lastUnmanagedCheckMs = clock.nowMs();
     await this.client.reprobeUnmanaged((address) => arpProber.findAllOwners(address));

@@ -8,10 +8,11 @@
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
 import type { HostRouteManager } from '../../host/routes/host-route-manager.js';
 import type { Env } from '../../lib/core/env.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
+import { RequestError } from '../../lib/core/errors.js';
+import type { WatchedOperation } from '../../lib/core/health-tracker.js';
 import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../lib/core/mac.js';
-import { createWarning } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { ArpProbeSocket, type ArpReply } from '../../lib/sys/ethernet/arp-probe.js';
 
 /**
@@ -48,7 +49,7 @@ const MAX_AHEAD = 128;
 const MAX_PROBED = 4096;
 /** Maximum number of MAC addresses recorded for one IP address. */
 const MAX_OWNERS = 16;
-const WARNING_KEY = 'address probes';
+const LATE_REPLY_INTERVAL_MS = 5_000;
 
 export interface ArpProbeTransport {
   probe(address: Ip): void;
@@ -71,6 +72,8 @@ export class ArpAddressProber {
   /** Yields to the event loop. */
   readonly #yield: () => Promise<void>;
   #socket: ArpProbeTransport | null = null;
+  readonly #socketUse: WatchedOperation;
+  #stopPolling: (() => void) | null = null;
   /**
    * The time at which each address was last probed, oldest first. Holds at most MAX_PROBED entries.
    */
@@ -96,6 +99,12 @@ export class ArpAddressProber {
     this.#openTransport = deps.openTransport ?? (() => new ArpProbeSocket(bridge));
     this.#sleep = deps.sleep ?? ((ms) => delay(ms));
     this.#yield = deps.sleep ? () => this.#sleep(1) : () => nextRound();
+    this.#socketUse = deps.env.health.watchOperation((reason) =>
+      OPERATION_FAILED.create(
+        'addresses/ARP probes',
+        `cannot send ARP probes, so addresses are allocated without checking for conflicts: ${reason}`,
+      ),
+    );
   }
 
   /**
@@ -216,6 +225,11 @@ export class ArpAddressProber {
   }
 
   close(): void {
+    this.#stopPolling?.();
+    this.#closeSocket();
+  }
+
+  #closeSocket(): void {
     this.#socket?.close();
     this.#socket = null;
   }
@@ -234,7 +248,7 @@ export class ArpAddressProber {
         socket.probe(address);
         return true;
       });
-      if (isSent === null) return;
+      if (!isSent) return;
       this.#probedAtMs.set(address, nowMs);
     }
     for (const address of this.#probedAtMs.keys()) {
@@ -245,27 +259,25 @@ export class ArpAddressProber {
 
   /**
    * Calls `use` with the probe socket, reopening it once on failure in case the bridge was
-   * recreated. Returns null if both attempts fail.
+   * recreated. Returns undefined if both attempts fail.
    */
-  #withSocket<T>(use: (socket: ArpProbeTransport) => T): T | null {
-    const { health } = this.#deps.env;
-    for (let attempt = 1; ; attempt++) {
-      try {
-        this.#socket ??= this.#openTransport();
-        const result = use(this.#socket);
-        health.set(WARNING_KEY, null);
-        return result;
-      } catch (error) {
-        this.close();
-        if (attempt === 1) continue;
-        const text =
-          'cannot send ARP probes, so addresses are allocated without checking for conflicts';
-        health.set(
-          WARNING_KEY,
-          createWarning('arp-probes-failed', 'addresses', `${text}: ${errorText(error)}`),
-        );
-        return null;
+  #withSocket<T>(use: (socket: ArpProbeTransport) => T): T | undefined {
+    // Polling finds late replies, and notices when a failed socket works again.
+    this.#stopPolling ??= this.#deps.env.scheduler.every(
+      LATE_REPLY_INTERVAL_MS,
+      'ARP replies',
+      () => this.collectReplies(),
+    );
+    return this.#socketUse.attempt(() => {
+      for (let attempt = 1; ; attempt++) {
+        try {
+          this.#socket ??= this.#openTransport();
+          return use(this.#socket);
+        } catch (error) {
+          this.#closeSocket();
+          if (attempt > 1) throw error;
+        }
       }
-    }
+    });
   }
 }

@@ -12,15 +12,15 @@ import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { createWarning } from '../../lib/core/problem.js';
+import { formatProblem, type Problem } from '../../lib/core/problem.js';
 import type { ExposeOptions } from '../attach-operations.js';
+import { NO_HOST_ADDRESS } from '../problems.js';
 
 /**
  * The maximum fraction of the allocation range that is automatically assigned to hosts. The rest is
  * reserved for workloads.
  */
 const MAX_HOST_FRACTION = 1 / 16;
-const WARNING_KEY = 'host address';
 /**
  * While this host does not need an overlay address, the periodic check is skipped on all but one in
  * every IDLE_CHECK_RATIO timer ticks. It then runs once every five seconds.
@@ -85,11 +85,18 @@ export class HostAddressAssigner {
   readonly #aborter = new AbortController();
   #step: HostAddressAssignmentStep = { kind: 'wait' };
   #idleChecks = 0;
-  #warning: string | null = null;
+  /** The conflict because of which automatic assignment was disabled, or null. */
+  #conflict: string | null = null;
 
   constructor(deps: HostAddressDeps) {
     this.#deps = deps;
-    deps.env.health.set(WARNING_KEY, null);
+    deps.env.health.watch(() => this.#problem);
+  }
+
+  get #problem(): Problem | null {
+    if (this.#conflict === null || this.#deps.exposures()?.length) return null;
+    const text = `not assigning an overlay address to this host: ${this.#conflict}`;
+    return NO_HOST_ADDRESS.create('addresses', text);
   }
 
   /**
@@ -97,7 +104,8 @@ export class HostAddressAssigner {
    * withheld.
    */
   get warning(): string | null {
-    return this.#warning ?? (this.#step.kind === 'rest' ? this.#step.reason : null) ?? null;
+    if (this.#problem !== null) return formatProblem(this.#problem);
+    return this.#step.kind === 'rest' ? (this.#step.reason ?? null) : null;
   }
 
   /** Whether an address is about to be assigned, or will be once other hosts are reachable. */
@@ -143,18 +151,13 @@ export class HostAddressAssigner {
     const lost = activeRemoteAddresses().find((address) => cidrContains(defaultSubnet, address));
     if (lost === undefined) return false;
     const network = formatCidr(defaultSubnet);
-    this.#giveUp(
-      `${lost} is in use on the underlay and is within ${network}. Set a different --ipalloc-range on all hosts`,
-    );
+    this.#giveUp(`${lost} is in use on the underlay and is within ${network}`);
     return true;
   }
 
-  #giveUp(why: string): void {
-    const { disable } = this.#deps;
-    const { health } = this.#deps.env;
-    this.#warning = `not assigning an overlay address to this host: ${why}`;
-    health.set(WARNING_KEY, createWarning('no-host-address', 'addresses', this.#warning));
-    disable();
+  #giveUp(conflict: string): void {
+    this.#conflict = conflict;
+    this.#deps.disable();
     this.#step = { kind: 'rest' };
   }
 }

@@ -8,13 +8,11 @@ import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.js';
 import type { ExtendedIpamReport, IpamStatusReport } from '../../lib/api/status-report.js';
 import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 
 export interface IpamReportInput {
   readonly status: IpamStatus;
-  readonly problems: readonly Problem[];
   readonly store: IpamStoreStatus;
   readonly counters: Readonly<Record<string, number>>;
   /** Recent renumberings in the form `NAME: OLD -> NEW`. See workload-renumberer.ts. */

@@ -7,7 +7,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { RANGE_IGNORED } from '../problems.js';
 import type { IpamConfig } from './options.js';
 
 /** The allocation range in effect, as stored on disk. */
@@ -47,11 +48,9 @@ export function resolveEffectiveIpamConfig(
   const ipv6Range = isAuto ? deriveDefaultIpv6Range(universe) : configured.ipv6Range;
   const option = wanted.cidr === stored.cidr ? 'defaultSubnet' : 'cidr';
   const name = { cidr: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
-  const fault = createWarning(
-    'range-ignored',
+  const fault = RANGE_IGNORED.create(
     'addresses',
     `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}`,
-    "to change it, run 'weave reset' on all hosts, launch them again and reattach the workloads",
   );
   const defaultSubnet = parseCidr(stored.defaultSubnet);
   return { ipam: { ...configured, universe, defaultSubnet, ipv6Range }, fault };

@@ -24,6 +24,7 @@ import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '..
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
 import type { AttachOperations } from '../attach-operations.js';
+import { RENUMBERED } from '../problems.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 
 /**
@@ -85,6 +86,11 @@ export class WorkloadRenumberer {
 
   constructor(deps: WorkloadRenumbererDeps) {
     this.#deps = deps;
+    deps.env.health.watch(() => {
+      const list = this.recentlyRenumbered.map(formatRenumberedWorkload).join(', ');
+      const text = `local workloads were renumbered because their addresses conflicted with other hosts: ${list}`;
+      return list === '' ? null : RENUMBERED.create('addresses', text);
+    });
   }
 
   /** The workloads that were renumbered in the last ten minutes. */

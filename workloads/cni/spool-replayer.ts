@@ -14,7 +14,8 @@ import {
 } from '../../lib/api/io/cni-spool.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { WatchedOperation } from '../../lib/core/health-tracker.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import { cniRequestSchema } from './request-schema.js';
 
@@ -35,10 +36,14 @@ export class CniSpoolReplayer {
   readonly #deps: CniSpoolReplayerDeps;
   #stopPolling: () => void = () => {};
   readonly #queue = new SerialQueue();
+  readonly #replaying: WatchedOperation;
 
   constructor(directory: string, deps: CniSpoolReplayerDeps) {
     this.#directory = directory;
     this.#deps = deps;
+    this.#replaying = deps.env.health.watchOperation((reason) =>
+      OPERATION_FAILED.create('pods/spool', `failed to replay spooled CNI requests: ${reason}`),
+    );
   }
 
   /**
@@ -77,7 +82,9 @@ export class CniSpoolReplayer {
    * has been attempted once.
    */
   drain(): Promise<void> {
-    return this.#queue.run(this.#directory, () => this.#drainNow());
+    return this.#queue.run(this.#directory, () =>
+      this.#replaying.attemptAsync(() => this.#drainNow()),
+    );
   }
 
   /** Reports whether a request for this attachment is still waiting to be replayed. */
@@ -87,18 +94,10 @@ export class CniSpoolReplayer {
 
   async #drainNow(): Promise<void> {
     let failure: string | null = null;
-    try {
-      for (const path of listSpooledRequests(this.#directory)) {
-        failure = (await this.#replay(path)) ?? failure;
-      }
-    } catch (error) {
-      failure = errorText(error);
+    for (const path of listSpooledRequests(this.#directory)) {
+      failure = (await this.#replay(path)) ?? failure;
     }
-    const text = `failed to replay spooled CNI requests (will retry): ${failure}`;
-    this.#deps.env.health.set(
-      'spooled CNI requests',
-      failure === null ? null : createWarning('cni-replay-failed', 'pods', text),
-    );
+    if (failure !== null) throw new Error(failure);
   }
 
   /** Executes a request and deletes its file. Returns an error message if it must be retried. */

@@ -8,9 +8,10 @@ import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { isContainerId } from '../../lib/core/container-types.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { COMPOSE_SERVICE_SPLIT, CONTAINER_LABEL_AMBIGUOUS } from '../problems.js';
 import type { ContainerEvent } from '../registry/container-engine-api.js';
 import type { InspectedContainer } from '../registry/container-inspector.js';
 import type { WorkloadListener, WorkloadRegistryRunner } from '../registry/registry-runner.js';
@@ -78,6 +79,8 @@ export class LocalContainerTracker implements WorkloadListener {
     const { workloads, workloadStore } = deps;
     this.#deps = deps;
     this.#log = new RateLimitedLog(deps.env);
+    deps.env.health.watch(() => this.#findSplitServices());
+    deps.env.health.watch(() => [...this.#summaries.values()].flatMap(describeAmbiguity));
     for (const summary of workloadStore.loaded.containers) {
       if (workloads.registry.isAttached(summary.id)) this.#summaries.set(summary.id, summary);
     }
@@ -147,8 +150,6 @@ export class LocalContainerTracker implements WorkloadListener {
     }
     if (this.#summaries.size > 0 && env.clock.nowMs() >= this.#nextScanMs)
       await this.#scanAddresses();
-    env.health.set('Compose services', this.#findSplitServices());
-    env.health.set('container labels', [...this.#summaries.values()].flatMap(describeAmbiguity));
   }
 
   /**
@@ -160,8 +161,7 @@ export class LocalContainerTracker implements WorkloadListener {
       if (!this.#stateful.has(id) || replica === null || replica.number === null) return [];
       if (!this.#deps.directory.runsElsewhere(replica)) return [];
       const service = `${replica.service}.${replica.project}`;
-      return createWarning(
-        'compose-service-split',
+      return COMPOSE_SERVICE_SPLIT.create(
         `Docker/${service}`,
         `the service ${service} has a writable volume on this host, but also runs on another host, so its name may resolve to containers with different data`,
         `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name}' on the wrong host, and always pass --no-deps to Compose`,
@@ -237,8 +237,7 @@ export class LocalContainerTracker implements WorkloadListener {
 
 function describeAmbiguity({ name, ambiguousLabel }: LocalSummary): Problem | [] {
   if (ambiguousLabel === undefined) return [];
-  return createWarning(
-    'container-label-ambiguous',
+  return CONTAINER_LABEL_AMBIGUOUS.create(
     `Docker/${name}`,
     `ignoring the label ${ambiguousLabel} of container ${name}, because it may come from the image; if the network has access rules, the container accepts no connections unless a rule selects it`,
     `recreate it with '--label=${ambiguousLabel}=' to drop the label; to use the label, set it yourself and use an image that does not have it`,

@@ -25,8 +25,6 @@ export interface HostDnsNameEntry {
 }
 
 export interface DnsReportInput {
-  /** The local names that do not resolve because they are certified host names. */
-  readonly hiddenNames?: readonly string[];
   /** The DNS domain in canonical form. */
   readonly domain: string;
   readonly ttlSeconds: number;
@@ -37,11 +35,6 @@ export interface DnsReportInput {
   /** The last A records of the hosts that have disappeared. */
   readonly lastSeen?: readonly DnsNameEntry[];
   readonly counters: Readonly<Record<string, number>>;
-  /**
-   * The difference in seconds between a peer's clock and this host's clock. It is only set while
-   * the difference is so large that the peer's DNS entries are rejected, and is null otherwise.
-   */
-  readonly clockSkewS: number | null;
   readonly server: DnsServerStatus;
 }
 

@@ -58,10 +58,11 @@ export class HostDnsConfigurator {
   start(): void {
     const { env, hostNames } = this.#deps;
     // Remove any /etc/hosts entries that the router added before it restarted with `--no-expose`.
-    if (hostNames === null) this.#hostsFile?.write([]);
+    let needsCleanup = hostNames === null && this.#hostsFile?.write([]) === false;
     this.#stopTimer = env.scheduler.every(500, "the host's resolver", () => {
       this.#updateSplitDns();
       if (hostNames !== null) this.#updateHostsFile(hostNames.list());
+      if (needsCleanup) needsCleanup = this.#hostsFile?.write([]) === false;
     });
   }
 

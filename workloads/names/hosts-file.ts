@@ -5,12 +5,11 @@
  */
 
 import { statSync } from 'node:fs';
-import { errorText } from '../../lib/core/errors.js';
 import { HOSTS_FILE, replaceManagedHostsLines } from '../../lib/core/etc-hosts/host-entries.js';
-import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.js';
 import { editFile } from '../../lib/core/io/edit-file.js';
 import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.js';
-import { createWarning } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 
 const findOwnHostRoot = (): string | null =>
   findHostRootForNetns(statSync('/proc/self/ns/net').ino);
@@ -34,7 +33,7 @@ function versionOf(path: string): string {
 
 export class HostsFile {
   readonly #root: string;
-  readonly #health: HealthTracker;
+  readonly #writing: WatchedOperation;
   /**
    * The file's metadata and the overlay's entries at the time of the last write. The next write is
    * skipped if neither has changed.
@@ -43,14 +42,23 @@ export class HostsFile {
 
   constructor(root: string, health: HealthTracker) {
     this.#root = root;
-    this.#health = health;
+    this.#writing = health.watchOperation((reason) =>
+      OPERATION_FAILED.create(
+        `names/${HOSTS_FILE}`,
+        `the overlay's host names in ${HOSTS_FILE} are out of date, because it cannot be written: ${reason}`,
+      ),
+    );
   }
 
   /**
    * Replaces the overlay's entries in /etc/hosts if they have changed or another program has
-   * rewritten the file.
+   * rewritten the file. Returns whether the file is up to date.
    */
-  write(lines: readonly string[]): void {
+  write(lines: readonly string[]): boolean {
+    return this.#writing.attempt(() => this.#write(lines)) ?? false;
+  }
+
+  #write(lines: readonly string[]): true {
     try {
       const path = resolveHostPath(this.#root, HOSTS_FILE);
       const state = (): string => [versionOf(path), ...lines].join('\n');
@@ -61,15 +69,9 @@ export class HostsFile {
         });
         this.#lastWriteKey = state();
       }
-      this.#health.set(HOSTS_FILE, null);
     } catch (error) {
-      const isGone = lines.length === 0 && (error as NodeJS.ErrnoException).code === 'ENOENT';
-      const warning = createWarning(
-        'etc-hosts-failed',
-        'names',
-        `overlay host names do not resolve on this host because ${HOSTS_FILE} cannot be written: ${errorText(error)}`,
-      );
-      this.#health.set(HOSTS_FILE, isGone ? null : warning);
+      if (lines.length > 0 || (error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
     }
+    return true;
   }
 }

@@ -30,6 +30,7 @@ import {
   parseIpOrNull,
   stripPrefixLength,
 } from '../../lib/core/ip.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
@@ -39,6 +40,7 @@ import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
 import type { AddDnsNameOptions, DnsNameOperations } from './dns-name-operations.js';
 import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
+import { explainDnsProblems } from './explain-dns-problems.js';
 import { HostDnsConfigurator, type HostDnsConfiguratorOptions } from './host-dns-configurator.js';
 import { HostDnsNameRegistrar } from './host-name-registrar.js';
 import { NameServer, type NameServerDeps, type NameServerOptions } from './name-server.js';
@@ -226,19 +228,26 @@ export class NameService implements DnsNameOperations {
       domain,
       ...this.server.report(),
       entries: [...table.allVisible()],
-      hiddenNames: this.#names
-        .listLocalEntries()
-        .filter(
-          (entry) =>
-            entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID &&
-            table.guard?.allows(entry) === false,
-        )
-        .map(({ hostname }) => hostname),
       tombstones: table.tombstoneCount,
       lastSeen: table.droppedPeerEntries,
       counters,
-      clockSkewS: this.#names.clockSkewSeconds(this.#deps.env.clock.nowMs()),
     };
+  }
+
+  listProblems(): Problem[] {
+    const { domain, table } = this.#names;
+    const isHidden = (entry: DnsNameEntry): boolean =>
+      entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID && table.guard?.allows(entry) === false;
+    return explainDnsProblems({
+      domain,
+      server: this.server.report().server,
+      entries: table.all(),
+      hiddenNames: this.#names
+        .listLocalEntries()
+        .filter(isHidden)
+        .map(({ hostname }) => hostname),
+      clockSkewS: this.#names.clockSkewSeconds(this.#deps.env.clock.nowMs()),
+    });
   }
 
   address(): string {

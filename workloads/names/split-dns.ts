@@ -8,12 +8,14 @@
  */
 
 import { execFile } from 'node:child_process';
-import { Resolver } from 'node:dns/promises';
+import { NODATA, NOTFOUND, Resolver } from 'node:dns/promises';
 import { readFileSync, readlinkSync } from 'node:fs';
 import { promisify } from 'node:util';
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { DOMAIN_CONFLICT } from './problems.js';
 
 /**
  * A symbolic link that exists while systemd-resolved is running. Its target changes whenever the
@@ -23,7 +25,8 @@ const INVOCATION_LINK = '/run/systemd/units/invocation:systemd-resolved.service'
 const RESOLVECTL_TIMEOUT_MS = 5_000;
 const SOA_TIMEOUT_MS = 1_000;
 const RETRY_INTERVAL_MS = 10_000;
-const HEALTH_KEY = 'split DNS';
+/** How often to check whether a zone that prevents split DNS still exists. */
+const ZONE_RECHECK_INTERVAL_MS = 60_000;
 
 /** The operations that `SplitDns` performs on the host. */
 export interface SystemResolver {
@@ -34,8 +37,8 @@ export interface SystemResolver {
   instanceId(bridge: string): string | null;
   /** Runs `resolvectl`, and throws if it fails. */
   resolvectl(args: readonly string[]): Promise<void>;
-  /** Returns whether the host's name servers have a zone for the domain. */
-  hasZone(domain: string): Promise<boolean>;
+  /** Returns whether the host's name servers have a zone for the domain, or null if they fail. */
+  hasZone(domain: string): Promise<boolean | null>;
 }
 
 export const systemdResolved: SystemResolver = {
@@ -54,7 +57,7 @@ export const systemdResolved: SystemResolver = {
   hasZone: (domain) =>
     new Resolver({ timeout: SOA_TIMEOUT_MS, tries: 1 }).resolveSoa(domain).then(
       () => true,
-      () => false,
+      ({ code }: NodeJS.ErrnoException) => (code === NOTFOUND || code === NODATA ? false : null),
     ),
 };
 
@@ -65,6 +68,10 @@ export class SplitDns {
   readonly #env: Pick<Env, 'clock' | 'health' | 'log'>;
   /** Identifies the instance of systemd-resolved and the DNS server that were last configured. */
   #appliedConfigKey: string | null = null;
+  /** The error of the latest attempt, or null if it had none. */
+  #lastError: string | null = null;
+  /** Whether the host's name servers had a zone for the domain when they last answered. */
+  #isDomainTaken = false;
   #retryAtMs = 0;
   #pendingUpdate: Promise<void> | null = null;
   #withdrawal: Promise<void> | null = null;
@@ -78,6 +85,20 @@ export class SplitDns {
     this.#domain = domain.replace(/\.$/, '');
     this.#systemResolver = system;
     this.#env = env;
+    env.health.watch(() => this.#findProblem());
+  }
+
+  #findProblem(): Problem | null {
+    if (this.#withdrawal !== null || this.#systemResolver.instanceId(this.#bridge) === null)
+      return null;
+    const effect = 'workload names do not resolve on this host';
+    if (this.#lastError !== null) {
+      const text = `${effect} because systemd-resolved could not be configured: ${this.#lastError}`;
+      return OPERATION_FAILED.create('names/split DNS', text);
+    }
+    const text = `${effect} because its name servers already serve ${this.#domain}, and workloads cannot resolve the names in that zone`;
+    const fix = `set dns-domain to an unused domain, such as weave.${this.#domain}, on all hosts`;
+    return this.#isDomainTaken ? DOMAIN_CONFLICT.create('names/split DNS', text, fix) : null;
   }
 
   /**
@@ -86,29 +107,23 @@ export class SplitDns {
    * @param server The DNS server's address and port.
    */
   async check(server: string): Promise<void> {
-    const { clock, health } = this.#env;
+    const { clock } = this.#env;
     if (this.#pendingUpdate !== null || this.#withdrawal !== null) return;
     const instance = this.#systemResolver.instanceId(this.#bridge);
-    if (instance === null) return health.set(HEALTH_KEY, null);
+    if (instance === null) return;
     const wanted = `${instance} ${server}`;
     if (wanted === this.#appliedConfigKey || clock.nowMs() < this.#retryAtMs) return;
     // An attempt that fails halfway leaves neither the old nor the new settings.
     this.#appliedConfigKey = null;
     this.#pendingUpdate = this.#apply(server).then(
       () => {
-        this.#appliedConfigKey = wanted;
+        this.#lastError = null;
+        if (this.#isDomainTaken) this.#retryAtMs = clock.nowMs() + ZONE_RECHECK_INTERVAL_MS;
+        else this.#appliedConfigKey = wanted;
       },
       (error: unknown) => {
         this.#retryAtMs = clock.nowMs() + RETRY_INTERVAL_MS;
-        const reason = errorText(error).trim().replaceAll('\n', ': ');
-        health.set(
-          HEALTH_KEY,
-          createWarning(
-            'split-dns-failed',
-            'names',
-            `workload names do not resolve on this host because systemd-resolved could not be configured: ${reason}`,
-          ),
-        );
+        this.#lastError = errorText(error).trim().replaceAll('\n', ': ');
       },
     );
     await this.#pendingUpdate;
@@ -127,21 +142,12 @@ export class SplitDns {
   }
 
   async #apply(server: string): Promise<void> {
-    const { health, log } = this.#env;
+    const { log } = this.#env;
     const bridge = this.#bridge;
     const domain = this.#domain;
-    if (await this.#isServedElsewhere()) {
-      health.set(
-        HEALTH_KEY,
-        createWarning(
-          'domain-taken',
-          'names',
-          `workload names do not resolve on this host because its name servers already serve ${domain}, and workloads cannot resolve the names in that zone`,
-          `set dns-domain to an unused domain, such as weave.${domain}, on all hosts`,
-        ),
-      );
-      return;
-    }
+    // A lost query must not hide a zone that is known to exist.
+    this.#isDomainTaken = (await this.#isServedElsewhere()) ?? this.#isDomainTaken;
+    if (this.#isDomainTaken) return;
     // Set the DNS server address last, after the routing domains, so that systemd-resolved never
     // sends it queries for other domains.
     const settings = [
@@ -156,12 +162,11 @@ export class SplitDns {
     for (const [name, ...values] of settings) {
       await this.#systemResolver.resolvectl([name, bridge, ...values]);
     }
-    health.set(HEALTH_KEY, null);
     log.info('configured split DNS in systemd-resolved', { domain, server });
   }
 
-  /** Returns whether split DNS would hide an existing DNS zone from this host. */
-  async #isServedElsewhere(): Promise<boolean> {
+  /** Returns whether split DNS would hide an existing zone from this host, or null if unknown. */
+  async #isServedElsewhere(): Promise<boolean | null> {
     // Unicast DNS has no zones under `local` (RFC 6762).
     if (/(^|\.)local$/.test(this.#domain)) return false;
     // Remove any earlier settings first, or the router's own DNS server would answer the query.

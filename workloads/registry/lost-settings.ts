@@ -4,7 +4,8 @@ import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { WORKLOAD_SETTINGS_LOST } from '../problems.js';
 import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
 
 /**
@@ -24,11 +25,9 @@ export function trackLostSettings(
 }
 
 export const describeLostSettings = (id: string): Problem =>
-  createWarning(
-    'workload-settings-lost',
+  WORKLOAD_SETTINGS_LOST.create(
     `workloads/${id}`,
     `the names and options of ${isContainerId(id) ? `container ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}` : id} are missing from the router's saved state, so access rules may block it`,
-    "repeat its 'weave attach' command, including any addresses and --name options",
   );
 
 /**

@@ -29,8 +29,10 @@ import {
   parseIp,
 } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import { createWarning, fixByCommand, type Problem } from '../../lib/core/problem.js';
+import { fixByCommand, type Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { NO_HOST_ADDRESS } from '../problems.js';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
@@ -94,11 +96,14 @@ export class WorkloadReconciler {
    */
   #appliedKeys = new Map<string, string>();
 
+  /** The desired configuration of each workload, as of the last reconciliation. */
+  #desired: readonly DesiredState[] = [];
+
   /**
-   * The workloads that could not be configured during the last reconciliation. The size is limited
-   * by the number of workloads.
+   * The errors of the last reconciliation, by workload ID. The size is limited by the number of
+   * workloads.
    */
-  #failedWorkloads: ReadonlySet<string> = new Set();
+  #failures = new Map<string, { readonly reason: string; readonly isRepeated: boolean }>();
 
   /** The workloads that used this host as their gateway at the last check, or before the start. */
   #gatewayUsers: ReadonlySet<string>;
@@ -106,6 +111,16 @@ export class WorkloadReconciler {
   constructor(deps: ReconcilerDeps) {
     this.#deps = deps;
     this.#gatewayUsers = listGatewayUsers(deps.workloadStore.loaded.workloads);
+    deps.env.health.watch(() => this.#findMissingGateway());
+    deps.env.health.watch(() => this.#desired.flatMap(({ entry }) => this.#explainFailure(entry)));
+  }
+
+  #explainFailure(entry: StoredWorkload): Problem | [] {
+    const failure = this.#failures.get(entry.id);
+    // A single failure may just mean that the workload is exiting.
+    if (!failure?.isRepeated) return [];
+    const text = `${displayName(entry)}: failed to set the gateway and DNS server: ${failure.reason}`;
+    return OPERATION_FAILED.create(`workloads/${entry.id}/gateway`, text);
   }
 
   /**
@@ -150,18 +165,18 @@ export class WorkloadReconciler {
 
   async #check(): Promise<Problem | null> {
     const { workloads, host } = this.#deps;
-    const { health } = this.#deps.env;
     const state = this.#hostGatewayState();
     const all = workloads.registry
       .attachedWorkloads()
       .map((entry) => this.#desiredState(entry, state));
+    this.#desired = all;
     this.#removeUnusedResolvers(all.map(({ entry }) => entry));
     const due = all.filter(({ entry, key }) => this.#appliedKeys.get(entry.id) !== key);
     this.#appliedKeys = new Map(
       all.filter((desired) => !due.includes(desired)).map(({ entry, key }) => [entry.id, key]),
     );
     await this.#promoteGateways(all);
-    const errors = new Map<string, Problem>();
+    const failures = new Map<string, { reason: string; isRepeated: boolean }>();
     let attachments: readonly AttachedWorkload[] | null = null;
     for (const desired of due) {
       const { entry, wanted, key } = desired;
@@ -171,26 +186,12 @@ export class WorkloadReconciler {
         this.#appliedKeys.set(entry.id, key);
         if (entry.routes.length > 0) workloads.setRoutes(entry.id, wanted.routes);
       } catch (error) {
-        errors.set(
-          entry.id,
-          createWarning(
-            'workload-setup-failed',
-            `workloads/${displayName(entry)}`,
-            `${displayName(entry)}: failed to set the gateway and DNS server: ${errorText(error)}`,
-          ),
-        );
+        const isRepeated = this.#failures.has(entry.id);
+        failures.set(entry.id, { reason: errorText(error), isRepeated });
       }
     }
-    // Only report a workload that fails twice in a row. A single failure may just mean that the
-    // workload is exiting.
-    const lasting = [...errors]
-      .filter(([id]) => this.#failedWorkloads.has(id))
-      .map(([, problem]) => problem);
-    this.#failedWorkloads = new Set(errors.keys());
-    health.set('workload configuration', lasting);
-    const missing = this.#findMissingGateway(all);
-    health.set('workload gateway', missing);
-    return missing;
+    this.#failures = failures;
+    return this.#findMissingGateway();
   }
 
   /** Keeps a later namespace with the same name from inheriting a resolv.conf. */
@@ -281,13 +282,13 @@ export class WorkloadReconciler {
     if (failure !== null) throw new Error(failure);
   }
 
-  #findMissingGateway(all: readonly DesiredState[]): Problem | null {
+  #findMissingGateway(): Problem | null {
     const { allocationRange } = this.#deps;
     const isInRange = ({ spec }: StoredWorkload): boolean =>
       (spec?.cidrs ?? []).some(
         (cidr) => allocationRange && cidrContains(allocationRange, parseCidr(cidr).address),
       );
-    const cut = all.filter(
+    const cut = this.#desired.filter(
       ({ entry, wanted: { routes } }) =>
         isInRange(entry) && routes.length > 0 && routes.every(({ gateway }) => gateway === null),
     );
@@ -306,8 +307,7 @@ export class WorkloadReconciler {
 export function describeMissingGateway(workloadName: string, [first]: readonly string[]): Problem {
   const network = first === undefined ? null : formatCidr(networkOf(parseCidr(first)));
   const command = `weave expose --closed${network === null ? '' : ` net:${network}`}`;
-  return createWarning(
-    'no-gateway',
+  return NO_HOST_ADDRESS.create(
     'workloads',
     `${workloadName}: no default route or DNS server, because this host has no address in ${network ?? 'its subnet'}`,
     fixByCommand(command, `to add one, run '${command}'`),

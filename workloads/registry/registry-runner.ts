@@ -123,6 +123,7 @@ export class WorkloadRegistryRunner {
       namespaceExists,
     });
     workloadStore.registerProvider('workloads', () => [...this.#registry.list()]);
+    deps.env.health.watch(() => this.#registry.warnings());
   }
 
   /** A read-only view of the registry. All changes must go through this class. */
@@ -318,7 +319,6 @@ export class WorkloadRegistryRunner {
     ) {
       this.#perform(action);
     }
-    this.#deps.env.health.set('restarted containers', this.#registry.warnings());
   }
 
   #perform(action: WorkloadRegistryAction): void {

@@ -14,7 +14,8 @@
 import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
 import { type ContainerState, isContainerId } from '../../lib/core/container-types.js';
 import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { ContainerEvent } from './container-engine-api.js';
 
 /**
@@ -246,10 +247,9 @@ export class WorkloadRegistry {
     return [...this.#entries.values()]
       .filter(({ attachError }) => attachError !== null)
       .map(({ id, attachError }) =>
-        createWarning(
-          'reattach-failed',
+        OPERATION_FAILED.create(
           `workloads/${id}`,
-          `failed to reattach restarted container ${id.slice(0, 12)} (will retry): ${attachError}`,
+          `failed to reattach restarted container ${id.slice(0, 12)}: ${attachError}`,
         ),
       );
   }

@@ -23,7 +23,7 @@ import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.j
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { BROADCAST_MAC, type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import { createWarning } from '../../lib/core/problem.js';
+import { fixByRunning, formatProblem, type Problem } from '../../lib/core/problem.js';
 import { randomIntBelow } from '../../lib/core/random.js';
 import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
@@ -41,6 +41,7 @@ import {
 } from './dhcp-message.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
 import { PortFrameReader } from './port-frame-reader.js';
+import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER } from './problems.js';
 import { vmIdForMac } from './vm-registry.js';
 import type { VmService } from './vm-service.js';
 
@@ -134,30 +135,39 @@ export class DhcpService {
       isAddressLost: (address) => this.#isAddressLost(address),
     });
     deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
+    deps.env.health.watch(() => {
+      if (this.#otherServer === null) return null;
+      const text = `another DHCP server answers at ${this.#otherServer.address}, so VMs may get their settings from either server`;
+      return OTHER_DHCP_SERVER.create('DHCP', text);
+    });
   }
 
   /** The DHCP server's state as shown by `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
-    const isBroken = this.#requestReader.error !== null && this.#deps.vms.isNeeded;
-    if (!this.#isUsed && !isBroken) return null;
-    if (this.#requestReader.error !== null)
-      return `off: cannot receive requests: ${this.#requestReader.error}`;
-    return this.#serverAddress() === null
-      ? "off: this host has no address; run 'weave expose --closed'"
-      : 'on';
+    if (!this.#isUsed && this.#receiveError === null) return null;
+    const { obstacle } = this;
+    return obstacle === null ? 'on' : `off: ${formatProblem(obstacle)}`;
+  }
+
+  /** The reason why the server cannot serve any VM, or null. */
+  get obstacle(): Problem | null {
+    if (this.#receiveError !== null)
+      return DHCP_UNAVAILABLE.create(
+        'DHCP',
+        `cannot receive requests from VMs: ${this.#receiveError}`,
+      );
+    if (this.#serverAddress() !== null) return null;
+    const text = 'VMs get no addresses by DHCP, because this host has no overlay address';
+    return DHCP_UNAVAILABLE.create('DHCP', text, fixByRunning('weave expose --closed'));
+  }
+
+  get #receiveError(): string | null {
+    const { error } = this.#requestReader;
+    return error !== null && this.#deps.vms.isNeeded ? error : null;
   }
 
   get counters(): Readonly<Record<string, number>> {
     return { 'dhcp-malformed': this.#malformedCount };
-  }
-
-  get hasAddress(): boolean {
-    return this.#serverAddress() !== null;
-  }
-
-  /** The reason why requests cannot be received, or null. */
-  get receiveError(): string | null {
-    return this.#requestReader.error;
   }
 
   /** Returns the MAC address of another VM that a bridge port last tried to use, or null. */
@@ -210,20 +220,10 @@ export class DhcpService {
     this.#watchOtherServers(nowMs);
   }
 
-  /** Probes for other DHCP servers while this host has VMs, and warns if one answers. */
+  /** Probes for other DHCP servers while this host has VMs. */
   #watchOtherServers(nowMs: number): void {
-    const { vms, env } = this.#deps;
+    const { vms } = this.#deps;
     if (!vms.isNeeded) this.#otherServer = null;
-    env.health.set(
-      'other DHCP server',
-      this.#otherServer &&
-        createWarning(
-          'other-dhcp-server',
-          'DHCP',
-          `another DHCP server answers at ${this.#otherServer.address}, so VMs may get their settings from either server`,
-          "stop that server, or set 'no-dhcp: true' on this host",
-        ),
-    );
     const { atMs, number, ports } = this.#serverProbe;
     if (!vms.isNeeded || nowMs - atMs < PROBE_TIMEOUT_MS) return;
     this.#unansweredProbeCount =

@@ -8,22 +8,28 @@ import type { LinkState } from '../../host/linux/link-state.js';
 import { errorText } from '../../lib/core/errors.js';
 import { formatMac } from '../../lib/core/mac.js';
 import {
-  createFault,
   createPassedCheck,
   createSkippedCheck,
-  createWarning,
-  type Fix,
   fixByCommand,
   type Problem,
 } from '../../lib/core/problem.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { DhcpService } from './dhcp-service.js';
+import {
+  DUPLICATE_VM_MAC,
+  VM_PORT_RESTRICTED,
+  VM_UNREACHABLE,
+  VM_WITHOUT_ADDRESS,
+} from './problems.js';
 import type { VmService } from './vm-service.js';
 
 export interface VmPortCheckDeps {
-  readonly vms: VmService;
+  readonly vms: Pick<
+    VmService,
+    'refreshPorts' | 'runningVmsOnPort' | 'addressesOf' | 'releasedAddressOf' | 'mayUsePort'
+  >;
   /** The DHCP server, or null if it is disabled. */
-  readonly dhcp: DhcpService | null;
+  readonly dhcp: Pick<DhcpService, 'state' | 'obstacle' | 'probePort' | 'rejectedMacOn'> | null;
   readonly arpProber: Pick<ArpAddressProber, 'ping'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
 }
@@ -41,7 +47,12 @@ function inspectPorts(bridge: string, { vms, dhcp, hostDeps }: VmPortCheckDeps) 
   const bridgeMtu = links.find(({ name }) => name === bridge)?.mtu ?? 0;
   // A port that is up but has no carrier belongs to a VM that is shut down.
   const active = links.filter(({ name, up, carrier }) => ports.get(name)?.isVm && (carrier || !up));
-  const server = dhcp === null || active.length === 0 ? null : checkDhcpServer(dhcp);
+  const obstacle = active.length === 0 ? null : (dhcp?.obstacle ?? null);
+  // It is a fault only once a VM needs DHCP, because VMs may use static addresses.
+  const server =
+    obstacle !== null && dhcp?.state === null
+      ? createPassedCheck('DHCP', obstacle.message, obstacle.fix ?? undefined)
+      : obstacle;
   return { active, bridgeMtu, server };
 }
 
@@ -64,28 +75,6 @@ export async function checkVmPorts(bridge: string, deps: VmPortCheckDeps): Promi
 
 const subjectOfPort = (name: string): string => `VM port ${name}`;
 
-/**
- * Checks for conditions that stop the DHCP server from serving any VM. Returns a record that
- * describes the condition, or null if there is none.
- */
-function checkDhcpServer(dhcp: DhcpService): Problem | null {
-  if (dhcp.receiveError !== null) {
-    return createFault(
-      'dhcp-receive-failed',
-      'DHCP',
-      `cannot receive requests from VMs: ${dhcp.receiveError}`,
-    );
-  }
-  // The DHCP server needs an overlay address on this host. A missing address is a fault only once a
-  // VM has sent a request (`dhcp.state` is not null), because VMs may use static addresses.
-  if (dhcp.hasAddress) return null;
-  const text = 'VMs get no addresses by DHCP, because this host has no overlay address';
-  const fix = fixByCommand('weave expose --closed');
-  return dhcp.state === null
-    ? createPassedCheck('DHCP', text, fix)
-    : createFault('dhcp-no-address', 'DHCP', text, fix);
-}
-
 async function checkPort(
   link: LinkState,
   bridgeMtu: number,
@@ -107,24 +96,23 @@ async function checkPort(
     const other = replies.find((reply) => reply !== null);
     const cause = other ? `${formatMac(other.mac)} answers instead` : 'the cause is unknown';
     const text = `the VM does not answer ARP requests for ${addresses.join(', ')}; ${cause}`;
-    return createFault('vm-unreachable', subject, text);
+    return VM_UNREACHABLE.create(subject, text);
   }
   if (delivery === false) {
     const text = 'a test DHCP request on this port did not reach the router; the cause is unknown';
-    return createFault('dhcp-request-lost', subject, text);
+    return VM_UNREACHABLE.create(subject, text);
   }
   const rejected = dhcp?.rejectedMacOn(index) ?? null;
-  if (rejected !== null && macs.length === 0) {
+  // The other VM may have been shut down or removed since the request was rejected.
+  if (rejected !== null && macs.length === 0 && !vms.mayUsePort(rejected, index)) {
     const text = `the VM cannot get an address, because its MAC address ${formatMac(rejected)} belongs to another VM`;
-    return createFault('duplicate-vm-mac', subject, text, 'give it a different MAC address');
+    return DUPLICATE_VM_MAC.create(subject, text);
   }
   const isWaiting = macs.some((mac) => vms.releasedAddressOf(mac) === null);
   if (addresses.length === 0 && isWaiting) {
-    return createWarning(
-      'vm-without-address',
-      subject,
-      'the VM has not yet received an address by DHCP, or sent traffic from a static one',
-    );
+    const text =
+      'the VM has not yet received an address by DHCP, or sent traffic from a static one';
+    return VM_WITHOUT_ADDRESS.create(subject, text);
   }
   const result =
     addresses.length === 0
@@ -145,19 +133,20 @@ function checkPortSettings(
   bridgeMtu: number,
 ): Problem | null {
   const subject = subjectOfPort(name);
-  const setLink = (setting: string): Fix => fixByCommand(`ip link set dev ${name} ${setting}`);
-  if (!up) return createFault('vm-port-down', subject, 'the port is down', setLink('up'));
-  if (isIsolated) {
-    const text = 'the port is isolated, so the VM cannot reach other isolated ports on this host';
-    return createWarning(
-      'vm-port-isolated',
+  const setLink = `ip link set dev ${name}`;
+  // An operator may have confined the VM on purpose, so these fixes have no command.
+  const confined = (text: string, setting: string): Problem =>
+    VM_PORT_RESTRICTED.create(
       subject,
       text,
-      setLink('type bridge_slave isolated off'),
+      `unless this is intended, run '${setLink} ${setting}'`,
     );
+  if (!up) return confined('the port is down', 'up');
+  if (mtu < bridgeMtu) {
+    const text =
+      "the port's MTU is smaller than the bridge's, so large packets to the VM are dropped";
+    return VM_UNREACHABLE.create(subject, text, fixByCommand(`${setLink} mtu ${bridgeMtu}`));
   }
-  if (mtu >= bridgeMtu) return null;
-  const text =
-    "the port's MTU is smaller than the bridge's, so large packets to the VM are dropped";
-  return createFault('vm-port-mtu', subject, text, setLink(`mtu ${bridgeMtu}`));
+  const text = 'the port is isolated, so the VM cannot reach other isolated ports on this host';
+  return isIsolated ? confined(text, 'type bridge_slave isolated off') : null;
 }

@@ -16,11 +16,12 @@ import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { VmDnsNameRegistrar } from '../names/vm-name-registrar.js';
 import { listBridgePortNames } from '../registry/bridge-port-names.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
+import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.js';
 import {
   type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
@@ -89,14 +90,20 @@ export class VmService {
    */
   #storedState = '[]';
   #isFirstPoll = true;
-  /** The MAC addresses that were also active on another host at the last check. */
-  #duplicateMacs: readonly Mac[] = [];
+  /**
+   * The MAC addresses that were also active on another host at the last check, each with whether it
+   * was at the check before too. A migrating VM briefly appears on both hosts.
+   */
+  #duplicateMacs = new Map<Mac, boolean>();
   /**
    * The space-separated names of the bridge ports that Weave Net did not create, as of the last
    * poll.
    */
   externalPortNames = '';
-  /** The interface indexes of the bridge ports that have exceeded an address limit. */
+  /**
+   * The interface indexes of the bridge ports that have exceeded an address limit. A port stays
+   * here until it goes down, because the VM may still be using an unreserved address.
+   */
   #refusedPorts = new Set<number>();
 
   /** Creates the service. The allocator must already be running. */
@@ -104,7 +111,7 @@ export class VmService {
     this.#options = options;
     this.#deps = deps;
     const { ipam, workloadStore } = deps;
-    const { clock, scheduler } = deps.env;
+    const { clock, scheduler, health } = deps.env;
     this.#startedMs = clock.nowMs();
     this.#registry = new VmRegistry(
       options.allocationRange,
@@ -122,6 +129,8 @@ export class VmService {
     scheduler.every(CONFLICT_CHECK_INTERVAL_MS, 'VM address conflict check', () =>
       this.#checkConflicts(),
     );
+    health.watch(() => this.#explainRefusedPorts());
+    health.watch(() => this.#explainDuplicateMacs());
   }
 
   /**
@@ -289,7 +298,7 @@ export class VmService {
     const nics = present === '' ? [] : host.portSecurity.observedNics();
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
-    this.#reportRefusedPorts(ports);
+    this.#refusedPorts = new Set(this.#listRefusedPorts().map(([, { index }]) => index));
     this.#inheritLabels();
     this.#restoreLabels();
     for (const vm of this.#registry.list()) {
@@ -336,22 +345,26 @@ export class VmService {
     this.#registry.updateEntry(id, { dnsLabel: registered });
   }
 
-  /**
-   * Raises a health warning for VM bridge ports that have exceeded an address limit. The warning
-   * remains until the port goes down, because the VM may still be using an unreserved address.
-   */
-  #reportRefusedPorts(ports: ReadonlyMap<string, ExternalBridgePort>): void {
-    const refused = [...ports].filter(
-      ([, { index, hasCarrier }]) => hasCarrier && this.#refusedPorts.has(index),
-    );
-    this.#refusedPorts = new Set(refused.map(([, { index }]) => index));
-    const problem = createWarning(
-      'vm-address-limit',
+  #listRefusedPorts(): [name: string, port: ExternalBridgePort][] {
+    const ports = this.#refusedPorts.size === 0 ? [] : [...this.#ports()];
+    return ports.filter(([, { index, hasCarrier }]) => hasCarrier && this.#refusedPorts.has(index));
+  }
+
+  #explainRefusedPorts(): Problem | null {
+    const refused = this.#listRefusedPorts();
+    if (refused.length === 0) return null;
+    return VM_WITHOUT_ADDRESS.create(
       'VMs',
       `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_PER_PORT} addresses per port or ${MAX_VMS} NICs per host, so further addresses are neither reserved nor offered by DHCP`,
       "use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'",
     );
-    this.#deps.env.health.set('VM address limit', refused.length === 0 ? null : problem);
+  }
+
+  #explainDuplicateMacs(): Problem[] {
+    return [...this.#duplicateMacs].flatMap(([mac, isLasting]) => {
+      const text = `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address`;
+      return isLasting ? DUPLICATE_VM_MAC.create(`VMs/${formatMac(mac)}`, text) : [];
+    });
   }
 
   #ports(): ReadonlyMap<string, ExternalBridgePort> {
@@ -419,31 +432,17 @@ export class VmService {
 
   /**
    * Checks for VM addresses that are also allocated on another host. An address is released if the
-   * local VM no longer uses it. A health warning is raised if two running VMs share a MAC address.
+   * local VM no longer uses it. It also finds running VMs that share a MAC address.
    */
   async #checkConflicts(): Promise<void> {
     const { ipam, arpProber } = this.#deps;
-    const { health } = this.#deps.env;
     const { moved, duplicates } = ipam.localConflicts();
-    const left = moved.filter(({ ident }) => !this.#registry.isRunning(ident));
-    for (const { ident, cidr } of left) await ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
-    const duplicateMacs = moved.flatMap(({ ident }) =>
+    const macs = moved.flatMap(({ ident }) =>
       this.#registry.isRunning(ident) ? macFromVmId(ident) : [],
     );
-    // Only report duplicates that persist, because a migrating VM briefly appears on both hosts.
-    const lasting = duplicateMacs.filter((mac) => this.#duplicateMacs.includes(mac));
-    this.#duplicateMacs = duplicateMacs;
-    health.set(
-      'duplicate VM MAC addresses',
-      lasting.map((mac) =>
-        createWarning(
-          'duplicate-vm-mac',
-          `VMs/${formatMac(mac)}`,
-          `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address`,
-          'change the MAC address of one of them',
-        ),
-      ),
-    );
+    this.#duplicateMacs = new Map(macs.map((mac) => [mac, this.#duplicateMacs.has(mac)]));
+    const left = moved.filter(({ ident }) => !this.#registry.isRunning(ident));
+    for (const { ident, cidr } of left) await ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
     for (const { ident, cidr } of duplicates.filter((duplicate) =>
       this.#registry.isRunning(duplicate.ident),
     )) {

@@ -196,9 +196,11 @@ e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) =>
     const findings = await diagnose();
     const found = findings.find(({ message }) => expected.test(message));
     assert.ok(found && found.severity !== 'ok', `${command}: ${JSON.stringify(findings)}`);
-    // A problem with a known fix needs no probe, so `weave status` must list it too.
-    if (found.fix !== null) assert.match(await h1.weaveOk('status'), expected);
-    await shell(found.fix?.command ?? 'nft delete table bridge other');
+    // Only the filters of the test need a probe, so `weave status` must list everything else.
+    const isFilter = command.startsWith('nft');
+    if (!isFilter) assert.match(await h1.weaveOk('status'), expected);
+    const quoted = /'(.*)'/.exec(found.fix?.text ?? '')?.[1] ?? '';
+    await shell(isFilter ? 'nft delete table bridge other' : (found.fix?.command ?? quoted));
   }
   await vm.exec('ping', '-c', '1', '-W', '1', '10.36.0.99');
   await waitFor('a working port', 10_000, async () => {

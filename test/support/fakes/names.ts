@@ -69,7 +69,6 @@ export class FakeNames implements DnsNameOperations {
       entries: this.list(),
       tombstones: 0,
       counters: {},
-      clockSkewS: null,
       server: {
         upstreams: [],
         addresses: [],

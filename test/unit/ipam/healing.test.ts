@@ -348,7 +348,7 @@ test('a restarted peer waits a limited time to hear from other peers before allo
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.128']);
 });
 
-test('the warning about running out of addresses includes the address counts of this host and its peers', () => {
+test('the warning about running out of addresses names the hosts that have the free ones', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   for (let i = 0; i < 3; i++) rig.allocate(1, `c${i}`);
   rig.gossip();
@@ -358,7 +358,20 @@ test('the warning about running out of addresses includes the address counts of 
   const text = ipamCheckLines(rig.get(1).allocator, rig.nowMs).join(' ');
   assert.match(
     text,
-    /waiting for a free address in 10\.0\.0\.0\/29 \(c9\): 3 in use here, 0 free here; 3 at/,
+    /waiting for a free address in 10\.0\.0\.0\/29 \(c9\): all 3 free addresses belong to .*host2/,
+  );
+});
+
+test('no workload needs to be detached while a reachable peer has free addresses', () => {
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
+  for (let i = 0; i < 3; i++) rig.allocate(1, `c${i}`);
+  rig.gossip();
+  const { allocator } = rig.get(1);
+  const request = { ident: 'c9', subnet: parseIpv4Cidr('10.0.0.0/29'), watched: false };
+  allocator.allocate(request, rig.nowMs);
+  assert.deepEqual(
+    allocator.listProblems(rig.nowMs).map(({ code }) => code),
+    ['allocation-delayed'],
   );
 });
 
@@ -371,7 +384,7 @@ test('a peer that has refused to donate addresses is not reported as having free
   for (const waitMs of [0, 15 * SECOND, 60 * SECOND]) {
     rig.pass(waitMs);
     const text = ipamCheckLines(rig.get(1).allocator, rig.nowMs).join(' ');
-    assert.match(text, /7 in use here, 0 free here; 7 at \S+ \(none available\)/);
+    assert.match(text, /\(last\): all are in use; detach/);
   }
 });
 

@@ -7,21 +7,21 @@ import type { IpamStatus } from '../../../ipam/allocator-types.js';
 import type { DnsStatusReport, RouterStatusReport } from '../../../lib/api/status-report.js';
 import { parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import { parsePeerName } from '../../../lib/core/peer-name.js';
-import { createFault } from '../../../lib/core/problem.js';
+import { formatProblem } from '../../../lib/core/problem.js';
 import { buildReport } from '../../../router/report/build-report.js';
 import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
-import { updateIpamWarnings } from '../../../workloads/addresses/ipam-warnings.js';
 import { registerDnsMetrics } from '../../../workloads/names/dns-metrics.js';
 import type { DnsReportInput } from '../../../workloads/names/dns-report.js';
-import { updateDnsWarnings } from '../../../workloads/names/dns-warnings.js';
+import {
+  type DnsProblemInput,
+  explainDnsProblems,
+} from '../../../workloads/names/explain-dns-problems.js';
 import {
   buildWorkloadsReport,
   describeHostAddress,
   type WorkloadsStatus,
 } from '../../../workloads/workloads-report.js';
-import { newHealth } from '../../support/env.js';
 import { scrapeReport } from '../../support/metrics.js';
-import { problemLines } from '../../support/problems.js';
 import { loadVectors } from '../../support/vectors.js';
 import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
@@ -68,7 +68,6 @@ function dnsInput(dns: DnsStatusReport): DnsReportInput {
     })),
     tombstones: 1,
     counters: { 'names-corrected': 2 },
-    clockSkewS: null,
     server: {
       upstreams: dns.Upstream ?? [],
       addresses: ['192.0.2.1'],
@@ -160,14 +159,10 @@ const ipamStatus: IpamStatus = {
   pauseReason: 'isolated',
 };
 
-test('allocator status appears in the report, warnings and metrics', async () => {
+test('allocator status appears in the report and the metrics', async () => {
   const store = { saves: 7, failures: 2, error: 'disk full' };
   const ipam = {
     status: ipamStatus,
-    problems: [
-      createFault('allocation-delayed', 'addresses', 'a claim is pending'),
-      createFault('used-twice', 'addresses', '10.32.0.200 is in use twice', 'detach one'),
-    ],
     store,
     renumbered: [],
     ipv6Range: 'fd00::/96',
@@ -195,13 +190,6 @@ test('allocator status appears in the report, warnings and metrics', async () =>
   });
   assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
   assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
-  const health = newHealth();
-  updateIpamWarnings(health, ipam);
-  assert.deepEqual(problemLines(health), ['10.32.0.200 is in use twice; detach one']);
-  assert.deepEqual(
-    WeaveNet?.Problems.filter(({ subject }) => subject === 'addresses'),
-    ipam.problems,
-  );
   const lines = (await metrics({ ipam })).split('\n');
   for (const expected of [
     'weave_ipam_pending_claims 1',
@@ -221,11 +209,8 @@ test('allocator status appears in the report, warnings and metrics', async () =>
 
 test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnings', () => {
   const dns = dnsInput({ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1, Entries: [] });
-  const health = newHealth();
-  const warningsOf = (names: DnsReportInput): readonly string[] => {
-    updateDnsWarnings(health, names);
-    return problemLines(health);
-  };
+  const warningsOf = (names: Partial<DnsProblemInput>): readonly string[] =>
+    explainDnsProblems({ ...dns, hiddenNames: [], clockSkewS: null, ...names }).map(formatProblem);
   assert.deepEqual(warningsOf(dns), []);
   const origin = parsePeerName('7a:00:00:00:00:02');
   const entry = { origin, containerId: 'c', type: 'A', data: '10.0.0.1', version: 0 } as const;

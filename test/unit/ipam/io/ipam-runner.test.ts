@@ -17,6 +17,7 @@ import type { Mac } from '../../../../lib/core/mac.js';
 import { toIpv4 } from '../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { Problem } from '../../../../lib/core/problem.js';
+import { formatProblem } from '../../../../lib/core/problem.js';
 import { explainLocalMemberStatus } from '../../../../lib/health/connection-problems.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import { nextIp } from '../../../support/next-ip.js';
@@ -154,8 +155,8 @@ test('allocations wait while the disk is full and resume when a write succeeds',
   });
   await waitFor('two failures', 5_000, () => runner.storeStatus().failures === 2);
   assert.match(
-    client.listProblems()[0]?.message ?? '',
-    /cannot save address data \(ENOSPC.*free disk space/,
+    client.listProblems().map(formatProblem).join(),
+    /^cannot save address data \(ENOSPC.*free disk space/,
   );
   assert.deepEqual([granted, errors.length], [false, 1]);
   await waitFor('another attempt', 5_000, () => store.isWriting);

@@ -5,6 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { Scheduler } from '../../../../lib/core/io/scheduler.js';
 import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { Mac } from '../../../../lib/core/mac.js';
@@ -45,13 +46,14 @@ function rig() {
   };
   const warnings: string[] = [];
   const health = newHealth({ ...silentLogger, warn: (text) => warnings.push(text) });
+  const scheduler = new Scheduler(health);
   const probes = new ArpAddressProber('weave', {
     host: {
       routes: {
         describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host (interface "eth0")' : null),
       },
     },
-    env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health }),
+    env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health, scheduler }),
     openTransport,
     sleep: async (ms) => {
       clock.ms += ms;
@@ -61,7 +63,7 @@ function rig() {
     answers = [answer];
     probes.collectReplies();
   };
-  return { state, clock, probes, warnings, late };
+  return { state, clock, probes, warnings, health, scheduler, late };
 }
 
 test('an address is considered free if its ARP probe gets no reply, and the next candidates are probed in parallel', async () => {
@@ -118,6 +120,17 @@ test('a missing bridge raises one warning and does not block address allocation'
   state.isBroken = false;
   state.used.add(FIRST);
   assert.equal(await probes.findOwner(FIRST), MAC);
+});
+
+test('the warning about ARP probes ends without another allocation', async (t) => {
+  const { state, probes, health, scheduler } = rig();
+  const every = t.mock.method(scheduler, 'every', () => () => {});
+  state.isBroken = true;
+  await probes.findOwner(FIRST);
+  assert.equal(health.list().length, 1);
+  state.isBroken = false;
+  for (const call of every.mock.calls) call.arguments[2]?.();
+  assert.deepEqual(health.list(), []);
 });
 
 test('a workload cannot request an underlay address of the host', async () => {

@@ -1,4 +1,5 @@
 /** Tests when a host automatically assigns itself an overlay address. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
@@ -8,6 +9,8 @@ import {
   type HostAddressDeps,
   type MeshPeerCounts,
 } from '../../../../workloads/addresses/host-address-assigner.js';
+import { testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 const ipam = (range: string, subnet = range) => ({
   universe: parseIpv4Cidr(range),
@@ -40,7 +43,7 @@ test('a host gets no automatic overlay address if it has saved settings from wea
 test('the assigner says why it withholds an address, unless the user has run weave hide', async () => {
   const explain = async (facts: Partial<MeshPeerCounts>, exposures: [] | null = null) => {
     const assigner = new HostAddressAssigner({
-      env: { health: { set: () => {} } },
+      env: testEnv(),
       exposures: () => exposures,
       ipam: () => ipam('10.32.0.0/24'),
       mesh: () => ({ ...ALONE, ...facts }),
@@ -51,4 +54,24 @@ test('the assigner says why it withholds an address, unless the user has run wea
   assert.match(`${await explain({ hasLegacyPeers: true })}`, /Weave Net 2 peers.*weave expose/);
   assert.match(`${await explain({ hostCount: 17 })}`, /the subnet is small.*weave expose/);
   assert.equal(await explain({ hasLegacyPeers: true }, []), null);
+});
+
+test('the warning about an overlap with the underlay ends when the host gets an address', async () => {
+  const env = testEnv();
+  let exposures: object[] | null = null;
+  const assigner = new HostAddressAssigner({
+    env,
+    exposures: () => exposures,
+    ipam: () => ipam('10.32.0.0/24'),
+    mesh: () => ALONE,
+    activeRemoteAddresses: () => ['10.32.0.9'],
+    disable: () => {
+      exposures = [];
+    },
+  } as unknown as HostAddressDeps);
+  await assigner.check();
+  assert.match(problemLines(env.health).join(), /10\.32\.0\.9 is in use on the underlay/);
+  assert.deepEqual(problemLines(env.health), [assigner.warning]);
+  exposures = [{ cidr: '10.40.0.1/24' }];
+  assert.deepEqual([problemLines(env.health), assigner.warning], [[], null]);
 });

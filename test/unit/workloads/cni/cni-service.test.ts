@@ -23,6 +23,7 @@ import { CniService, type CniServiceDeps } from '../../../../workloads/cni/cni-s
 import { cniStoreSection } from '../../../../workloads/cni/state.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
 import { newHealth, testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 test('after a reboot, stale pod addresses are released only once, even if the router is killed and restarted', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
@@ -80,8 +81,7 @@ test('a spooled DEL that fails is reported, delays a new ADD and is retried, unl
   spoolRequest(spool, formatCniAttachmentId('net', 'c1', 'eth0'), request);
   spoolRequest(spool, 'invalid', { ...request, config: { name: 'no spaces' } });
   const health = newHealth();
-  const setHealth = t.mock.method(health, 'set');
-  const problems = (): string => JSON.stringify(setHealth.mock.calls.at(-1)?.arguments[1]);
+  const problems = (): string => problemLines(health).join();
   let isDiskFull = true;
   const release = async (): Promise<void> => {
     if (isDiskFull) throw new Error('the disk is full');
@@ -113,5 +113,5 @@ test('a spooled DEL that fails is reported, delays a new ADD and is retried, unl
   assert.match(JSON.stringify(reply), /an earlier DEL/);
   isDiskFull = false;
   await poll();
-  assert.deepEqual([problems(), listSpooledRequests(spool)], ['null', []]);
+  assert.deepEqual([problems(), listSpooledRequests(spool)], ['', []]);
 });

@@ -12,12 +12,13 @@ const SERVER = '127.0.0.1:6787';
 
 function createFixture(domain = 'weave.local.') {
   const state = { instance: 'first' as string | null, nowMs: 0, isBroken: false };
+  const zones = new Map<string, boolean | null>([['example.com', true]]);
   const commands: string[] = [];
   const clock = { ...systemClock, nowMs: () => state.nowMs };
   const health = new HealthTracker({ clock, log });
   const system = {
     instanceId: () => state.instance,
-    hasZone: async (name: string) => name === 'example.com',
+    hasZone: async (name: string) => (zones.has(name) ? (zones.get(name) ?? null) : false),
     async resolvectl(args: readonly string[]) {
       if (state.isBroken) throw new Error('Access denied');
       commands.push(args.join(' '));
@@ -29,7 +30,7 @@ function createFixture(domain = 'weave.local.') {
     await splitDns.check(server);
     return commands.splice(0);
   };
-  return { state, health, splitDns, check };
+  return { state, zones, health, splitDns, check };
 }
 
 test('split DNS is configured once each time systemd-resolved starts', async () => {
@@ -61,6 +62,17 @@ test("split DNS is not configured for a domain that the host's name servers alre
   assert.deepEqual(await taken.check(), ['revert weave']);
   assert.match(problemLines(taken.health).join(), /already serve example\.com/);
   assert.equal((await createFixture('weave.example.com.').check()).at(-1), `dns weave ${SERVER}`);
+});
+
+test('split DNS is configured once the zone is gone, but not because a query for it fails', async () => {
+  const { state, zones, health, check } = createFixture('example.com.');
+  await check();
+  zones.set('example.com', null);
+  state.nowMs += 60_000;
+  assert.deepEqual([await check(), health.list().length], [['revert weave'], 1]);
+  zones.clear();
+  state.nowMs += 60_000;
+  assert.deepEqual([(await check()).at(-1), health.list()], [`dns weave ${SERVER}`, []]);
 });
 
 test('split DNS settings are removed on shutdown even if an update is still in progress', async () => {

@@ -234,7 +234,7 @@ test('a failure to reattach a container is reported and retried', () => {
   refuse('ipam-not-free');
   assert.match(
     registry.warnings().map(formatProblem).join(),
-    /^failed to reattach .* abababababab .*: no way$/,
+    /^failed to reattach .* abababababab: no way; /,
   );
   assert.deepEqual(pass(15 * SECOND), ['attach abab 10.36.0.1/16']);
   refuse('ipam-not-free');
