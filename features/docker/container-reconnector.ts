@@ -7,7 +7,7 @@
 
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
-import { createWarning } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { DockerEngineClient } from './engine-client.js';
 
 export interface PendingContainerReconnect {
@@ -45,6 +45,12 @@ export class ContainerReconnector {
   constructor(stored: readonly PendingContainerReconnect[], deps: ContainerReconnectorDeps) {
     for (const reconnection of stored) this.#pendingReconnects.set(reconnection, null);
     this.#deps = deps;
+    deps.env.health.watch(() =>
+      [...this.#pendingReconnects].flatMap(([{ container }, lastError]) => {
+        const text = `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}`;
+        return lastError === null ? [] : OPERATION_FAILED.create(`Docker/${container.name}`, text);
+      }),
+    );
   }
 
   list(): readonly PendingContainerReconnect[] {
@@ -105,28 +111,12 @@ export class ContainerReconnector {
       await this.#finish(reconnection);
     } catch (error) {
       this.#pendingReconnects.set(reconnection, errorText(error));
-      this.#updateWarnings();
       throw error;
     }
   }
 
   async #finish(reconnection: PendingContainerReconnect): Promise<void> {
     this.#pendingReconnects.delete(reconnection);
-    this.#updateWarnings();
     await this.#deps.save();
-  }
-
-  #updateWarnings(): void {
-    const failed = [...this.#pendingReconnects].filter(([, lastError]) => lastError !== null);
-    this.#deps.env.health.set(
-      'Docker reconnections',
-      failed.map(([{ container }, lastError]) =>
-        createWarning(
-          'docker-reconnect-failed',
-          `Docker/${container.name}`,
-          `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}; retrying`,
-        ),
-      ),
-    );
   }
 }

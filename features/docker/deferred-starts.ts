@@ -7,9 +7,10 @@
 import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { DockerEngineClient, ListedContainer } from './engine-client.js';
+import { DOCKER_START_FAILED } from './problems.js';
 
 const DEFERRED = 'Weave Net will start this container shortly, so that it keeps its address';
 /** The engine's error for a container that shares the network namespace of a stopped one. */
@@ -56,7 +57,7 @@ export class DeferredStarts {
   constructor(stored: readonly FailedStart[], deps: DeferredStartsDeps) {
     this.#deps = deps;
     this.#failures = new Map(stored.map((failure) => [failure.id, failure]));
-    this.#updateWarnings();
+    deps.env.health.watch(() => this.listFailures().map(explainFailedStart));
   }
 
   /** The ID of the container that is being started, or null. */
@@ -70,9 +71,7 @@ export class DeferredStarts {
 
   /** Withdraws the warning about a container. Call this when it starts or is removed. */
   clearFailure(id: string): void {
-    if (!this.#failures.delete(id)) return;
-    this.#updateWarnings();
-    this.#deps.onChange();
+    if (this.#failures.delete(id)) this.#deps.onChange();
   }
 
   /** Starts all deferred containers. Call this when an engine begins to answer. */
@@ -170,22 +169,17 @@ export class DeferredStarts {
     // The next router tries again.
     if (this.#deps.isStopping()) return;
     this.#failures.set(id, { id, name, engine, error });
-    this.#updateWarnings();
     this.#deps.onChange();
   }
+}
 
-  #updateWarnings(): void {
-    const warnings = this.listFailures().map(({ id, name, engine, error }) => {
-      const docker = DEFAULT_SOCKETS.includes(engine) ? 'docker' : `docker -H unix://${engine}`;
-      return createWarning(
-        'docker-start-failed',
-        `Docker/${name}`,
-        `failed to start container ${name}, which was waiting for the router: ${error}`,
-        `fix the cause, and then run '${docker} start ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}'`,
-      );
-    });
-    this.#deps.env.health.set('Docker starts', warnings);
-  }
+function explainFailedStart({ id, name, engine, error }: FailedStart): Problem {
+  const docker = DEFAULT_SOCKETS.includes(engine) ? 'docker' : `docker -H unix://${engine}`;
+  return DOCKER_START_FAILED.create(
+    `Docker/${name}`,
+    `failed to start container ${name}, which was waiting for the router: ${error}`,
+    `fix the cause, and then run '${docker} start ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}'`,
+  );
 }
 
 /**

@@ -28,7 +28,7 @@ import { ContainerReconnector } from './container-reconnector.js';
 import { DeferredStarts } from './deferred-starts.js';
 import type { DockerStatus } from './docker-report.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
-import { DockerEngineClient } from './engine-client.js';
+import { type DockerContainerConfig, DockerEngineClient } from './engine-client.js';
 import { EngineOutageMonitor } from './engine-outage-monitor.js';
 import { IpamDriver } from './ipam-driver.js';
 import { type DockerLease, DockerLeases } from './leases.js';
@@ -99,7 +99,8 @@ export class DockerService implements WorkloadListener {
    */
   #needsScan = false;
   #hasTriedToServe = false;
-  #hasLegacyRouter = false;
+  /** The Weave Net 2 router that Docker is set to restart, as of the last scan. */
+  #legacyRouter: DockerContainerConfig | null = null;
   readonly counters: PluginCounters & Record<string, number> = {
     'docker-requests': 0,
     'docker-request-failures': 0,
@@ -112,6 +113,7 @@ export class DockerService implements WorkloadListener {
     const { host, hostDeps, connector, workloads, ipam, names } = deps;
     const workloadStore = deps.workloadStore.section(dockerStateSection);
     const { env } = deps;
+    env.health.watch(() => this.#legacyRouter && createLegacyRouterWarning(this.#legacyRouter));
     const onChange = (): void => workloadStore.markDirty();
     this.#leases = new DockerLeases(
       heldLeases(workloadStore.loaded.leases, ipam),
@@ -239,9 +241,6 @@ export class DockerService implements WorkloadListener {
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () =>
         this.#endpointMonitor.check(),
       ),
-      scheduler.every(MONITOR_INTERVAL_MS, 'check DNS in containers', () =>
-        this.#resolvers.reportFailures(),
-      ),
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker engines', () =>
         this.#outageMonitor.check(),
       ),
@@ -256,8 +255,12 @@ export class DockerService implements WorkloadListener {
           ({ id, engine }) => workloads.containerState(id, engine) === 'gone',
         ),
       ),
+      scheduler.every(RETRY_INTERVAL_MS, 'prepare Docker networks', async () => {
+        if (this.#networkManager.needsRetry) await this.#prepareNetworks();
+      }),
       scheduler.every(RETRY_INTERVAL_MS, 'scan Docker containers', async () => {
-        if (this.#needsScan) await this.#scanContainers();
+        // The router receives no event when a container's restart policy changes.
+        if (this.#needsScan || this.#legacyRouter !== null) await this.#scanContainers();
       }),
     ];
     this.#stopChecks = () => {
@@ -349,7 +352,7 @@ export class DockerService implements WorkloadListener {
       void this.#proxiedContainers.handleStarted(id).catch((error) => this.#scanLater(error));
     } else if (kind === 'destroyed') {
       void this.#ipamDriver.forgetContainer(id).catch((error) => this.#logFailure(error));
-      if (this.#hasLegacyRouter) void this.#scanContainers();
+      if (this.#legacyRouter !== null) void this.#scanContainers();
     } else if (kind === 'renamed') {
       void this.#configurator.setUpPending(id).catch((error) => this.#logFailure(error));
       if (formerName === undefined) return;
@@ -384,8 +387,8 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Finds the containers that are waiting to be attached to the overlay. Also warns if Docker is
-   * set to restart a leftover Weave Net 2 router container.
+   * Finds the containers that are waiting to be attached to the overlay. Also finds a leftover
+   * Weave Net 2 router container that Docker is set to restart.
    */
   async #scanContainers(): Promise<void> {
     this.#needsScan = false;
@@ -394,10 +397,7 @@ export class DockerService implements WorkloadListener {
         WAIT_ENTRY_POINT,
         LEGACY_ROUTER_ENTRY_POINT,
       ]);
-      const legacyRouter = found.find(isRestartingLegacyRouter);
-      this.#hasLegacyRouter = legacyRouter !== undefined;
-      const warning = legacyRouter === undefined ? null : createLegacyRouterWarning(legacyRouter);
-      this.#deps.env.health.set('Weave Net 2 router', warning);
+      this.#legacyRouter = found.find(isRestartingLegacyRouter) ?? null;
       for (const container of found) this.#proxiedContainers.attachIfNew(container);
     } catch (error) {
       this.#scanLater(error);
@@ -458,7 +458,7 @@ export class DockerService implements WorkloadListener {
 
   async #prepareNetworks(): Promise<void> {
     await this.#queue.run('engine', async () => {
-      await this.#networkManager.prepare(await this.#engines.responsiveSockets());
+      await this.#networkManager.prepare(await this.#engines.runningSockets());
     });
   }
 

@@ -8,7 +8,8 @@ import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
 import type { Env } from '../../lib/core/env.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
 import { getEndpointHostVethName, isEndpointPort, type KernelVethManager } from './veth-manager.js';
 
@@ -30,6 +31,7 @@ export class EndpointMonitor {
 
   constructor(deps: EndpointMonitorDeps) {
     this.#deps = deps;
+    deps.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
   }
 
   /** Finds the containers without a lease. Call this before the plugin serves requests. */
@@ -39,12 +41,11 @@ export class EndpointMonitor {
     this.#containersWithoutLease = (await host.attachments()).filter(({ portName, target }) =>
       this.hasLostLease(portName, target),
     );
-    await this.#reportContainersWithoutLease();
   }
 
   /** Call this every few seconds. */
   async check(): Promise<void> {
-    await this.#reportContainersWithoutLease();
+    await this.#forgetStoppedContainers();
     await this.#restoreMulticastRoutes();
   }
 
@@ -64,26 +65,11 @@ export class EndpointMonitor {
     return this.#deps.leases.list().flatMap(({ endpoint }) => endpoint ?? []);
   }
 
-  async #reportContainersWithoutLease(): Promise<void> {
+  async #forgetStoppedContainers(): Promise<void> {
     if (this.#containersWithoutLease.length === 0) return;
-    const { host, env } = this.#deps;
-    const interfaces = await host.interfaceNames();
+    const interfaces = await this.#deps.host.interfaceNames();
     this.#containersWithoutLease = this.#containersWithoutLease.filter(({ portName }) =>
       interfaces.has(portName),
-    );
-    const ids = new Set(
-      this.#containersWithoutLease.map(({ target }) => target.slice(0, SHORT_CONTAINER_ID_LENGTH)),
-    );
-    env.health.set(
-      'Docker leases',
-      [...ids].map((id) =>
-        createWarning(
-          'workload-settings-lost',
-          `docker/${id}`,
-          `the DNS names of container ${id} are missing from the router's saved state, so access rules may block it`,
-          `to register them again, run 'docker restart ${id}'`,
-        ),
-      ),
     );
   }
 
@@ -106,4 +92,13 @@ export class EndpointMonitor {
       if (attachment?.isUp) veths.addMulticastRoute(attachment);
     }
   }
+}
+
+function explainLostLease({ target }: AttachedWorkload): Problem {
+  const id = target.slice(0, SHORT_CONTAINER_ID_LENGTH);
+  return WORKLOAD_SETTINGS_LOST.create(
+    `docker/${id}`,
+    `the DNS names of container ${id} are missing from the router's saved state, so access rules may block it`,
+    `to register them again, run 'docker restart ${id}'`,
+  );
 }

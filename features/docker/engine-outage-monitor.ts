@@ -1,7 +1,7 @@
 /** Warns about Docker engines that have containers on the plugin's networks and do not answer. */
 import type { Env } from '../../lib/core/env.js';
-import { createWarning } from '../../lib/core/problem.js';
 import type { DockerLeases } from './leases.js';
+import { DOCKER_ENGINE_UNREACHABLE } from './problems.js';
 
 /** How long an engine may be unreachable without a warning. This allows for a normal restart. */
 const GRACE_MS = 60_000;
@@ -23,6 +23,13 @@ export class EngineOutageMonitor {
   constructor(sockets: readonly string[], deps: EngineOutageMonitorDeps) {
     this.#sockets = sockets;
     this.#deps = deps;
+    deps.env.health.watch(() =>
+      [...this.#downSinceMs].flatMap(([socket, sinceMs]) => {
+        if (deps.env.clock.nowMs() - sinceMs < GRACE_MS) return [];
+        const text = `the Docker engine at ${socket} is not answering, so the names and health of its containers cannot be tracked`;
+        return DOCKER_ENGINE_UNREACHABLE.create(`Docker/${socket}`, text);
+      }),
+    );
   }
 
   /** Call this every few seconds. */
@@ -33,18 +40,6 @@ export class EngineOutageMonitor {
       if (isWatched(socket) || !this.#hasContainers(socket)) this.#downSinceMs.delete(socket);
       else if (!this.#downSinceMs.has(socket)) this.#downSinceMs.set(socket, nowMs);
     }
-    const overdue = [...this.#downSinceMs].filter(([, sinceMs]) => nowMs - sinceMs >= GRACE_MS);
-    env.health.set(
-      'Docker engines',
-      overdue.map(([socket]) =>
-        createWarning(
-          'docker-engine-unreachable',
-          `Docker/${socket}`,
-          `the Docker engine at ${socket} is not answering, so the names and health of its containers cannot be tracked`,
-          "start Docker, for example with 'systemctl start docker'",
-        ),
-      ),
-    );
   }
 
   /**

@@ -7,7 +7,7 @@ import { basename } from 'node:path/posix';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
 import {
   type DockerNetworkSettings,
@@ -47,6 +47,8 @@ export class DockerNetworkManager implements NetworkSettingsStore {
    * deletion, or if `consumeRecentDeletion` has already reported it.
    */
   #removedAtMs: number | null = null;
+  /** The errors of the last `prepare`, by engine socket. */
+  #failures: ReadonlyMap<string, string> = new Map();
   readonly #meshDriver: string;
   readonly #globalDriver: string;
 
@@ -58,6 +60,14 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     this.#options = options;
     this.#networks = new Map(stored);
     this.#deps = deps;
+    deps.env.health.watch(() =>
+      [...this.#failures].map(([socket, reason]) =>
+        OPERATION_FAILED.create(
+          `Docker/${socket}`,
+          `the Docker network "weave" is not available: ${reason}`,
+        ),
+      ),
+    );
     // Docker names a driver after its socket file.
     this.#meshDriver = basename(options.meshSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.mesh, '.sock');
     this.#globalDriver = basename(
@@ -69,6 +79,11 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   /** The names under which Docker knows the plugin's drivers. */
   get drivers(): readonly string[] {
     return [this.#meshDriver, this.#globalDriver];
+  }
+
+  /** Whether `prepare` has failed, and must be called again. */
+  get needsRetry(): boolean {
+    return this.#failures.size > 0;
   }
 
   list(): [string, DockerNetworkSettings][] {
@@ -111,7 +126,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
    * missing.
    */
   async prepare(sockets: readonly string[]): Promise<void> {
-    const problems: Problem[] = [];
+    const failures = new Map<string, string>();
     for (const socket of sockets) {
       try {
         for (const { Id, Options } of await this.#listNetworks(socket)) {
@@ -119,16 +134,10 @@ export class DockerNetworkManager implements NetworkSettingsStore {
         }
         await this.#createDefault(socket);
       } catch (error) {
-        problems.push(
-          createWarning(
-            'docker-network-missing',
-            `Docker/${socket}`,
-            `the Docker network "weave" is not available: ${errorText(error)}`,
-          ),
-        );
+        failures.set(socket, errorText(error));
       }
     }
-    this.#deps.env.health.set('Docker network "weave"', problems);
+    this.#failures = failures;
   }
 
   async #createDefault(socket: string): Promise<void> {
@@ -143,7 +152,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
       if (usesPlugin && subnets.includes(subnet)) return;
       if (!usesPlugin || (await engines.hasContainers(socket, DEFAULT_NETWORK))) {
         throw new Error(
-          `a Docker network named "weave" already exists with driver ${present.Driver} and subnet ${subnets.join(' ')}; remove it with "docker network rm weave", and the router will recreate it`,
+          `a Docker network named "weave" already exists with driver ${present.Driver} and subnet ${subnets.join(' ')}; if it is not needed, remove it with "docker network rm weave", and the router will recreate it`,
         );
       }
       // The default subnet has changed, and no container depends on the old network.

@@ -1,6 +1,7 @@
 /** Detects the Weave Net 2 router container, which still exists after `weave stop`. */
-import { createWarning, fixByCommand, type Problem } from '../../../lib/core/problem.js';
+import { fixByCommand, type Problem } from '../../../lib/core/problem.js';
 import type { DockerContainerConfig } from '../engine-client.js';
+import { LEGACY_ROUTER_RESTARTS } from '../problems.js';
 
 export const LEGACY_ROUTER_ENTRY_POINT = '/home/weave/weaver';
 
@@ -9,8 +10,7 @@ export const isRestartingLegacyRouter = (container: DockerContainerConfig): bool
   container.entryPoint === LEGACY_ROUTER_ENTRY_POINT && container.hasRestartPolicy;
 
 export function createLegacyRouterWarning(router: DockerContainerConfig): Problem {
-  return createWarning(
-    'legacy-router-restarts',
+  return LEGACY_ROUTER_RESTARTS.create(
     'Docker',
     `Docker will keep restarting the Weave Net 2 router in container "${router.name}", including at boot`,
     fixByCommand(`docker rm -f ${router.name}`, `remove it with "docker rm -f ${router.name}"`),

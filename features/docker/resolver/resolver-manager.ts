@@ -11,9 +11,10 @@ import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Cidr, Ip } from '../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { createFault } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import type { NameService } from '../../../workloads/names/name-service.js';
 import type { DockerLease, DockerLeases, LeaseOwnerContainer } from '../leases.js';
+import { CONTAINER_DNS_FAILED } from '../problems.js';
 import { ContainerResolver } from './container-resolver.js';
 import { ContainerZone } from './container-zone.js';
 import { DnsDiversion } from './dns-diversion.js';
@@ -86,6 +87,9 @@ export class ResolverManager {
 
   constructor(deps: ResolverManagerDeps) {
     this.#deps = deps;
+    deps.env.health.watch(() =>
+      [...this.#sandboxes.values()].flatMap((sandbox) => this.#findProblem(sandbox) ?? []),
+    );
   }
 
   /** Takes over the containers that were running before this router started. */
@@ -113,7 +117,6 @@ export class ResolverManager {
     if (sandbox.netns === null) this.#enter(sandbox, netnsPath);
     if (isOnSharedNetwork && sandbox.resolver !== null)
       this.#attempt(sandbox, () => sandbox.diversion?.setGuard(true));
-    this.reportFailures();
   }
 
   /**
@@ -157,7 +160,6 @@ export class ResolverManager {
       this.#sandboxes.delete(path);
       this.#attempt(sandbox, () => removeRules(sandbox));
       void close(sandbox);
-      if (sandbox.failure !== null) this.reportFailures();
     }
     for (const [path, held] of leasesByPath) {
       // The lease of a container that has only just joined may still name its previous owner.
@@ -300,36 +302,23 @@ export class ResolverManager {
 
   #fail(sandbox: Sandbox, error: unknown): void {
     sandbox.failure ??= errorText(error);
-    this.reportFailures();
   }
 
-  /** Reports the containers that cannot resolve names. Call this every few seconds. */
-  reportFailures(): void {
-    const problems = [...this.#sandboxes.values()].flatMap(({ container, failure }) =>
-      container === null || failure === null
-        ? []
-        : createFault(
-            'container-dns-failed',
-            `Docker/${container.name}`,
-            `container ${container.name} cannot resolve the names of other hosts' containers: ${failure}`,
-            `free port 6787 in the container if a program uses it, and run 'docker restart ${container.name}'`,
-          ),
-    );
-    for (const sandbox of this.#sandboxes.values()) {
-      const { container, netns, zone } = sandbox;
-      if (container !== null || netns === null || zone === null) continue;
-      if (!Number.isFinite(sandbox.joinedAtMs) || this.#ageOf(sandbox) < MAX_SET_UP_MS) continue;
-      const address = zone.client.cidrs[0]?.address;
-      problems.push(
-        createFault(
-          'container-not-set-up',
-          `Docker/${address}`,
-          `the container at ${address} could not be set up, so it has no DNS names and cannot resolve short names`,
-          "look for the cause in the router's log, and restart the container",
-        ),
+  #findProblem(sandbox: Sandbox): Problem | null {
+    const { container, failure, netns, zone } = sandbox;
+    if (container !== null) {
+      if (failure === null) return null;
+      return CONTAINER_DNS_FAILED.create(
+        `Docker/${container.name}`,
+        `container ${container.name} cannot resolve the names of other hosts' containers: ${failure}`,
+        `free port 6787 in the container if a program uses it, and run 'docker restart ${container.name}'`,
       );
     }
-    this.#deps.env.health.set('DNS in containers', problems);
+    if (netns === null || zone === null) return null;
+    if (!Number.isFinite(sandbox.joinedAtMs) || this.#ageOf(sandbox) < MAX_SET_UP_MS) return null;
+    const address = zone.client.cidrs[0]?.address;
+    const text = `the container at ${address} could not be set up, so it has no DNS names and cannot resolve short names`;
+    return CONTAINER_DNS_FAILED.create(`Docker/${address}`, text);
   }
 }
 

@@ -68,7 +68,7 @@ test('a failed attempt to reconnect a container is retried, and a warning is sho
   assert.deepEqual(state.saved, [1], 'the state was saved before the disconnect');
   assert.match(
     problemLines(health).join(),
-    /^failed to reconnect container web .*: no address is free; retrying$/,
+    /^failed to reconnect container web .*: no address is free; the router keeps trying/,
   );
   await reconnections.retry();
   assert.equal(problemLines(health).length, 1);

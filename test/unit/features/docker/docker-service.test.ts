@@ -1,4 +1,5 @@
 /** Tests address conflicts, the default network and the shutdown of the Docker service. */
+
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { existsSync, mkdtempSync, rmSync } from 'node:fs';
@@ -15,6 +16,7 @@ import type { StoredLease } from '../../../../features/docker/state.js';
 import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 import { waitFor } from '../../../support/wait.js';
 import { parseRouterConfig } from './config-rig.js';
 
@@ -36,6 +38,12 @@ function makeService({
     findOwner: (address: Ip) => held.get(address) ?? null,
     freeIfOwnedBy: async (_: string, address: Ip) => void held.delete(address),
   };
+  const tasks = new Map<string, () => unknown>();
+  const every = (_ms: number, name: string, task: () => unknown) => {
+    tasks.set(name, task);
+    return () => tasks.delete(name);
+  };
+  const env = { ...testEnv(), scheduler: { every } };
   const service = new DockerService(
     {
       config: {
@@ -57,11 +65,17 @@ function makeService({
       },
       hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
       ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
-      env: testEnv(),
+      env,
+      host: { interfaceNames: async () => new Set() },
+      workloads: {
+        subscribe: () => {},
+        handleListed: async () => {},
+        containerState: () => 'gone',
+      },
       names: null,
     } as unknown as DockerServiceDeps,
   );
-  return { service, leases: () => kept.get('leases')?.() };
+  return { service, leases: () => kept.get('leases')?.(), tasks, health: env.health };
 }
 
 test("a stopped container's address is released if another host is using the same address", async () => {
@@ -133,6 +147,58 @@ test("the default network uses the driver that is named after the plugin's socke
   t.after(() => service.stop());
   await service.handleContainersListed();
   assert.equal(posted.get('/networks/create')?.['Driver'], 'mesh');
+});
+
+/** Starts the service, and returns a function that runs its periodic tasks and lists problems. */
+async function startService(t: TestContext, respond: (path: string) => unknown) {
+  const { folder, socket, posted } = await startEngine(t, respond);
+  const meshSocket = join(folder, 'mesh.sock');
+  const { service, tasks, health } = makeService({ meshSocket, engineSockets: [socket] });
+  t.after(() => service.stop());
+  await service.start();
+  await service.handleContainersListed();
+  const check = async (): Promise<string[]> => {
+    for (const task of tasks.values()) await task();
+    return problemLines(health);
+  };
+  return { check, posted };
+}
+
+test('the default network is created once a network of another driver is out of the way', async (t) => {
+  let other: object | null = { Id: 'n', Name: 'weave', Driver: 'bridge', IPAM: {} };
+  const { check, posted } = await startService(t, (path) => {
+    if (path === '/version') return {};
+    return path === '/networks/weave' ? other : [];
+  });
+  assert.match((await check()).join(), /already exists with driver bridge/);
+  other = null;
+  assert.deepEqual(await check(), []);
+  assert.equal(posted.get('/networks/create')?.['Name'], 'weave');
+});
+
+test('the warning about the Weave Net 2 router ends when its restart policy is removed', async (t) => {
+  const RestartPolicy = { Name: 'always' };
+  const { check } = await startService(t, (path) => {
+    if (path === '/version') return {};
+    if (path === '/networks/weave') return null;
+    if (path.startsWith('/containers/json'))
+      return [
+        { Id: 'old', Command: '/home/weave/weaver --port 6783', Names: [], State: 'created' },
+      ];
+    if (path !== '/containers/old/json') return [];
+    return {
+      Id: 'old',
+      Name: '/weave',
+      Path: '/home/weave/weaver',
+      State: { Running: false },
+      Config: {},
+      HostConfig: { RestartPolicy },
+      NetworkSettings: {},
+    };
+  });
+  assert.match((await check()).join(), /keep restarting the Weave Net 2 router/);
+  RestartPolicy.Name = 'no';
+  assert.deepEqual(await check(), []);
 });
 
 /**

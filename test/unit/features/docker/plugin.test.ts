@@ -21,12 +21,12 @@ import {
 } from '../../../../features/docker/network-driver.js';
 import { createPluginListener } from '../../../../features/docker/plugin-request-handler.js';
 import { ReservationMatcher } from '../../../../features/docker/reservation-matcher.js';
+import { NONE_FREE } from '../../../../ipam/problems.js';
 import { cidrToHostRange } from '../../../../ipam/space/address-range.js';
 import { RequestError } from '../../../../lib/core/errors.js';
 import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import { createFault } from '../../../../lib/core/problem.js';
 import { testEnv } from '../../../support/env.js';
 import { inject } from '../../../support/inject.js';
 
@@ -77,7 +77,7 @@ class FakeAddresses implements DockerAddressAllocator {
       if (this.held.get(address) === ident) this.held.delete(address);
     },
     findOwner: (address) => this.held.get(address) ?? null,
-    listProblems: () => [createFault('none-free', 'addresses', 'all addresses are in use')],
+    listProblems: () => [NONE_FREE.create('addresses', 'all addresses are in use')],
   };
 }
 

@@ -1,4 +1,5 @@
 /** Tests which containers are reported as unable to resolve names. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DockerLeases } from '../../../../features/docker/leases.js';
@@ -8,15 +9,12 @@ import {
 } from '../../../../features/docker/resolver/resolver-manager.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { Problem } from '../../../../lib/core/problem.js';
+import { testEnv } from '../../../support/env.js';
 
 test('a container that is never identified is reported until it leaves', async () => {
   let nowMs = 0;
-  let codes: string[] = [];
   const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
-  const set = (_: string, problems: Problem[]): void => {
-    codes = problems.map(({ code }) => code);
-  };
+  const env = testEnv({ clock });
   const leases = new DockerLeases([], clock, () => manager.handleLeasesChanged());
   const manager = new ResolverManager({
     leases,
@@ -24,12 +22,11 @@ test('a container that is never identified is reported until it leaves', async (
     names: { server: { createZone: () => ({}) } },
     linger: { isEnabled: false },
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    env: { clock, health: { set } },
+    env,
   } as unknown as ResolverManagerDeps);
   const reportAt = (atMs: number): string[] => {
     nowMs = atMs;
-    manager.reportFailures();
-    return codes;
+    return env.health.list().map(({ code }) => code);
   };
   manager.start();
   const cidr = parseCidr('10.36.0.1/16');
@@ -38,7 +35,7 @@ test('a container that is never identified is reported until it leaves', async (
     endpoint: { id: 'e', network: 'n', sandbox: '/run/x', hasMulticastRoute: false },
   });
   assert.deepEqual(reportAt(10_000), []);
-  assert.deepEqual(reportAt(200_000), ['container-not-set-up']);
+  assert.deepEqual(reportAt(200_000), ['container-dns-failed']);
   leases.drop(cidr.address);
   assert.deepEqual(reportAt(205_000), []);
   await manager.stop();
