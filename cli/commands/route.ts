@@ -160,7 +160,7 @@ function describeApproval(network: string, info: RouteGatewayInfo): string {
     return `${gateway} offers it and is waiting for approval. Run this on an admin: weave route approve ${network} ${gateway}`;
   }
   if (isOffered) return `${gateway} was approved by ${approvedBy}.`;
-  return `${gateway} was approved by ${approvedBy}, but is unreachable or does not offer it. To withdraw the approval, run this on an admin: weave route revoke ${network} ${gateway}`;
+  return `${gateway} was approved by ${approvedBy}, but is unreachable or does not offer it. If it is permanently gone, run this on an admin: weave route revoke ${network} ${gateway}`;
 }
 
 function describeRoute(info: AdvertisedRouteInfo): string {

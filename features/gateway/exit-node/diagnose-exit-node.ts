@@ -4,7 +4,8 @@ import { Resolver } from 'node:dns/promises';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { errorCode } from '../../../lib/core/errors.js';
 import { type Ip, parseIp } from '../../../lib/core/ip.js';
-import { createFault, createPassedCheck, type Problem } from '../../../lib/core/problem.js';
+import { createPassedCheck, type Problem } from '../../../lib/core/problem.js';
+import { ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.js';
 
 export const EXIT_SUBJECT = 'exit node';
 /**
@@ -22,11 +23,9 @@ export async function diagnoseExitNode(
   { ip, netns }: HostDeps,
 ): Promise<Problem> {
   if (ip.egressDevice(netns.host, PUBLIC_ADDRESS) !== bridge) {
-    return createFault(
-      'exit-node-overruled',
+    return ROUTE_OVERRULED.create(
       EXIT_SUBJECT,
       'Internet traffic is blocked, because another routing rule takes precedence over the exit node',
-      "run 'ip rule' to find it",
     );
   }
   const resolver = new Resolver({ timeout: 1000, tries: 2 });
@@ -35,8 +34,7 @@ export async function diagnoseExitNode(
   if (failure === null || ['ENODATA', 'ENOTFOUND'].includes(failure)) {
     return createPassedCheck(EXIT_SUBJECT, `${summary}, which answers DNS queries`);
   }
-  return createFault(
-    'exit-node-dns-failed',
+  return ROUTE_UNREACHABLE.create(
     EXIT_SUBJECT,
     `${summary}, but a DNS query to the exit node failed (${failure})`,
     'check that it can resolve names and was not launched with --no-dns',

@@ -1,4 +1,5 @@
 /** Decides whether the chosen exit node may be used. This file performs no I/O. */
+import { NO_EXIT_NODE } from '../../../lib/api/exit-node-endpoints.js';
 import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.js';
 
 /**
@@ -56,6 +57,24 @@ const BLOCKS = {
       `give this host and ${host} addresses in the same subnet with 'weave expose --closed'`,
   },
 } as const satisfies Readonly<Record<string, ExitBlockedDecision>>;
+
+/**
+ * Lists the ways to unblock Internet traffic. An exit node that is only unreachable may return, so
+ * giving up its protection is not advised then.
+ * @param chosen The name of the chosen exit node, or null if that setting was lost.
+ * @param usable The names of the exit nodes that this host could use. They need no approval.
+ */
+export function adviseOnBlock(
+  block: ExitBlockedDecision,
+  chosen: string | null,
+  usable: readonly string[],
+): string {
+  const repair = chosen === null ? [] : (block.repair?.(chosen) ?? []);
+  const [other] = usable.toSorted();
+  const change = other === undefined ? [] : `if you trust ${other}, run 'weave route use ${other}'`;
+  const unblock = `if this host may use its own Internet connection, run 'weave route use ${NO_EXIT_NODE}'`;
+  return [repair, change, block === BLOCKS.unreachable ? [] : unblock].flat().join('; or ');
+}
 
 export class ExitSelector {
   #via: Ip | null;

@@ -13,7 +13,8 @@ import { errorText, RequestError } from '../../../lib/core/errors.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
 import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { createFault, formatProblem, type Problem } from '../../../lib/core/problem.js';
+import { formatProblem, type Problem } from '../../../lib/core/problem.js';
+import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
 import { SerialQueue } from '../../../lib/core/serial-queue.js';
 import type { StoredState } from '../../../lib/core/stored-state.js';
 import { truncateForErrorMessage } from '../../../lib/core/truncate-and-escape.js';
@@ -21,6 +22,7 @@ import type { NameLookup } from '../../../mesh/io/resolve-target.js';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
+import { EXIT_NODE_BLOCKED } from '../problems.js';
 import { diagnoseExitNode, EXIT_SUBJECT } from './diagnose-exit-node.js';
 import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
 import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
@@ -30,7 +32,7 @@ import {
   type ExitNodeRouteInstallerConfig,
 } from './exit-route-installer.js';
 import { readExitNextHop } from './exit-routes.js';
-import { type ExitBlockedDecision, type ExitDecision, ExitSelector } from './exit-selector.js';
+import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
 import { lookUpOverUplink } from './uplink-dns-lookup.js';
 
@@ -56,8 +58,6 @@ export interface ExitNodeDeps {
   readonly setPeerLookup: (lookUp: NameLookup | null) => void;
 }
 
-const UNBLOCK = `to use this host's own Internet connection, run 'weave route use ${NO_EXIT_NODE}'`;
-
 export class ExitNodeService {
   readonly #config: ExitNodeConfig;
   readonly #deps: ExitNodeDeps;
@@ -72,8 +72,8 @@ export class ExitNodeService {
    * no exit node.
    */
   #decision: ExitDecision | null = null;
-  /** Why the last update did not lead Internet traffic to the exit node, or null if it did. */
-  #problem: Problem | null = null;
+  /** The error of the last attempt to install the routes and rules, or null if it succeeded. */
+  #installError: string | null = null;
   /**
    * The addresses that the selected exit node last advertised. They are cached here so that they
    * remain available while the exit node restarts.
@@ -103,13 +103,11 @@ export class ExitNodeService {
     host.routes.onNewPeerEndpoint = () => {
       if (this.#decision !== null && !this.#isStopped) host.routes.check();
     };
+    env.health.watch(() => this.#findProblem());
     this.#stopChecks = env.scheduler.every(500, 'exit node check', () => this.check());
   }
 
-  /**
-   * Updates this host's exit node advertisement, routes and nftables rules. A failure raises a
-   * health warning.
-   */
+  /** Updates this host's exit node advertisement, routes and nftables rules. */
   check(): Promise<void> {
     return this.#queue.run('', async () => {
       if (this.#isStopped) return;
@@ -144,8 +142,9 @@ export class ExitNodeService {
       store.update({ exitNode });
       this.#decision = null;
       if (changed) this.#selector = new ExitSelector(null, env.clock.nowMs());
-      const [failure] = await Promise.all([this.#apply(), store.flush()]);
+      await Promise.all([this.#apply(), store.flush()]);
       await this.#updateMarker(exitNode !== null);
+      const failure = this.#installError === null ? null : this.#findProblem();
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
       const summary =
         this.#summariseWithLimits() ?? "Internet traffic uses this host's own connection";
@@ -171,6 +170,7 @@ export class ExitNodeService {
   report(): ExitNodeReport | null {
     const offers = [...this.#offers.keys()]
       .filter((peer) => this.#offerOf(peer)?.length)
+      .sort((a, b) => a - b)
       .map((peer) => ({ Name: formatPeerName(peer), NickName: this.#nicknameOf(peer) ?? '' }));
     const summary = this.#summariseWithLimits();
     return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
@@ -178,7 +178,8 @@ export class ExitNodeService {
 
   async diagnose(): Promise<Problem[]> {
     const { hostDeps } = this.#deps;
-    if (this.#problem !== null) return [this.#problem];
+    const problem = this.#findProblem();
+    if (problem !== null) return [problem];
     const via = this.#decision?.via ?? null;
     const summary = this.#summarise();
     if (via === null || summary === null) return [];
@@ -200,65 +201,41 @@ export class ExitNodeService {
     const nickname =
       exitNode && (this.#nicknameOf(parsePeerName(exitNode.peer)) ?? exitNode.nickname);
     const name = exitNode === null ? 'the exit node' : `exit node ${nickname} (${exitNode.peer})`;
+    if (this.#installError !== null)
+      return `Internet traffic may bypass ${name}, because its rules failed to apply: ${this.#installError}`;
     return decision.via === null
       ? `Internet traffic is blocked, because ${name} cannot be used: ${decision.reason}`
       : `Internet traffic goes through ${name}`;
   }
 
-  /**
-   * Installs the routes and nftables rules for the selected exit node. Returns the problem on
-   * failure, or null on success.
-   */
-  async #apply(): Promise<Problem | null> {
-    const { store, env } = this.#deps;
+  /** Installs the routes and nftables rules for the selected exit node. */
+  async #apply(): Promise<void> {
+    const { store } = this.#deps;
     const { exitNode } = store.state;
     if (exitNode !== null) {
       this.#decision = this.#decide(exitNode, this.#selector);
       this.#exitAddresses = this.#offers.get(parsePeerName(exitNode.peer)) ?? this.#exitAddresses;
     }
-    let failure: Problem | null = null;
-    try {
-      if (this.#decision !== null) {
-        await this.#installer.install(this.#decision.via, this.#exitAddresses);
-      }
-    } catch (error) {
-      failure = createFault(
-        'exit-rules-failed',
-        EXIT_SUBJECT,
-        `failed to install the rules for the exit node, so traffic may bypass it (${errorText(error)})`,
-        UNBLOCK,
-      );
-    }
-    const blocked =
-      this.#decision?.via === null
-        ? createFault(
-            'exit-node-blocked',
-            EXIT_SUBJECT,
-            `${this.#summarise()}`,
-            this.#describeFix(this.#decision),
-          )
-        : null;
-    this.#problem = failure ?? blocked;
-    env.health.set(EXIT_SUBJECT, this.#problem);
+    const installed =
+      this.#decision && this.#installer.install(this.#decision.via, this.#exitAddresses);
+    this.#installError = (await installed?.then(() => null, errorText)) ?? null;
     this.#updatePeerLookup();
-    return failure;
   }
 
-  /** Lists the ways to unblock Internet traffic. The last one gives up the protection. */
-  #describeFix({ repair }: ExitBlockedDecision): string {
+  #findProblem(): Problem | null {
+    const decision = this.#decision;
+    const summary = this.#summarise();
+    if (decision === null || summary === null) return null;
+    if (this.#installError !== null) return PROTECTION_FAILED.create(EXIT_SUBJECT, summary);
+    if (decision.via !== null) return null;
     const { exitNode } = this.#deps.store.state;
-    if (this.#localProblem() !== null) return `remove that cause; or ${UNBLOCK}`;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
-    const usable = [...this.#offers.keys()].find(
+    const usable = [...this.#offers.keys()].filter(
       (peer) => this.#decide(this.#identifyPeer(peer), new ExitSelector(null, 0)).via !== null,
     );
-    return [
-      ...(exitNode && repair ? [repair(nameOf(parsePeerName(exitNode.peer)))] : []),
-      usable === undefined
-        ? "choose an exit node with 'weave route use HOST'"
-        : `choose an available exit node with 'weave route use ${nameOf(usable)}'`,
-      UNBLOCK,
-    ].join('; or ');
+    const chosen = exitNode && nameOf(parsePeerName(exitNode.peer));
+    const advice = adviseOnBlock(decision, chosen, usable.map(nameOf));
+    return EXIT_NODE_BLOCKED.create(EXIT_SUBJECT, summary, advice);
   }
 
   #updatePeerLookup(): void {
@@ -271,7 +248,7 @@ export class ExitNodeService {
 
   #decide(choice: ExitNodeChoice, selector: ExitSelector): ExitDecision {
     const reason = this.#localProblem();
-    if (reason !== null) return { via: null, reason };
+    if (reason !== null) return { via: null, reason, repair: () => 'remove that cause' };
     const peer = parsePeerName(choice.peer);
     const observation = {
       isSameHost: this.#keyIdOf(peer) === choice.keyId,

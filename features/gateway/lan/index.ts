@@ -66,7 +66,6 @@ export function startLanGateway(
       const routes = service.list();
       const uses = service.summarise();
       return {
-        problems: service.problems(),
         extendedFields: {
           ...(routes.length > 0 && { Routes: routes }),
           ...(uses.length > 0 && { LanRoutes: uses }),

@@ -1,6 +1,7 @@
 /** Decides which of its configured LANs this host can serve, and what it advertises. */
 import { type Cidr, cidrContains, formatCidr, isIpv6 } from '../../../lib/core/ip.js';
-import { createWarning, type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { LAN_SILENT, ROUTE_NOT_ADVERTISED } from '../problems.js';
 import { findLanLink, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
 import { parseRoutedNetwork } from './parse-routed-network.js';
 import type { Offer } from './route-record.js';
@@ -21,7 +22,7 @@ export interface OfferPlan {
   readonly device: string | null;
   /** Whether the offer is both active and approved, so that the firewall forwards its traffic. */
   readonly isServedLocally: boolean;
-  readonly warnings: readonly Problem[];
+  readonly problem: Problem | null;
 }
 
 /** A reason why this host cannot offer a route, and the fix for an offer that already exists. */
@@ -47,30 +48,20 @@ export function planOffer(local: LocalOffer, host: HostSnapshot, isForwarding: b
       network,
       device: link?.name ?? null,
       isServedLocally: false,
-      warnings: [describeObstacle(name, `not advertising a route to ${name}`, obstacle)],
+      problem: describeObstacle(name, `not advertising a route to ${name}`, obstacle),
     };
   }
   const addresses = link?.addresses.map(({ address }) => address).filter((ip) => !isIpv6(ip));
   const address = addresses?.find((ip) => cidrContains(network, ip)) ?? addresses?.[0];
   const nic = link === null || address === undefined ? null : { address, mac: link.mac };
-  const warnings: Problem[] = [];
-  if (link !== null && (isSilent || (isCutOff && local.hasOtherGateway))) {
-    warnings.push(
-      createWarning(
-        'gateway-cut-off',
-        `routes/${name}`,
-        `this host seems to be cut off from ${name}, because no machine answers on ${link.name}`,
-        'check its cable, switch port and VLAN',
-      ),
-    );
-  }
-  const offer = { ...local.offer, isActive: true, nic };
+  const seemsCutOff = isSilent || (isCutOff && local.hasOtherGateway);
+  const text = `this host seems to be cut off from ${name}, because no machine answers on ${link?.name}`;
   return {
-    offer,
+    offer: { ...local.offer, isActive: true, nic },
     network,
     device: link?.name ?? null,
     isServedLocally: local.isApproved,
-    warnings,
+    problem: seemsCutOff ? LAN_SILENT.create(`routes/${name}`, text) : null,
   };
 }
 
@@ -84,7 +75,7 @@ export function findOfferObstacle(host: HostSnapshot, network: Cidr): OfferObsta
   if (findLanLink(host, network) !== null) return null;
   return {
     reason: `this host has no route to ${name}, other than a default route`,
-    fix: `check the link and the address of the interface that leads there, or ${withdraw}`,
+    fix: `${ROUTE_NOT_ADVERTISED.advice}; if that network is permanently gone, ${withdraw}`,
   };
 }
 
@@ -92,9 +83,9 @@ export const describeObstacle = (
   route: string,
   effect: string,
   { reason, fix }: OfferObstacle,
-): Problem => createWarning('route-not-advertised', `routes/${route}`, `${effect}: ${reason}`, fix);
+): Problem => ROUTE_NOT_ADVERTISED.create(`routes/${route}`, `${effect}: ${reason}`, fix);
 
-const forwardingObstacle = (bridge: string): OfferObstacle => ({
+export const forwardingObstacle = (bridge: string): OfferObstacle => ({
   reason: 'IP forwarding is disabled, and the router is not allowed to enable it',
   fix: `run 'sysctl -w net/ipv4/ip_forward=1 net/ipv4/conf/${bridge}/forwarding=1 | tee -a /etc/sysctl.d/90-forwarding.conf' on the host`,
 });

@@ -14,7 +14,7 @@ import type { Env } from '../../../lib/core/env.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { createWarning, type Problem } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import type { StoredState } from '../../../lib/core/stored-state.js';
 import {
   createValidatorFromParser,
@@ -27,6 +27,7 @@ import {
   type PolicyFormat,
   type SavedPolicy,
 } from '../../../mesh/members/enforced-policies.js';
+import { ROUTE_UNSIGNED } from '../problems.js';
 import { parseRoutedNetwork } from './parse-routed-network.js';
 import type { LanGatewayState } from './state.js';
 
@@ -71,12 +72,12 @@ export class RouteApprovals {
       },
     });
     this.#parseEntries();
+    env.health.watch(() => this.#policies.warnings);
   }
 
-  /** Reloads the route approvals from the membership state, and updates the health warnings. */
+  /** Reloads the route approvals from the membership state. */
   update(): void {
     this.#policies.update();
-    this.#deps.env.health.set('unsigned routes', this.#policies.warnings);
   }
 
   /**
@@ -229,11 +230,10 @@ function describeUnsigned({ text, status }: SavedPolicy): Problem {
     status === 'lost'
       ? `the approval of the route to ${network} was lost when the network password changed`
       : `traffic to ${network} is blocked, because its route is not approved with the current network password`;
-  return createWarning(
-    'route-unsigned',
+  return ROUTE_UNSIGNED.create(
     `routes/${args}`,
     problem,
-    `restore the route on an admin with 'weave route approve ${args}', or discard it here with 'weave route revoke ${args}'`,
+    `restore the route on an admin with 'weave route approve ${args}'; if the route is no longer wanted, discard it here with 'weave route revoke ${args}'`,
   );
 }
 

@@ -14,13 +14,15 @@ import {
   type Ip,
   ipFromBytes,
 } from '../../../lib/core/ip.js';
+import { createPassedCheck, type Fix, type Problem } from '../../../lib/core/problem.js';
 import {
-  createFault,
-  createPassedCheck,
-  createWarning,
-  fixByRunning,
-  type Problem,
-} from '../../../lib/core/problem.js';
+  LAN_SILENT,
+  OTHER_SITE,
+  ROUTE_BLOCKED,
+  ROUTE_NOT_USABLE,
+  ROUTE_OVERRULED,
+  ROUTE_UNREACHABLE,
+} from '../problems.js';
 import { parseRoutedNetwork } from './parse-routed-network.js';
 
 interface RoutedStatus {
@@ -37,6 +39,8 @@ interface RoutedStatus {
    * is needed because the gateway masquerades.
    */
   readonly returnRoute: ReturnRoute | null;
+  /** How to enable IP forwarding, which workloads need, or null if it is enabled. */
+  readonly forwardingFix: Fix | string | null;
 }
 
 const UNROUTED = {
@@ -58,7 +62,6 @@ export type LanRouteStatus = {
 
 export interface RouteCheckHost {
   readonly bridge: string;
-  readonly isForwarding: boolean;
   /** The destinations of the host's own routes, except its default routes. */
   readonly localRoutes: readonly Cidr[];
   /** Returns the interface that the kernel would use, or an empty string if there is no route. */
@@ -75,44 +78,37 @@ export const describeLanRouteStatus = (status: LanRouteStatus): string =>
   `${status.network} ${status.kind === 'routed' ? `is routed through ${status.gateway}` : UNROUTED[status.kind]}`;
 
 /** Returns the problems of a route that are known without sending a probe. */
-export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean): Problem[] {
+export function findRouteProblems(status: LanRouteStatus): Problem[] {
   const { network, otherSites, kind } = status;
   const subject = subjectOf(network);
   const text = describeLanRouteStatus(status);
-  if (kind === 'no-address')
-    return [
-      createWarning('route-needs-address', subject, text, fixByRunning('weave expose --closed')),
-    ];
-  if (kind === 'blackholed') return [createWarning('route-blackholed', subject, text)];
+  if (kind === 'no-address') {
+    const fix = "if this host may join that subnet, run 'weave expose --closed net:SUBNET'";
+    return [ROUTE_NOT_USABLE.create(subject, text, fix)];
+  }
+  if (kind === 'blackholed') return [ROUTE_NOT_USABLE.create(subject, text)];
   const problems = otherSites.map((gateway) =>
-    createWarning(
-      'other-site',
+    OTHER_SITE.create(
       `${subject} ${gateway}`,
       `${gateway} also offers ${network}, but is not used because it may lead to a different LAN`,
     ),
   );
-  if (kind === 'blocked') {
-    const fix = "start one of the gateways that 'weave route' lists, or revoke their approvals";
-    return [createFault('route-blocked', subject, text, fix), ...problems];
-  }
-  if (status.kind === 'routed' && status.isSilent) {
-    const fix = `check the cable, switch port and VLAN of ${status.gateway}`;
+  if (kind === 'blocked') return [ROUTE_BLOCKED.create(subject, text), ...problems];
+  if (status.kind !== 'routed') return problems;
+  if (status.isSilent) {
     const message = `${text}, but no machine in that network answers the gateway`;
-    problems.push(createWarning('lan-silent', subject, message, fix));
+    problems.push(LAN_SILENT.create(subject, message));
   }
-  if (kind !== 'routed' || isForwarding) return problems;
+  if (status.forwardingFix === null) return problems;
   const effect = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
-  return [
-    createWarning('forwarding-off', subject, effect, fixByRunning(`weave route accept ${network}`)),
-    ...problems,
-  ];
+  return [ROUTE_NOT_USABLE.create(subject, effect, status.forwardingFix), ...problems];
 }
 
 export async function diagnoseRoute(
   status: LanRouteStatus,
   host: RouteCheckHost,
 ): Promise<Problem[]> {
-  const problems = findRouteProblems(status, host.isForwarding);
+  const problems = findRouteProblems(status);
   if (status.kind === 'routed') return [await probeRoute(status, host), ...problems];
   if (['blocked', 'blackholed', 'no-address'].includes(status.kind)) return problems;
   return [
@@ -138,12 +134,7 @@ async function probeRoute(
     if (device === host.bridge) continue;
     const actual = device === '' ? 'has no route for it' : `sends it out through ${device}`;
     const text = `traffic to ${network} should go to ${gateway}, but the kernel ${actual}`;
-    return createFault(
-      'route-overruled',
-      subject,
-      text,
-      "run 'ip rule' and look for a conflicting routing rule",
-    );
+    return ROUTE_OVERRULED.create(subject, text);
   }
   const route = `${network} is routed through ${gateway}`;
   // A blocked ping proves nothing, and the gateway would list it as denied traffic.
@@ -165,10 +156,9 @@ async function probeRoute(
   if (returnRoute !== null && targets.length > 0) {
     const text = `${route}, but ${silent} answered the gateway's pings and not this host's; the return route may be missing`;
     const fix = formatReturnRouteAdvice(returnRoute);
-    return createFault('no-return-route', subject, text, fix);
+    return ROUTE_UNREACHABLE.create(subject, text, fix);
   }
-  return createFault(
-    'route-unreachable',
+  return ROUTE_UNREACHABLE.create(
     subject,
     `${route}, but ${silent} did not reply; the cause is unknown`,
     `run 'weave doctor' on ${gateway}`,

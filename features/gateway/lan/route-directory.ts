@@ -130,7 +130,7 @@ export class RouteDirectory {
         unavailable: nicknames(unavailable),
         otherSites: nicknames(gatewaysAtOtherSites),
         approvals: this.approvals?.describe(network, offeredBy) ?? [],
-        exceptions: available.length === 0 ? [] : this.#describeExceptions(network),
+        exceptions: available.length === 0 ? [] : this.#describeExceptions(network).sort(),
         returnRoutes: available.flatMap(
           (gateway) =>
             planReturnRoute(gateway, this.nicknameOf(gateway.name), unmasqueraded, overlay) ?? [],

@@ -24,11 +24,12 @@ import {
   networkOf,
 } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
+import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
 import type { Gateway, GatewaySelection } from './gateway-selector.js';
 import { covers, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
 import {
   describeObstacle,
+  forwardingObstacle,
   type LocalOffer,
   NO_ADDRESS,
   type OfferPlan,
@@ -36,7 +37,11 @@ import {
 } from './offer-plan.js';
 import { parseRoutedNetwork } from './parse-routed-network.js';
 import { decideRoute } from './route-consent.js';
-import { describeLanRouteStatus, type LanRouteStatus } from './route-diagnostics.js';
+import {
+  describeLanRouteStatus,
+  findRouteProblems,
+  type LanRouteStatus,
+} from './route-diagnostics.js';
 import { EMPTY_RECORD, MAX_OFFERS, type RouteRecord } from './route-record.js';
 import type { LanGatewayState } from './state.js';
 
@@ -71,7 +76,7 @@ export interface RoutePlan {
   readonly routedNetworks: readonly RoutedNetwork[];
   /** One line of `weave status` for each network. */
   readonly summary: readonly string[];
-  readonly warnings: readonly Problem[];
+  readonly problems: readonly Problem[];
 }
 
 export const EMPTY_PLAN: RoutePlan = {
@@ -82,7 +87,7 @@ export const EMPTY_PLAN: RoutePlan = {
   workloadNetworks: [],
   routedNetworks: [],
   summary: [],
-  warnings: [],
+  problems: [],
 };
 
 type StatusKind = LanRouteStatus['kind'];
@@ -119,11 +124,12 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
       ...statuses.map(describeLanRouteStatus),
       ...(settings.isExitNode ? ['the Internet is offered by this host'] : []),
     ],
-    warnings: [
+    problems: [
+      ...statuses.flatMap(findRouteProblems),
       ...(settings.isExitNode && host.exposedCidrs.length === 0
         ? [describeObstacle(EXIT_ROUTE, 'not offering this host as an exit node', NO_ADDRESS)]
         : []),
-      ...offers.flatMap(({ warnings }) => warnings),
+      ...offers.flatMap(({ problem }) => problem ?? []),
     ],
   };
 }
@@ -157,10 +163,21 @@ function planNetwork(
     const gateway = nicknameOf(candidate.name);
     const { probeTargets, isSilent } = candidate.offer;
     const returnRoute = planReturnRoute(candidate, gateway, unmasqueraded, host);
-    return { ...common, kind: 'routed', gateway, via, probeTargets, isSilent, returnRoute };
+    const forwardingFix = snapshot.isForwarding ? null : adviseOnForwarding(network, snapshot);
+    const route = { gateway, via, probeTargets, isSilent, returnRoute, forwardingFix };
+    return { ...common, kind: 'routed', ...route };
   }
   return { ...common, kind: available.length === 0 ? 'blocked' : 'no-address' };
 }
+
+/**
+ * Accepting a route makes the router enable forwarding. If one is already accepted, that has
+ * failed, and accepting it again would only erase the choices for its subnets.
+ */
+const adviseOnForwarding = (network: string, { settings, host }: RouteSnapshot): Fix | string =>
+  Object.values(settings.routeChoices).includes('accept')
+    ? forwardingObstacle(host.bridge).fix
+    : fixByRunning(`weave route accept ${network}`);
 
 /** Returns the networks that have a gateway with `--no-masquerade`. */
 export const listUnmasqueradedNetworks = (selections: RouteSnapshot['selections']): string[] =>

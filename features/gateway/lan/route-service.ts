@@ -26,7 +26,7 @@ import { changeRoute } from './change-route.js';
 import type { HostSnapshot } from './host-snapshot.js';
 import { enableForwardingIfNeeded, isForwardingFrom } from './ip-forwarding.js';
 import { OfferProber } from './offer-prober.js';
-import { describeLanRouteStatus, diagnoseRoute, findRouteProblems } from './route-diagnostics.js';
+import { describeLanRouteStatus, diagnoseRoute } from './route-diagnostics.js';
 import type { RouteDirectory } from './route-directory.js';
 import { EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.js';
 import type { LanGatewayState } from './state.js';
@@ -79,6 +79,7 @@ export class LanRouteService {
     this.#deps = deps;
     this.#prober = createLanProber(deps.hostDeps.netns.host);
     this.#offerProber = new OfferProber(options.bridge, { ...deps, prober: this.#prober });
+    deps.env.health.watch(() => this.#plan.problems);
   }
 
   /**
@@ -175,7 +176,7 @@ export class LanRouteService {
       self: directory.self,
       host,
       dockerBridges: this.#options.dockerBridges,
-      isForwarding: this.#isForwarding(),
+      isForwarding: isForwardingFrom(this.#options.bridge, this.#deps.hostDeps),
       settings: store.state,
       localOffers: this.#offerProber.localOffers(),
       isSynced,
@@ -184,7 +185,6 @@ export class LanRouteService {
     for (const route of this.#plan.statuses.map(describeLanRouteStatus)) {
       if (!before.has(route)) env.log.info('LAN route changed', { route });
     }
-    env.health.set('LAN routes', this.#plan.warnings);
     return this.#plan;
   }
 
@@ -213,17 +213,12 @@ export class LanRouteService {
     return this.#plan.summary;
   }
 
-  problems(): Problem[] {
-    return this.#plan.statuses.flatMap((status) => findRouteProblems(status, this.#isForwarding()));
-  }
-
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
   async diagnose(): Promise<Problem[]> {
     const { ip, netns } = this.#deps.hostDeps;
     const localRoutes = ip.routes(netns.host).filter((route) => !isDefaultRoute(route));
     const host = {
       bridge: this.#options.bridge,
-      isForwarding: this.#isForwarding(),
       localRoutes: localRoutes.map(({ destination }) => destination),
       egressDevice: (address: Ip) => ip.egressDevice(netns.host, address),
       blocksPing: this.#deps.blocksPing,
@@ -249,9 +244,5 @@ export class LanRouteService {
   #exposedCidrs(): Cidr[] {
     const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
     return all.filter(({ address }) => !isIpv6(address));
-  }
-
-  #isForwarding(): boolean {
-    return isForwardingFrom(this.#options.bridge, this.#deps.hostDeps);
   }
 }

@@ -25,7 +25,8 @@ import {
   networkOf,
   parseCidr,
 } from '../../../lib/core/ip.js';
-import { createWarning, type Problem } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 
 /** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
 const MAX_IDLE_SYNCS = 60;
@@ -42,13 +43,18 @@ export class WorkloadLanRoutes {
   #mayHaveRoutes: boolean;
   #lastInputs = '';
   #idleSyncs = 0;
-  #failedPorts: ReadonlySet<string> = new Set();
+  /**
+   * The bridge ports for which the last scan failed. A first failure has no problem, because the
+   * workload may just be exiting.
+   */
+  #failures: ReadonlyMap<string, Problem | null> = new Map();
 
   /** @param mayHaveRoutes Whether the previous router may have installed routes in workloads. */
   constructor(bridge: string, mayHaveRoutes: boolean, deps: WorkloadLanRoutesDeps) {
     this.#bridge = bridge;
     this.#mayHaveRoutes = mayHaveRoutes;
     this.#deps = deps;
+    deps.env.health.watch(() => [...this.#failures.values()].filter((problem) => problem !== null));
   }
 
   /**
@@ -59,7 +65,7 @@ export class WorkloadLanRoutes {
    */
   async sync(networks: readonly Cidr[], exposed: readonly Cidr[]): Promise<void> {
     if (networks.length === 0 && !this.#mayHaveRoutes) return;
-    const { host, hostDeps, env } = this.#deps;
+    const { host, hostDeps } = this.#deps;
     const { ip, netns } = hostDeps;
     const ports = ip
       .links(netns.host)
@@ -68,7 +74,7 @@ export class WorkloadLanRoutes {
     const inputs = JSON.stringify([networks, exposed, portStates]);
     if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
     const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
-    const errors = new Map<string, Problem>();
+    const failures = new Map<string, Problem | null>();
     for (const path of new Set(workloads.map(({ netnsPath }) => netnsPath))) {
       const interfaces = workloads.filter(({ netnsPath }) => netnsPath === path);
       try {
@@ -80,27 +86,16 @@ export class WorkloadLanRoutes {
         }
       } catch (error) {
         for (const { portName, target } of interfaces) {
-          errors.set(
-            portName,
-            createWarning(
-              'workload-routes-failed',
-              `workloads/${target}`,
-              `failed to install LAN routes in ${target}: ${errorText(error)}`,
-            ),
-          );
+          const text = `failed to install LAN routes in ${target}: ${errorText(error)}`;
+          const problem = OPERATION_FAILED.create(`routes/${target}`, text);
+          failures.set(portName, this.#failures.has(portName) ? problem : null);
         }
       }
     }
-    // Warn only after a second failure, because the first may just mean that the workload is
-    // exiting.
-    const lasting = [...errors].flatMap(([port, problem]) =>
-      this.#failedPorts.has(port) ? problem : [],
-    );
-    env.health.set('workload LAN routes', lasting);
-    this.#failedPorts = new Set(errors.keys());
-    this.#lastInputs = lasting.length === errors.size ? inputs : '';
+    this.#failures = failures;
+    this.#lastInputs = [...failures.values()].includes(null) ? '' : inputs;
     this.#idleSyncs = 0;
-    this.#mayHaveRoutes = networks.length + errors.size > 0;
+    this.#mayHaveRoutes = networks.length + failures.size > 0;
   }
 }
 

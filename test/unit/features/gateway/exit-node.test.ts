@@ -6,6 +6,7 @@ import {
   encodeExitRecord,
 } from '../../../../features/gateway/exit-node/exit-record.js';
 import {
+  adviseOnBlock,
   EXIT_GRACE_MS,
   ExitSelector,
 } from '../../../../features/gateway/exit-node/exit-selector.js';
@@ -43,6 +44,17 @@ test('traffic is blocked immediately if the exit node changes its key, leaves, i
     assert.equal(selector.decide({ ...PRESENT, ...change }, 2).via, null);
     assert.equal(selector.decide(ABSENT, 3).via, null);
   }
+});
+
+test('giving up an exit node is advised if it has left, but not if it is only unreachable', () => {
+  const advise = (hasLeft: boolean, usable: string[]): string => {
+    const decision = new ExitSelector(null, 0).decide({ ...ABSENT, hasLeft }, 0);
+    assert.ok(decision.via === null);
+    return adviseOnBlock(decision, 'exit', usable);
+  };
+  assert.equal(advise(false, []), "check that exit is running, and run 'weave doctor' there");
+  assert.match(advise(true, []), /weave route use none/);
+  assert.equal(advise(true, ['b', 'a']), advise(true, ['a', 'b']));
 });
 
 test('the decoder for exit node advertisements ignores trailing bytes, but rejects truncated or oversized input', () => {

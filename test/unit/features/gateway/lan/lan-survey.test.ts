@@ -68,9 +68,13 @@ test('a LAN is silent although a lost gateway still has a stale ARP entry', asyn
 test('a host warns if no machine answers the gateway that it uses', () => {
   const route = { network: NETWORK, otherSites: [], gateway: 'gw', via: '10.32.0.1' as Ip };
   const codesFor = (isSilent: boolean) =>
-    findRouteProblems(
-      { ...route, kind: 'routed', probeTargets: [], returnRoute: null, isSilent },
-      true,
-    ).map(({ code }) => code);
+    findRouteProblems({
+      ...route,
+      kind: 'routed',
+      probeTargets: [],
+      returnRoute: null,
+      forwardingFix: null,
+      isSilent,
+    }).map(({ code }) => code);
   assert.deepEqual([codesFor(false), codesFor(true)], [[], ['lan-silent']]);
 });

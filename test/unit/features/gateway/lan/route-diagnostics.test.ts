@@ -13,10 +13,16 @@ async function probe(probeTargets: readonly Ip[], blocked: readonly Ip[]) {
   const pinged: Ip[] = [];
   const route = { network: '192.168.1.0/24', gateway: 'host3', via: GATEWAY, otherSites: [] };
   const [check] = await diagnoseRoute(
-    { ...route, kind: 'routed', probeTargets, isSilent: false, returnRoute: null },
+    {
+      ...route,
+      kind: 'routed',
+      probeTargets,
+      isSilent: false,
+      returnRoute: null,
+      forwardingFix: null,
+    },
     {
       bridge: 'weave',
-      isForwarding: true,
       localRoutes: [],
       egressDevice: () => 'weave',
       blocksPing: (address) => blocked.includes(address),

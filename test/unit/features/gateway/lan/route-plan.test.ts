@@ -4,7 +4,6 @@ import { test } from 'node:test';
 import type { Gateway } from '../../../../../features/gateway/lan/gateway-selector.js';
 import type { HostSnapshot } from '../../../../../features/gateway/lan/host-snapshot.js';
 import type { LocalOffer } from '../../../../../features/gateway/lan/offer-plan.js';
-import { findRouteProblems } from '../../../../../features/gateway/lan/route-diagnostics.js';
 import {
   planRoutes,
   type RoutePlan,
@@ -144,7 +143,7 @@ test('deactivates an offer without carrier, a specific route, an address or forw
   ] as const) {
     assert.equal(result.record.offers[0]?.isActive, false);
     assert.deepEqual(result.firewall.offeredLans, []);
-    assert.match(result.warnings[0]?.message ?? '', message);
+    assert.match(result.problems[0]?.message ?? '', message);
   }
 });
 
@@ -162,12 +161,26 @@ test('lets an approved LAN use the routes only if one of the two LANs keeps its 
 
 test("warns about a LAN whose traffic one of the host's own blackhole routes discards", () => {
   const problemsWith = (...routes: RouteState[]) =>
-    plan(advertise(LAN), { routes })
-      .statuses.flatMap((status) => findRouteProblems(status, true))
-      .map(({ message }) => message);
+    plan(advertise(LAN), { routes }).problems.map(({ message }) => message);
   const blackhole = route('192.168.0.0/16', '');
   assert.deepEqual(problemsWith(blackhole), [
     `${LAN} is blocked by a blackhole or unreachable route on this host`,
   ]);
   assert.deepEqual(problemsWith(blackhole, route(LAN)), []);
+});
+
+test('advises accepting a route to enable forwarding only if that has not been tried', () => {
+  const fixWith = (routeChoices: RouteSnapshot['settings']['routeChoices']) =>
+    plan({ ...advertise(LAN), isForwarding: false, settings: { ...settings, routeChoices } })
+      .problems[0]?.fix;
+  assert.equal(fixWith({})?.command, `weave route accept ${LAN}`);
+  assert.match(fixWith({ [LAN]: 'accept' })?.text ?? '', /sysctl -w/);
+});
+
+test('offers no way to lift the block of a network whose gateway is down or in another subnet', () => {
+  for (const gateways of [[], [gatewayOf(LAN, '10.40.0.2')]]) {
+    const [problem] = plan(advertise(LAN, gateways)).problems;
+    assert.equal(problem?.fix?.command, null);
+    assert.doesNotMatch(problem.fix.text, /revoke|remove|decline/);
+  }
 });
