@@ -2,11 +2,9 @@
  * The entry point of Kubernetes support. The implementation is imported on demand, so a host
  * outside a cluster doesn't spend memory on it.
  */
-import type { RouterFeature } from '../../lib/api/router-feature.js';
 import type { Env } from '../../lib/core/env.js';
 import type { Logger } from '../../lib/core/log.js';
-import type { KubernetesClient } from './client/client.js';
-import type { WatchedResource } from './client/resource-watcher.js';
+import type { ResourceWatcher, WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode } from './node/kubernetes-node.js';
 import type { NodeDeps } from './node/node-components.js';
 import type { NodeConfig } from './node/router-services.js';
@@ -28,12 +26,6 @@ export async function prepareKubernetes(
   return await prepareNode(config, config.kubernetes, deps);
 }
 
-export interface ClusterWatch extends RouterFeature {
-  readonly client: KubernetesClient;
-  /** Reports whether every watched resource kind has been listed. */
-  readonly isSynced: () => boolean;
-}
-
 export interface ClusterWatchDeps {
   readonly env: Env;
   readonly processEnv: Environment;
@@ -47,7 +39,7 @@ export interface ClusterWatchDeps {
 export async function watchCluster(
   otherKinds: readonly WatchedResource[],
   { env, processEnv, kubernetes }: ClusterWatchDeps,
-): Promise<ClusterWatch | null> {
+): Promise<ResourceWatcher | null> {
   const kinds = [...(kubernetes?.watchedResources ?? []), ...otherKinds];
   if (kinds.length === 0) return null;
   const { ResourceWatcher } = await import('./client/resource-watcher.js');
@@ -55,7 +47,7 @@ export async function watchCluster(
   const client = kubernetes?.client ?? new KubernetesClient(processEnv);
   const watcher = new ResourceWatcher(client, kinds, env);
   watcher.start();
-  return { client, isSynced: () => watcher.isSynced, stop: () => watcher.stop() };
+  return watcher;
 }
 
 /**

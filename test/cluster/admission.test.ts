@@ -428,7 +428,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const listed = JSON.parse(await cluster.kubectlOk('get', 'pods', '-o', 'json')) as {
       items: unknown[];
     };
-    const pods = new LocalPodCache({ onChange: () => {}, onFailure: () => {} });
+    const pods = new LocalPodCache(() => {});
     pods.replaceAll(listed.items);
     const find = (wanted: string) => {
       const found = pods.all.find(({ name }) => name === wanted);

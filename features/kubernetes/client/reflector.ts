@@ -37,11 +37,6 @@ export interface ReflectorSink {
   replaceAll(objects: readonly unknown[]): void;
   set(object: unknown): void;
   remove(object: unknown): void;
-  /**
-   * Called with an error message when listing or watching fails, so the objects may be out of date.
-   * Called with null when the watch has recovered.
-   */
-  setFailure(reason: string | null): void;
 }
 
 export type ReflectorAction =
@@ -91,7 +86,8 @@ export class Reflector {
   #resourceVersion = '';
   /** The backoff after consecutive failed list requests, and after consecutive broken watches. */
   readonly #backoffMs = { list: 0, watch: 0 };
-  #isFailing = false;
+  #failure: string | null = null;
+  #failureCount = 0;
   #isSynced = false;
   /** Whether the sink has been given the empty list of a resource type that is not installed. */
   #isKindMissing = false;
@@ -108,6 +104,15 @@ export class Reflector {
   /** Whether a list request has succeeded, and `handleForbiddenKind` has not been called since. */
   get isSynced(): boolean {
     return this.#isSynced;
+  }
+
+  /** Why the sink's objects may be out of date, or null if the watch is working. */
+  get failure(): string | null {
+    return this.#failure;
+  }
+
+  get failureCount(): number {
+    return this.#failureCount;
   }
 
   nextTimeoutMs(): number {
@@ -162,8 +167,7 @@ export class Reflector {
     this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
     if (!this.#isKindMissing) this.#sink.replaceAll([]);
     this.#isKindMissing = true;
-    if (this.#isFailing) this.#sink.setFailure(null);
-    this.#isFailing = false;
+    this.#failure = null;
   }
 
   /**
@@ -179,8 +183,7 @@ export class Reflector {
   /** Records that the API server has accepted the watch. */
   handleWatchOpen(nowMs: number): void {
     this.#state = { kind: 'watching', openedMs: nowMs };
-    if (this.#isFailing) this.#sink.setFailure(null);
-    this.#isFailing = false;
+    this.#failure = null;
   }
 
   /** Applies a watch event. ERROR events must be passed to `handleFailure` instead. */
@@ -214,8 +217,8 @@ export class Reflector {
     // and resource versions routinely expire. If there is a real outage, the next list request will
     // fail.
     if (isWatch && previousMs === 0) return;
-    this.#isFailing = true;
-    this.#sink.setFailure(reason);
+    this.#failure = reason;
+    this.#failureCount += 1;
   }
 
   /** Returns how long the current watch has been open, or 0 if there is none. */

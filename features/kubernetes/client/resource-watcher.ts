@@ -8,9 +8,9 @@ import type { IncomingMessage } from 'node:http';
 import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
-import type { Clock } from '../../../lib/core/clock.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
+import { WATCH_FAILED } from '../problems.js';
 import { listResources } from './api-discovery.js';
 import {
   KubernetesApiError,
@@ -51,25 +51,29 @@ export interface WatchedResource {
   readonly sink: ReflectorSink;
 }
 
+export interface WatchFailure {
+  /** The resource's name, such as `pods`. */
+  readonly kind: string;
+  readonly reason: string;
+}
+
+type WatcherEnv = Pick<Env, 'clock' | 'random' | 'health'>;
+
 interface WatchLoop {
   readonly resource: Omit<WatchedResource, 'sink'>;
   readonly reflector: Reflector;
 }
 
 export class ResourceWatcher {
-  readonly #client: KubernetesClient;
-  readonly #clock: Clock;
+  readonly client: KubernetesClient;
+  readonly #env: WatcherEnv;
   readonly #loops: readonly WatchLoop[];
   readonly #aborter = new AbortController();
   #runningLoops: Promise<unknown> = Promise.resolve();
 
-  constructor(
-    client: KubernetesClient,
-    kinds: readonly WatchedResource[],
-    env: Pick<Env, 'clock' | 'random'>,
-  ) {
-    this.#client = client;
-    this.#clock = env.clock;
+  constructor(client: KubernetesClient, kinds: readonly WatchedResource[], env: WatcherEnv) {
+    this.client = client;
+    this.#env = env;
     const random = (): number => env.random.float();
     const keyOf = ({ path, fieldSelector = '', labelSelector = '' }: WatchedResource): string =>
       `${path} ${fieldSelector} ${labelSelector}`;
@@ -87,7 +91,29 @@ export class ResourceWatcher {
     return this.#loops.every(({ reflector }) => reflector.isSynced);
   }
 
+  /** The resource kinds whose objects may be out of date. */
+  get failures(): readonly WatchFailure[] {
+    return this.#loops.flatMap(({ resource, reflector: { failure } }) =>
+      failure === null ? [] : { kind: resourceName(resource.path), reason: failure },
+    );
+  }
+
+  /** The number of list and watch requests that have failed. */
+  get failureCount(): number {
+    return this.#loops.reduce((sum, { reflector }) => sum + reflector.failureCount, 0);
+  }
+
+  /** Starts the watches, and reports their failures as problems until `stop` is called. */
   start(): void {
+    const unwatch = this.#env.health.watch(() =>
+      this.failures.map(({ kind, reason }) =>
+        WATCH_FAILED.create(
+          `API server/${kind}`,
+          `failed to watch ${kind}, so this node does not follow changes to them: ${reason}`,
+        ),
+      ),
+    );
+    this.#aborter.signal.addEventListener('abort', unwatch);
     this.#runningLoops = Promise.all(this.#loops.map((loop) => this.#runLoop(loop)));
   }
 
@@ -107,10 +133,10 @@ export class ResourceWatcher {
         throw new Error(
           `internal error: no list or watch request is scheduled for ${resource.path}`,
         );
-      const nowMs = this.#clock.nowMs();
+      const nowMs = this.#env.clock.nowMs();
       const { signal } = this.#aborter;
       if (dueMs > nowMs) await delay(dueMs - nowMs, undefined, { signal }).catch(() => {});
-      const action = reflector.pollAction(this.#clock.nowMs());
+      const action = reflector.pollAction(this.#env.clock.nowMs());
       if (action === null) continue;
       try {
         await this.#perform(resource, action, reflector);
@@ -120,11 +146,13 @@ export class ResourceWatcher {
           resource.isOptional && error instanceof KubernetesApiError ? error.status : 0;
         // The API server checks permissions first, so it also returns 403 for a missing type.
         const isInstalled = status === 403 ? await this.#isInstalled(resource.path) : null;
-        const nowMs = this.#clock.nowMs();
+        const nowMs = this.#env.clock.nowMs();
         if (status === 404 || isInstalled === false) reflector.handleMissingKind(nowMs);
         else if (isInstalled) reflector.handleForbiddenKind(failureReason(error), nowMs);
         else reflector.handleFailure(failureReason(error), nowMs);
       }
+      // Log the problem now, because nothing reads the list before the router has started.
+      if (reflector.failure !== null) this.#env.health.list();
     }
   }
 
@@ -132,7 +160,7 @@ export class ResourceWatcher {
   #isInstalled(path: string): Promise<boolean | null> {
     const { signal } = this.#aborter;
     const client = {
-      requestJson: (call: KubernetesApiRequest) => this.#client.requestJson({ ...call, signal }),
+      requestJson: (call: KubernetesApiRequest) => this.client.requestJson({ ...call, signal }),
     };
     return listResources(client, path.slice(0, path.lastIndexOf('/'))).then(
       (resources) => resources.some(({ name }) => name === resourceName(path)),
@@ -152,7 +180,7 @@ export class ResourceWatcher {
     if (action.kind === 'list') {
       const query = new URLSearchParams({ ...selection, limit: `${PAGE_SIZE}` });
       if (action.continueToken !== '') query.set('continue', action.continueToken);
-      const value = await this.#client.requestJson({
+      const value = await this.client.requestJson({
         method: 'GET',
         path,
         query,
@@ -163,7 +191,7 @@ export class ResourceWatcher {
       const page = pageSchema.parse(value);
       const { resourceVersion, continue: continueToken = '' } = page.metadata;
       const items = page.items ?? [];
-      reflector.handlePage({ items, resourceVersion, continueToken }, this.#clock.nowMs());
+      reflector.handlePage({ items, resourceVersion, continueToken }, this.#env.clock.nowMs());
       return;
     }
     const query = new URLSearchParams({
@@ -173,7 +201,7 @@ export class ResourceWatcher {
       resourceVersion: action.resourceVersion,
       timeoutSeconds: `${WATCH_TIMEOUT_SECONDS}`,
     });
-    const response = await this.#client.openStream({
+    const response = await this.client.openStream({
       method: 'GET',
       path,
       query,
@@ -181,14 +209,14 @@ export class ResourceWatcher {
       timeoutMs: (WATCH_TIMEOUT_SECONDS + 30) * 1000,
       signal: this.#aborter.signal,
     });
-    reflector.handleWatchOpen(this.#clock.nowMs());
+    reflector.handleWatchOpen(this.#env.clock.nowMs());
     try {
       await this.#readEvents(response, reflector);
     } catch (error) {
       response.destroy();
       throw error;
     }
-    reflector.handleWatchEnd(this.#clock.nowMs());
+    reflector.handleWatchEnd(this.#env.clock.nowMs());
   }
 
   async #readEvents(response: IncomingMessage, reflector: Reflector): Promise<void> {
@@ -230,7 +258,6 @@ function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
     replaceAll: (objects) => forEachSink((sink) => sink.replaceAll(objects)),
     set: (object) => forEachSink((sink) => sink.set(object)),
     remove: (object) => forEachSink((sink) => sink.remove(object)),
-    setFailure: (reason) => forEachSink((sink) => sink.setFailure(reason)),
   };
 }
 

@@ -6,7 +6,6 @@
 
 import type { Env } from '../../../lib/core/env.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { createWarning } from '../../../lib/core/problem.js';
 import { truncateText } from '../../../lib/core/truncate-and-escape.js';
 import type { ReflectorSink } from '../client/reflector.js';
 import type {
@@ -35,7 +34,7 @@ const NAMESPACED: ReadonlySet<ClusterObjectKind> = new Set(['pods', 'policies'])
 
 /**
  * Maximum number of invalid objects to show in the status output. Additional invalid objects are
- * only counted and logged.
+ * only counted and logged. Policies are exempt, so that no other object can hide one.
  */
 const MAX_PROBLEMS = 1000;
 /**
@@ -53,26 +52,22 @@ export class ClusterObjectLoader {
   readonly #deps: ClusterObjectLoaderDeps;
   /**
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
-   * Holds at most MAX_PROBLEMS entries.
+   * Apart from policies, it holds at most MAX_PROBLEMS entries.
    */
   readonly #problems = new Map<string, ObjectProblem>();
-  readonly #watchFailures = new Map<ClusterObjectKind, string>();
 
   constructor(deps: ClusterObjectLoaderDeps) {
     this.#deps = deps;
   }
 
   problems(): readonly InvalidKubernetesObjectReport[] {
-    return [...this.#problems.values()].map(({ warning: _, ...report }) => report);
+    const sorted = [...this.#problems].sort(([a], [b]) => (a < b ? -1 : 1));
+    return sorted.map(([, { warning: _, ...report }]) => report);
   }
 
   /** Returns a warning for each policy that is ignored, or is not enforced exactly as written. */
   policyWarnings(): PolicyWarning[] {
     return [...this.#problems.values()].flatMap(({ warning }) => warning ?? []);
-  }
-
-  watchFailures(): readonly { readonly kind: string; readonly reason: string }[] {
-    return [...this.#watchFailures].map(([kind, reason]) => ({ kind, reason }));
   }
 
   sink<K extends ClusterObjectKind>(kind: K): ReflectorSink {
@@ -82,7 +77,6 @@ export class ClusterObjectLoader {
       replaceAll: (objects) => this.#replaceAll(kind, objects),
       set: (object) => this.#set(kind, object),
       remove: (object) => this.#remove(kind, object),
-      setFailure: (reason) => this.#setWatchFailure(kind, reason),
     };
   }
 
@@ -167,7 +161,7 @@ export class ClusterObjectLoader {
     const isKnown = before !== undefined && before.reason === problem.reason;
     if (isKnown) return true;
     this.#deps.counters.objectProblems += 1;
-    if (before !== undefined || this.#problems.size < MAX_PROBLEMS)
+    if (before !== undefined || problem.warning !== null || this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(key, problem);
     if (!shouldLog) return true;
     const { code } = problem;
@@ -193,22 +187,6 @@ export class ClusterObjectLoader {
       message: `${policyType.kind} ${objectName(raw)} ${state}: ${reason}`,
       isIgnored,
     };
-  }
-
-  #setWatchFailure(kind: ClusterObjectKind, reason: string | null): void {
-    if (reason === null) this.#watchFailures.delete(kind);
-    else {
-      this.#deps.counters.apiFailures += 1;
-      this.#watchFailures.set(kind, reason);
-    }
-    const problems = this.watchFailures().map((watch) =>
-      createWarning(
-        'watch-failed',
-        `policies/${watch.kind}`,
-        `network policies are not being updated: failed to watch ${watch.kind} on the API server: ${watch.reason}`,
-      ),
-    );
-    this.#deps.env.health.set('API server', problems);
   }
 }
 

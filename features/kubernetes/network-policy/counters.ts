@@ -14,8 +14,6 @@ export class NetworkPolicyCounters {
   repairs = 0;
   lostPackets = 0;
   malformedMessages = 0;
-  /** The number of list and watch requests to the API server that have failed. */
-  apiFailures = 0;
   /** The number of invalid Kubernetes objects that have been skipped or corrected since startup. */
   objectProblems = 0;
   /**

@@ -6,7 +6,7 @@
 
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
 import { buildLabelledSamples, type CollectorFactory } from '../../../lib/core/metrics.js';
-import { explainWhyNotEnforcing, type NetworkPolicyReport } from './status-report.js';
+import type { NetworkPolicyReport } from './status-report.js';
 
 /** Series that make the counter exist before the first connection is blocked. */
 const NOTHING_BLOCKED = ['tcp', 'udp'].map((protocol) => ({ protocol, port: 'other', count: 0 }));
@@ -41,10 +41,7 @@ export function registerPolicyMetrics(
     name: 'weavenpc_enforcing',
     help: 'Whether network policies are being enforced (1) or not (0).',
     registers,
-    collect: fromReport(
-      ({ phase, error, rules: { lastError } }) =>
-        explainWhyNotEnforcing({ phase, error, lastError }) === null,
-    ),
+    collect: fromReport(({ phase, error }) => phase === 'enforcing' && error === null),
   });
   new Gauge({
     name: 'weavenpc_pods_awaiting_policy',

@@ -8,12 +8,12 @@ import type { Cidr, Ip } from '../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
-import { createWarning } from '../../../lib/core/problem.js';
 import {
   HOST_RECORD_TYPE,
   MAX_RECORD_CONTENT_BYTES,
   type RecordPubSub,
 } from '../../../mesh/records/signed-record.js';
+import { POD_ADDRESSES_UNPUBLISHED } from '../problems.js';
 import { AddressReuseTracker, ownersOf } from './address-reuse-tracker.js';
 import { isSubjectToPolicies, namespacedName } from './compiler/cluster-objects.js';
 import type { ClusterState } from './compiler/cluster-state.js';
@@ -68,6 +68,14 @@ export class PodAddressExchange {
 
   constructor(deps: PodAddressExchangeDeps) {
     this.#deps = deps;
+    deps.env.health.watch(() => {
+      const count = this.#localPorts.length;
+      if (count === 0 || this.#published !== WITHDRAWN) return null;
+      return POD_ADDRESSES_UNPUBLISHED.create(
+        'policies',
+        `this node has too many pods (${count}) to publish their addresses, so policies on other nodes recognise a new pod only once its status shows its address`,
+      );
+    });
   }
 
   start(): void {
@@ -104,13 +112,7 @@ export class PodAddressExchange {
     this.#localPorts = ports ?? [];
     const uid = mesh.findPeer(mesh.localPeer)?.uid ?? 0n;
     const encoded = ports === null ? WITHDRAWN : encodePodPortsRecord({ uid, nodeName, ports });
-    const isTooLarge = encoded.length > MAX_RECORD_CONTENT_BYTES;
-    const text = `this node has too many pods (${ports?.length}) to publish their addresses, so policies on other nodes recognise a new pod only once its status shows its address`;
-    env.health.set(
-      'pod addresses',
-      isTooLarge ? createWarning('pod-addresses-unpublished', 'policies', text) : null,
-    );
-    const content = isTooLarge ? WITHDRAWN : encoded;
+    const content = encoded.length > MAX_RECORD_CONTENT_BYTES ? WITHDRAWN : encoded;
     if (equalBytes(content, this.#published)) return;
     this.#published = content;
     mesh.records.publish(HOST_RECORD_TYPE.podPorts, 0, content);

@@ -26,12 +26,13 @@ import { METRICS_CACHE_TTL_MS } from '../../../lib/api/limits.js';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
 import { cacheResult } from '../../../lib/core/cache-result.js';
 import type { Env } from '../../../lib/core/env.js';
+import { errorText } from '../../../lib/core/errors.js';
 import { type Cidr, type Ip, ipFromBytes } from '../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { collectFrom } from '../../../lib/core/metrics.js';
-import { createWarning } from '../../../lib/core/problem.js';
+import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
 import type { KubernetesApiRequest, KubernetesClient } from '../client/client.js';
-import type { WatchedResource } from '../client/resource-watcher.js';
+import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.js';
 import { ClusterObjectLoader } from './cluster-object-loader.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from './compiler/bridge-filter-table.js';
 import type { PodPort as PolicyPort } from './compiler/cluster-objects.js';
@@ -54,12 +55,12 @@ import { explainRequest } from './explain-request.js';
 import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
 import { PodAddressExchange, type PodAddressMesh } from './pod-address-exchange.js';
-import { type PolicyWarning, PolicyWarningReporter } from './policy-warning-reporter.js';
 import {
-  explainWhyNotEnforcing,
-  formatNetworkPolicyReport,
-  type NetworkPolicyReport,
-} from './status-report.js';
+  describePolicyWarnings,
+  type PolicyWarning,
+  PolicyWarningReporter,
+} from './policy-warning-reporter.js';
+import { formatNetworkPolicyReport, type NetworkPolicyReport } from './status-report.js';
 import { findUnenforcedPolicies } from './unenforced-policies.js';
 import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './watched-resources.js';
 
@@ -97,10 +98,9 @@ export interface PolicyHostServices {
 }
 
 /** The API server watch that supplies the cluster's objects. */
-export interface PolicyClusterWatch {
+export interface PolicyClusterWatch
+  extends Pick<ResourceWatcher, 'isSynced' | 'failures' | 'failureCount'> {
   readonly client: Pick<KubernetesClient, 'server' | 'requestJson'>;
-  /** Reports whether every watched resource kind has been listed. */
-  readonly isSynced: () => boolean;
 }
 
 export class PolicyService {
@@ -140,7 +140,6 @@ export class PolicyService {
   #wasSynced = false;
   /** Whether a new pod's port is waiting only for the hold-down of a reused address to end. */
   #hasHeldDownPorts = false;
-  #lastError: string | null = null;
 
   constructor(
     options: PolicyOptions,
@@ -182,6 +181,10 @@ export class PolicyService {
       onChange: () => this.#managedTables?.handleChange(),
       onRemoteReuse: (addresses) => this.#flushRemoteAddresses(addresses),
     });
+    env.health.watch(() => describePolicyWarnings(this.#policyWarnings()));
+    env.health.watch(() =>
+      this.#rulesError === null ? null : PROTECTION_FAILED.create('policies', this.#rulesError),
+    );
     const registry = new Registry();
     this.registerMetrics(registry);
     this.metrics = cacheResult(() => registry.metrics(), METRICS_CACHE_TTL_MS, clock);
@@ -198,7 +201,7 @@ export class PolicyService {
    */
   async start(host: PolicyHostServices, source: PolicyClusterWatch): Promise<void> {
     const { nodeName, bridge, allowMulticast, podSubnet } = this.#options;
-    const { log } = this.#env;
+    const { health, log } = this.#env;
     const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast, podSubnet });
     this.#host = host;
     this.#clusterWatch = source;
@@ -223,12 +226,12 @@ export class PolicyService {
             this.#counters.countApply(full);
             this.#enforcementDelays.observe(waitedMs / 1000);
           }
-          this.#setLastError(null);
           this.#handleApplied(state);
         },
-        onFailed: ({ code, error }) => {
+        onFailed: ({ code }) => {
           this.#counters.countFailure(code);
-          this.#setLastError(error);
+          // Log the problem now, because the retry may succeed before the list is read.
+          health.list();
         },
         onRepaired: ({ sinceMs }) => {
           this.#counters.repairs += 1;
@@ -262,20 +265,20 @@ export class PolicyService {
     if (await this.#checkIpvs()) this.#managedTables?.handleChange();
   }
 
-  /** Looks for policies of kinds that Weave Net does not enforce. Call this periodically. */
+  /**
+   * Looks for policies of kinds that Weave Net does not enforce. Call this periodically.
+   * @throws If a request fails. The result of the last scan is then kept.
+   */
   async scanUnenforcedPolicies(): Promise<void> {
     const client = this.#clusterWatch?.client;
     // Those kinds apply to the primary network, so they are not a secondary network's concern.
     if (client === undefined || this.#options.isSecondNetwork) return;
     const requestJson = (call: KubernetesApiRequest) =>
       client.requestJson({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
-    // During an API server outage, keep the last result. The watches report the outage.
-    this.#unenforcedPolicies = await findUnenforcedPolicies({ requestJson }).catch(
-      () => this.#unenforcedPolicies,
-    );
+    this.#unenforcedPolicies = await findUnenforcedPolicies({ requestJson });
   }
 
-  /** Reports the policies that are not enforced as written. Call this every second. */
+  /** Creates events for the policies that are not enforced as written. Call this every second. */
   async reportWarnings(): Promise<void> {
     if (this.#clusterWatch !== null)
       await this.#warnings.report(this.#policyWarnings(), this.#clusterWatch.client);
@@ -299,11 +302,10 @@ export class PolicyService {
    * message that explains why not.
    */
   fault(): string | null {
-    const [failure] = this.#loader.watchFailures();
-    return explainWhyNotEnforcing(
-      { ...this.#state(), lastError: this.#lastError },
-      failure?.reason,
-    );
+    const { phase, error } = this.#state();
+    if (error !== null || phase === 'enforcing') return error;
+    const [failure] = this.#clusterWatch?.failures ?? [];
+    return `the cluster state has not been synced yet${failure ? `: ${failure.reason}` : ''}`;
   }
 
   /** Returns the output of `weave status npc`. */
@@ -328,15 +330,17 @@ export class PolicyService {
     const context = { ...this.#options, cluster: this.#cluster, keepsPodSources };
     const [reply] = await Promise.all([
       explainRequest(context, this.#clusterWatch?.client, { from, to, port }),
-      this.scanUnenforcedPolicies(),
+      // The periodic scan reports failures.
+      this.scanUnenforcedPolicies().catch(() => {}),
     ]);
     const gaps = this.#policyWarnings().flatMap(({ isIgnored, message }) =>
       isIgnored ? message : [],
     );
     if (!this.#isSynced) gaps.unshift('this node has not read all policies from the API server');
-    else if (this.#loader.watchFailures().length > 0)
+    else if (this.#clusterWatch?.failures.length)
       gaps.unshift('this node cannot watch the API server, so its policies may be out of date');
-    if (this.#lastError !== null) gaps.unshift('this node failed to apply the current policies');
+    const { error } = this.#state();
+    if (error !== null) gaps.unshift(error);
     return qualifyVerdict(reply, gaps);
   }
 
@@ -349,7 +353,14 @@ export class PolicyService {
    * router is not allowed to list.
    */
   get #isSynced(): boolean {
-    return this.#clusterWatch?.isSynced() === true;
+    return this.#clusterWatch?.isSynced === true;
+  }
+
+  /** Why the last nftables transaction failed, or null if it succeeded. */
+  get #rulesError(): string | null {
+    const error = this.#managedTables?.lastError ?? null;
+    if (error === null) return null;
+    return `the network policy rules could not be applied: ${errorText(error)}`;
   }
 
   /** Schedules a recompilation of the rules after the cluster state has changed. */
@@ -422,15 +433,6 @@ export class PolicyService {
     return true;
   }
 
-  #setLastError(error: string | null): void {
-    this.#lastError = error;
-    const text = `network policies are out of date because their nftables rules failed to apply: ${error}`;
-    this.#env.health.set(
-      'network policy rules',
-      error === null ? null : createWarning('policy-rules-failed', 'policies', text),
-    );
-  }
-
   #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'error'> {
     return {
       phase:
@@ -440,7 +442,7 @@ export class PolicyService {
             ? 'starting'
             : 'waiting',
       settled: this.#managedTables?.isSettled ?? false,
-      error: this.#host?.network.policyProblem ?? null,
+      error: this.#host?.network.policyProblem ?? this.#rulesError,
     };
   }
 
@@ -461,15 +463,14 @@ export class PolicyService {
       },
       api: {
         server: this.#clusterWatch?.client.server ?? '',
-        failing: this.#loader.watchFailures(),
-        failures: counters.apiFailures,
+        failing: this.#clusterWatch?.failures ?? [],
+        failures: this.#clusterWatch?.failureCount ?? 0,
       },
       rules: {
         fullApplies: counters.fullApplies,
         changeApplies: counters.changeApplies,
         repairs: counters.repairs,
         failures: Object.fromEntries(counters.failures()),
-        lastError: this.#lastError,
       },
       problems: this.#loader.problems(),
       unenforced: this.#unenforcedPolicies.map(({ message }) => message),

@@ -8,9 +8,10 @@
 import { createHash } from 'node:crypto';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
-import { createWarning } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import { createEvent, type ObjectReference } from '../client/events.js';
+import { POLICY_NOT_ENFORCED } from '../problems.js';
 
 export interface PolicyWarning {
   /**
@@ -30,6 +31,19 @@ const REPEAT_MS = 15 * 60_000;
 const RETRY_MS = 60_000;
 const CONFLICT = 409;
 
+/** Returns problems for the first few warnings. Their order of arrival makes no difference. */
+export function describePolicyWarnings(warnings: readonly PolicyWarning[]): Problem[] {
+  const shown = warnings
+    .toSorted(
+      (a, b) => Number(b.isIgnored) - Number(a.isIgnored) || (a.message < b.message ? -1 : 1),
+    )
+    .slice(0, MAX_HEALTH_WARNINGS)
+    .map((warning) => POLICY_NOT_ENFORCED.create(`policies/${nameOf(warning)}`, warning.message));
+  const hidden = warnings.length - shown.length;
+  const summary = `${hidden} more network policies are not enforced as written`;
+  return hidden === 0 ? shown : [...shown, POLICY_NOT_ENFORCED.create('policies', summary)];
+}
+
 export class PolicyWarningReporter {
   readonly #nodeName: string;
   readonly #env: Env;
@@ -42,28 +56,12 @@ export class PolicyWarningReporter {
     this.#env = env;
   }
 
-  /** Replaces the health warnings, and sends at most one event. Call this every second. */
+  /** Sends at most one event. Call this every second. */
   async report(
     warnings: readonly PolicyWarning[],
     client: Pick<KubernetesClient, 'requestJson'>,
   ): Promise<void> {
-    const { health, clock, log } = this.#env;
-    const shown = warnings
-      .slice(0, MAX_HEALTH_WARNINGS)
-      .map(({ message }, index) =>
-        createWarning('policy-not-enforced', `policies/${index}`, message),
-      );
-    const hidden = warnings.length - shown.length;
-    if (hidden > 0)
-      shown.push(
-        createWarning(
-          'policy-not-enforced',
-          'policies',
-          `${hidden} more network policies are not enforced as written`,
-        ),
-      );
-    health.set('network policy objects', shown);
-
+    const { clock, log } = this.#env;
     const nowMs = clock.nowMs();
     const current = new Set(warnings.map(warningKey));
     for (const [key, sentMs] of this.#sentAtMs) {
@@ -95,3 +93,7 @@ export class PolicyWarningReporter {
 }
 
 const warningKey = ({ object, message }: PolicyWarning): string => `${object?.uid} ${message}`;
+
+/** Names the policy. A warning about an entire kind has only its message to identify it. */
+const nameOf = ({ object, message }: PolicyWarning): string =>
+  object === null ? message : `${object.kind} ${object.namespace}/${object.name}`;

@@ -1,4 +1,5 @@
 /** Defines the network policy status report, and formats it for `weave status npc`. */
+import type { WatchFailure } from '../client/resource-watcher.js';
 import type { BlockedConnectionCount } from './drop-log.js';
 
 export interface NetworkPolicyReport {
@@ -8,8 +9,8 @@ export interface NetworkPolicyReport {
   /** Whether the rules in the kernel match the current cluster state. */
   readonly settled: boolean;
   /**
-   * A message that describes a problem on this host which lets some packets bypass the network
-   * policies. Null if there is no such problem.
+   * Why some packets bypass the current policies on this host, such as a failed nftables
+   * transaction. Null if there is no such problem.
    */
   readonly error: string | null;
   /**
@@ -25,11 +26,8 @@ export interface NetworkPolicyReport {
   };
   readonly api: {
     readonly server: string;
-    /**
-     * The Kubernetes resource kinds that currently cannot be listed or watched, each with its error
-     * message.
-     */
-    readonly failing: readonly { readonly kind: string; readonly reason: string }[];
+    /** The Kubernetes resource kinds that currently cannot be listed or watched. */
+    readonly failing: readonly WatchFailure[];
     readonly failures: number;
   };
   readonly rules: {
@@ -37,8 +35,6 @@ export interface NetworkPolicyReport {
     readonly changeApplies: number;
     readonly repairs: number;
     readonly failures: Readonly<Record<string, number>>;
-    /** The error from the last run of nft, or null if it succeeded. */
-    readonly lastError: string | null;
   };
   /** The invalid Kubernetes objects that are currently being skipped or used with corrections. */
   readonly problems: readonly InvalidKubernetesObjectReport[];
@@ -96,7 +92,6 @@ export function formatNetworkPolicyReport(report: NetworkPolicyReport): string {
       `${report.closedPorts} local pods that the API server has not reported yet`,
     ]);
   }
-  if (rules.lastError !== null) rows.push(['Last error', rules.lastError]);
   if (lost.packets + lost.malformed > 0) {
     rows.push(['Lost', `${lost.packets} packets, ${lost.malformed} malformed messages`]);
   }
@@ -109,28 +104,8 @@ export function formatNetworkPolicyReport(report: NetworkPolicyReport): string {
   return lines.join('') + heading + shown.map((line) => `  ${line}`).join('');
 }
 
-/**
- * Checks whether network policies are being enforced. Returns null if they are, or otherwise a
- * message that explains why not.
- * @param apiError The error of a failing list or watch request, if there is one.
- */
-export function explainWhyNotEnforcing(
-  {
-    phase,
-    error: fault,
-    lastError,
-  }: Pick<NetworkPolicyReport, 'phase' | 'error'> & Pick<NetworkPolicyReport['rules'], 'lastError'>,
-  apiError?: string,
-): string | null {
-  if (fault !== null) return fault;
-  if (phase !== 'enforcing') {
-    return `the cluster state has not been synced yet${apiError === undefined ? '' : `: ${apiError}`}`;
-  }
-  return lastError === null ? null : `the network policy rules could not be applied: ${lastError}`;
-}
-
-function statusText({ phase, settled, error: fault }: NetworkPolicyReport): string {
-  if (fault !== null) return `NOT ENFORCING: ${fault}`;
+function statusText({ phase, settled, error }: NetworkPolicyReport): string {
+  if (error !== null) return `NOT ENFORCING: ${error}`;
   if (phase === 'enforcing') return settled ? 'enforcing' : 'enforcing, update pending';
   return 'waiting for the cluster state to sync; the previous rules remain in force';
 }

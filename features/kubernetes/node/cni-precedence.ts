@@ -9,6 +9,8 @@
 import * as z from 'zod';
 import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../../lib/api/cni-conflist.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { CNI_NOT_IN_USE } from '../problems.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;
 /** Matches CNI meta-plugins, which delegate to other CNI configurations such as Weave Net's. */
@@ -63,11 +65,15 @@ export const usesMultus = (files: readonly CniConfigFile[]): boolean =>
  * Cilium renames all other CNI configuration files.
  * Source: cilium daemon/cmd/cni/config.go.
  */
-export function getMultusDisabledWarning(files: readonly CniConfigFile[]): string | null {
+export function getMultusDisabledWarning(files: readonly CniConfigFile[]): Problem | null {
   const wasMultus = ({ name, text }: CniConfigFile): boolean =>
     name.endsWith('.cilium_bak') && /^multus/.test(firstPlugin(text) ?? '');
   if (usesMultus(files) || !files.some(wasMultus)) return null;
-  return 'Multus cannot attach pods because Cilium has disabled its CNI configuration; install Cilium with cni.exclusive=false';
+  return CNI_NOT_IN_USE.create(
+    'pods',
+    'Multus cannot attach pods because Cilium has disabled its CNI configuration',
+    'install Cilium with cni.exclusive=false',
+  );
 }
 
 /**

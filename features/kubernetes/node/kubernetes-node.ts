@@ -123,16 +123,15 @@ export class KubernetesNode {
    * the router restarts with a different peer name. Calling `stop` on the returned object cancels
    * the background tasks that this method starts.
    */
-  start(
-    router: NodeRouterServices,
-    { cni: pods, name, env: { scheduler } }: NodeStartDeps,
-  ): RouterFeature {
-    const membership = new MembershipFeature(this.#components, router);
-    const setup = new SetupFeature(this.#components, router);
+  start(router: NodeRouterServices, { cni: pods, name, env }: NodeStartDeps): RouterFeature {
+    // The features report their problems to this run's tracker, so that the problems end with it.
+    const components = { ...this.#components, env };
+    const membership = new MembershipFeature(components, router);
+    const setup = new SetupFeature(components, router);
     this.#runningFeatures = { membership, setup };
-    membership.start(name, scheduler);
-    this.#rollout.start(scheduler);
-    setup.start(pods, scheduler);
+    membership.start(name);
+    this.#rollout.start(env);
+    setup.start(pods);
     return {
       stop: async () => {
         this.#runningFeatures = null;

@@ -16,8 +16,9 @@ import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
 import type { Ip } from '../../../lib/core/ip.js';
-import { createFault, createWarning } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
+import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { type ClusterRecord, decodeClusterRecord, type NodeUids } from './cluster-record.js';
@@ -55,7 +56,7 @@ export interface ClusterMembershipDeps {
    * this node's peer name, and `configMapUid` is the ConfigMap's UID.
    */
   readonly onListed: (peer: string, configMapUid: string) => void;
-  readonly env: Pick<Env, 'clock' | 'random' | 'log' | 'health'>;
+  readonly env: Pick<Env, 'clock' | 'random' | 'log'>;
 }
 
 /**
@@ -71,7 +72,7 @@ const MAX_NAMED_NODES = 5;
 export class ClusterMembershipController {
   readonly #options: ClusterMembershipOptions;
   readonly #deps: ClusterMembershipDeps;
-  readonly #nodes: NodeList;
+  readonly #nodes = new NodeList(() => this.#nodesChanged());
   /**
    * The Kubernetes resources that this controller needs. The caller must start watching them before
    * it calls `peers`.
@@ -95,14 +96,6 @@ export class ClusterMembershipController {
   constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
     this.#options = options;
     this.#deps = deps;
-    const { log } = deps.env;
-    this.#nodes = new NodeList({
-      onChange: () => this.#nodesChanged(),
-      onFailure: (reason) => {
-        if (reason === null) log.info("watching the cluster's nodes");
-        else log.warn('failed to watch nodes; the node list may be stale', { error: reason });
-      },
-    });
     this.watchedResources = [{ path: NODES_PATH, sink: this.#nodes }];
   }
 
@@ -142,7 +135,7 @@ export class ClusterMembershipController {
   checkOwnNode(): void {
     if (!this.#nodes.isComplete) return;
     const { nodeName } = this.#options;
-    const { clock, health } = this.#deps.env;
+    const { clock } = this.#deps.env;
     const node = this.nodeWithOwnName();
     this.#isNodeLocal = node !== undefined && this.#describesThisMachine(node);
     if (this.#isNodeLocal) this.#ownNodeUid = node?.uid;
@@ -152,14 +145,19 @@ export class ClusterMembershipController {
     if (!this.#isNodeLocal) nodes.delete(nodeName);
     this.#reclaimer.handleNodes(nodes, clock.nowMs());
     this.#armTimer();
-    const hasAddresses = node !== undefined && node.families.length > 0;
-    const problem = createFault(
-      'node-replaced',
+  }
+
+  /** Returns a problem if the Node with this node's name describes another machine. */
+  findReplacementProblem(): Problem | null {
+    const node = this.nodeWithOwnName();
+    if (!node?.families.length || this.ownNode() !== undefined) return null;
+    const evidence = this.#isNodeLocal
+      ? "another machine's router has registered under it"
+      : `this machine does not have its address ${node.internalIps.join(' or ')}`;
+    return NODE_REPLACED.create(
       'membership',
-      `the Node "${nodeName}" belongs to another machine, so this one no longer counts as part of the cluster`,
-      "shut this machine down; if it is the right one, shut the other one down, and then delete this node's Weave Net pod",
+      `this machine no longer counts as the Node "${this.#options.nodeName}", because ${evidence}`,
     );
-    health.set('own Node', hasAddresses && this.ownNode() === undefined ? problem : null);
   }
 
   #describesThisMachine({ uid, internalIps, families }: NodeState): boolean {
@@ -265,16 +263,17 @@ export class ClusterMembershipController {
    * Removes the peers of deleted Kubernetes nodes from the mesh. Only one node in the cluster
    * performs these removals. On all other nodes, this method changes nothing.
    * @param rotate Changes the network password and removes the given peers.
+   * @returns A problem if deleted nodes cannot be removed.
    */
   async removeDeletedNodes(
     members: Membership,
     rotate: (removedPeers: readonly string[]) => Promise<void>,
-  ): Promise<void> {
+  ): Promise<Problem | null> {
     const { api } = this.#deps;
-    const { clock, log, health } = this.#deps.env;
+    const { clock, log } = this.#deps.env;
     const deletedNodes = this.#deletedNodeTracker;
     const reclaim = this.#reclaimer;
-    if (deletedNodes === null || reclaim === null || this.ownNode() === undefined) return;
+    if (deletedNodes === null || reclaim === null || this.ownNode() === undefined) return null;
     const snapshotOf = (record: ClusterRecord, nodes: NodeUids): ClusterMembershipSnapshot => ({
       record,
       nodes,
@@ -284,39 +283,35 @@ export class ClusterMembershipController {
     });
     let view = snapshotOf(reclaim.record, this.#nodes.uids);
     let due = deletedNodes.peersToRemove(view, clock.nowMs());
-    if (due.length > 0) {
+    if (due.length === 0) return null;
+    const warn = (reason: string, fix?: string): Problem => {
+      const nodes = formatNodeNames(due.map(({ node }) => node));
+      const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
+      return DELETED_NODES_ADMITTED.create('membership', text, fix);
+    };
+    try {
       // The cached record may be minutes old, and a machine may have registered again since then.
       view = snapshotOf(decodeClusterRecord(await api.peekRecord()), this.#nodes.uids);
       due = deletedNodes.peersToRemove(view, clock.nowMs());
-    }
-    const warn = (reason: string | null): void => {
-      const nodes = formatNodeNames(due.map(({ node }) => node));
-      const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
-      health.set(
-        'deleted nodes',
-        reason === null ? null : createWarning('deleted-nodes-admitted', 'membership', text),
-      );
-    };
-    if (due.length === 0) return warn(null);
-    const uncertified = listUncertifiedNodes(view);
-    if (uncertified.length > 0) {
-      return warn(
-        `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)}); upgrade, repair or delete those nodes`,
-      );
-    }
-    // Confirm each deletion with the API server, because the node list may be stale.
-    const uids = await Promise.all(due.map(({ node }) => api.nodeUid(node)));
-    const removed = due.filter(({ node }, index) => uids[index] === (view.nodes.get(node) ?? null));
-    if (removed.length === 0) return warn(null);
-    try {
-      await rotate(removed.map(({ peer }) => peer));
+      const uncertified = listUncertifiedNodes(view);
+      if (due.length > 0 && uncertified.length > 0) {
+        return warn(
+          `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)})`,
+          'upgrade or repair those nodes, or delete them if they no longer exist',
+        );
+      }
+      // Confirm each deletion with the API server, because the node list may be stale.
+      const uids = await Promise.all(due.map(({ node }) => api.nodeUid(node)));
+      due = due.filter(({ node }, index) => uids[index] === (view.nodes.get(node) ?? null));
+      if (due.length === 0) return null;
+      await rotate(due.map(({ peer }) => peer));
     } catch (error) {
       return warn(errorText(error));
     }
     deletedNodes.handleRemoved(clock.nowMs());
-    const nodes = removed.map(({ node }) => node).join(' ');
+    const nodes = due.map(({ node }) => node).join(' ');
     log.info('removed deleted nodes from the network and rotated the password', { nodes });
-    warn(null);
+    return null;
   }
 
   #nodesChanged(): void {

@@ -3,14 +3,14 @@
  * this node in the `weave-net` ConfigMap, removes deleted nodes, and follows the password Secret.
  */
 
-import type { Scheduler } from '../../../lib/core/io/scheduler.js';
 import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { NodeComponents } from './node-components.js';
+import type { RunningComponents } from './node-components.js';
 import { createNodeMembership, type RouterMembershipOperations } from './node-membership.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import type { NodeRouterServices } from './router-services.js';
 import { cachePassword, hasCachedPassword } from './wait-for-password.js';
+import { watchCheck } from './watch-check.js';
 
 const MEMBERS_INTERVAL_MS = 10_000;
 const PASSWORD_INTERVAL_MS = 1_000;
@@ -18,7 +18,7 @@ const PASSWORD_INTERVAL_MS = 1_000;
 const REPORT_WAIT_MS = 500;
 
 type MembershipComponents = Pick<
-  NodeComponents,
+  RunningComponents,
   'api' | 'kubernetes' | 'membership' | 'processEnv' | 'env'
 >;
 
@@ -51,17 +51,21 @@ export class MembershipFeature {
       });
   }
 
-  start(name: PeerName, scheduler: Scheduler): void {
-    const { membership } = this.#components;
+  start(name: PeerName): void {
+    const { membership, env } = this.#components;
+    const { health, scheduler } = env;
     const members = this.#members;
     membership.join(formatPeerName(name), this.#router.peers, members);
     scheduler.every(MEMBERS_INTERVAL_MS, 'check own Node', () => membership.checkOwnNode());
+    health.watch(() => membership.findReplacementProblem());
     if (members === null) return;
-    scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', () =>
+    health.watch(() => this.#permittedPasswordSync?.problem ?? null);
+    const removeDeletedNodes = watchCheck(health, 'remove deleted nodes', () =>
       membership.removeDeletedNodes(members, (deleted) =>
         this.#requirePasswordSync().rotate(deleted),
       ),
     );
+    scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', removeDeletedNodes);
     scheduler.every(PASSWORD_INTERVAL_MS, 'password Secret sync', async () => {
       await this.#permittedPasswordSync?.poll();
     });

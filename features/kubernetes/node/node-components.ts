@@ -40,3 +40,6 @@ export interface NodeComponents extends NodeDeps {
    */
   readonly environmentVariables: Environment;
 }
+
+/** The components during one run of the router, with that run's health tracker and scheduler. */
+export type RunningComponents = NodeComponents & { readonly env: Env };

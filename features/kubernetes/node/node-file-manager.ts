@@ -26,8 +26,10 @@ import { DurableFile } from '../../../lib/core/io/durable-file.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
+import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../problems.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
 import { CniPluginDirectory } from './cni-plugin-directory.js';
 import {
@@ -153,7 +155,7 @@ export class NodeFileManager {
    * it. This is idempotent. Returns a warning if Multus is installed but disabled, or null
    * otherwise.
    */
-  async installForMultus(): Promise<string | null> {
+  async installForMultus(): Promise<Problem | null> {
     const files = await this.#configs();
     if (!usesMultus(files)) return getMultusDisabledWarning(files);
     createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
@@ -217,13 +219,10 @@ export class NodeFileManager {
    * Returns a warning if settings have no effect because of edits to the CNI configuration file, or
    * null otherwise.
    */
-  async conflistProblems(): Promise<string | null> {
+  async conflistProblems(): Promise<Problem | null> {
     const text = await this.#readConflist();
     const problems = text === null ? null : findConflistProblems(text, this.#options);
-    return (
-      problems &&
-      `${problems}. Correct the file, or delete it and restart this node's Weave Net pod`
-    );
+    return problems === null ? null : CNI_CONFIG_EDITED.create('pods', problems);
   }
 
   async #readConflist(): Promise<string | null> {
@@ -231,18 +230,25 @@ export class NodeFileManager {
   }
 
   /**
-   * Checks whether the container runtime will attach new pods to Weave Net. Returns a message that
-   * explains the problem if it won't. Returns null if it will, or if node setup has not finished
-   * yet.
+   * Returns a problem if the container runtime will not attach new pods to Weave Net. Returns null
+   * if it will, or if node setup has not finished yet.
    */
-  async precedenceProblem(): Promise<string | null> {
+  async precedenceProblem(): Promise<Problem | null> {
     if (!existsSync(this.#configuredMarkerPath)) return null;
+    const describe = (reason: string, fix: string): Problem =>
+      CNI_NOT_IN_USE.create('pods', `new pods will not use Weave Net: ${reason}`, fix);
     if (!existsSync(this.#conflistPath)) {
-      return `the CNI configuration file ${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
+      return describe(
+        `the CNI configuration file ${CONFLIST_FILE} was deleted`,
+        "restart this node's Weave Net pod to recreate it",
+      );
     }
     const found = findOverridingCniConfig(await this.#configs());
     if (found === null) return null;
-    return `the container runtime uses ${found} from another network plugin instead of ${CONFLIST_FILE}; remove that file, and delete the pods that were started with it`;
+    return describe(
+      `the container runtime uses ${found} from another network plugin instead of ${CONFLIST_FILE}`,
+      'if the cluster no longer uses that plugin, remove that file, and delete the pods that were started with it',
+    );
   }
 
   /**

@@ -87,26 +87,17 @@ export interface NodeState {
   readonly podCidrs: readonly string[];
 }
 
-export interface NodeListEvents {
-  /** Called when a node is added, removed or recreated, or its addresses change. */
-  onChange(): void;
-  /**
-   * Called with an error message when watching the nodes fails, so the list may be out of date.
-   * Called with null when the watch has recovered.
-   */
-  onFailure(reason: string | null): void;
-}
-
 export class NodeList implements ReflectorSink {
-  readonly #events: NodeListEvents;
+  readonly #onChange: () => void;
   /**
    * The cluster's nodes, keyed by node name. The size is limited by the reflector's MAX_OBJECTS.
    */
   #nodes = new Map<string, KnownNode>();
   #isComplete = false;
 
-  constructor(events: NodeListEvents) {
-    this.#events = events;
+  /** @param onChange Called when a node is added, removed or recreated, or its addresses change. */
+  constructor(onChange: () => void) {
+    this.#onChange = onChange;
   }
 
   /** Whether the initial list of nodes has been received. */
@@ -178,21 +169,17 @@ export class NodeList implements ReflectorSink {
     for (const object of objects) this.#upsert(object);
     const isFirst = !this.#isComplete;
     this.#isComplete = true;
-    if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#events.onChange();
+    if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#onChange();
   }
 
   /** Adds or updates a node. Routine status updates don't trigger `onChange`. */
   set(object: unknown): void {
-    if (this.#upsert(object)) this.#events.onChange();
+    if (this.#upsert(object)) this.#onChange();
   }
 
   remove(object: unknown): void {
     const parsed = nodeSchema.safeParse(object);
-    if (parsed.success && this.#nodes.delete(parsed.data.metadata.name)) this.#events.onChange();
-  }
-
-  setFailure(reason: string | null): void {
-    this.#events.onFailure(reason);
+    if (parsed.success && this.#nodes.delete(parsed.data.metadata.name)) this.#onChange();
   }
 
   /**

@@ -18,8 +18,11 @@
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
-import { createWarning } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../lib/core/problems.js';
+import { CNI_NOT_IN_USE } from '../problems.js';
 import type { NodeState } from './node-list.js';
+import type { NodeCheck } from './watch-check.js';
 
 export interface NodeMaintenanceDeps {
   readonly host: {
@@ -27,19 +30,15 @@ export interface NodeMaintenanceDeps {
     missingFiles(): Promise<readonly string[]>;
     /** Restores the missing CNI files. */
     restoreFiles(): Promise<void>;
-    /**
-     * Checks whether the container runtime will attach new pods to Weave Net. Returns a message
-     * that explains the problem if it won't. Returns null if it will, or if node setup has not
-     * finished yet.
-     */
-    precedenceProblem(): Promise<string | null>;
+    /** Returns a problem if the container runtime will not attach new pods to Weave Net. */
+    precedenceProblem(): Promise<Problem | null>;
     /**
      * Returns the name of an invalid CNI configuration file that sorts before Weave Net's file, or
      * null if there is none.
      */
     invalidConfig(): Promise<string | null>;
     /** Returns a warning if edits to the CNI configuration disable a setting, or null otherwise. */
-    conflistProblems(): Promise<string | null>;
+    conflistProblems(): Promise<Problem | null>;
     /**
      * Reads the saved list of addresses (in CIDR notation) that the router has assigned to the
      * bridge. The list includes addresses from before the router last restarted.
@@ -65,7 +64,7 @@ export interface NodeMaintenanceDeps {
   };
   /** The addresses (in CIDR notation) that were assigned to the bridge during node setup. */
   readonly exposedCidrs: readonly string[];
-  readonly env: Pick<Env, 'health' | 'log'>;
+  readonly env: Pick<Env, 'log'>;
 }
 
 export class NodeMaintenance {
@@ -78,87 +77,55 @@ export class NodeMaintenance {
     this.#deps = deps;
   }
 
-  /**
-   * The periodic checks to schedule, keyed by task name. A check's promise rejects if the check
-   * fails.
-   */
-  readonly checks: Readonly<Record<string, () => Promise<void>>> = {
-    'check CNI files': () => this.#checkFiles(),
-    'check the CNI configuration': () => this.#checkConflist(),
+  /** The periodic checks to schedule, keyed by what they do. */
+  readonly checks: Readonly<Record<string, NodeCheck>> = {
+    'maintain the CNI files': () => this.#checkFiles(),
+    'check the CNI configuration': () => this.#deps.host.conflistProblems(),
     'check the container runtime': () => this.#checkRuntime(),
     'check the Node object': () => this.#checkNodeObject(),
     'remove old bridge addresses': () => this.#checkAddresses(),
   };
 
-  async #checkFiles(): Promise<void> {
+  async #checkFiles(): Promise<Problem | null> {
     const { host, env } = this.#deps;
-    let problem: string | null;
-    try {
-      const missing = (await host.missingFiles()).join(', ');
-      // Restore files only if they were missing in two consecutive checks. This avoids interfering
-      // with a manual uninstall that is in progress.
-      if (missing !== '' && missing === this.#previouslyMissing) {
-        await host.restoreFiles();
-        env.log.warn('restored CNI files that other software had deleted', {
-          missing,
-        });
-      }
-      this.#previouslyMissing = missing;
-      problem = await host.precedenceProblem();
-    } catch (error) {
-      problem = `failed to restore the missing CNI files: ${errorText(error)}`;
+    const missing = (await host.missingFiles()).join(', ');
+    // Restore files only if they were missing in two consecutive checks. This avoids interfering
+    // with a manual uninstall that is in progress.
+    if (missing !== '' && missing === this.#previouslyMissing) {
+      await host.restoreFiles();
+      env.log.warn('restored CNI files that other software had deleted', { missing });
     }
-    env.health.set(
-      'network of new pods',
-      problem === null
-        ? null
-        : createWarning('cni-not-in-use', 'pods', `new pods will not use Weave Net: ${problem}`),
-    );
+    this.#previouslyMissing = missing;
+    return await host.precedenceProblem();
   }
 
-  async #checkConflist(): Promise<void> {
-    const { host, env } = this.#deps;
-    const text = await host.conflistProblems();
-    env.health.set(
-      'CNI configuration',
-      text === null ? null : createWarning('cni-config-edited', 'pods', text),
-    );
-  }
-
-  async #checkRuntime(): Promise<void> {
-    const { cluster, host, env } = this.#deps;
+  async #checkRuntime(): Promise<Problem | null> {
+    const { cluster, host } = this.#deps;
     const reason = cluster.node()?.runtimeError ?? null;
     // Warn only on the second consecutive failure. The container runtime may have just recovered,
     // and the kubelet takes up to ten seconds to report a recovery.
     const isPersistent = reason !== null && this.#wasRuntimeFailing;
     this.#wasRuntimeFailing = reason !== null;
-    if (!isPersistent) {
-      env.health.set('container runtime', null);
-      return;
-    }
+    if (!isPersistent) return null;
     const invalid = await host.invalidConfig();
     const text = `pods cannot start because the container runtime has not loaded this node's network configuration (${reason})`;
     const fix =
       invalid === null
         ? 'restart the runtime, for example with "systemctl restart containerd"'
-        : `remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
-    env.health.set('container runtime', createWarning('cni-not-loaded', 'pods', text, fix));
+        : `correct the invalid file ${invalid}, or move it out of the directory that contains 10-weave.conflist`;
+    return CNI_NOT_IN_USE.create('pods/runtime', text, fix);
   }
 
-  async #checkNodeObject(): Promise<void> {
+  async #checkNodeObject(): Promise<Problem | null> {
     const { cluster, router, exposedCidrs, env } = this.#deps;
     const node = cluster.node();
-    if (node === undefined) return;
+    if (node === undefined) return null;
     const [address = ''] = exposedCidrs[0]?.split('/') ?? [];
     const isPublished = node.bridgeAddress === address;
     const reason =
       node.networkUnavailableReason ??
       (isPublished ? null : 'the bridge address annotation is missing');
-    if (reason === null) {
-      env.health.set('Node object', null);
-      return;
-    }
-    if ((await router.notReadyReason()) !== null) return;
+    if (reason === null || (await router.notReadyReason()) !== null) return null;
     try {
       await cluster.networkAvailable(address);
     } catch (error) {
@@ -168,11 +135,9 @@ export class NodeMaintenance {
       const text = `failed to update this node's Node object, so ${effect}: ${errorText(error)}`;
       // The pod's token names the UID of the Node for which it was issued.
       const fix = 'if the Node was recreated, delete this Weave Net pod to renew its token';
-      env.health.set('Node object', createWarning('node-not-updated', 'pods', text, fix));
-      throw error;
+      return OPERATION_FAILED.create('pods/Node object', text, fix);
     }
-    env.health.set('Node object', null);
-    if (reason === this.#previousReason) return;
+    if (reason === this.#previousReason) return null;
     this.#previousReason = reason;
     const remedy =
       'if this keeps happening, run the cloud controller with --configure-cloud-routes=false';
@@ -180,9 +145,10 @@ export class NodeMaintenance {
       reason,
       remedy,
     });
+    return null;
   }
 
-  async #checkAddresses(): Promise<void> {
+  async #checkAddresses(): Promise<null> {
     const { host, router, exposedCidrs, env } = this.#deps;
     const stored = await host.bridgeAddresses();
     const former = stored.filter((cidr) => !exposedCidrs.includes(cidr));
@@ -196,6 +162,7 @@ export class NodeMaintenance {
     }
     const now = [...exposedCidrs, ...stillNeeded];
     if (now.join() !== stored.join()) await host.saveBridgeAddresses(now);
+    return null;
   }
 }
 

@@ -19,14 +19,11 @@
  */
 
 import type { Env } from '../../../lib/core/env.js';
-import { errorCode, errorText, RequestError } from '../../../lib/core/errors.js';
-import {
-  createFault,
-  createWarning,
-  formatProblem,
-  type Problem,
-} from '../../../lib/core/problem.js';
+import { errorText, RequestError } from '../../../lib/core/errors.js';
+import { formatProblem, type Problem } from '../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import type { PasswordSecret } from '../options.js';
+import { SECRET_MISSING, SECRET_OUTDATED } from '../problems.js';
 import {
   adviseRecreatingSecret,
   type RotationNote,
@@ -78,8 +75,6 @@ const REPAIR_TIMEOUT_MS = 60_000;
  */
 const REFRESH_INTERVAL = { perNodeMs: 100, minMs: 1_000 } as const;
 
-const HEALTH_KEY = 'password Secret';
-
 /**
  * The result of comparing the password in the Secret with the one that this node's network uses.
  */
@@ -117,7 +112,7 @@ export interface PasswordSyncDeps {
   /** Saves the current password for the next start of the router in this pod. */
   readonly cachePassword: (password: string) => Promise<void>;
   readonly nodeCount: () => number;
-  readonly env: Pick<Env, 'clock' | 'log' | 'health'> & {
+  readonly env: Pick<Env, 'clock' | 'log'> & {
     readonly random: Pick<Env['random'], 'float'>;
   };
 }
@@ -134,7 +129,10 @@ export class PasswordSecretSync {
   #nextConnectionCheckMs = 0;
   /** When the next status report may cause a read. It is Infinity during such a read. */
   #nextRefreshMs = 0;
-  #isSecretMissing = false;
+  /** The result of the last successful read, or null before the first one. */
+  #state: SecretState | null = null;
+  /** The error of the last sync, or null if it succeeded. */
+  #lastError: string | null = null;
   #isRefusedByPeers = false;
   /** The number of consecutive urgent reads of the Secret. It determines the backoff delay. */
   #urgentReadCount = 0;
@@ -167,6 +165,29 @@ export class PasswordSecretSync {
     return `${namespace}/${name}`;
   }
 
+  get problem(): Problem | null {
+    if (this.#lastError !== null) {
+      const text = `failed to sync the network password with the Secret ${this.secretName}: ${this.#lastError}`;
+      return OPERATION_FAILED.create('membership/Secret', text);
+    }
+    const isLost = this.#passwordLostSinceMs !== null || this.#state === 'unused';
+    if (this.#deps.members.isAdmin || !isLost) return this.#findUnusableSecret(this.#state);
+    return SECRET_OUTDATED.create(
+      'membership',
+      `neither this node nor the Secret ${this.secretName} has the current network password, so new nodes cannot join`,
+      // A forced rotation disconnects the hosts outside the cluster, so it is the last resort.
+      this.#isRepairOverdue
+        ? "copy it into the Secret from the host that changed it; if no host has it any more, run 'weave password rotate --force' on one node, after which hosts outside the cluster must join again"
+        : SECRET_OUTDATED.advice,
+    );
+  }
+
+  /** Whether the other nodes have had enough time to store the current password in the Secret. */
+  get #isRepairOverdue(): boolean {
+    const lostForMs = this.#deps.env.clock.nowMs() - (this.#passwordLostSinceMs ?? Infinity);
+    return lostForMs >= REPAIR_TIMEOUT_MS;
+  }
+
   /**
    * Syncs the network password with the Secret if the next read is due. Call this about once a
    * second.
@@ -188,14 +209,10 @@ export class PasswordSecretSync {
   }
 
   async #sync(): Promise<void> {
-    const { log } = this.#deps.env;
     await this.#runExclusively(async () => {
-      try {
-        await this.#reconcile(await this.#read());
-      } catch (error) {
-        // Log only at debug level, because API server outages already raise their own warning.
-        log.debug('failed to sync the password Secret', { code: errorCode(error) });
-      }
+      this.#lastError = await this.#read()
+        .then((reading) => this.#reconcile(reading))
+        .then(() => null, errorText);
       this.#scheduleRoutineRead();
     });
   }
@@ -241,15 +258,13 @@ export class PasswordSecretSync {
 
   /** Returns the reason why this node must not rotate the password now, or null if it may. */
   #findRotationObstacle(state: SecretState, isForced: boolean): string | null {
-    const { members, env } = this.#deps;
     if (state === 'unknown') return 'another rotation is in progress; try again in a minute';
-    if (state === 'other-network') return formatProblem(this.#otherNetworkWarning);
-    if (state === 'missing') return formatProblem(this.#missingSecretFault);
+    const unusable = this.#findUnusableSecret(state);
+    if (unusable !== null) return formatProblem(unusable);
     if (state === 'unused') {
       return `the Secret ${this.secretName} is missing or does not supply this node's password; store the password in it`;
     }
-    const lostForMs = env.clock.nowMs() - (this.#passwordLostSinceMs ?? Infinity);
-    if (members.isAdmin || isForced || lostForMs >= REPAIR_TIMEOUT_MS) return null;
+    if (this.#deps.members.isAdmin || isForced || this.#isRepairOverdue) return null;
     return `this node is waiting for another node to store the current password in the Secret ${this.secretName}`;
   }
 
@@ -274,7 +289,7 @@ export class PasswordSecretSync {
     const { members, readSecret, env } = this.#deps;
     const stored = await readSecret();
     const state = this.#classify(stored);
-    this.#isSecretMissing = state === 'missing';
+    this.#state = state;
     const isLost = !members.isAdmin && (state === 'retired' || state === 'empty');
     this.#passwordLostSinceMs = isLost ? (this.#passwordLostSinceMs ?? env.clock.nowMs()) : null;
     if (state !== 'unknown') this.#awaitedPassword = null;
@@ -296,7 +311,6 @@ export class PasswordSecretSync {
   async #reconcile(reading: SecretReading): Promise<void> {
     const { members, writeSecret, env } = this.#deps;
     const { state, password, rotation } = reading;
-    env.health.set(HEALTH_KEY, this.#warningFor(state));
     const current = members.password();
     if (state === 'unknown') await this.#handleUnknownPassword(reading);
     else if (state === 'current') {
@@ -306,9 +320,9 @@ export class PasswordSecretSync {
       if (rotation?.previousCaKey != null && members.hasSnapshot) await writeSecret(password, null);
     } else if ((state === 'retired' || state === 'empty') && current !== null) {
       const isStored = await writeSecret(current, null).catch((error: unknown) => {
-        const text = `the Secret ${this.secretName} lacks the current network password, so new nodes cannot join, and updating it failed: ${errorText(error)}`;
-        env.health.set(HEALTH_KEY, createWarning('secret-update-failed', 'membership', text));
-        return false;
+        throw new Error(
+          `it lacks the current password, so new nodes cannot join, and updating it failed: ${errorText(error)}`,
+        );
       });
       if (isStored) env.log.info('restored the network password in its Secret', { before: state });
     }
@@ -357,31 +371,14 @@ export class PasswordSecretSync {
     await cachePassword(password);
   }
 
-  #warningFor(state: SecretState): Problem | null {
-    const { members } = this.#deps;
-    if (state === 'other-network') return this.#otherNetworkWarning;
-    if (state === 'missing') return this.#missingSecretFault;
-    if (members.isAdmin || state === 'current' || state === 'unknown') return null;
-    return createWarning(
-      'secret-outdated',
-      'membership',
-      `neither this node nor the Secret ${this.secretName} has the current network password, so new nodes cannot join`,
-      "copy it into the Secret from the host that changed it, or run 'weave password rotate --force' on one node",
-    );
-  }
-
-  get #missingSecretFault(): Problem {
-    return createFault(
-      'secret-missing',
-      'membership',
-      `the Secret ${this.secretName} does not exist, so new nodes cannot join and deleted nodes keep their access`,
-      adviseRecreatingSecret(this.#deps.secret),
-    );
-  }
-
-  get #otherNetworkWarning(): Problem {
-    return createWarning(
-      'secret-other-network',
+  /** Returns a problem if the Secret is in a state that only an operator can repair. */
+  #findUnusableSecret(state: SecretState | null): Problem | null {
+    if (state === 'missing') {
+      const text = `the Secret ${this.secretName} does not exist, so new nodes cannot join and deleted nodes keep their access`;
+      return SECRET_MISSING.create('membership', text, adviseRecreatingSecret(this.#deps.secret));
+    }
+    if (state !== 'other-network') return null;
+    return SECRET_OUTDATED.create(
       'membership',
       `the Secret ${this.secretName} contains the password of another network`,
       'restore the previous password, or restart all Weave Net pods at the same time to use the new one',
@@ -389,10 +386,10 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Schedules an early read of the Secret if it is missing, if this node lacks the password, or if
-   * a peer appears to use a different CA key. A removed host could trigger these reads on purpose.
-   * They therefore back off exponentially, and the node trusts only the Secret's contents, never
-   * the peer's claim.
+   * Schedules an early read of the Secret if it is missing, if the last sync failed, if this node
+   * lacks the password, or if a peer appears to use a different CA key. A removed host could
+   * trigger these reads on purpose. They therefore back off exponentially, and the node trusts only
+   * the Secret's contents, never the peer's claim.
    */
   #scheduleUrgentRead(nowMs: number): void {
     const { members } = this.#deps;
@@ -407,7 +404,8 @@ export class PasswordSecretSync {
     }
     const isInSync = members.isAdmin && members.password() === this.#confirmedPassword;
     const hasNewPassword = !isInSync && this.#urgentReadCount === 0;
-    if (members.isAdmin && !this.#isRefusedByPeers && !hasNewPassword && !this.#isSecretMissing) {
+    const isFailing = this.#state === 'missing' || this.#lastError !== null;
+    if (members.isAdmin && !this.#isRefusedByPeers && !hasNewPassword && !isFailing) {
       if (isInSync) this.#urgentReadCount = 0;
     } else if (!this.#isUrgentReadScheduled) {
       this.#isUrgentReadScheduled = true;

@@ -14,8 +14,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
-import { createWarning } from '../../../lib/core/problem.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
+import { UPDATE_BLOCKED } from '../problems.js';
 import { POD_LABEL } from './cluster-api.js';
 import { findShortages } from './node-capacity.js';
 import {
@@ -31,7 +32,9 @@ const SUCCESSOR_WAIT_MS = 2_000;
 const SUCCESSOR_POLL_MS = 200;
 /** How long to wait before checking again whether a blocked update can continue. */
 const BLOCKED_RETRY_MS = 5_000;
-const HEALTH_KEY = 'rolling update';
+
+const describeBlock = (reason: string, fix?: string): Problem =>
+  UPDATE_BLOCKED.create('router', `the update of this node is blocked: ${reason}`, fix);
 
 export interface RolloutOptions {
   readonly nodeName: string;
@@ -54,18 +57,15 @@ export class RolloutCoordinator {
   readonly watchedResource: WatchedResource;
   readonly #options: RolloutOptions;
   readonly #api: RolloutApi;
-  readonly #env: Pick<Env, 'clock' | 'log' | 'health'>;
+  readonly #env: Pick<Env, 'clock' | 'log'>;
   /** The names of the unscheduled Weave Net pods that were created for this node. */
   readonly #pendingPods = new Set<string>();
   /** Whether this node's Weave Net pods have the label that the anti-affinity rule selects. */
   #areLabelsRestored = false;
-  #nextPollMs = 0;
+  /** Why the last step made no progress and when to repeat it, or null if it was not blocked. */
+  #block: { readonly problem: Problem; readonly retryAtMs: number } | null = null;
 
-  constructor(
-    options: RolloutOptions,
-    api: RolloutApi,
-    env: Pick<Env, 'clock' | 'log' | 'health'>,
-  ) {
+  constructor(options: RolloutOptions, api: RolloutApi, env: Pick<Env, 'clock' | 'log'>) {
     this.#options = options;
     this.#api = api;
     this.#env = env;
@@ -84,31 +84,21 @@ export class RolloutCoordinator {
         },
         set,
         remove: (object) => void this.#pendingPods.delete(parseRolloutPod(object).name),
-        // The node watch already reports API server outages.
-        setFailure: () => {},
       },
     };
   }
 
   /**
    * Runs the next step of a rolling update. Makes no API requests while no update is in progress.
+   * Returns a problem while an update is blocked.
    */
-  async poll(): Promise<void> {
-    const { clock, health } = this.#env;
-    if (clock.nowMs() < this.#nextPollMs) return;
-    const obstacle = await this.#step().catch(errorText);
-    if (obstacle !== null) this.#nextPollMs = clock.nowMs() + BLOCKED_RETRY_MS;
-    const isBlocked = obstacle !== null && this.#pendingPods.size > 0;
-    health.set(
-      HEALTH_KEY,
-      isBlocked
-        ? createWarning(
-            'update-blocked',
-            'router',
-            `the update of this node is blocked: ${obstacle}`,
-          )
-        : null,
-    );
+  async poll(): Promise<Problem | null> {
+    const { clock } = this.#env;
+    if (this.#block === null || clock.nowMs() >= this.#block.retryAtMs) {
+      const problem = await this.#step().catch((error: unknown) => describeBlock(errorText(error)));
+      this.#block = problem && { problem, retryAtMs: clock.nowMs() + BLOCKED_RETRY_MS };
+    }
+    return this.#pendingPods.size === 0 ? null : (this.#block?.problem ?? null);
   }
 
   /**
@@ -133,8 +123,8 @@ export class RolloutCoordinator {
     return true;
   }
 
-  /** Runs one step of the rolling update. Returns the reason if the update is blocked, or null. */
-  async #step(): Promise<string | null> {
+  /** Runs one step of the rolling update. Returns a problem if the update is blocked, or null. */
+  async #step(): Promise<Problem | null> {
     const { nodeName, podName } = this.#options;
     const successor = this.#pendingPods.size === 0 ? undefined : await this.#findSuccessor();
     if (successor === undefined) {
@@ -148,7 +138,10 @@ export class RolloutCoordinator {
       return null;
     }
     if (shortagesAlone.length > 0) {
-      return `pod ${successor.name} would not fit on the node even if this pod were removed (insufficient ${shortagesAlone.join(', ')}); lower its requests, or move a pod to another node`;
+      return describeBlock(
+        `pod ${successor.name} would not fit on the node even if this pod were removed (insufficient ${shortagesAlone.join(', ')})`,
+        'lower its requests, or move a pod to another node',
+      );
     }
     // Wait if this node has another Weave Net pod, which is about to free its resources. Also wait
     // until the scheduler has marked the new pod as unschedulable, because the pod might otherwise
@@ -158,7 +151,10 @@ export class RolloutCoordinator {
     if (own.isTerminating) return null;
     const unavailable = await this.#findUnavailableNode(own);
     if (unavailable !== null) {
-      return `the Weave Net pod on node ${unavailable} is not available yet; if this persists, check that pod, then correct the DaemonSet or roll it back`;
+      return describeBlock(
+        `the Weave Net pod on node ${unavailable} is not available yet`,
+        'if this persists, check that pod, then correct the DaemonSet or roll it back',
+      );
     }
     this.#env.log.info('no room for a second Weave Net pod; this pod will be replaced in place', {
       insufficient: shortages.join(' '),

@@ -1,11 +1,12 @@
 /** Takes part in rolling updates: watches for the pod that replaces this one, and waits for it. */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Scheduler } from '../../../lib/core/io/scheduler.js';
+import type { Env } from '../../../lib/core/env.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import type { NodeComponents } from './node-components.js';
 import { RolloutApi } from './rollout-api.js';
 import { RolloutCoordinator } from './rollout-coordinator.js';
+import { watchCheck } from './watch-check.js';
 
 const ROLLOUT_INTERVAL_MS = 1_000;
 /**
@@ -45,16 +46,17 @@ export class RolloutFeature {
    * Watches for the pod that will replace this one. The watch has its own `ResourceWatcher`, so
    * that policy enforcement does not wait for it to sync.
    */
-  start(scheduler: Scheduler): void {
+  start(env: Env): void {
     const rollout = this.#coordinator;
     if (rollout === null) return;
-    const { client, membership, env } = this.#components;
+    const { client, membership } = this.#components;
     this.#watcher = new ResourceWatcher(client, [rollout.watchedResource], env);
     this.#watcher.start();
-    scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', async () => {
-      // A machine that has been replaced must leave the pods of its successor alone.
-      if (membership.ownNode() !== undefined) await rollout.poll();
-    });
+    // A machine that has been replaced must leave the pods of its successor alone.
+    const poll = watchCheck(env.health, 'update this node', async () =>
+      membership.ownNode() === undefined ? null : await rollout.poll(),
+    );
+    env.scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', poll);
   }
 
   stop(): void {

@@ -10,6 +10,7 @@ import type { IpamStatusReport } from '../../../lib/api/status-report.js';
 import { nextBackoffMs } from '../../../lib/core/backoff.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
+import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 
 export interface NodeSetupOptions {
   readonly nodeName: string;
@@ -38,11 +39,8 @@ export interface NodeSetupDeps {
      * was written.
      */
     writeConflist(): Promise<boolean>;
-    /**
-     * Checks whether the container runtime will attach new pods to Weave Net. Returns null if it
-     * will, or otherwise a message that explains why not.
-     */
-    precedenceProblem(): Promise<string | null>;
+    /** Returns a problem if the container runtime will not attach new pods to Weave Net. */
+    precedenceProblem(): Promise<Problem | null>;
   };
   readonly cluster: {
     /**
@@ -92,7 +90,9 @@ export async function setUpNode(
     host.writeConflist(),
   );
   log.info('CNI plugin installed', { configuration: isWritten ? 'written' : 'kept' });
-  await waitForCondition('new pods use Weave Net', deps, () => host.precedenceProblem());
+  await waitForCondition('new pods use Weave Net', deps, () =>
+    host.precedenceProblem().then((problem) => problem && formatProblem(problem)),
+  );
   await retryStep('clear the NetworkUnavailable condition', deps, () =>
     cluster.networkAvailable(bridgeAddress),
   );

@@ -7,20 +7,19 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/limits.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
 import { WeaveError } from '../../../lib/core/errors.js';
-import type { Scheduler } from '../../../lib/core/io/scheduler.js';
-import { createWarning } from '../../../lib/core/problem.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
-import type { NodeComponents } from './node-components.js';
+import type { RunningComponents } from './node-components.js';
 import { NodeMaintenance } from './node-maintenance.js';
 import type { NodeRouterServices } from './router-services.js';
 import { explainMissingQuorum, setUpNode, waitUntilSafeToAllocate } from './set-up-node.js';
+import { watchCheck } from './watch-check.js';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
 
 export class SetupFeature {
-  readonly #components: NodeComponents;
+  readonly #components: RunningComponents;
   readonly #router: NodeRouterServices;
   /**
    * Aborted when the router stops, to cancel the setup. A task that was scheduled after that would
@@ -31,14 +30,15 @@ export class SetupFeature {
     sleep(ms, undefined, { signal: this.#aborter.signal });
   #isSetUp = false;
 
-  constructor(components: NodeComponents, router: NodeRouterServices) {
+  constructor(components: RunningComponents, router: NodeRouterServices) {
     this.#components = components;
     this.#router = router;
   }
 
-  start(pods: PodCniOperations, scheduler: Scheduler): void {
+  start(pods: PodCniOperations): void {
+    const { scheduler } = this.#components.env;
     scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
-    this.#setUp(pods, scheduler).catch((error: unknown) => {
+    this.#setUp(pods).catch((error: unknown) => {
       if (!this.#aborter.signal.aborted) throw error;
     });
   }
@@ -68,41 +68,34 @@ export class SetupFeature {
     else readinessFile.write(text);
   }
 
-  async #setUp(pods: PodCniOperations, scheduler: Scheduler): Promise<void> {
+  async #setUp(pods: PodCniOperations): Promise<void> {
     const { secondNetwork } = this.#components;
-    if (secondNetwork === null) await this.#setUpPrimary(scheduler);
-    else await this.#setUpSecondary(secondNetwork, pods, scheduler);
+    if (secondNetwork === null) await this.#setUpPrimary();
+    else await this.#setUpSecondary(secondNetwork, pods);
     this.#isSetUp = true;
     await this.#updateReadiness();
   }
 
   /** Sets up the node with Weave Net as a second network. */
-  async #setUpSecondary(
-    second: SecondNetworkController,
-    pods: PodCniOperations,
-    scheduler: Scheduler,
-  ): Promise<void> {
+  async #setUpSecondary(second: SecondNetworkController, pods: PodCniOperations): Promise<void> {
     const { membership, env } = this.#components;
-    const { health, log } = env;
+    const { health, log, scheduler } = env;
     await waitUntilSafeToAllocate({ router: this, cluster: membership, log, sleep: this.#sleep });
     log.info('the second network is ready for pods');
     const host = await this.#components.nodeFiles;
     this.#aborter.signal.throwIfAborted();
-    const install = async (): Promise<void> => {
-      const text = await host.installForMultus();
-      health.set('Multus', text === null ? null : createWarning('multus-disabled', 'pods', text));
-    };
+    const install = watchCheck(health, 'install the CNI plugin', () => host.installForMultus());
     scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
-    second.begin(pods, this.#router.names, scheduler);
+    second.begin(pods, this.#router.names, env);
   }
 
   /** Sets up the node with Weave Net as the cluster's primary network. */
-  async #setUpPrimary(scheduler: Scheduler): Promise<void> {
+  async #setUpPrimary(): Promise<void> {
     const router = this.#router;
     const { signal } = this.#aborter;
     const notReadyReason = () => this.notReadyReason();
     const { kubernetes, api, membership, env } = this.#components;
-    const { log } = env;
+    const { health, log, scheduler } = env;
     const { nodeName } = kubernetes;
     const host = await this.#components.nodeFiles;
     const networkAvailable = async (address: string): Promise<void> => {
@@ -158,10 +151,11 @@ export class SetupFeature {
     });
     for (const [name, check] of Object.entries(maintenance.checks)) {
       signal.throwIfAborted();
-      scheduler.every(MAINTENANCE_INTERVAL_MS, name, check);
+      const run = watchCheck(health, name, check);
+      scheduler.every(MAINTENANCE_INTERVAL_MS, name, run);
       // Also run each check immediately, so that the bridge's addresses are saved to disk even if
       // the router restarts before the first scheduled check.
-      await check().catch(() => {});
+      await run();
     }
   }
 }

@@ -40,11 +40,9 @@ export class AnnotatedServiceCache implements ReflectorSink {
   /** The annotated Services, keyed by UID. The size is limited by the reflector's MAX_OBJECTS. */
   #services = new Map<string, AnnotatedService>();
   #isComplete = false;
-  readonly setFailure: ReflectorSink['setFailure'];
 
-  constructor(onChange: () => void, failing: ReflectorSink['setFailure']) {
+  constructor(onChange: () => void) {
     this.#onChange = onChange;
-    this.setFailure = failing;
   }
 
   get all(): readonly AnnotatedService[] {

@@ -56,23 +56,14 @@ export interface LocalPod {
   readonly condition: PodCondition | null;
 }
 
-export interface LocalPodCacheEvents {
-  onChange(): void;
-  /**
-   * Called with an error message when the pod watch fails. The cached pods may then be out of date.
-   * Called with null when the watch has recovered.
-   */
-  onFailure(reason: string | null): void;
-}
-
 export class LocalPodCache implements ReflectorSink {
-  readonly #events: LocalPodCacheEvents;
+  readonly #onChange: () => void;
   /** The pods on this node, keyed by UID. */
   #pods = new Map<string, LocalPod>();
   #isComplete = false;
 
-  constructor(events: LocalPodCacheEvents) {
-    this.#events = events;
+  constructor(onChange: () => void) {
+    this.#onChange = onChange;
   }
 
   get all(): readonly LocalPod[] {
@@ -96,22 +87,18 @@ export class LocalPodCache implements ReflectorSink {
     this.#pods = new Map();
     for (const object of objects) this.#upsert(object);
     this.#isComplete = true;
-    this.#events.onChange();
+    this.#onChange();
   }
 
   set(object: unknown): void {
     this.#upsert(object);
-    this.#events.onChange();
+    this.#onChange();
   }
 
   remove(object: unknown): void {
     const { data } = podSchema.safeParse(object);
     if (data !== undefined) this.#pods.delete(data.metadata.uid);
-    this.#events.onChange();
-  }
-
-  setFailure(reason: string | null): void {
-    this.#events.onFailure(reason);
+    this.#onChange();
   }
 
   #upsert(object: unknown): void {

@@ -16,8 +16,7 @@ import { formatPodId } from '../../../lib/api/cni-endpoint.js';
 import { CNI_TIMEOUT_MS } from '../../../lib/api/limits.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
-import type { Scheduler } from '../../../lib/core/io/scheduler.js';
-import { createWarning } from '../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { SerialQueue } from '../../../lib/core/serial-queue.js';
 import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
 import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
@@ -60,7 +59,7 @@ export interface SecondNetworkDeps {
   readonly client: KubernetesClient;
   /** Returns the UID of this node's Node object, or null if there is none. */
   readonly nodeUid: () => string | null;
-  readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
+  readonly env: Pick<Env, 'clock' | 'log'>;
 }
 
 export class SecondNetworkController implements NriListener {
@@ -70,10 +69,10 @@ export class SecondNetworkController implements NriListener {
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
   readonly #leakTracker = new LeakedAttachmentTracker();
-  readonly pods: LocalPodCache;
+  readonly pods = new LocalPodCache(() => this.#scheduleReconcile());
   /** The resource kinds to watch while the router is running. */
   readonly watchedResources: readonly WatchedResource[];
-  readonly #services: AnnotatedServiceCache;
+  readonly #services = new AnnotatedServiceCache(() => this.#scheduleReconcile());
   readonly #sliceWriter: EndpointSliceWriter;
   #cni: PodCniOperations | null = null;
   #dnsRegistrar: PodDnsRegistrar | null = null;
@@ -103,27 +102,7 @@ export class SecondNetworkController implements NriListener {
       deps.env,
       this,
     );
-    this.pods = new LocalPodCache({
-      onChange: () => this.#scheduleReconcile(),
-      onFailure: (reason) => {
-        const text = `the list of this node's pods may be stale: ${reason}`;
-        deps.env.health.set(
-          'local pods',
-          reason === null ? null : createWarning('watch-failed', 'pods', text),
-        );
-      },
-    });
     this.#sliceWriter = new EndpointSliceWriter(deps.client, nodeName);
-    this.#services = new AnnotatedServiceCache(
-      () => this.#scheduleReconcile(),
-      (reason) => {
-        const text = `pod names in cluster DNS may be stale: ${reason}`;
-        deps.env.health.set(
-          'services',
-          reason === null ? null : createWarning('watch-failed', 'Services', text),
-        );
-      },
-    );
     const fieldSelector = `spec.nodeName=${nodeName}`;
     this.watchedResources = [
       { path: '/api/v1/pods', fieldSelector, sink: this.pods },
@@ -140,14 +119,27 @@ export class SecondNetworkController implements NriListener {
     this.#nri.start();
   }
 
-  /** Starts attaching pods. Call this once the router can allocate addresses. */
-  begin(cni: PodCniOperations, names: DnsNameOperations | null, scheduler: Scheduler): void {
+  /**
+   * Starts attaching pods. Call this once the router can allocate addresses.
+   * @param env The services of the current run of the router, which this controller outlives.
+   */
+  begin(cni: PodCniOperations, names: DnsNameOperations | null, env: Env): void {
+    const { clock, health, scheduler } = env;
     this.#cni = cni;
     this.#dnsRegistrar = names === null ? null : new PodDnsRegistrar(names);
     this.#connector = new PodConnector(cni);
     for (const resume of this.#startWaiters.splice(0)) resume();
     this.#scheduleReconcile();
-    scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', () => this.#reconcile());
+    const reconciliation = health.watchOperation((reason) =>
+      OPERATION_FAILED.create(
+        'pods/second network',
+        `failed to update pod interfaces or names on the second network: ${reason}`,
+      ),
+    );
+    scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', async () => {
+      if (clock.nowMs() >= this.#reconcileAtMs)
+        await reconciliation.attemptAsync(() => this.#reconcile());
+    });
     scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () =>
       this.#removeLeakedAttachments(),
     );
@@ -213,9 +205,8 @@ export class SecondNetworkController implements NriListener {
   }
 
   async #reconcile(): Promise<void> {
-    const { clock, health } = this.#deps.env;
-    const nowMs = clock.nowMs();
-    if (nowMs < this.#reconcileAtMs || this.#cni === null || !this.pods.isComplete) return;
+    const nowMs = this.#deps.env.clock.nowMs();
+    if (this.#cni === null || !this.pods.isComplete) return;
     const ownedInterfaces = await this.#resolveOwners(this.#cni.connectedPods());
     const tasks = this.#reconciler.plan(this.pods.all, ownedInterfaces, nowMs);
     this.#waitingPodCount = tasks.waitingPodCount;
@@ -227,16 +218,11 @@ export class SecondNetworkController implements NriListener {
       this.#writeEndpointSlices(tasks.connectedPods),
     ]);
     const errors = results.flatMap((result) =>
-      result.status === 'rejected' ? [result.reason] : [],
+      result.status === 'rejected' ? [errorText(result.reason)] : [],
     );
-    const text = 'failed to update pod interfaces or names on the second network';
-    health.set(
-      'second network',
-      errors.map((error, index) =>
-        createWarning('second-network-failed', `pods/${index}`, `${text}: ${errorText(error)}`),
-      ),
-    );
-    if (errors.length > 0) this.#reconcileAtMs = nowMs + IDLE_INTERVAL_MS;
+    if (errors.length === 0) return;
+    this.#reconcileAtMs = nowMs + IDLE_INTERVAL_MS;
+    throw new Error(errors.join('; '));
   }
 
   /**
@@ -307,13 +293,7 @@ export class SecondNetworkController implements NriListener {
 
   #findRuntime(): CriClient {
     const runtime = findContainerRuntime(this.#options.procPath);
-    const problem =
-      "cannot attach pods to the second network: this node's container runtime was not found";
-    this.#deps.env.health.set(
-      'pod runtime',
-      runtime === null ? createWarning('runtime-not-found', 'pods', problem) : null,
-    );
-    if (runtime === null) throw new Error(problem);
+    if (runtime === null) throw new Error("this node's container runtime was not found");
     return new CriClient(runtime.socketPath);
   }
 

@@ -107,7 +107,7 @@ e2e(
     // Restart the node while the API server is down.
     api.down();
     await waitFor('the stale node list warning', LIMIT_MS, () =>
-      logOf(podA).includes('node list may be stale'),
+      logOf(podA).includes('failed to watch nodes'),
     );
     const returned = nodeC.start({ LABEL: 'returned' });
     await waitFor('the pod to wait for the API server or become ready', LIMIT_MS, () =>

@@ -83,7 +83,7 @@ e2e(
     // Rules stay in place while the API server is down, and updates resume when it returns.
     cluster.setApi(false);
     await waitFor('the stale policies warning', LIMIT_MS, () =>
-      log().includes('network policies are not being updated'),
+      log().includes('failed to watch nodes'),
     );
     await becomes({ 80: true, 81: false });
     cluster.setApi(true);

@@ -16,9 +16,10 @@ import {
   KubernetesClient,
 } from '../../../../../features/kubernetes/client/client.js';
 import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
-import { systemClock } from '../../../../../lib/core/clock.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';
+import { testEnv } from '../../../../support/env.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
+import { problemLines } from '../../../../support/problems.js';
 import { requireTool } from '../../../../support/requirements.js';
 import { waitFor } from '../../../../support/wait.js';
 
@@ -95,7 +96,6 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
   t.after(() => api.down());
   const client = new KubernetesClient({ KUBE_API: api.url });
   const seen = new Set<string>();
-  const failures: (string | null)[] = [];
   const nameOf = (object: unknown): string =>
     (object as { metadata: { name: string } }).metadata.name;
   const sink = {
@@ -105,7 +105,6 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
     },
     set: (object: unknown) => seen.add(nameOf(object)),
     remove: (object: unknown) => seen.delete(nameOf(object)),
-    setFailure: (reason: string | null) => failures.push(reason),
   };
   // A second subscriber to the same resource.
   const seenByOther = new Set<string>();
@@ -116,13 +115,10 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
     },
     set: (object: unknown) => seenByOther.add(nameOf(object)),
     remove: (object: unknown) => seenByOther.delete(nameOf(object)),
-    setFailure: () => {},
   };
   const kinds = [sink, other].map((consumer) => ({ path: LIST_NODES.path, sink: consumer }));
-  const follower = new ResourceWatcher(client, kinds, {
-    clock: systemClock,
-    random: { ...systemRandom, float: () => 0.5 },
-  });
+  const env = testEnv({ random: { ...systemRandom, float: () => 0.5 } });
+  const follower = new ResourceWatcher(client, kinds, env);
   follower.start();
   t.after(() => follower.stop());
   const node = (name: string) => ({ metadata: { name } });
@@ -137,14 +133,27 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
   api.remove('nodes', node('n1'));
   await waitFor('a new watch', LIMIT_MS, () => seen.size === 499);
   api.down();
-  await waitFor('a failure', LIMIT_MS, () => failures.length > 0);
+  await waitFor('a failure', LIMIT_MS, () => env.health.list().length > 0);
   assert.equal(seen.size, 499, 'cached objects are kept');
   api.remove('nodes', node('n2'));
   api.compact();
   api.up();
   await waitFor('the relist', LIMIT_MS, () => seen.size === 498);
   assert.deepEqual(seenByOther, seen);
-  await waitFor('recovery', LIMIT_MS, () => failures.at(-1) === null);
+  await waitFor('recovery', LIMIT_MS, () => env.health.list().length === 0);
+});
+
+test('the problem of a failing watch ends when its watcher stops', async () => {
+  const client = new KubernetesClient({ KUBE_API: 'http://127.0.0.1:1' });
+  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {} };
+  const env = testEnv();
+  const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);
+  watcher.start();
+  await waitFor('a failure', LIMIT_MS, () => watcher.failureCount > 0);
+  const whileRunning = problemLines(env.health).join();
+  await watcher.stop();
+  assert.match(whileRunning, /^failed to watch nodes.*ECONNREFUSED/);
+  assert.deepEqual(env.health.list(), []);
 });
 
 test('a watch is closed after an event that cannot be parsed', async (t) => {
@@ -155,8 +164,8 @@ test('a watch is closed after an event that cannot be parsed', async (t) => {
     requestJson: async () => ({ metadata: { resourceVersion: `${++lists}` } }),
     openStream: async () => (lists === 1 ? response : new PassThrough().end()),
   } as unknown as KubernetesClient;
-  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {}, setFailure: () => {} };
-  const env = { clock: systemClock, random: systemRandom };
+  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {} };
+  const env = testEnv();
   const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);
   watcher.start();
   t.after(() => watcher.stop());

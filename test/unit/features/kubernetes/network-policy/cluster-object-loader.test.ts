@@ -13,6 +13,7 @@ import { ClusterObjectLoader } from '../../../../../features/kubernetes/network-
 import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { parsePod } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import { NetworkPolicyCounters } from '../../../../../features/kubernetes/network-policy/counters.js';
+import { describePolicyWarnings } from '../../../../../features/kubernetes/network-policy/policy-warning-reporter.js';
 import {
   PRIMARY_NETWORK_RESOURCES,
   SECONDARY_NETWORK_RESOURCES,
@@ -144,4 +145,27 @@ test('deleting an object triggers a recompilation only if the object was known',
   assert.equal(changes, 1);
   policies.remove(policy);
   assert.equal(changes, 1);
+});
+
+test('invalid policies are reported alike in any order, even among many invalid pods', () => {
+  const report = (names: readonly string[], podCount: number) => {
+    const loader = new ClusterObjectLoader({
+      sources: PRIMARY_NETWORK_RESOURCES,
+      cluster: new ClusterState(),
+      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+      counters: new NetworkPolicyCounters(),
+      env: testEnv(),
+      onChange: () => {},
+    });
+    const invalid = (name: string) => ({ metadata: { name, namespace: 'x', uid: name }, spec: 7 });
+    for (let pod = 0; pod < podCount; pod++) loader.sink('pods').set(invalid(`${pod}`));
+    for (const name of names) loader.sink('policies').set(invalid(name));
+    const listed = loader.problems().filter(({ kind }) => kind === 'policies');
+    return { listed, problems: describePolicyWarnings(loader.policyWarnings()) };
+  };
+  const names = [...'abcdefg'];
+  const expected = report(names, 0);
+  assert.equal(expected.problems.length, 6);
+  assert.deepEqual(report(names.toReversed(), 0), expected);
+  assert.deepEqual(report(names, 1000), expected);
 });

@@ -76,17 +76,23 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = f
     handleSynced: () => {},
     handleChange: () => observer?.onApplied?.({ state: rules.compile(), full: null, waitedMs: 0 }),
   });
+  const network = {
+    nftTables: { manage: keep },
+    portSecurity: { ports: () => [] },
+    policyProblem: null as string | null,
+  };
   const host = {
-    network: { nftTables: { manage: keep }, portSecurity: { ports: () => [] } },
+    network,
     hostDeps: { sysctl: { read: () => null }, netns: {} },
   } as unknown as PolicyHostServices;
-  await service.start(host, { client, isSynced: () => watcher.isSynced });
+  await service.start(host, watcher);
   watcher.start();
   t.after(() => watcher.stop());
   const explain = () => service.explain('shop/a', 'shop/b', '80');
   return {
     service,
     time,
+    network,
     explain,
     ready: () => waitFor('readiness', LIMIT_MS, () => service.fault() === null),
     verdictBecomes: (allowed: boolean | null) =>
@@ -136,6 +142,21 @@ test('without permission to list ClusterNetworkPolicy, a node is ready only whil
   api.forbidden = null;
   await node.ready();
   await node.verdictBecomes(false);
+});
+
+test('a scan for unsupported policies that fails does not count as one that found none', async (t) => {
+  const api = startApi(t);
+  const node = await startNode(t, api);
+  await node.ready();
+  api.down();
+  await assert.rejects(node.service.scanUnenforcedPolicies());
+});
+
+test('weave npc explain gives no verdict while bridged packets bypass netfilter', async (t) => {
+  const node = await startNode(t, startApi(t));
+  await node.verdictBecomes(true);
+  node.network.policyProblem = 'br_netfilter is not loaded';
+  assert.equal((await node.explain()).allowed, null);
 });
 
 const UNENFORCED: readonly (readonly [CustomKind, string, string])[] = [

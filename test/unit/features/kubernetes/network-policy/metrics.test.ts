@@ -25,7 +25,6 @@ const REPORT: NetworkPolicyReport = {
     changeApplies: 7,
     repairs: 2,
     failures: { 'nft-failed': 3 },
-    lastError: null,
   },
   problems: [
     {
@@ -64,7 +63,7 @@ test('the network policy metrics include all those that Weave Net 2 exported', a
 
 test('policies do not count as enforced while the kernel rejects their rules', async () => {
   const text = await scrapeReport<NetworkPolicyReport>(
-    { ...REPORT, rules: { ...REPORT.rules, lastError: 'nft failed' } },
+    { ...REPORT, error: 'nft failed' },
     registerPolicyMetrics,
   );
   assert.match(text, /^weavenpc_enforcing 0$/m);

@@ -189,6 +189,8 @@ test('a node publishes only changes, and withdraws a list that is too long for a
   exchange.publish(Array.from({ length: 1000 }, () => port('x'.repeat(36), X)));
   assert.equal(published[1]?.length, 0);
   assert.match(env.health.list()[0]?.message ?? '', /too many pods/);
+  exchange.publish(ports);
+  assert.deepEqual(env.health.list(), []);
 });
 
 test('a record with an address of an invalid length is rejected', () => {

@@ -1,6 +1,6 @@
 /** Tests how the policy service starts and stops. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/bridge-filter-table.js';
 import {
   createNetworkPolicyFeature,
@@ -13,12 +13,23 @@ import {
 } from '../../../../../features/kubernetes/network-policy/policy-service.js';
 import { ConntrackFlusher } from '../../../../../host/filter/conntrack-flusher.js';
 import { DroppedPacketReader } from '../../../../../host/filter/dropped-packet-reader.js';
+import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.js';
 import type { Ip } from '../../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
 import { testEnv } from '../../../../support/env.js';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
+import { waitFor } from '../../../../support/wait.js';
 
-function createService(): PolicyService {
+const createWatch = (isSynced: boolean) => ({
+  client: { server: '', requestJson: async () => null },
+  failures: [],
+  failureCount: 0,
+  isSynced,
+});
+
+function createService(
+  env = testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
+): PolicyService {
   return new PolicyService(
     {
       version: '',
@@ -30,7 +41,7 @@ function createService(): PolicyService {
       isSecondNetwork: false,
       ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     },
-    { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }), mesh: MESH_WITHOUT_PEERS },
+    { env, mesh: MESH_WITHOUT_PEERS },
   );
 }
 
@@ -50,17 +61,14 @@ test('leftover per-port nftables rules are deleted at startup if per-port filter
       hostDeps: { sysctl: { read: () => null }, netns: {} },
     };
     const service = createService();
-    await service.start(host as unknown as PolicyHostServices, {
-      client: { server: '', requestJson: async () => null },
-      isSynced: () => false,
-    });
+    await service.start(host as unknown as PolicyHostServices, createWatch(false));
     assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);
   }
 });
 
 test("policies are applied when another feature's resource kind is the last to be listed", async () => {
   let syncCount = 0;
-  let isSynced = false;
+  const watcher = createWatch(false);
   const kept = {
     start: () => {},
     stop: async () => {},
@@ -74,17 +82,71 @@ test("policies are applied when another feature's resource kind is the last to b
     hostDeps: { sysctl: { read: () => null }, netns: {} },
   };
   const service = createService();
-  await service.start(host as unknown as PolicyHostServices, {
-    client: { server: '', requestJson: async () => null },
-    isSynced: () => isSynced,
-  });
+  await service.start(host as unknown as PolicyHostServices, watcher);
   await service.check();
   assert.equal(syncCount, 0);
-  isSynced = true;
+  watcher.isSynced = true;
   await service.check();
   await service.check();
   await service.stop();
   assert.equal(syncCount, 1);
+});
+
+/** Starts a synced service with the real table manager, on a kernel whose calls can fail. */
+async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read' | null }) {
+  const env = testEnv({ clock: { nowMs: () => Date.now(), wallMs: () => Date.now() } });
+  const call = (name: 'apply' | 'read'): string => {
+    if (kernel.failing === name) throw new Error(`${name} failed`);
+    return 'fingerprint';
+  };
+  const nft = {
+    apply: async () => call('apply'),
+    fingerprint: () => call('read'),
+    watch: () => null,
+  };
+  const nftTables = new NftTableManager({ nft, netns: {}, env } as never);
+  const host = {
+    network: { nftTables, portSecurity: { ports: () => [] } },
+    hostDeps: { sysctl: { read: () => null }, netns: {} },
+  };
+  const service = createService(env);
+  await service.start(host as unknown as PolicyHostServices, createWatch(true));
+  t.after(() => service.stop());
+  const verdicts = () => [
+    env.health
+      .list()
+      .map(({ code }) => code)
+      .join(),
+    service.fault(),
+    /Status: (.*)/.exec(service.statusText())?.[1],
+  ];
+  return { service, verdicts };
+}
+
+const ENFORCING = ['', null, 'enforcing'];
+
+test('the problem, the readiness and the status agree while the kernel rejects the rules', async (t) => {
+  const kernel: Parameters<typeof startOnKernel>[1] = { failing: 'apply' };
+  const { service, verdicts } = await startOnKernel(t, kernel);
+  await waitFor('the failure', 30_000, () => service.report().error !== null);
+  const reason = 'the network policy rules could not be applied: apply failed';
+  assert.deepEqual(verdicts(), ['protection-failed', reason, `NOT ENFORCING: ${reason}`]);
+  kernel.failing = null;
+  await waitFor('the retry', 30_000, () => service.report().settled);
+  assert.deepEqual(verdicts(), ENFORCING);
+});
+
+test('a node stays ready after one failed read of its nftables tables', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
+  const kernel: Parameters<typeof startOnKernel>[1] = { failing: null };
+  const { service, verdicts } = await startOnKernel(t, kernel);
+  for (const failing of [null, null, 'read', null, null] as const) {
+    kernel.failing = failing;
+    t.mock.timers.tick(31_000);
+    await new Promise(setImmediate);
+  }
+  assert.notDeepEqual(service.report().rules.failures, {});
+  assert.deepEqual(verdicts(), ENFORCING);
 });
 
 test('disabling policies deletes only the tables that exist, because the kernel may lack the bridge family', async () => {

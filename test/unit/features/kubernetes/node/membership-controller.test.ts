@@ -11,6 +11,7 @@ import {
   ClusterMembershipController,
   type ClusterMembershipDeps,
 } from '../../../../../features/kubernetes/node/membership-controller.js';
+import { watchCheck } from '../../../../../features/kubernetes/node/watch-check.js';
 import { systemClock } from '../../../../../lib/core/clock.js';
 import { HealthTracker } from '../../../../../lib/core/health-tracker.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
@@ -23,7 +24,6 @@ test('a restarted router is given the nodes that were added since the pod starte
       clock: systemClock,
       random: { float: () => 0 },
       log: silentLogger,
-      health: { set() {} },
     },
   } as unknown as ClusterMembershipDeps;
   const options = { nodeName: 'a', connectsToNodes: true, otherPeers: [] };
@@ -59,14 +59,19 @@ async function startController(t: TestContext) {
   const uids = new Map<string, string>();
   let annotations: Annotations = {};
   const stored = () => ({ annotations, resourceVersion: '1', uid: 'uid' });
+  const failing = new Set<string>();
+  const call = <T>(name: string, result: T): T => {
+    if (failing.has(name)) throw new Error(`${name} failed`);
+    return result;
+  };
   const api = {
     readRecord: async () => stored(),
-    peekRecord: async () => annotations,
+    peekRecord: async () => call('peekRecord', annotations),
     writeRecord: async (written: Annotations) => {
       annotations = written;
       return stored();
     },
-    nodeUid: async (name: string) => uids.get(name) ?? null,
+    nodeUid: async (name: string) => call('nodeUid', uids.get(name) ?? null),
   };
   const controller = new ClusterMembershipController(
     { nodeName: 'a', connectsToNodes: false, otherPeers: [] },
@@ -74,14 +79,22 @@ async function startController(t: TestContext) {
       api,
       onListed: () => {},
       localAddresses: () => [OWN_ADDRESS],
-      env: { clock, health, random: { float: () => 0 }, log: silentLogger },
+      env: { clock, random: { float: () => 0 }, log: silentLogger },
     } as unknown as ClusterMembershipDeps,
   );
   const sink = controller.watchedResources[0]?.sink;
   const members = { isMember: () => true };
   const removed: string[] = [];
+  health.watch(() => controller.findReplacementProblem());
+  const removeDeletedNodes = watchCheck(health, 'remove deleted nodes', () =>
+    controller.removeDeletedNodes(
+      members,
+      async (peers) => void removed.push(...call('rotate', peers)),
+    ),
+  );
   const rig = {
     controller,
+    failing,
     removed,
     problems: () => health.list().map(({ code }) => code),
     ownEntry: () => decodeClusterRecord(annotations).peers.find(({ peer }) => peer === A),
@@ -104,7 +117,7 @@ async function startController(t: TestContext) {
         t.mock.timers.tick(10_000);
         await new Promise(setImmediate);
         controller.checkOwnNode();
-        await controller.removeDeletedNodes(members, async (peers) => void removed.push(...peers));
+        await removeDeletedNodes();
       }
     },
   };
@@ -160,3 +173,20 @@ test('a machine that registers again after the record was last read is not remov
   await rig.run(80);
   assert.deepEqual(rig.removed, [B]);
 });
+
+for (const name of ['peekRecord', 'nodeUid', 'rotate']) {
+  test(`a deleted node is reported while ${name} fails, by a node that could remove it`, async (t) => {
+    const rig = await startController(t);
+    rig.failing.add(name);
+    rig.setNode('b', 'b2', '192.0.2.9');
+    await rig.run(80);
+    assert.deepEqual(rig.problems(), ['deleted-nodes-admitted']);
+    rig.setNode('a', 'a2');
+    await rig.run(10);
+    assert.deepEqual(rig.problems(), []);
+    rig.setNode('a', 'a1', OWN_ADDRESS);
+    rig.failing.clear();
+    await rig.run(20);
+    assert.deepEqual([rig.problems(), rig.removed], [[], [B]]);
+  });
+}

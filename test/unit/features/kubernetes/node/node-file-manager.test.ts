@@ -23,6 +23,7 @@ import { HostCommandRunner } from '../../../../../features/kubernetes/node/host-
 import { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
 import { buildConflist } from '../../../../../lib/api/cni-conflist-update.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
+import { formatProblem, type Problem } from '../../../../../lib/core/problem.js';
 import { withNetns } from '../../../../../lib/sys/netns.js';
 import { WEAVE_NET } from '../../../../support/lab/cni.js';
 import { requireNetns, requireRoot, requireTool } from '../../../../support/requirements.js';
@@ -77,6 +78,8 @@ function assertPluginRuns(host: string, plugin = '/opt/cni/bin/weave-net'): void
   const output = runSync(['env', 'CNI_COMMAND=VERSION', 'chroot', host, plugin]);
   assert.match(output, /"supportedVersions"/);
 }
+
+const describe = (problem: Problem | null): string => (problem ? formatProblem(problem) : '');
 
 test('node setup installs the CNI plugin as a single file and rewrites it only when it changes', async (t) => {
   const { files, bin, plugin } = fakeHost(t);
@@ -213,7 +216,7 @@ test('node setup reports a leftover CNI configuration from another network if it
   assert.equal(await files.precedenceProblem(), null);
   writeFileSync(join(conflist, '../10-flannel.conflist'), '{"plugins":[{"type":"flannel"}]}');
   assert.match(
-    (await files.precedenceProblem()) ?? '',
+    describe(await files.precedenceProblem()),
     /uses 10-flannel\.conflist.*remove that file/,
   );
 });
@@ -227,7 +230,7 @@ test('when Weave Net is a secondary network, the CNI plugin is installed only if
   assert.ok(!existsSync(bin));
   const multus = join(folder, '00-multus.conf');
   writeFileSync(`${multus}.cilium_bak`, JSON.stringify({ type: 'multus-shim' }));
-  assert.match((await files.installForMultus()) ?? '', /cni\.exclusive=false/);
+  assert.match(describe(await files.installForMultus()), /cni\.exclusive=false/);
   writeFileSync(multus, JSON.stringify({ type: 'multus-shim' }));
   assert.equal(await files.installForMultus(), null);
   assert.deepEqual(readdirSync(folder).length, 2);
@@ -252,7 +255,7 @@ test('the router detects when other software deletes its CNI files after node se
   }
   rmSync(conflist);
   assert.deepEqual(await files.missingFiles(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
-  assert.match((await files.precedenceProblem()) ?? '', /10-weave\.conflist was deleted/);
+  assert.match(describe(await files.precedenceProblem()), /10-weave\.conflist was deleted/);
   // If another network is configured, the administrator may have deleted the Weave Net
   // configuration on purpose.
   writeFileSync(join(conflist, '../20-other.conflist'), '{"plugins":[{"type":"bridge"}]}');
@@ -288,7 +291,10 @@ test('node setup updates an outdated CNI configuration, but keeps and checks an 
   writeFileSync(conflist, edited);
   assert.equal(await files.writeConflist(), false);
   assert.equal(readFileSync(conflist, 'utf8'), edited);
-  assert.match((await files.conflistProblems()) ?? '', /HAIRPIN_MODE=false is ignored.*delete it/);
+  assert.match(
+    describe(await files.conflistProblems()),
+    /HAIRPIN_MODE=false is ignored.*delete it/,
+  );
 });
 
 test('all state except the lock file is deleted when a node moves to another cluster', async (t) => {

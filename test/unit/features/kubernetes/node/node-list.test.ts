@@ -15,7 +15,7 @@ function nodeList(): { readonly list: NodeList; readonly seen: { changes: number
   const onChange = (): void => {
     seen.changes += 1;
   };
-  return { list: new NodeList({ onChange, onFailure: () => {} }), seen };
+  return { list: new NodeList(onChange), seen };
 }
 
 test('other nodes are dialled at their internal address if they have one, preferring IPv4 to IPv6', () => {

@@ -7,7 +7,10 @@ import {
   NodeMaintenance,
   type NodeMaintenanceDeps,
 } from '../../../../../features/kubernetes/node/node-maintenance.js';
+import { watchCheck } from '../../../../../features/kubernetes/node/watch-check.js';
+import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
+import type { Problem } from '../../../../../lib/core/problem.js';
 import { newHealth } from '../../../../support/env.js';
 import { problemLines } from '../../../../support/problems.js';
 
@@ -28,9 +31,9 @@ class FakeNode {
   missingFiles: string[] = [];
   restored = 0;
   isReadOnly = false;
-  precedenceProblem: string | null = null;
+  precedenceProblem: Problem | null = null;
   invalid: string | null = null;
-  conflistProblems: string | null = null;
+  conflistProblems: Problem | null = null;
   noted: readonly string[] = [NOW];
   isReady = true;
   workloads: readonly string[] = [];
@@ -39,10 +42,11 @@ class FakeNode {
   isTokenStale = false;
   readonly announced: string[] = [];
   readonly board = newHealth();
-  readonly maintenance: NodeMaintenance;
+  readonly deps: NodeMaintenanceDeps;
+  readonly #checks: readonly (() => Promise<void>)[];
 
   constructor() {
-    const deps: NodeMaintenanceDeps = {
+    this.deps = {
       host: {
         missingFiles: async () => this.missingFiles,
         restoreFiles: async () => {
@@ -73,14 +77,15 @@ class FakeNode {
         },
       },
       exposedCidrs: [NOW],
-      env: { health: this.board, log: silentLogger },
+      env: { log: silentLogger },
     };
-    this.maintenance = new NodeMaintenance(deps);
+    const { checks } = new NodeMaintenance(this.deps);
+    this.#checks = Object.entries(checks).map(([name, run]) => watchCheck(this.board, name, run));
   }
 
   /** Runs every periodic check once and returns the current warnings. */
   async look(): Promise<string> {
-    for (const check of Object.values(this.maintenance.checks)) await check().catch(() => {});
+    for (const check of this.#checks) await check();
     return problemLines(this.board).join();
   }
 }
@@ -97,23 +102,35 @@ test('deleted CNI files are restored after the deletions have stopped', async ()
   node.isReadOnly = true;
   node.missingFiles = ['weave-net'];
   await node.look();
-  assert.match(await node.look(), /will not use Weave Net: failed to restore .*: EROFS$/);
+  assert.match(await node.look(), /^failed to maintain the CNI files: EROFS;/);
 });
 
-test("shows a warning while another network's CNI configuration takes precedence", async () => {
-  const node = new FakeNode();
-  node.precedenceProblem = 'the container runtime uses 10-flannel.conflist';
-  assert.equal(await node.look(), `new pods will not use Weave Net: ${node.precedenceProblem}`);
-  node.precedenceProblem = null;
-  assert.equal(await node.look(), '');
-});
+const CAUSES: readonly Partial<FakeNode>[] = [
+  { precedenceProblem: CNI_NOT_IN_USE.create('pods', 'cause: another plugin comes first') },
+  { conflistProblems: CNI_CONFIG_EDITED.create('pods', 'cause: host ports are ignored') },
+  { object: { ...HEALTHY, runtimeError: 'cause: cni plugin not initialized' } },
+  { object: { ...HEALTHY, bridgeAddress: null }, isTokenStale: true },
+];
 
-test('shows a warning while edits to the CNI configuration disable a setting', async () => {
-  const node = new FakeNode();
-  node.conflistProblems = 'the host ports of pods are ignored';
-  assert.equal(await node.look(), node.conflistProblems);
-  node.conflistProblems = null;
-  assert.equal(await node.look(), '');
+test('each problem ends with its cause, whichever call keeps failing', async () => {
+  const repaired = { precedenceProblem: null, conflistProblems: null, object: HEALTHY };
+  for (const cause of CAUSES) {
+    for (const part of ['host', 'router', 'cluster'] as const) {
+      for (const call of Object.keys(new FakeNode().deps[part])) {
+        const node = Object.assign(new FakeNode(), cause);
+        await node.look();
+        assert.match(await node.look(), /cause: |denied/);
+        const original = { ...node.deps[part] };
+        Object.assign(node, repaired);
+        Object.assign(node.deps[part], {
+          [call]: call === 'node' ? () => undefined : async () => assert.fail('broken'),
+        });
+        assert.doesNotMatch(await node.look(), /cause: |denied/, call);
+        Object.assign(node.deps[part], original);
+        assert.equal(await node.look(), '', call);
+      }
+    }
+  }
 });
 
 test('when the container runtime reports that its network is not initialised, the warning suggests a fix', async () => {
@@ -122,7 +139,7 @@ test('when the container runtime reports that its network is not initialised, th
   assert.equal(await node.look(), '', 'the router may have just started');
   assert.match(await node.look(), /pods cannot start.*restart the runtime/);
   node.invalid = '05-old.conf';
-  assert.match(await node.look(), /remove the invalid file 05-old\.conf/);
+  assert.match(await node.look(), /correct the invalid file 05-old\.conf/);
   node.object = HEALTHY;
   assert.equal(await node.look(), '');
 });

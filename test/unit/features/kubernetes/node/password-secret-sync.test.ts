@@ -88,8 +88,9 @@ class TestCluster {
         node.cached = text;
       },
       nodeCount: () => this.claimedSize ?? this.nodes.length,
-      env: { clock, health, log: silentLogger, random: new SeededRandom(name + 100) },
+      env: { clock, log: silentLogger, random: new SeededRandom(name + 100) },
     });
+    health.watch(() => sync.problem);
     const node: TestNode = { members, sync, health, resets: 0, cached: null };
     members.subscribe(({ caKeyChange }) => {
       if (caKeyChange === 'replaced') node.resets++;
@@ -245,6 +246,7 @@ test('a password rotation succeeds even if the response to the Secret update is 
   const cluster = await TestCluster.start();
   cluster.writes = 'reply-lost';
   await cluster.nodes[0].sync.rotate([DELETED]);
+  cluster.writes = 'ok';
   await cluster.run(3);
   cluster.assertRemovedWithoutPause();
 });
@@ -297,6 +299,22 @@ test('a status report shows a deleted Secret immediately, and a recreated Secret
   cluster.assertInSync();
 });
 
+test('a Secret that cannot be read or written is reported until the next attempt succeeds', async () => {
+  const cluster = await TestCluster.start();
+  const [{ sync, health }] = cluster.nodes;
+  cluster.isApiDown = true;
+  await sync.refresh();
+  assert.match(problemLines(health).join(), /failed to sync .*connection refused/);
+  cluster.isApiDown = false;
+  cluster.secret = { password: null, rotation: null };
+  cluster.writes = 'forbidden';
+  await cluster.run(3);
+  assert.match(problemLines(health).join(), /new nodes cannot join.*not allowed to update/);
+  cluster.writes = 'ok';
+  await cluster.run(20);
+  cluster.assertInSync();
+});
+
 test('a node that has restarted without the Secret reports it, and fills it once it exists', async () => {
   const cluster = new TestCluster();
   cluster.secret = null;
@@ -338,9 +356,12 @@ test('a node can force a password rotation once the cluster has been without the
   cluster.outside.prepareRotation().apply();
   await cluster.run(5);
   assert.match(problemLines(first.health).join(), /neither this node nor the Secret/);
+  assert.doesNotMatch(problemLines(first.health).join(), /--force/);
   await assert.rejects(first.sync.rotate([DELETED]), /waiting for another node/);
   await cluster.run(60);
+  assert.match(problemLines(first.health).join(), /--force/);
   await first.sync.rotate([DELETED]);
+  assert.deepEqual(problemLines(first.health), []);
   await cluster.run(20);
   cluster.assertInSync();
   assert.notEqual(first.members.caKey, cluster.outside.caKey);
@@ -390,7 +411,6 @@ test('a 1,000-node cluster polls the password Secret infrequently, but restores 
   let reads = 0;
   let password: string | null = FIRST_PASSWORD;
   const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
-  const health = new HealthTracker({ clock, log: silentLogger });
   const deps: PasswordSyncDeps = {
     members: { ...members, adminCount: () => count },
     secret: { namespace: 'kube-system', name: 'weave-password' },
@@ -405,7 +425,7 @@ test('a 1,000-node cluster polls the password Secret infrequently, but restores 
     },
     cachePassword: async () => {},
     nodeCount: () => count,
-    env: { clock, health, log: silentLogger, random: new SeededRandom(1) },
+    env: { clock, log: silentLogger, random: new SeededRandom(1) },
   };
   const nodes = Array.from({ length: count }, () => new PasswordSecretSync(deps));
   const runUntil = async (endMs: number): Promise<void> => {

@@ -12,8 +12,8 @@ import {
 } from '../../../../../features/kubernetes/node/rollout-api.js';
 import { RolloutCoordinator } from '../../../../../features/kubernetes/node/rollout-coordinator.js';
 import { systemClock } from '../../../../../lib/core/clock.js';
+import { formatProblem } from '../../../../../lib/core/problem.js';
 import { testEnv } from '../../../../support/env.js';
-import { problemLines } from '../../../../support/problems.js';
 
 const NAMESPACE = 'kube-system';
 const MIN_READY_S = 30;
@@ -89,13 +89,13 @@ function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], dead
   const options = { nodeName: 'node-1', namespace: NAMESPACE, podName: 'old' };
   const rollout = new RolloutCoordinator(options, new RolloutApi({ requestJson }, NAMESPACE), env);
   rollout.watchedResource.sink.replaceAll(pods.filter(({ spec }) => spec.nodeName === ''));
-  return { rollout, writes, warning: () => problemLines(env.health).join() };
+  return { rollout, writes };
 }
 
 async function pollOnce(...args: Parameters<typeof setUp>) {
-  const { rollout, writes, warning } = setUp(...args);
-  await rollout.poll();
-  return { writes, warning: warning() };
+  const { rollout, writes } = setUp(...args);
+  const problem = await rollout.poll();
+  return { writes, warning: problem === null ? '' : formatProblem(problem) };
 }
 
 const ADMITTED = ['new nominated', 'new exclusive:null', 'old exclusive:null'];
@@ -123,6 +123,14 @@ test('the old router pod keeps running if its replacement could not be scheduled
   assert.deepEqual(writes, []);
   assert.match(warning, /would not fit .*insufficient cpu/);
   assert.deepEqual((await pollOnce(1, [router('old'), successor({ conditions: [] })])).writes, []);
+});
+
+test('an update is no longer reported as blocked once its new pod is deleted', async () => {
+  const tooLarge = successor({ cpu: '2' });
+  const { rollout } = setUp(2, [router('old'), tooLarge]);
+  for (const _ of [1, 2]) assert.equal((await rollout.poll())?.code, 'update-blocked');
+  rollout.watchedResource.sink.remove(tooLarge);
+  assert.equal(await rollout.poll(), null);
 });
 
 test('a full node keeps its router while another live node has no available router', async () => {

@@ -7,6 +7,7 @@ import {
   type NodeSetupDeps,
   setUpNode,
 } from '../../../../../features/kubernetes/node/set-up-node.js';
+import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
 import type { IpamStatusReport } from '../../../../../lib/api/status-report.js';
 import { WeaveError } from '../../../../../lib/core/errors.js';
 import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
@@ -43,7 +44,9 @@ class FakeNode {
           return true;
         },
         precedenceProblem: async () =>
-          this.#fails('precedenceProblem') ? 'another plugin comes first' : null,
+          this.#fails('precedenceProblem')
+            ? CNI_NOT_IN_USE.create('pods', 'another plugin comes first')
+            : null,
       },
       cluster: {
         notListedReason: () => (this.#fails('listed') ? 'it was not written yet' : null),

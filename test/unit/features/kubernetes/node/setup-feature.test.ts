@@ -3,11 +3,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
-import type { NodeComponents } from '../../../../../features/kubernetes/node/node-components.js';
+import type { RunningComponents } from '../../../../../features/kubernetes/node/node-components.js';
 import type { NodeRouterServices } from '../../../../../features/kubernetes/node/router-services.js';
 import { SetupFeature } from '../../../../../features/kubernetes/node/setup-feature.js';
 import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
-import type { Scheduler } from '../../../../../lib/core/io/scheduler.js';
 import { testEnv } from '../../../../support/env.js';
 
 /** Runs a setup that waits for the container runtime, and lists what it starts after that wait. */
@@ -15,6 +14,7 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
   const started: string[] = [];
   const succeed = async () => null;
   let resolveHost = (_host: object): void => {};
+  const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };
   const components = {
     nodeFiles: new Promise((resolve) => {
       resolveHost = resolve;
@@ -26,7 +26,7 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
     membership: { notListedReason: () => null, nameConflict: () => null, ownNode: () => ({}) },
     api: { markNetworkAvailable: succeed },
     readinessFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
-    env: testEnv(),
+    env: { ...testEnv(), scheduler },
   };
   const router = {
     reporter: {
@@ -37,16 +37,21 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
     },
     attachments: { expose: async () => ({ changed: true, addresses: ['10.32.0.1/12'] }) },
   };
-  const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };
   const setup = new SetupFeature(
-    components as unknown as NodeComponents,
+    components as unknown as RunningComponents,
     router as unknown as NodeRouterServices,
   );
-  setup.start({} as PodCniOperations, scheduler as unknown as Scheduler);
+  setup.start({} as PodCniOperations);
   await settle();
   started.length = 0;
   if (isStopped) setup.stop();
-  resolveHost({ installPlugin: succeed, writeConflist: succeed, precedenceProblem: succeed });
+  const checks = { conflistProblems: succeed, installForMultus: succeed };
+  resolveHost({
+    ...checks,
+    installPlugin: succeed,
+    writeConflist: succeed,
+    precedenceProblem: succeed,
+  });
   await settle();
   return started;
 }

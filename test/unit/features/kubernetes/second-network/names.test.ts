@@ -38,10 +38,7 @@ function connected(
 function services(
   ...objects: readonly (readonly [string, string | undefined])[]
 ): AnnotatedServiceCache {
-  const found = new AnnotatedServiceCache(
-    () => {},
-    () => {},
-  );
+  const found = new AnnotatedServiceCache(() => {});
   found.replaceAll(
     objects.map(([name, text]) => {
       const annotations = text === undefined ? {} : { 'weave.works/network': text };

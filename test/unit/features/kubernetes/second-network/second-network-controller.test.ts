@@ -13,11 +13,9 @@ import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/se
 import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
 import { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
 import type { CniReply, CniRequest } from '../../../../../lib/api/cni-endpoint.js';
-import { systemClock } from '../../../../../lib/core/clock.js';
-import { Scheduler } from '../../../../../lib/core/io/scheduler.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
+import type { Scheduler } from '../../../../../lib/core/io/scheduler.js';
 import type { AttachedPodInterface } from '../../../../../workloads/cni/pod-network.js';
-import { newHealth } from '../../../../support/env.js';
+import { testEnv } from '../../../../support/env.js';
 import { ContainerRuntime } from '../../../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
 import { holdFor, waitFor } from '../../../../support/wait.js';
@@ -58,13 +56,13 @@ async function start(t: TestContext, names: readonly string[]) {
   const api = KubernetesApi.start();
   t.after(() => api.down());
   api.put('nodes', { metadata: { name: NODE } });
-  const health = newHealth();
+  const env = testEnv();
   const network = new SecondNetworkController(
     { nodeName: NODE, procPath: folder },
     {
       client: new KubernetesClient({ KUBE_API: api.url }),
       nodeUid: () => 'uid-1',
-      env: { clock: systemClock, log: silentLogger, health },
+      env,
     },
   );
   for (const name of names) {
@@ -87,10 +85,9 @@ async function start(t: TestContext, names: readonly string[]) {
       status: { phase: 'Running' },
     })),
   );
-  const scheduler = new Scheduler(health);
-  t.after(() => scheduler.stop());
+  t.after(() => env.scheduler.stop());
   const cni = new Cni();
-  network.begin(cni, null, scheduler);
+  network.begin(cni, null, env);
   return { api, cni, network };
 }
 
@@ -119,7 +116,7 @@ test('without per-port firewall rules, the router asks the container runtime whi
 });
 
 /** Creates a controller with one attached pod, whose EndpointSlice exists from an earlier run. */
-function startWithSlice() {
+function startWithSlice(procPath = '/proc') {
   const node = { uid: 'first' };
   const requests: string[] = [];
   const requestJson = async ({ method, path, body }: KubernetesApiRequest): Promise<unknown> => {
@@ -134,9 +131,9 @@ function startWithSlice() {
   const deps = {
     client: { requestJson } as KubernetesClient,
     nodeUid: () => node.uid,
-    env: { clock: systemClock, log: silentLogger, health: newHealth() },
+    env: testEnv(),
   };
-  const network = new SecondNetworkController({ nodeName: NODE, procPath: '/proc' }, deps);
+  const network = new SecondNetworkController({ nodeName: NODE, procPath }, deps);
   const metadata = { name: 'a', namespace: 'x', uid: 'a' };
   network.pods.replaceAll([{ metadata, spec: {} }]);
   const cni = new Cni();
@@ -144,10 +141,12 @@ function startWithSlice() {
   cni.pods.push({ network: 'weave', containerId: 'a', pod: 'a', ...given });
   const tasks: (() => Promise<void>)[] = [];
   const every = (_ms: number, _name: string, task: () => Promise<void>) => tasks.push(task);
-  network.begin(cni, null, { every } as unknown as Scheduler);
+  network.begin(cni, null, { ...deps.env, scheduler: { every } as unknown as Scheduler });
   const service = { metadata: { ...metadata, annotations: { 'weave.works/network': 'true' } } };
   return {
     node,
+    network,
+    health: deps.env.health,
     listServices: () => network.watchedResources[1]?.sink.replaceAll([service]),
     async reconcile(): Promise<string[]> {
       network.handlePods();
@@ -170,4 +169,19 @@ test('EndpointSlices are written again after the Node object has been recreated'
   await reconcile();
   node.uid = 'second';
   assert.deepEqual(await reconcile(), ['PATCH second']);
+});
+
+test('a missing container runtime is reported only while a pod needs it', async (t) => {
+  const emptyProc = mkdtempSync(join(tmpdir(), 'second-'));
+  t.after(() => rmSync(emptyProc, { recursive: true }));
+  symlinkSync('1', join(emptyProc, 'self'));
+  const { network, health, reconcile } = startWithSlice(emptyProc);
+  const annotations = { 'weave.works/network': 'true' };
+  const pod = { metadata: { name: 'b', namespace: 'x', uid: 'b', annotations }, spec: {} };
+  network.pods.set(pod);
+  await reconcile();
+  assert.match(health.list()[0]?.message ?? '', /container runtime was not found/);
+  network.pods.remove(pod);
+  await reconcile();
+  assert.deepEqual(health.list(), []);
 });
