@@ -681,6 +681,16 @@ export class Mesh {
     this.#neighbours.dialer.restoreNeighbours(peers);
   }
 
+  /** Returns the hosts that have announced that they left the network. */
+  listLeftHosts(): PeerName[] {
+    return this.#peerStates.listLeftHosts();
+  }
+
+  /** Restores the hosts that had left before this router restarted. Call before `start`. */
+  rememberLeftHosts(hosts: readonly PeerName[]): void {
+    this.#peerStates.restoreLeftHosts(hosts);
+  }
+
   /**
    * Handles a change to the host's addresses, routes or links.
    * @param lost The addresses that the host no longer has.

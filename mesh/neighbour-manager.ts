@@ -289,7 +289,7 @@ export class NeighbourManager {
   #targetsFingerprint(): string {
     const neighbours = this.dialer
       .knownPeers()
-      .map(({ name, address, hasLeft }) => [name, address, hasLeft, this.isForgotten(name)].join());
+      .map((peer) => JSON.stringify([peer, this.isForgotten(peer.name)]));
     return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
   }
 

@@ -106,6 +106,12 @@ export function startMembership(
       hostNaming.confirmOwnName();
   });
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'members that left', () => {
+    const leftKeys = connectionService.mesh
+      .listLeftHosts()
+      .flatMap((name) => members.store.holderOf(name)?.keyId ?? []);
+    if (leftKeys.join() !== store.state.leftKeys.join()) store.update({ leftKeys });
+  });
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => monitor.updateWarnings());
   return {
     service,

@@ -18,6 +18,11 @@ export const membershipStateSchema = z.object({
     )
     .default([]),
   /**
+   * The key IDs of the members that have run `weave reset`. They are stored because their own
+   * announcement is lost once all routers have restarted.
+   */
+  leftKeys: z.array(z.string()).default([]),
+  /**
    * The last public CA key for which this host had the password, or null if it has never been an
    * admin. If that key is retired, a rotation has made this host a worker.
    */

@@ -186,6 +186,11 @@ export class Dialer {
    */
   readonly #departedPeers = new Map<string, PeerName>();
   /**
+   * The configured peers that have since connected at another address, by target key. An entry says
+   * whose silence a failure is, but stops no dialling, because another host may take the address.
+   */
+  readonly #movedPeers = new Map<string, PeerName>();
+  /**
    * Dial targets, keyed by address. The map holds the configured peers, at most
    * MAX_DISCOVERED_TARGETS discovered addresses, and any former targets that are still connected.
    */
@@ -244,6 +249,7 @@ export class Dialer {
       this.#configuredPeers.clear();
       this.#knownNeighbours.clear();
       this.#departedPeers.clear();
+      this.#movedPeers.clear();
     }
     const given = new Set(items.map(({ text }) => text));
     const before = this.#configuredPeers.targets();
@@ -257,6 +263,7 @@ export class Dialer {
       const target = given.has(text) ? this.#targets.get(key) : undefined;
       if (target === undefined) continue;
       if (before.has(key) && this.#departedPeers.delete(key)) target.peer = null;
+      if (before.has(key)) this.#movedPeers.delete(key);
       if (target.isBusy) continue;
       target.tryNow(nowMs);
       target.unusableAddresses.clear();
@@ -318,8 +325,9 @@ export class Dialer {
 
   /** Restores the list of neighbours that was saved before the router restarted. */
   restoreNeighbours(peers: readonly KnownPeer[]): void {
-    this.#knownNeighbours.restore(peers.filter(({ hasLeft }) => !hasLeft));
-    for (const { name, address, hasLeft } of peers) {
+    this.#knownNeighbours.restore(peers.filter(({ hasLeft, hasMoved }) => !hasLeft && !hasMoved));
+    for (const { name, address, hasLeft, hasMoved } of peers) {
+      if (hasMoved) this.#movedPeers.set(address, name);
       if (hasLeft) this.#departedPeers.set(address, name);
     }
   }
@@ -334,7 +342,7 @@ export class Dialer {
 
   /**
    * Returns the current and former neighbours, so that they can be saved and redialled after a
-   * restart, and the configured peers that have left the network.
+   * restart, and the configured peers that have left the network or moved.
    */
   knownPeers(): KnownPeer[] {
     const departed = [...this.#departedPeers].map(([address, name]) => ({
@@ -342,7 +350,12 @@ export class Dialer {
       address,
       hasLeft: true,
     }));
-    return [...departed, ...this.#knownNeighbours.list()];
+    const moved = [...this.#movedPeers].map(([address, name]) => ({
+      name,
+      address,
+      hasMoved: true,
+    }));
+    return [...departed, ...moved, ...this.#knownNeighbours.list()];
   }
 
   /**
@@ -477,7 +490,11 @@ export class Dialer {
       const { state, lastError, lastAddress: address } = target;
       const tryAtMs = target.isBusy ? null : target.nextAttemptAtMs;
       const peer =
-        this.#peerAt(key) ?? known.get(key) ?? this.#discoveredPeerByAddress.get(key) ?? null;
+        this.#peerAt(key) ??
+        known.get(key) ??
+        this.#discoveredPeerByAddress.get(key) ??
+        this.#movedPeers.get(key) ??
+        null;
       const nickname = peer === null ? '' : this.#knownNeighbours.nicknameOf(peer);
       const isInMesh = this.#discoveredPeerByAddress.has(key);
       const shown = { address, peer, nickname, state, direct: isDirect.has(key) };
@@ -592,6 +609,11 @@ export class Dialer {
       const key = this.#configuredPeers.targetOf(address);
       const target = this.#departedPeers.delete(key) ? this.#targets.get(key) : undefined;
       if (target !== undefined) target.peer = remotePeer;
+      const [previous = address] = this.#knownNeighbours.addressesOf(remotePeer);
+      const previousKey = this.#configuredPeers.targetOf(previous);
+      if (this.#configuredPeers.targets().has(previousKey))
+        this.#movedPeers.set(previousKey, remotePeer);
+      this.#movedPeers.delete(key);
       const others = alternativeAddressesOf?.(remotePeer) ?? [];
       this.#knownNeighbours.recordConnected(
         remotePeer,
@@ -624,7 +646,7 @@ export class Dialer {
   /** Drops configured peers that have been removed from the network with `weave rmpeer`. */
   #dropRemoved(present: ReadonlySet<PeerName>, { peerState }: DialerMeshState): void {
     for (const { text, target } of this.#configuredPeers.all()) {
-      const peer = this.#peerAt(target);
+      const peer = this.#peerAt(target) ?? this.#movedPeers.get(target) ?? null;
       if (peer === null || present.has(peer) || peerState(peer) !== 'removed') continue;
       this.#deleteConfiguredPeer(text);
     }
@@ -636,18 +658,19 @@ export class Dialer {
     this.#pruneDepartedPeers(before);
   }
 
-  /** Forgets the departed peers whose targets were configured `before`, but are no longer. */
+  /** Forgets the departed and moved peers whose targets from `before` are no longer configured. */
   #pruneDepartedPeers(before: ReadonlyMap<string, unknown>): void {
-    for (const key of this.#departedPeers.keys()) {
-      if (before.has(key) && !this.#configuredPeers.targets().has(key))
-        this.#departedPeers.delete(key);
+    for (const key of before.keys()) {
+      if (this.#configuredPeers.targets().has(key)) continue;
+      this.#departedPeers.delete(key);
+      this.#movedPeers.delete(key);
     }
   }
 
   /** Updates which configured peers have left the network. */
   #noteDepartures({ peerState }: DialerMeshState): void {
     for (const key of this.#configuredPeers.targets().keys()) {
-      const peer = this.#peerAt(key);
+      const peer = this.#peerAt(key) ?? this.#movedPeers.get(key) ?? null;
       if (peer === null) continue;
       const state = peerState(peer);
       // No router may remember the peer's announcement any more, so `missing` changes nothing.

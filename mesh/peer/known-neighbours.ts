@@ -28,6 +28,11 @@ export interface KnownPeer {
    * router still knows after a restart why nothing answers there. The firewall must not cover it.
    */
   readonly hasLeft?: boolean;
+  /**
+   * Whether this is the configured address of a peer that has since connected at another one. It is
+   * saved, and kept from the firewall, for the same reasons.
+   */
+  readonly hasMoved?: boolean;
 }
 
 interface KnownNeighbour {

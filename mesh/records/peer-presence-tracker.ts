@@ -76,7 +76,7 @@ export class PeerPresenceTracker {
   readonly #deps: PeerPresenceTrackerDeps;
   /**
    * The latest state (running, stopped or left) that each peer has announced. The map has at most
-   * one entry per host in the record store.
+   * one entry per host in the record store or the trust store.
    */
   readonly #announcedStates = new Map<PeerName, HostStateRecord>();
   /**
@@ -134,6 +134,20 @@ export class PeerPresenceTracker {
       this.presenceOf(host) !== 'here' &&
       (hasLeft || this.#isDismissedBy(localPeer, host, 'removed'))
     );
+  }
+
+  /** Returns the hosts whose latest announcement says that they left, so that they can be saved. */
+  listLeftHosts(): PeerName[] {
+    return [...this.#announcedStates.keys()].filter(
+      (host) =>
+        this.#announcedStates.get(host)?.state === 'left' && this.presenceOf(host) !== 'here',
+    );
+  }
+
+  /** Restores the result of `listLeftHosts` at startup. Any announcement by a host replaces it. */
+  restoreLeftHosts(hosts: readonly PeerName[]): void {
+    for (const host of hosts)
+      this.#announcedStates.set(host, { ...UNKNOWN, state: 'left', version: 0 });
   }
 
   /** Publishes the state of the local host. */

@@ -112,6 +112,9 @@ export class PeerConnectionService {
     this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
+    const { leftKeys } = context.store.state;
+    const left = context.members.members?.list().filter(({ keyId }) => leftKeys.includes(keyId));
+    this.mesh.rememberLeftHosts(left?.map(({ name }) => name) ?? []);
     this.runner = this.#makeRunner();
     this.hostnameResolver = new PeerHostnameResolver({
       log: context.env.log,
@@ -312,10 +315,11 @@ export class PeerConnectionService {
     return {
       targets: chooseInitialPeers(input),
       neighbours: shouldReuseStoredPeers(input)
-        ? neighbours.map(({ name, address, hasLeft = false }) => ({
+        ? neighbours.map(({ name, address, hasLeft = false, hasMoved = false }) => ({
             name: parsePeerName(name),
             address,
             hasLeft,
+            hasMoved,
           }))
         : [],
     };
@@ -398,7 +402,7 @@ export class PeerConnectionService {
       onKeyRevoked: () => onIdentityChange({ type: 'key-revoked' }),
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours
-          .filter(({ hasLeft }) => !hasLeft)
+          .filter(({ hasLeft, hasMoved }) => !hasLeft && !hasMoved)
           .map(({ address }) => parseEndpointIp(address))
           .filter((ip) => ip !== null);
         host.setNeighbours(ips);
@@ -411,10 +415,11 @@ export class PeerConnectionService {
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours
             .filter(({ isForgotten }) => !isForgotten)
-            .map(({ name, address, hasLeft }) => ({
+            .map(({ name, address, hasLeft, hasMoved }) => ({
               name: formatPeerName(name),
               address,
               ...(hasLeft && { hasLeft }),
+              ...(hasMoved && { hasMoved }),
             })),
         });
       },

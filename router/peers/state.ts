@@ -18,7 +18,14 @@ export const peersStateSchema = z.object({
   configuredTargets: z.array(z.string()).default([]),
   /** Previously connected peers and their addresses (see `KnownPeer`). */
   neighbours: z
-    .array(z.object({ name: z.string(), address: z.string(), hasLeft: z.literal(true).optional() }))
+    .array(
+      z.object({
+        name: z.string(),
+        address: z.string(),
+        hasLeft: z.literal(true).optional(),
+        hasMoved: z.literal(true).optional(),
+      }),
+    )
     .default([]),
   /** The machine on which the host key was last used (see host-key-machine-binding.ts). */
   machineBinding: z

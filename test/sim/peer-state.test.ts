@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
+import { parseIp } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipData } from '../../mesh/gossip-channel.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
@@ -166,6 +167,60 @@ test('a host that restarts alone remembers that its configured peer left, even i
     network.run(2 * MINUTE);
     assert.deepEqual(statesOf(seenOf(first, [again])), ['fault']);
     assert.ok(again.savedNeighbours.every(({ hasLeft }) => !hasLeft));
+  });
+});
+
+test('the old address of a configured peer that moved is still attributed to it after a restart', () => {
+  forSeeds(926, 2, (random) => {
+    const { network, nodes } = mesh(random, 2);
+    const [first, second] = nodes as [SimNode, SimNode];
+    first.kill();
+    const moved = network.addNode({ name: first.name }, parseIp('10.0.9.9'));
+    moved.connect([second]);
+    network.run(2 * MINUTE);
+    let node = second;
+    for (let restarts = 0; restarts < 2; restarts++) {
+      const { savedNeighbours } = node;
+      node = network.restart(node);
+      node.mesh.rememberNeighbours(savedNeighbours);
+      node.connect([first]);
+      network.run(2 * MINUTE);
+      assert.ok(isFullMesh([moved, node]));
+      // A failure is no fault if it belongs to a peer that is connected.
+      assert.deepEqual(
+        seenOf(first, [node]).map(({ peer }) => peer?.name),
+        [first.name],
+      );
+    }
+    moved.kill();
+    network.run(2 * MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, [node])), ['fault']);
+  });
+});
+
+test('a host that left is still known to have left after all routers restart, until it returns', () => {
+  forSeeds(924, 2, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, second, leaver] = nodes as [SimNode, SimNode, SimNode];
+    stop(leaver, true);
+    network.run(MINUTE);
+    leaver.kill();
+    const saved = first.mesh.listLeftHosts();
+    const again = [first, second].map((node) => network.restart(node));
+    for (const node of again) node.mesh.rememberLeftHosts(saved);
+    again[1]?.connect([first]);
+    network.run(HOUR + MINUTE);
+    for (const node of again) {
+      assert.ok(node.mesh.hasLeftPermanently(leaver.name));
+      assert.deepEqual(node.mesh.listLeftHosts(), [leaver.name]);
+    }
+    const returned = network.restart(leaver);
+    returned.connect([first]);
+    network.runUntil(() => isFullMesh([returned, ...again]), MINUTE, 'reconnection');
+    network.run(MINUTE);
+    returned.kill();
+    network.run(2 * MINUTE);
+    for (const node of again) assert.equal(node.mesh.peerState(leaver.name), 'missing');
   });
 });
 
