@@ -4,10 +4,11 @@
  * Source: docs/protocol.md 9.8.
  */
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import { createWarning, type Problem } from '../lib/core/problem.js';
+import type { Problem } from '../lib/core/problem.js';
 import type { MeshOptions } from './mesh-types.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import type { AdmittedSession, SessionTable } from './peer/session-table.js';
+import { FORCE_TCP_INEFFECTIVE } from './problems.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
 import type { PeerTable } from './topology/peer-table.js';
 
@@ -49,8 +50,7 @@ export class ForcedTcpList {
       .map(({ introduction }) => introduction.name)
       .filter((peer) => this.includes(peer))
       .map((peer) =>
-        createWarning(
-          'force-tcp-unsupported',
+        FORCE_TCP_INEFFECTIVE.create(
           `${AREA}/${this.#labelOf(peer)}`,
           `traffic to ${this.#labelOf(peer)} uses UDP despite --force-tcp, because one of the two hosts runs Weave Net 2 or is limited to its protocol or cipher`,
           'run Weave Net 3 on both hosts, without --max-protocol-version=2 or --cipher=nacl',
@@ -74,7 +74,7 @@ export class ForcedTcpList {
       if (member !== null && hostNames?.nameOf(member) != null) return [];
       const message = `--force-tcp lists ${name}, but no known host has that name`;
       const fix = "use a nickname or peer name from 'weave status peers'";
-      return [createWarning('force-tcp-unmatched', subject, message, fix)];
+      return [FORCE_TCP_INEFFECTIVE.create(subject, message, fix)];
     }
     const relay = nextHops.get(peer);
     if (relay === undefined || relay === peer) return [];
@@ -85,7 +85,7 @@ export class ForcedTcpList {
     const message = `traffic to ${name} is relayed by ${via}, and this host cannot check whether ${via} forwards it over TCP`;
     const firstHop = isFirstHopForced ? '' : `add ${via} to --force-tcp on this host and `;
     const fix = `connect the two hosts directly, or ${firstHop}make sure that --force-tcp on ${via} lists ${name}`;
-    return [createWarning('force-tcp-relayed', subject, message, fix)];
+    return [FORCE_TCP_INEFFECTIVE.create(subject, message, fix)];
   }
 
   #isNameOf(peer: PeerName, name: string): boolean {

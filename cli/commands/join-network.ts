@@ -26,6 +26,7 @@ import {
   replaceTargetPort,
 } from '../../lib/core/peer-target-address.js';
 import { problemsOf } from '../../lib/health/problem-list.js';
+import { HOST_UNREACHABLE } from '../../lib/health/problems.js';
 import type { CommandContext } from '../command-interface.js';
 import {
   CliCommandError,
@@ -88,7 +89,8 @@ export async function joinNetwork(plan: JoinPlan, context: CommandContext): Prom
           plan.waitMs === 0
             ? 'If that host is still starting, add --wait 5m. If it is behind NAT, give its public address or DNS name instead.'
             : 'The time given with --wait has run out.';
-        throw new CliCommandError(error.exitCode, `${error.message}\n${advice}`);
+        const text = `${error.message}\n  -> ${HOST_UNREACHABLE.advice}\n${advice}`;
+        throw new CliCommandError(error.exitCode, text);
       }
       if (delayMs === first) printNote(`${error.message}\nWaiting for that host to answer.`);
       await host.sleep(Math.max(0, Math.min(delayMs, deadlineMs - host.nowMs())));

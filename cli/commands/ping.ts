@@ -15,7 +15,11 @@ import {
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../lib/health/find-endpoint.js';
-import { formatSetMtuCommand, suggestWorkloadMtu } from '../../lib/health/problem-list.js';
+import {
+  appendHostProblem,
+  formatSetMtuCommand,
+  suggestWorkloadMtu,
+} from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
@@ -242,18 +246,14 @@ class PingSession {
     const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
-    throw new CliCommandError(
-      EXIT_CODES.failed,
-      `no route to ${this.#target.label}: ${this.#unreachableReason(peer)}`,
-    );
+    const text = `no route to ${this.#target.label}: the host is unreachable`;
+    throw new CliCommandError(EXIT_CODES.failed, appendHostProblem(text, peer, this.#report));
   }
 
-  #unreachableReason(peer: string | null): string {
-    const { Router, WeaveNet } = this.#report;
-    const index = WeaveNet?.Connections.findIndex(({ Peer }) => Peer === peer) ?? -1;
-    const info = Router.Connections?.[index]?.Info.trim() ?? '';
-    const reason = info === '' ? 'the host is unreachable' : `the host is unreachable (${info})`;
-    return `${reason}; run 'weave doctor' for a suggested fix`;
+  /** Lets the router test a host that did not reply, and appends its diagnosis to `text`. */
+  async #diagnoseHost(text: string, peer: string | null): Promise<string> {
+    await checkLiveness(this.#context);
+    return appendHostProblem(text, peer, await this.#context.router.report());
   }
 
   #describeLocation(peer: string): string {
@@ -279,7 +279,7 @@ class PingSession {
    */
   async #explainNoReply(peer: string | null): Promise<string> {
     const { address } = this.#target;
-    if (address === null) return "no reply from the host; run 'weave doctor'";
+    if (address === null) return await this.#diagnoseHost('no reply from the host', peer);
     const registered = this.#report.DNS?.Entries?.find(
       ({ Address, Tombstone }) => Address === address && Tombstone === 0,
     );
@@ -297,7 +297,10 @@ class PingSession {
     }
     const next = findMeshRoute(this.#report.Router.Name, ownerPeer, this.#report)?.[1];
     if (next === undefined)
-      return `${address} is on ${name}, but ${this.#unreachableReason(ownerPeer)}`;
+      return await this.#diagnoseHost(
+        `${address} is on ${name}, but the host is unreachable`,
+        ownerPeer,
+      );
     const { milliseconds } = await this.#context.router.call(
       PING_ENDPOINT,
       buildPingQuery({ peer: next, packetBytes: 64 }),
@@ -306,11 +309,17 @@ class PingSession {
     if (next !== ownerPeer) {
       const relay = formatHostLabel(next, this.#report);
       return milliseconds === null
-        ? `${address} did not reply, and neither did ${relay}, which relays traffic to its host, ${name}; run 'weave doctor'`
+        ? await this.#diagnoseHost(
+            `${address} did not reply, and neither did ${relay}, which relays traffic to its host, ${name}`,
+            next,
+          )
         : `${address} did not reply; the relay ${relay} is up, so run 'weave doctor' and 'weave ps' on the workload's host, ${name}`;
     }
     return milliseconds === null
-      ? `${address} did not reply, and neither did its host, ${name}; run 'weave doctor'`
+      ? await this.#diagnoseHost(
+          `${address} did not reply, and neither did its host, ${name}`,
+          next,
+        )
       : `${address} did not reply, but its host, ${name}, is up; run 'weave ps' on that host to check that the workload is still running`;
   }
 }

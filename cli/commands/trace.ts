@@ -27,6 +27,7 @@ import {
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../lib/health/find-endpoint.js';
+import { appendHostProblem } from '../../lib/health/problem-list.js';
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
@@ -197,7 +198,7 @@ async function tracePath(
   const hint = absent.length === 0 ? '' : `; ${describeAbsentHosts(absent)}`;
   const fault =
     lost !== undefined
-      ? `no route to ${describeAbsentHost(lost)}; run 'weave doctor'`
+      ? appendHostProblem(`no route to ${describeAbsentHost(lost)}`, lost.peer, report)
       : missing.length > 0
         ? `no reply from ${missing.map(({ label }) => label).join(' and ')}${hint}`
         : hops === null && !isPathUnchecked

@@ -24,7 +24,7 @@ import {
   type Problem,
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
-import { explainConnectionError } from '../../lib/health/connection-problems.js';
+import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../lib/health/problem-list.js';
 import { CliCommandError } from '../exit-codes-and-errors.js';
@@ -34,7 +34,10 @@ import {
   buildFirewallProbes,
   diagnoseFirewallDrops,
   formatForwardingCommand,
+  isAwaitingFirstPeer,
+  JOIN_AREA,
 } from './firewall-checks.js';
+import { NO_ROUTER, SELF_TEST_FAILED } from './problems.js';
 
 /** A `weave doctor` check that can only be performed while a router is running. */
 type Check = (
@@ -60,8 +63,7 @@ function checkConfigFile(sources: DoctorDataSources): Problem[] {
 function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boolean): Problem {
   const text = 'no router is running on this host';
   if (sources.isMeshPortInUse()) {
-    return createFault(
-      'port-taken',
+    return NO_ROUTER.create(
       'router',
       `${text}, and another program is using port 6783`,
       "find the process with 'ss -lntup sport = :6783' and stop it, or run 'weave launch --port PORT' on all hosts",
@@ -69,9 +71,9 @@ function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boole
   }
   const last = sources.lastExitReason();
   if (last === null && !isConfigInvalid)
-    return createFault('no-router', 'router', text, fixByCommand('weave launch'));
+    return NO_ROUTER.create('router', text, fixByCommand('weave launch'));
   const message = last === null ? text : `${text}; the last router exited because: ${last}`;
-  return createFault('no-router', 'router', message, "run 'weave launch' once the cause is gone");
+  return NO_ROUTER.create('router', message);
 }
 
 /**
@@ -127,8 +129,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     const { exists, isUp } = sources.bridge();
     if (exists && isUp) return [createPassedCheck('bridge', 'the bridge is up')];
     return [
-      createFault(
-        'bridge-down',
+      SELF_TEST_FAILED.create(
         'bridge',
         `the bridge is ${exists ? 'down' : 'missing'}; the router will repair it automatically`,
       ),
@@ -164,8 +165,9 @@ const CHECKS: Readonly<Record<string, Check>> = {
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
     if (off === null) return [];
     const text =
-      'IP forwarding is disabled, so workloads cannot reach other networks through this host. To enable it:';
-    return [createPassedCheck('forwarding', text, fixByCommand(formatForwardingCommand(off)))];
+      'IP forwarding is disabled, so workloads cannot reach other networks through this host';
+    const fix = `if they need to, and this host may route between all its networks, run '${formatForwardingCommand(off)}'`;
+    return [createPassedCheck('forwarding', text, fix)];
   },
   routes: (sources, report) => sources.routes(report),
   rules: async (_sources, report) => describeRules(report),
@@ -193,8 +195,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     } catch (error) {
       if (!(error instanceof CliCommandError)) throw error;
       return [
-        createFault(
-          'names-silent',
+        SELF_TEST_FAILED.create(
           'names',
           `workload names cannot be resolved: ${error.message}`,
           "see 'weave status dns' and the router's log",
@@ -227,9 +228,15 @@ async function probeFirewall(
     const address = report.Router.Connections?.[connectionIndex ?? -1]?.Address;
     return problem === null || address === undefined ? [] : `to ${parseTargetHost(address)}`;
   });
-  return diagnoseFirewallDrops(probes, verdicts, sources).filter(
-    (problem) => !problem.subject.startsWith('to ') || affected.includes(areaOf(problem)),
-  );
+  return diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
+    const { subject, message, fix } = problem;
+    if (subject.startsWith('to ')) return affected.includes(areaOf(problem)) ? problem : [];
+    if (areaOf(problem) !== JOIN_AREA || isAwaitingFirstPeer(report)) return problem;
+    // A host that has peers may connect to them without accepting connections itself. The result is
+    // still shown, because a host that gets no reply sends its operator here.
+    const advice = `if other hosts need to connect to this one: ${fix?.text}`;
+    return createPassedCheck(subject, message, advice);
+  });
 }
 
 /** Checks whether a router responds on the remote host named in `weave doctor HOST`. */
@@ -251,26 +258,36 @@ async function checkPeer(
   const named = report?.WeaveNet?.Hosts?.find(
     (host) => host.Address === address || host.Hostname === memberName,
   );
-  const known = (report === null ? [] : assessHostHealth(report)).find((host) =>
+  const port = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
+  const hosts = report === null ? [] : assessHostHealth(report);
+  const member = hosts.find((host) =>
     named === undefined
       ? host.name !== null && host.nickname === address
       : host.name === named.Peer,
   );
-  if (known?.problem != null) return [known.problem];
+  const atAddress = hosts.find(({ connectionIndex }) => {
+    const connection = report?.Router.Connections?.[connectionIndex ?? -1];
+    return (
+      connection !== undefined &&
+      ips.includes(parseTargetHost(connection.Address)) &&
+      getPeerUdpPort(connection, port) === port
+    );
+  });
+  // Repeat the router's diagnosis if it has one, so that the advice is that of `weave status`.
+  const known = member ?? atAddress;
+  // The router's list already has the problem, or the rejection that is its cause.
+  if (known?.problem != null) return [];
   if (known?.state === 'stopped') return [createPassedCheck(subject, STOPPED)];
   if (known?.state === 'absent') return [createPassedCheck(subject, ABSENT)];
-  if (named !== undefined || known !== undefined)
+  if (named !== undefined || member !== undefined)
     return [createPassedCheck(subject, 'the host is a member of this network')];
-  const port = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
   const error = await sources.probePeer(replaceTargetPort(name, port));
   if (error === 'lookup-failed')
     return [createSkippedCheck(subject, 'not checked: the lookup of the hostname failed')];
-  if (error !== null) {
-    // The advice for an unreachable host includes an `ip route get` command, which needs an IP
-    // address rather than a hostname.
-    const host = error === 'tcp-ehostunreach' ? address : target.host;
-    return [explainConnectionError(error, subject, { host, port, membership: 'connected' })];
-  }
+  if (error !== null)
+    return [
+      explainConnectionError(error, subject, { host: target.host, port, membership: 'connected' }),
+    ];
   const isConnected = (report?.Router.Connections ?? []).some(
     ({ Address, State }) => ips.includes(parseTargetHost(Address)) && State === 'established',
   );
@@ -280,7 +297,8 @@ async function checkPeer(
       : createPassedCheck(
           subject,
           'a Weave router responds, but this host is not connected to it',
-          fixByCommand(`weave connect ${formatTargetArgument(name)}`),
+          // Without a password, connecting would merge this network with any other.
+          `if it belongs to this network, run 'weave connect ${formatTargetArgument(name)}'`,
         ),
   ];
 }
@@ -309,8 +327,7 @@ export async function runDoctorChecks(
     sources.hasTun()
       ? []
       : [
-          createFault(
-            'no-tun',
+          NO_ROUTER.create(
             'kernel',
             '/dev/net/tun is missing; the router requires it',
             fixByCommand('modprobe tun'),

@@ -30,7 +30,7 @@ import {
 } from '../../lib/core/ip.js';
 import { MAX_LANES } from '../../lib/core/limits.js';
 import { getLaneUdpPort } from '../../lib/core/mesh-ports.js';
-import { createFault, createWarning, fixByCommand, type Problem } from '../../lib/core/problem.js';
+import { fixByCommand, type Problem } from '../../lib/core/problem.js';
 import {
   getPeerUdpPort,
   isConnectionOverTcp,
@@ -40,21 +40,32 @@ import {
 import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
 import type { HostInspector } from '../host-actions.js';
+import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from './problems.js';
 
-/**
- * A kind of traffic that the host's firewall should allow, and the rule that allows it in the
- * syntax of each tool.
- */
+/** What a firewall rule matches. A field that is left out matches everything. */
+interface RuleMatch {
+  readonly direction: 'in' | 'out' | 'route';
+  readonly isFromBridge?: boolean;
+  readonly isToBridge?: boolean;
+  readonly from?: string | null;
+  readonly to?: string | null;
+  /** The protocol, and one port or the first and last of a range. For replies, the source port. */
+  readonly service?: { readonly protocol: 'tcp' | 'udp'; readonly ports: readonly number[] };
+  /** Whether only packets of established connections match. */
+  readonly isReply?: boolean;
+}
+
+/** A kind of traffic that the host's firewall should allow. */
 interface TrafficClass {
   readonly problemSubject: string;
   /** A description of the traffic for error messages, such as "packets between workloads". */
   readonly description: string;
-  readonly ufwRule: string;
-  readonly firewalldRule: string;
-  readonly iptablesRule: string;
-  readonly nftRule: string;
+  /** The rule that allows the traffic. It is as narrow as the probe, unless `alsoAllows` is set. */
+  readonly match: RuleMatch;
+  /** What the rule allows although no probe has tested it. */
+  readonly alsoAllows?: string;
   /** Whether the administrator may be blocking this traffic on purpose. */
-  readonly mayBeBlockedOnPurpose: boolean;
+  readonly mayBeBlockedOnPurpose?: boolean;
 }
 
 export interface FirewallProbe {
@@ -89,17 +100,15 @@ const MAX_SERVICES = 16;
 const EXTERNAL_ADDRESS = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
 const CLIENT_PORT = 49_152;
 const HTTPS = 443;
-/**
- * firewalld arguments that put the bridge in the trusted zone. `--add-port` is not used, because it
- * would open the port to all of the host's networks.
- */
-const TRUST_OVERLAY = '--zone=trusted --change-interface=weave';
+/** The area of the problems that would keep a new host from connecting. */
+export const JOIN_AREA = 'firewall';
 
 export function buildFirewallProbes(inputs: FirewallProbeInputs): FirewallProbe[] {
   const { report, underlayCidr = null } = inputs;
+  const joinProbes = buildJoinProbes(report.Router.Port, underlayCidr);
   return [
-    // A host that has peers may connect to them without accepting connections itself.
-    ...(isAwaitingFirstPeer(report) ? buildJoinProbes(report.Router.Port, underlayCidr) : []),
+    // Once there are peers, their connections show whether UDP gets through.
+    ...(isAwaitingFirstPeer(report) ? joinProbes : joinProbes.slice(0, 1)),
     ...underlayProbes(report),
     ...FAMILIES.flatMap((family) => overlayProbes(inputs, family)),
   ];
@@ -110,22 +119,25 @@ export const isAwaitingFirstPeer = (report: RouterStatusReport): boolean =>
   assessHostHealth(report).length <= 1;
 
 /**
- * Builds the probes for the traffic of a new host. They come from this host's own subnet, because
- * firewalls often open a port only to the LAN.
+ * Builds the probes for the TCP and UDP traffic of a new host. They come from this host's own
+ * subnet, because firewalls often open a port only to the LAN.
  */
 export function buildJoinProbes(toPort: number, underlayCidr: string | null): FirewallProbe[] {
   if (underlayCidr === null) return [];
   const to = stripPrefixLength(underlayCidr);
   const from = findUnusedAddress(underlayCidr, [to]) ?? EXTERNAL_ADDRESS[detectFamily(to)];
   return (['tcp', 'udp'] as const).map((protocol) => {
-    const probe = inboundProbe({ protocol, from, fromPort: CLIENT_PORT, to, toPort });
     const purpose = protocol === 'tcp' ? 'need to join' : 'need for full speed';
-    const description = `incoming ${protocol.toUpperCase()} to port ${toPort}, which other hosts ${purpose}`;
-    const mayBeBlockedOnPurpose = protocol === 'udp';
-    return {
-      ...probe,
-      traffic: { ...probe.traffic, problemSubject: 'firewall', description, mayBeBlockedOnPurpose },
-    };
+    return inboundProbe(
+      { protocol, from, fromPort: CLIENT_PORT, to, toPort },
+      {
+        problemSubject: JOIN_AREA,
+        description: `incoming ${protocol.toUpperCase()} to port ${toPort}, which other hosts ${purpose}`,
+        match: { direction: 'in', service: { protocol, ports: [toPort] } },
+        alsoAllows: 'every source address, because those of new hosts are unknown',
+        mayBeBlockedOnPurpose: protocol === 'udp',
+      },
+    );
   });
 }
 
@@ -220,15 +232,14 @@ function underlayProbes({
       })),
     ...hostsWhere(isFastdpHeartbeatMissing).map(({ ip: host }) => {
       const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
-      const probe = inboundProbe({ protocol: 'udp', ...ends });
-      const description = `${probe.traffic.description}, which disables the kernel fast path`;
-      const traffic = {
-        ...probe.traffic,
-        problemSubject: 'fastdp',
-        description,
-        mayBeBlockedOnPurpose: true,
-      };
-      return { ...probe, traffic };
+      return inboundProbe(
+        { protocol: 'udp', ...ends },
+        {
+          problemSubject: 'fastdp',
+          description: `incoming UDP from ${host} to port ${ends.toPort}, which disables the kernel fast path`,
+          mayBeBlockedOnPurpose: true,
+        },
+      );
     }),
     ...(Connections ?? [])
       .flatMap((connection) => blockedLanes(connection, Port))
@@ -238,8 +249,7 @@ function underlayProbes({
 
 /**
  * Builds a firewall probe if a connection reports that the UDP port of a lane is blocked. A lane is
- * an additional data plane thread with its own UDP port. The probe tests only one port, but the
- * suggested fix opens the ports of all lanes.
+ * an additional data plane thread with its own UDP port.
  */
 function blockedLanes(
   { State, Address, Attrs }: ConnectionStatusReport,
@@ -250,79 +260,59 @@ function blockedLanes(
   if (State !== 'established' || lane === undefined || from === undefined) return [];
   const toPort = getLaneUdpPort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
-  const probe = inboundProbe(packet, [
-    getLaneUdpPort(meshPort, 1),
-    getLaneUdpPort(meshPort, MAX_LANES),
-  ]);
-  const description = `${probe.traffic.description}, which limits encrypted throughput`;
+  const ports = [1, MAX_LANES].map((number) => getLaneUdpPort(meshPort, number));
   return [
-    {
-      ...probe,
-      traffic: {
-        ...probe.traffic,
-        problemSubject: 'lanes',
-        description,
-        mayBeBlockedOnPurpose: true,
-      },
-    },
+    inboundProbe(packet, {
+      problemSubject: 'lanes',
+      description: `incoming UDP from ${from} to port ${toPort}, which limits encrypted throughput`,
+      match: { direction: 'in', from, service: { protocol: 'udp', ports } },
+      alsoAllows: 'the ports of the other lanes',
+      mayBeBlockedOnPurpose: true,
+    }),
   ];
 }
 
-/**
- * Builds a firewall probe for traffic from another host to this host.
- * @param ports The port that the suggested fix opens, or the first and last port of a range.
- */
-const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallProbe => {
+const serviceOf = ({ protocol, toPort }: ProbePacket) => ({ protocol, ports: [toPort] });
+
+/** Builds a firewall probe for traffic to this host, by default from another host. */
+const inboundProbe = (packet: ProbePacket, changes: Partial<TrafficClass> = {}): FirewallProbe => {
   const { protocol, from, toPort } = packet;
-  const trafficClass = {
+  const traffic: TrafficClass = {
     problemSubject: `to ${from}`,
     description: `incoming ${protocol.toUpperCase()} from ${from} to port ${toPort}`,
-    ufwRule: `allow ${ports.join(':')}/${protocol}`,
-    firewalldRule: `--add-port=${ports.join('-')}/${protocol}`,
-    iptablesRule: `-p ${protocol} --dport ${ports.join(':')}`,
-    nftRule: `${protocol} dport ${ports.join('-')}`,
-    mayBeBlockedOnPurpose: false,
+    match: { direction: 'in', from, service: serviceOf(packet) },
+    ...changes,
   };
-  return { packet, traffic: trafficClass, replyTraffic: null };
+  return { packet, traffic, replyTraffic: null };
 };
 
 /** Builds a firewall probe for traffic that originates on this host. */
 const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, to, toPort } = packet;
-  const trafficClass = {
-    problemSubject: `to ${to}`,
-    description: `outgoing ${protocol.toUpperCase()} to port ${toPort} of ${to}`,
-    ufwRule: `allow out ${toPort}/${protocol}`,
-    firewalldRule: `--add-port=${toPort}/${protocol}`,
-    iptablesRule: `-p ${protocol} --dport ${toPort}`,
-    nftRule: `${protocol} dport ${toPort}`,
-    mayBeBlockedOnPurpose: false,
+  const service = serviceOf(packet);
+  return {
+    packet,
+    traffic: {
+      problemSubject: `to ${to}`,
+      description: `outgoing ${protocol.toUpperCase()} to port ${toPort} of ${to}`,
+      match: { direction: 'out', to, service },
+    },
+    replyTraffic: {
+      problemSubject: `to ${to}`,
+      description: `replies from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
+      match: { direction: 'in', from: to, service, isReply: true },
+    },
   };
-  const replyClass = {
-    ...trafficClass,
-    description: `replies from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
-    ufwRule: `allow proto ${protocol} from ${to} port ${toPort}`,
-    iptablesRule: `-p ${protocol} --sport ${toPort} -m conntrack --ctstate ESTABLISHED`,
-    nftRule: `${protocol} sport ${toPort} ct state established`,
-  };
-  return { packet, traffic: trafficClass, replyTraffic: replyClass };
 };
 
 /** Builds a firewall probe for connections from the overlay network to a service on this host. */
-const serviceProbe = (packet: ProbePacket): FirewallProbe => {
-  const { protocol, toPort } = packet;
-  const service = `${protocol.toUpperCase()} port ${toPort}`;
-  const trafficClass = {
+const serviceProbe = (packet: ProbePacket): FirewallProbe =>
+  inboundProbe(packet, {
     problemSubject: 'services',
-    description: `connections from the overlay to ${service} of this host`,
-    ufwRule: `allow in on weave to any port ${toPort} proto ${protocol}`,
-    firewalldRule: TRUST_OVERLAY,
-    iptablesRule: `-i weave -p ${protocol} --dport ${toPort}`,
-    nftRule: `iifname "weave" ${protocol} dport ${toPort}`,
+    description: `connections from the overlay to ${packet.protocol.toUpperCase()} port ${packet.toPort} of this host`,
+    match: { direction: 'in', isFromBridge: true, service: serviceOf(packet) },
     mayBeBlockedOnPurpose: true,
-  };
-  return { packet, traffic: trafficClass, replyTraffic: null };
-};
+  });
 
 const bridgedProbe = (
   packet: ProbePacket & { readonly from: string; readonly to: string },
@@ -332,16 +322,12 @@ const bridgedProbe = (
   const isWithinSubnet = attachments
     .flatMap(({ cidrs }) => cidrs.map((cidr) => networkOf(parseCidr(cidr))))
     .some((subnet) => ends.every((address) => cidrContains(subnet, address)));
-  const trafficClass = {
+  const traffic: TrafficClass = {
     problemSubject: 'workloads',
     description: 'packets between workloads',
-    ufwRule: 'route allow in on weave out on weave',
-    firewalldRule: TRUST_OVERLAY,
-    iptablesRule: '-i weave -o weave',
-    nftRule: 'iifname "weave" oifname "weave"',
-    mayBeBlockedOnPurpose: false,
+    match: { direction: 'route', isFromBridge: true, isToBridge: true },
   };
-  return { packet: { ...packet, isWithinSubnet }, traffic: trafficClass, replyTraffic: null };
+  return { packet: { ...packet, isWithinSubnet }, traffic, replyTraffic: null };
 };
 
 export interface TracedFlow {
@@ -375,37 +361,32 @@ export function buildTraceProbe(
   const subnets = attachments.flatMap(({ cidrs }) => cidrs.map(parseCidr));
   const isInOverlay = subnets.some((subnet) => cidrContains(networkOf(subnet), parseIp(to)));
   if (isInOverlay || detectFamily(to) === 6) return bridgedProbe(packet, attachments);
-  const { traffic, replyTraffic } = forwardingProbe(from);
-  const required = { ...traffic, mayBeBlockedOnPurpose: false };
-  return { packet, traffic: required, replyTraffic, needsForwarding: true };
+  const traffic: TrafficClass = {
+    problemSubject: 'forwarding',
+    description: 'packets from workloads to other networks',
+    match: { direction: 'route', isFromBridge: true, to, service: serviceOf(packet) },
+  };
+  return { packet, traffic, replyTraffic: FORWARDED_REPLIES, needsForwarding: true };
 }
 
-const forwardingProbe = (workload: string): FirewallProbe => {
-  const common = {
-    problemSubject: 'forwarding',
-    firewalldRule: TRUST_OVERLAY,
-    mayBeBlockedOnPurpose: true,
-  };
-  return {
-    packet: { ...client(workload), to: EXTERNAL_ADDRESS[4], toPort: HTTPS },
-    traffic: {
-      ...common,
-      description: 'packets from workloads to other networks',
-      ufwRule: 'route allow in on weave',
-      iptablesRule: '-i weave',
-      nftRule: 'iifname "weave"',
-    },
-    replyTraffic: {
-      ...common,
-      description: 'replies from other networks to workloads',
-      ufwRule: 'route allow out on weave',
-      // Provide the rule in iptables syntax too, because `iptables` cannot list conntrack matches
-      // that were created with `nft`.
-      iptablesRule: '-o weave -m conntrack --ctstate ESTABLISHED,RELATED',
-      nftRule: 'oifname "weave" ct state established,related',
-    },
-  };
+const FORWARDED_REPLIES: TrafficClass = {
+  problemSubject: 'forwarding',
+  description: 'replies from other networks to workloads',
+  match: { direction: 'route', isToBridge: true, isReply: true },
+  mayBeBlockedOnPurpose: true,
 };
+
+const forwardingProbe = (workload: string): FirewallProbe => ({
+  packet: { ...client(workload), to: EXTERNAL_ADDRESS[4], toPort: HTTPS },
+  traffic: {
+    problemSubject: 'forwarding',
+    description: 'packets from workloads to other networks',
+    match: { direction: 'route', isFromBridge: true },
+    alsoAllows: "every destination, including this host's LANs",
+    mayBeBlockedOnPurpose: true,
+  },
+  replyTraffic: FORWARDED_REPLIES,
+});
 
 /**
  * Matches the nftables chains that belong to Weave Net, whose tables are named `weave` or
@@ -432,10 +413,14 @@ export function diagnoseFirewallDrops(
     const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
     const isUnforwarded = refusal.chain === null && probe.needsForwarding === true;
     const sysctl = isUnforwarded ? host.disabledForwardingSysctl() : null;
-    const [by, fix] =
+    const { by, fix, alsoAllows }: DropExplanation =
       sysctl === null
         ? explainDrop(refused, refusal, host)
-        : ['IP forwarding is disabled', formatForwardingCommand(sysctl)];
+        : {
+            by: 'IP forwarding is disabled',
+            fix: formatForwardingCommand(sysctl),
+            alsoAllows: "routing between all of this host's networks",
+          };
     // Report each combination of traffic and fix only once. The IPv4 and IPv6 probes often lead to
     // the same fix.
     const key = `${refused.description} ${fix}`;
@@ -443,11 +428,13 @@ export function diagnoseFirewallDrops(
     reported.add(key);
     const over = detectFamily(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
     const intended = refused.mayBeBlockedOnPurpose ? ', possibly on purpose' : '';
-    return (refused.mayBeBlockedOnPurpose ? createWarning : createFault)(
-      'firewall-blocks',
+    const caveat = fix !== undefined && alsoAllows ? `. The fix also allows ${alsoAllows}` : '';
+    // The operator must decide if the rule is wider than the probe, or the block may be intended.
+    const isSafe = fix !== undefined && caveat === '' && intended === '';
+    return (refused.mayBeBlockedOnPurpose ? FIREWALL_RESTRICTS : FIREWALL_BLOCKS).create(
       `${refused.problemSubject}/${refused.description}${over}`,
-      `this host blocks ${refused.description}${over}${intended}: ${by}`,
-      fix === null ? null : fixByCommand(fix),
+      `this host blocks ${refused.description}${over}${intended}: ${by}${caveat}`,
+      isSafe ? fixByCommand(fix) : fix,
     );
   });
 }
@@ -456,66 +443,120 @@ export function diagnoseFirewallDrops(
 export const formatForwardingCommand = (sysctl: string): string =>
   `sysctl -w ${sysctl}=1 | tee -a /etc/sysctl.d/90-forwarding.conf`;
 
+const joinWords = (...words: readonly (string | false | null | undefined)[]): string =>
+  words.filter(Boolean).join(' ');
+
 /**
- * Maps each kind of firewall to a function that builds the command to allow the traffic.
- * test/support/remedies.ts checks each command.
+ * Maps each kind of firewall to a function that builds the command to allow the traffic, or returns
+ * undefined if the firewall cannot express the rule. test/support/remedies.ts checks each command.
  */
 const ALLOW_COMMANDS = {
   // `sysctl -w` prints the setting in the syntax of sysctl.d(5), which keeps it across reboots.
   'strict-routes': () =>
     'sysctl -w net.ipv4.conf.all.rp_filter=2 | tee /etc/sysctl.d/99-rp-filter.conf',
-  firewalld: ({ firewalldRule }) =>
-    `firewall-cmd --permanent ${firewalldRule} && firewall-cmd --reload`,
-  // Prepend the rule, because an earlier deny rule would otherwise match first.
-  ufw: ({ ufwRule }, { rule }) =>
-    `ufw ${rule === null || ufwRule.startsWith('route') ? '' : 'prepend '}${ufwRule}`,
-  iptables({ iptablesRule }, { chain }) {
-    const [family, table, name] = splitChainName(chain);
-    const place = table === 'filter' ? name : `${name} -t ${table}`;
-    return `${family}tables -I ${place} ${iptablesRule} -j ACCEPT`;
+  firewalld(match) {
+    const { direction, from, service, isReply } = match;
+    const permanently = (rule: string): string =>
+      `firewall-cmd --permanent ${rule} && firewall-cmd --reload`;
+    // Only a zone can match an interface. `--add-port` would open the port to all networks.
+    if (involvesBridge(match)) return permanently('--zone=trusted --change-interface=weave');
+    if (direction !== 'in' || isReply || service === undefined) return undefined;
+    const ports = service.ports.join('-');
+    return permanently(
+      from
+        ? `--add-rich-rule='rule family=ipv${detectFamily(from)} source address=${from} port port=${ports} protocol=${service.protocol} accept'`
+        : `--add-port=${ports}/${service.protocol}`,
+    );
   },
-  nft: ({ nftRule }, { chain }) => `nft 'insert rule ${chain} ${nftRule} accept'`,
-} as const satisfies Readonly<Record<string, (to: TrafficClass, refusal: FirewallDrop) => string>>;
+  ufw: ({ direction, isFromBridge, isToBridge, from, to, service }, { rule }) =>
+    joinWords(
+      'ufw',
+      // Prepend the rule, because an earlier deny rule would otherwise match first.
+      direction === 'route' ? 'route' : rule !== null && 'prepend',
+      direction === 'out' ? 'allow out' : 'allow in',
+      isFromBridge && 'on weave',
+      isToBridge && 'out on weave',
+      from && `from ${from}`,
+      service && `to ${to ?? 'any'} port ${service.ports.join(':')} proto ${service.protocol}`,
+    ),
+  iptables({ isFromBridge, isToBridge, from, to, service, isReply }, { chain }) {
+    const [family, table, name] = splitChainName(chain);
+    return joinWords(
+      `${family}tables -I ${name}`,
+      table !== 'filter' && `-t ${table}`,
+      isFromBridge && '-i weave',
+      isToBridge && '-o weave',
+      from && `-s ${from}`,
+      to && `-d ${to}`,
+      service && `-p ${service.protocol} --${isReply ? 's' : 'd'}port ${service.ports.join(':')}`,
+      isReply && '-m conntrack --ctstate ESTABLISHED,RELATED',
+      '-j ACCEPT',
+    );
+  },
+  nft: ({ isFromBridge, isToBridge, from, to, service, isReply }, { chain }) =>
+    joinWords(
+      `nft 'insert rule ${chain}`,
+      isFromBridge && 'iifname "weave"',
+      isToBridge && 'oifname "weave"',
+      from && `${detectFamily(from) === 6 ? 'ip6' : 'ip'} saddr ${from}`,
+      to && `${detectFamily(to) === 6 ? 'ip6' : 'ip'} daddr ${to}`,
+      service && `${service.protocol} ${isReply ? 's' : 'd'}port ${service.ports.join('-')}`,
+      isReply && 'ct state established,related',
+      "accept'",
+    ),
+} as const satisfies Readonly<
+  Record<string, (match: RuleMatch, refusal: FirewallDrop) => string | undefined>
+>;
 
 export type FirewallKind = keyof typeof ALLOW_COMMANDS;
 
 const splitChainName = (chain: string | null): readonly string[] => chain?.split(' ') ?? [];
 
-function detectFirewall({ chain }: FirewallDrop, host: Firewall): FirewallKind | null {
-  if (chain === null) return host.hasStrictRpFilter() ? 'strict-routes' : null;
+const involvesBridge = ({ isFromBridge, isToBridge }: RuleMatch) => isFromBridge || isToBridge;
+
+function detectFirewall(chain: string, { isReply }: RuleMatch, host: Firewall): FirewallKind {
   const [family = '', table = ''] = splitChainName(chain);
   if (table === 'firewalld') return 'firewalld';
+  // `iptables` cannot list conntrack matches that were created with `nft`.
   if (!/^ip6?$/.test(family) || !IPTABLES_TABLES.includes(table)) return 'nft';
-  return table === 'filter' && host.hasUfw(family === 'ip' ? 4 : 6) ? 'ufw' : 'iptables';
+  // ufw cannot limit a rule to replies, so its rule would admit new connections too.
+  return table === 'filter' && !isReply && host.hasUfw(family === 'ip' ? 4 : 6)
+    ? 'ufw'
+    : 'iptables';
 }
 
-/**
- * Explains a dropped probe packet. Returns a description of the rule that dropped it, and a shell
- * command that would allow the traffic (null if none is known).
- */
+interface DropExplanation {
+  /** What dropped the packet. */
+  readonly by: string;
+  /** A shell command that would allow the traffic, if one is known. */
+  readonly fix?: string | undefined;
+  readonly alsoAllows?: string | undefined;
+}
+
 function explainDrop(
-  trafficClass: TrafficClass,
+  { match, alsoAllows }: TrafficClass,
   refusal: FirewallDrop,
   host: Firewall,
-): readonly [by: string, fix: string | null] {
+): DropExplanation {
   const { chain, rule, isRouted } = refusal;
-  if (refusal.hasNoRoute === true) return ['it has no usable route to the destination', null];
-  const firewall = detectFirewall(refusal, host);
-  // If the packet was dropped before routing, its output interface was not yet known. Remove the
-  // output interface from the suggested rule in that case, or the rule would never match.
-  const reachable = (match: string): string =>
-    isRouted ? match : match.replace(/ ?(-o weave|oifname "weave") ?/, ' ').trim();
-  const { iptablesRule, nftRule } = trafficClass;
-  const to = {
-    ...trafficClass,
-    iptablesRule: reachable(iptablesRule),
-    nftRule: reachable(nftRule),
-  };
-  const by =
-    chain !== null
-      ? `${rule ?? 'the chain policy'} (${chain})`
-      : firewall === 'strict-routes'
-        ? "the kernel's strict reverse-path filter. Loosening it lets containers and machines on the LAN forge source addresses (see rp_filter in docs/concepts/security.md)"
-        : 'the cause is unknown, because no nftables rule dropped the packet';
-  return [by, firewall && ALLOW_COMMANDS[firewall](to, refusal)];
+  if (refusal.hasNoRoute === true) return { by: 'it has no usable route to the destination' };
+  if (chain === null) {
+    if (!host.hasStrictRpFilter())
+      return { by: 'the cause is unknown, because no nftables rule dropped the packet' };
+    return {
+      by: "the kernel's strict reverse-path filter",
+      fix: ALLOW_COMMANDS['strict-routes'](),
+      alsoAllows:
+        'containers and machines on the LAN to forge source addresses (see rp_filter in docs/concepts/security.md)',
+    };
+  }
+  const by = `${rule ?? 'the chain policy'} (${chain})`;
+  const firewall = detectFirewall(chain, match, host);
+  const allow = (matched: RuleMatch) => ALLOW_COMMANDS[firewall](matched, refusal);
+  if (firewall === 'firewalld' && involvesBridge(match))
+    return { by, fix: allow(match), alsoAllows: 'all other traffic from the overlay' };
+  // Before routing, the output interface is unknown, so a rule that names it would never match.
+  if (match.isToBridge && !isRouted)
+    return { by, fix: allow({ ...match, isToBridge: false }), alsoAllows: 'other destinations' };
+  return { by, fix: allow(match), alsoAllows };
 }

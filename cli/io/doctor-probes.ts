@@ -120,7 +120,7 @@ export function probePeer(peer: string): Promise<ConnectionError | null> {
       ...SLOW_LINK_CONNECT_OPTIONS,
     });
     const timer = setTimeout(
-      () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
+      () => end(socket.connecting ? 'tcp-etimedout' : 'router-silent'),
       PEER_TIMEOUT_MS,
     );
     const end = (result: ConnectionError | null): void => {
@@ -129,9 +129,9 @@ export function probePeer(peer: string): Promise<ConnectionError | null> {
       resolve(result);
     };
     socket.on('data', (chunk) =>
-      end(chunk.toString('latin1').startsWith('weave') ? null : 'other-program'),
+      end(chunk.toString('latin1').startsWith('weave') ? null : 'not-weave'),
     );
-    socket.on('close', () => end('other-program'));
+    socket.on('close', () => end('not-weave'));
     socket.on('error', (error: NodeJS.ErrnoException) => {
       if (error.code === 'ECONNREFUSED') end('tcp-econnrefused');
       else if (error.code === 'ETIMEDOUT') end('tcp-etimedout');

@@ -6,7 +6,7 @@ import { joinLabels } from '../../lib/api/host-labels.js';
 import type { LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
 import type { Env } from '../../lib/core/env.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { createFault, createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
@@ -16,16 +16,14 @@ import {
   type HoldReason,
   type ObservedMember,
 } from './expiry-tracker.js';
+import { EXPIRY_PAUSED, HOST_ISOLATED } from './problems.js';
 
 const MAX_NAMED = 3;
-
-const CUT_OFF_ADVICE =
-  "check this host's connection; expiry resumes when a new host joins here, or remove the hosts now with 'weave remove --keep-token HOST...'";
 
 const HOLD_EXPLANATIONS: Readonly<Record<HoldReason, { cause: string; advice: string }>> = {
   'link-down': {
     cause: "this host's own link is down",
-    advice: "check the link with 'ip -br link'",
+    advice: HOST_ISOLATED.advice,
   },
   'admin-missing': {
     cause: 'another admin vanished at the same time and may still reach them',
@@ -34,11 +32,11 @@ const HOLD_EXPLANATIONS: Readonly<Record<HoldReason, { cause: string; advice: st
   },
   minority: {
     cause: 'several hosts vanished at the same time, so this host may be the one that is cut off',
-    advice: CUT_OFF_ADVICE,
+    advice: EXPIRY_PAUSED.advice,
   },
   isolated: {
     cause: 'this host has lost all other hosts, so it may be the one that is cut off',
-    advice: CUT_OFF_ADVICE,
+    advice: EXPIRY_PAUSED.advice,
   },
 };
 
@@ -59,18 +57,19 @@ export class ExpiryService {
   readonly #tracker = new ExpiryTracker();
   #allRepliedAtMs = Number.NEGATIVE_INFINITY;
   #isChecking = false;
+  /** The absent hosts that the latest poll kept. */
+  #held: ExpiryDecision<Member>['held'] = [];
 
   constructor(deps: ExpiryServiceDeps) {
     this.#deps = deps;
+    deps.env.health.watch(() => this.#explainHolds());
   }
 
   /** Call this about once a second. */
   poll(): void {
     const { env, members, isLinkUp, rangeOwners } = this.#deps;
-    if (!members.isAdmin || members.status !== 'member') {
-      env.health.set('ephemeral hosts', null);
-      return;
-    }
+    this.#held = [];
+    if (!members.isAdmin || members.status !== 'member') return;
     const observed = this.#observeMembers();
     const hasEphemeral = observed.some(({ removeAfterMs }) => removeAfterMs !== null);
     const decision = this.#tracker.handleView(
@@ -81,7 +80,7 @@ export class ExpiryService {
       },
       env.clock.nowMs(),
     );
-    env.health.set('ephemeral hosts', this.#explainHolds(decision.held));
+    this.#held = decision.held;
     if (decision.needsLivenessCheck) void this.#checkLiveness();
     const expired = members.expire(decision.expired);
     for (const { name, presence } of expired) {
@@ -126,21 +125,16 @@ export class ExpiryService {
     this.#isChecking = false;
   }
 
-  #explainHolds(held: ExpiryDecision<Member>['held']): Problem[] | null {
-    if (held.length === 0) return null;
+  #explainHolds(): Problem[] {
     const { hostNames } = this.#deps.members;
     return Object.entries(HOLD_EXPLANATIONS).flatMap(([code, { cause, advice }]) => {
-      const labels = held
+      const labels = this.#held
         .filter(({ reason }) => reason === code)
         .map(({ member: { name } }) => hostNames.nameOf(name) ?? formatPeerName(name));
       if (labels.length === 0) return [];
       const text = `not removing absent ephemeral hosts (${joinLabels(labels, MAX_NAMED)}), because ${cause}`;
-      return (code === 'isolated' ? createFault : createWarning)(
-        'expiry-paused',
-        `membership/${code}`,
-        text,
-        advice,
-      );
+      const kind = code === 'isolated' ? HOST_ISOLATED : EXPIRY_PAUSED;
+      return kind.create(`membership/${code}`, text, advice);
     });
   }
 }

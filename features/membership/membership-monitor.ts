@@ -6,7 +6,7 @@
  * repeated after a restart, and changes made while this host was offline are reported when it
  * receives them.
  */
-import { joinLabels } from '../../lib/api/host-labels.js';
+import { createHostLabeler, joinLabels } from '../../lib/api/host-labels.js';
 import type { NetworkEvent } from '../../lib/api/network-overview.js';
 import type { Env } from '../../lib/core/env.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
@@ -67,7 +67,6 @@ export class MembershipMonitor {
   #lastReportedState: TrustState;
   #events: NetworkEvent[] = [];
   #hasUnreportedChanges = false;
-  #areWarningsStale = true;
   #pausedUntilMs = 0;
 
   constructor(deps: MembershipMonitorDeps) {
@@ -77,32 +76,22 @@ export class MembershipMonitor {
     this.#saveAdminCaKey();
     members.subscribe(() => {
       this.#hasUnreportedChanges = true;
-      this.#areWarningsStale = true;
+    });
+    deps.env.health.watch(() => {
+      const { memberNicknames, nameConflict } = deps.store.state;
+      const label = createHostLabeler(new Map(Object.entries(memberNicknames)));
+      const displayNameOf = (name: PeerName): string => label(formatPeerName(name));
+      const directory = { certifiedKeys: members.list(), displayNameOf };
+      return listMembershipWarnings(members, directory, nameConflict !== null);
     });
   }
 
-  /** Generates events and warnings for new membership changes. Call this about once a second. */
+  /** Generates events for new membership changes. Call this about once a second. */
   poll(): void {
-    const isPaused = this.#deps.env.clock.nowMs() < this.#pausedUntilMs;
-    const hasEvents = this.#hasUnreportedChanges && !isPaused;
-    if (!hasEvents && !this.#areWarningsStale) return;
-    const directory = readMemberDirectory(this.#deps);
-    if (hasEvents) this.#createEvents(directory);
-    if (this.#areWarningsStale) this.updateWarnings(directory);
-  }
-
-  /** Updates the health warnings if they do not reflect the current membership yet. */
-  updateStaleWarnings(): void {
-    if (this.#areWarningsStale) this.updateWarnings();
-  }
-
-  /** Updates the health warnings, and saves the nicknames of the hosts that are online. */
-  updateWarnings(directory = readMemberDirectory(this.#deps)): void {
-    const { members, env, store } = this.#deps;
-    this.#areWarningsStale = false;
+    if (!this.#hasUnreportedChanges) return;
     this.#saveAdminCaKey();
-    const hasNewName = store.state.nameConflict !== null;
-    env.health.set('membership', listMembershipWarnings(members, directory, hasNewName));
+    if (this.#deps.env.clock.nowMs() >= this.#pausedUntilMs)
+      this.#createEvents(readMemberDirectory(this.#deps));
   }
 
   /** Returns the events since the last call, oldest first. */

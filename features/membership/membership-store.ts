@@ -37,7 +37,7 @@ import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type {
   MembershipOptions,
   PreparedRotation,
@@ -45,6 +45,7 @@ import type {
 } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { loadOrCreateHostKey } from './load-host-key.js';
+import { PASSWORD_OUTDATED } from './problems.js';
 
 type MembersFileContent = StoredMembershipState & { readonly reusableToken: ReusableToken | null };
 
@@ -106,8 +107,8 @@ export class MembershipStore {
   readonly #saver: DebouncedSaver;
   #password: NetworkPassword | null;
   #passwordFile: string | null;
-  /** The last password that was written to the password file, or that could not be written. */
-  #lastWrittenPassword: string | null = null;
+  /** Why the password file could not be written. It is only shown while the file is outdated. */
+  #writeError = '';
   #synchronousSaves = 0;
   /** The join that `members` includes, until it has been saved and its file has been deleted. */
   #unsavedJoin: PendingJoin | null = null;
@@ -124,6 +125,7 @@ export class MembershipStore {
     this.#stagingFile = new DurableFile({ path: `${path}.next`, schema: fileSchema }, env);
     const save = (): Promise<void> => this.#saveInBackground();
     this.#saver = new DebouncedSaver('network members', { save, health: env.health });
+    env.health.watch(() => this.#findOutdatedPassword());
   }
 
   /** The configured password, or null if there is none. It must never be logged. */
@@ -217,16 +219,17 @@ export class MembershipStore {
     };
   }
 
-  /**
-   * Handles a change of the membership: schedules a save, and updates the file and the warnings.
-   */
+  /** Handles a change of the membership: schedules a save, and updates the password file. */
   handleMembershipChanged(): void {
-    const { members } = this;
-    if (members === null) return;
+    if (this.members === null) return;
     this.#saver.markChanged();
-    const password = members.password();
+    this.updatePasswordFile();
+  }
+
+  /** Writes an admin's password file if it is outdated. Call this periodically, to retry. */
+  updatePasswordFile(): void {
+    const password = this.members?.password() ?? null;
     if (password !== null && !this.#isConfiguredPasswordCurrent) this.#writePasswordFile(password);
-    this.#warnAboutIgnoredPassword(members);
   }
 
   /** Writes pending changes immediately. A failure is reported as a status warning. */
@@ -309,8 +312,6 @@ export class MembershipStore {
     if (kind === 'unknown' && !isUnchanged) return false;
     this.#password = password;
     this.#passwordFile = passwordFile;
-    this.#lastWrittenPassword = null;
-    this.#env.health.set('password file', null);
     if (password !== null && kind === 'current' && !members.isAdmin) members.setPassword(password);
     this.handleMembershipChanged();
     return true;
@@ -424,34 +425,27 @@ export class MembershipStore {
    */
   #writePasswordFile(password: string): void {
     const file = this.#passwordFile;
-    if (file === null || password === this.#lastWrittenPassword) return;
-    this.#lastWrittenPassword = password;
-    const { log, health } = this.#env;
+    if (file === null) return;
     try {
       // If the path is a symlink, write to its target instead of replacing the link.
       const path = existsSync(file) ? realpathSync(file) : file;
       replaceFileSync(path, password === '' ? '' : `${password}\n`);
       this.#password = password === '' ? null : parseNetworkPassword(encodeUtf8(password));
-      log.info('updated the password file', { file });
-      health.set('password file', null);
+      this.#env.log.info('updated the password file', { file });
     } catch (error) {
-      health.set(
-        'password file',
-        createWarning(
-          'password-file-outdated',
-          'membership',
-          `${file} does not contain the current network password and cannot be updated (${errorText(error)})`,
-          'make it writable, then reload or restart the router',
-        ),
-      );
+      this.#writeError = errorText(error);
     }
   }
 
-  #warnAboutIgnoredPassword({ isAdmin, name, rotatedBy }: NetworkMembership): void {
+  #findOutdatedPassword(): Problem | null {
+    if (this.members === null || this.#isConfiguredPasswordCurrent) return null;
+    const { isAdmin, name, rotatedBy } = this.members;
     const file = this.#passwordFile;
-    const isIgnored = this.#password !== null && !this.#isConfiguredPasswordCurrent;
-    // An admin replaces an outdated password file, and has a separate warning if that fails.
-    const isReported = this.#options.isKubernetesNode === true || (isAdmin && file !== null);
+    if (isAdmin && file !== null) {
+      const text = `${file} does not contain the current network password and cannot be updated (${this.#writeError})`;
+      return PASSWORD_OUTDATED.create('membership', text, 'make the file writable');
+    }
+    if (this.#password === null || this.#options.isKubernetesNode === true) return null;
     const source = file === null ? 'the configured password' : `the password in ${file}`;
     // A rotation demotes all other admins, so there may be no admin left to issue a token.
     const promotion =
@@ -459,15 +453,10 @@ export class MembershipStore {
         ? "this host changed the password, but has lost the new one, for example because it was restored from an older backup. To make it an admin again, configure the new password and restart the router. If no host or backup has that password, run 'weave password rotate --force'"
         : "this host is a worker. To make it an admin, run 'weave join-token --admin' on an admin and run the printed command here";
     const advice = isAdmin
-      ? 'remove it from the configuration'
+      ? PASSWORD_OUTDATED.advice
       : `${promotion}. To keep it a worker, ` +
         (file === null ? 'remove the password from the configuration' : 'empty that file');
-    const problem = createWarning(
-      'password-ignored',
-      'membership',
-      `${source} is not the current network password and is ignored`,
-      advice,
-    );
-    this.#env.health.set('configured password', isIgnored && !isReported ? problem : null);
+    const text = `${source} is not the current network password and is ignored`;
+    return PASSWORD_OUTDATED.create('membership', text, advice);
   }
 }

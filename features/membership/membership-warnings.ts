@@ -4,7 +4,7 @@ import { joinLabels } from '../../lib/api/host-labels.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import {
   adviseMergingSides,
   explainLocalMemberStatus,
@@ -13,11 +13,17 @@ import {
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { MemberDirectory } from './member-directory.js';
+import {
+  CERTIFICATE_UNSUPPORTED,
+  MANY_MEMBERS,
+  PASSWORD_FORKED,
+  REMOVAL_INCOMPLETE,
+} from './problems.js';
 
 /** Maximum number of hosts named in one warning. */
 const MAX_NAMED = 3;
 /** The number of members above which the router warns that MAX_PEERS is near. */
-const MANY_MEMBERS = 9_000;
+const MEMBER_WARNING_COUNT = 9_000;
 
 /**
  * Returns the reason why the other hosts refuse connections from this host. Returns null if this
@@ -39,8 +45,7 @@ export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>
     .map(({ address }) => parseTargetHost(address));
   if (addresses.length === 0) return null;
   const hosts = joinLabels(addresses.sort(), MAX_NAMED);
-  return createWarning(
-    'password-forked',
+  return PASSWORD_FORKED.create(
     'membership',
     `another network password is in use at ${hosts}, for example because two admins changed it at the same time`,
     adviseMergingSides(hosts),
@@ -71,9 +76,8 @@ export function listMembershipWarnings(
     const hosts = joinLabels(denied.map(displayNameOf), MAX_NAMED);
     const peers = denied.slice(0, MAX_NAMED).map(formatPeerName).join(' ');
     warnings.push(
-      createWarning(
-        'removal-missed',
-        'membership',
+      REMOVAL_INCOMPLETE.create(
+        'membership/keys',
         `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key`,
         `run 'weave remove ${peers}' on an admin`,
       ),
@@ -83,31 +87,25 @@ export function listMembershipWarnings(
   if (unsupported.length > 0) {
     const labels = unsupported.map(({ name }) => displayNameOf(name));
     warnings.push(
-      createWarning(
-        'certificate-unsupported',
+      CERTIFICATE_UNSUPPORTED.create(
         'membership',
         `refusing ${joinLabels(labels, MAX_NAMED)} because of a certificate restriction that this version cannot enforce`,
-        'upgrade Weave Net on this host',
       ),
     );
   }
   if (members.isPasswordExposed) {
     warnings.push(
-      createWarning(
-        'password-exposed',
+      REMOVAL_INCOMPLETE.create(
         'membership',
         'a host that was removed as a worker knows the network password and can rejoin',
-        "run 'weave password rotate' on an admin",
       ),
     );
   }
-  if (certifiedKeys.length > MANY_MEMBERS) {
+  if (certifiedKeys.length > MEMBER_WARNING_COUNT) {
     warnings.push(
-      createWarning(
-        'many-members',
+      MANY_MEMBERS.create(
         'membership',
-        `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}`,
-        "on an admin, remove workers that no longer exist with 'weave remove --keep-token HOST...'",
+        `the network has over ${MEMBER_WARNING_COUNT} members, and the limit is ${MAX_PEERS}`,
       ),
     );
   }

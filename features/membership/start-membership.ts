@@ -83,9 +83,7 @@ export function startMembership(
   });
   const monitor = new MembershipMonitor(deps);
   const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'underlay link', () =>
-    env.health.set('underlay link', findLinkFault(members, connectionService.mesh, isLinkUp)),
-  );
+  env.health.watch(() => findLinkFault(members, connectionService.mesh, isLinkUp));
   const expiry = new ExpiryService({
     env,
     members,
@@ -112,7 +110,11 @@ export function startMembership(
       .flatMap((name) => members.store.holderOf(name)?.keyId ?? []);
     if (leftKeys.join() !== store.state.leftKeys.join()) store.update({ leftKeys });
   });
-  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => monitor.updateWarnings());
+  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
+    membersStore.updatePasswordFile();
+    // This saves the nicknames of the hosts that are online.
+    readMemberDirectory(deps);
+  });
   return {
     service,
     monitor,
@@ -122,10 +124,8 @@ export function startMembership(
       membersStore.saveSync();
       return reply;
     }),
-    report: () => {
-      // `weave join` acts on these warnings, so they must not lag behind until the next poll.
-      monitor.updateStaleWarnings();
-      return { extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) } };
-    },
+    report: () => ({
+      extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) },
+    }),
   };
 }

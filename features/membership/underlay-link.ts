@@ -1,10 +1,11 @@
 /** Checks this host's own link, without which it cannot tell whether other hosts are absent. */
 import { networkInterfaces } from 'node:os';
 import { parseIp } from '../../lib/core/ip.js';
-import { createFault, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { listDefaultRouteSources } from '../../mesh/io/advertised-addresses.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
+import { HOST_ISOLATED } from './problems.js';
 
 /**
  * Returns whether the interface of a default route has a carrier. Without a default route, any
@@ -36,10 +37,8 @@ export function findLinkFault(
   const others = members.list().filter(({ name }) => name !== members.name);
   if (others.some(({ name }) => mesh.canReach(name))) return null;
   if (others.every(({ name }) => mesh.hasLeftPermanently(name)) || isLinkUp()) return null;
-  return createFault(
-    'link-down',
+  return HOST_ISOLATED.create(
     'underlay',
     "this host's own link is down, so it cannot reach the other hosts",
-    "check the link with 'ip -br link'",
   );
 }

@@ -8,7 +8,17 @@ import type {
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
-import { createFault, type Problem } from '../core/problem.js';
+import type { Problem, ProblemKind } from '../core/problem.js';
+import {
+  CONNECTION_FAILED,
+  HOST_NOT_FOUND,
+  HOST_UNREACHABLE,
+  MEMBERSHIP_MISMATCH,
+  NO_DATAGRAMS,
+  NOT_A_MEMBER,
+  PEER_INCOMPATIBLE,
+  ROUTER_STOPPED,
+} from './problems.js';
 
 /**
  * Whether this host is currently part of a network. `new` means that it has never joined a network.
@@ -26,11 +36,14 @@ interface FixParameters {
 }
 
 interface ConnectionErrorExplanation {
-  /** The code of the problem, if it is not the key in the table. */
-  readonly code?: string;
+  readonly kind: ProblemKind;
+  /** What was observed. */
   readonly message: string;
-  /** The quoted commands must work when pasted. test/support/remedies.ts checks each one. */
-  readonly fix: (parameters: FixParameters) => string;
+  /**
+   * Builds advice that replaces the kind's. The quoted commands must work when pasted.
+   * test/support/remedies.ts checks each one.
+   */
+  readonly fix?: (parameters: FixParameters) => string;
 }
 
 /**
@@ -81,139 +94,155 @@ const diagnoseRemoteHost = ({ host }: FixParameters): string =>
 const forget = (host: string, port: number): string =>
   `'weave forget ${formatTargetArgument(port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port }))}'`;
 
-const checkRoute = ({ host }: FixParameters): string =>
-  `check the route with 'ip route get ${host}'`;
+/**
+ * Builds the advice for a host that answers over TCP but not over UDP. Something drops the
+ * datagrams, but only a probe on each host can tell where.
+ */
+export const adviseOnBlockedUdp = ({ port }: Pick<FixParameters, 'port'>): string =>
+  `${NO_DATAGRAMS.advice}; if neither blocks it, open UDP port ${port} between the two hosts`;
 
 export const adviseMergingSides = (hosts: string): string =>
   `if you trust ${hosts}, merge the two sides: run 'weave join-token --admin' on an admin of this side, and the printed command on an admin of the other side`;
 
-/** The explanations, keyed by the connection's error code. */
+/**
+ * The explanations, keyed by the connection's error code. That is not the code of the problem. A
+ * single peer's refusal is never `NOT_A_MEMBER`, which stands for the verdict of the whole network.
+ */
 export const CONNECTION_ERRORS = {
-  'tcp-econnrefused': {
-    code: 'router-stopped',
-    message: 'no router is running on that host',
-    // The advice covers two cases that look the same from here: the remote router is stopped, or
-    // the remote host was reset or reinstalled.
+  'tcp-econnrefused': { kind: ROUTER_STOPPED, message: 'no router is running on that host' },
+  'tcp-etimedout': { kind: HOST_UNREACHABLE, message: 'no reply to TCP connection attempts' },
+  // The kernel also reports this error when a host on the same LAN does not answer ARP requests.
+  'tcp-ehostunreach': { kind: HOST_UNREACHABLE, message: 'no route to host' },
+  'router-silent': {
+    kind: HOST_UNREACHABLE,
+    message: 'the host accepts TCP connections, but no router responds',
+  },
+  'data-path-lost': {
+    kind: HOST_UNREACHABLE,
+    message: 'traffic has stopped flowing over this connection',
+  },
+  'tcp-overlay-address': {
+    kind: CONNECTION_FAILED,
+    message: "the peer's address is routed to the overlay network",
     fix: () =>
-      "run 'weave launch' on that host; if it was reset or reinstalled, run 'weave join-token' here and the printed command there",
-  },
-  'tcp-etimedout': {
-    code: 'host-unreachable',
-    message: 'connection timed out',
-    fix: ({ port }) =>
-      `if the host is up, open its firewall: 'ufw allow ${port}/tcp' and 'ufw allow ${port}/udp'`,
-  },
-  'tcp-ehostunreach': {
-    code: 'host-unreachable',
-    message: 'no route to host',
-    // The kernel also reports this error when a host on the same LAN does not answer ARP requests.
-    fix: (parameters) => `check that the host is switched on; if it is, ${checkRoute(parameters)}`,
+      "connect to the peer's underlay address instead, or set an --ipalloc-range on all hosts that does not overlap their underlay addresses",
   },
   unresolvable: {
-    code: 'host-not-found',
+    kind: HOST_NOT_FOUND,
     message: 'the hostname does not resolve',
     fix: ({ host }) =>
       `if the hostname is wrong, run 'weave forget ${host}', then run 'weave connect' with the correct hostname`,
   },
   'lookup-failed': {
+    kind: CONNECTION_FAILED,
     message: 'the hostname does not resolve, because the lookup failed; the host may still exist',
     fix: ({ host }) =>
       `check the name servers in /etc/resolv.conf; if the hostname is wrong, run 'weave forget ${host}'`,
   },
   'not-weave': {
-    message:
-      'the remote host closed the connection; it is not a Weave router or has a different password',
-    fix: () => "run 'weave status' on that host",
-  },
-  'other-program': {
-    message: 'another program is using the Weave port on that host',
-    fix: ({ port }) =>
-      `on that host, find the process with 'ss -lntp sport = :${port}' and stop it`,
-  },
-  'data-path-lost': {
-    code: 'host-unreachable',
-    message: 'traffic has stopped flowing over this connection',
-    fix: ({ host }) =>
-      `check the route with 'ip route get ${host}', and run 'weave doctor' on that host to check its firewall`,
+    kind: CONNECTION_FAILED,
+    message: 'the program on that port is not a Weave router, or has a different password',
   },
   'no-datagrams': {
-    message: 'no UDP datagrams get through',
-    fix: ({ port }) => `open UDP port ${port} on both hosts: 'ufw allow ${port}/udp'`,
+    kind: NO_DATAGRAMS,
+    message: 'TCP works, but no UDP datagrams get through',
+    fix: adviseOnBlockedUdp,
   },
   'addresses-first': {
+    kind: CONNECTION_FAILED,
     message: 'traffic is held until the address conflict check completes',
     fix: () => "if this takes a long time, run 'weave ipam check' to see what is pending",
   },
-  'wrong-password': { message: 'the peer has a different password', fix: mergeNetworks },
+  'wrong-password': {
+    kind: MEMBERSHIP_MISMATCH,
+    message: 'the peer has a different password',
+    fix: mergeNetworks,
+  },
   'password-only-remote': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'the peer has a password, but this host has none',
     fix: mergeNetworks,
   },
   'password-only-local': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'the peer has no password, but this host has one',
     fix: rejoinRemoteHost,
   },
   // Any host that has the pre-shared key can cause the following refusals, even a removed host.
   // Their texts therefore attribute the claim to the peer, and their advice is conditional.
   removed: {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'a peer says that this host was removed from the network',
     fix: rejoinThisHost,
   },
   'new-password': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'a peer says that the network password has changed and this host is not a member',
     fix: rejoinThisHost,
   },
   'no-certificate': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'a peer says that this host has no certificate for the network',
     fix: rejoinThisHost,
   },
   'name-held': {
+    kind: MEMBERSHIP_MISMATCH,
     message: "a peer says that this host's peer name is registered to a different host key",
     fix: rejoinThisHost,
   },
   'missed-password': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'the peer uses an old network password and is not a member',
     fix: ({ host }) => mergeNetworks({ host, membership: 'connected' }),
   },
   'peer-uncertified': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'the peer has no certificate for this network',
     fix: diagnoseRemoteHost,
   },
   'peer-name-held': {
+    kind: MEMBERSHIP_MISMATCH,
     message: "the peer's name is registered to a different host key",
     fix: diagnoseRemoteHost,
   },
   'other-ca': {
+    kind: MEMBERSHIP_MISMATCH,
     message: 'the peer uses a different network password',
     fix: ({ host }) => adviseMergingSides(host),
   },
   'legacy-needs-admin': {
+    kind: PEER_INCOMPATIBLE,
     message: 'the peer runs Weave Net 2, so only admin hosts can connect to it directly',
     fix: ({ host }) =>
       `run 'weave connect ${formatTargetArgument(host)}' on an admin, and keep that admin running`,
   },
   'legacy-over-ipv6': {
+    kind: PEER_INCOMPATIBLE,
     message: 'the peer runs Weave Net 2, which requires an IPv4 underlay',
     fix: ({ host, port }) => `run ${forget(host, port)}, then 'weave connect IPV4_ADDRESS'`,
   },
   'name-collision': {
+    kind: CONNECTION_FAILED,
     message:
       'the peer runs Weave Net 2 and has the same peer name as another host, probably because of a cloned disk',
     fix: () =>
       "on that host, run 'weave reset' and 'weave launch --name NAME', where NAME is a unique peer name such as 82:00:00:00:00:01",
   },
   'no-common-cipher': {
+    kind: PEER_INCOMPATIBLE,
     message: 'the two hosts have no cipher in common',
     fix: () => 'launch both hosts with the same --cipher, or omit the option',
   },
   'version-mismatch': {
+    kind: PEER_INCOMPATIBLE,
     message: 'the two hosts have no protocol version in common',
     fix: () =>
       'launch both hosts with the same --min-protocol-version; to accept Weave Net 2 peers, set it to 2',
   },
   'connected-to-self': {
+    kind: CONNECTION_FAILED,
     message: 'the peer address is a local address of this host',
-    fix: checkRoute,
+    fix: ({ host }) => `check the route with 'ip route get ${host}'`,
   },
 } as const satisfies Readonly<Record<string, ConnectionErrorExplanation>>;
 
@@ -221,7 +250,9 @@ export type ConnectionError = keyof typeof CONNECTION_ERRORS;
 
 /** Maps equivalent error codes to one key of the table. */
 const CODE_ALIASES: readonly (readonly [RegExp, ConnectionError])[] = [
-  [/-timeout$|^socket-unacknowledged$/, 'tcp-etimedout'],
+  [/^(message|heartbeat)-timeout$|^socket-(unacknowledged|etimedout)$/, 'data-path-lost'],
+  // The remaining timeouts belong to the stages of the handshake.
+  [/-timeout$/, 'router-silent'],
   [/^tcp-(enetunreach|ehostdown|enetdown)$/, 'tcp-ehostunreach'],
   [/^(EAI_\w+|target-lookup-failed)$/, 'lookup-failed'],
   [/^ENOTFOUND$|resol/, 'unresolvable'],
@@ -238,8 +269,8 @@ export function explainConnectionError(
   subject: string,
   parameters: FixParameters,
 ): Problem {
-  const { code = error, message, fix }: ConnectionErrorExplanation = CONNECTION_ERRORS[error];
-  return createFault(code, subject, message, fix(parameters));
+  const { kind, message, fix }: ConnectionErrorExplanation = CONNECTION_ERRORS[error];
+  return kind.create(subject, message, fix?.(parameters));
 }
 
 /**
@@ -265,7 +296,7 @@ const LOCAL_MEMBER_FAULTS = {
 
 /** Creates the problem that stands for all failed connections of a host that is not a member. */
 const notAMember = (message: string, fix: string): Problem =>
-  createFault('not-a-member', 'hosts', message, fix);
+  NOT_A_MEMBER.create('hosts', message, fix);
 
 /** Returns whether a signed record has revoked this host's key. Its address ranges are then lost. */
 export const isRevokedStatus = (status: MembershipReport['Status'] | undefined): boolean =>
@@ -343,7 +374,7 @@ export function explainConnectionFault(
     State === 'pending' && !PENDING_REASON_CODES.has(error)
       ? 'no-datagrams'
       : toConnectionError(error);
-  if (code === null) return createFault('connection-failed', subject, Info.trim() || State);
+  if (code === null) return CONNECTION_FAILED.create(subject, Info.trim() || State);
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
   const host =
@@ -362,15 +393,14 @@ export function explainConnectionFault(
 }
 
 /**
- * Reports whether the remote host has not responded yet, which suggests that a firewall is blocking
- * the connection.
+ * Reports whether the remote host is silent, so that this host's firewall is worth probing.
  */
 export function isPeerUnresponsive(
   { State }: ConnectionStatusReport,
   extra: ExtendedStatusReport['Connections'][number] | undefined,
 ): boolean {
   const error = extra?.ErrorCode ?? '';
-  const isUnanswered = error === '' || toConnectionError(error) === 'tcp-etimedout';
+  const isUnanswered = /^$|-(timeout|etimedout|unacknowledged)$/.test(error);
   return State !== 'established' && (State === 'pending' || isUnanswered);
 }
 

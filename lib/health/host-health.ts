@@ -13,8 +13,9 @@ import type {
 import { nameSuffixOf } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
-import { createFault, createWarning, type Problem } from '../core/problem.js';
+import type { Problem } from '../core/problem.js';
 import {
+  adviseOnBlockedUdp,
   explainConnectionFault,
   getPeerUdpPort,
   isConnectionOverTcp,
@@ -27,6 +28,13 @@ import {
   losesFramesAtLowRate,
   lossPercentOf,
 } from './packet-loss.js';
+import {
+  CONNECTING,
+  CONNECTION_FAILED,
+  HOST_UNREACHABLE,
+  OVER_TCP,
+  POOR_LINK,
+} from './problems.js';
 
 interface HostAssessment {
   readonly state: HostState;
@@ -114,11 +122,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     if (avoided.has(name) && !isOverTcp) {
       const text = `the direct link is avoided because of ${avoided.get(name)}`;
       const fix = adviseMeasuringLoss(address() || name);
-      return {
-        ...host,
-        state: 'relayed',
-        problem: createWarning('link-avoided', subject, text, fix),
-      };
+      return { ...host, state: 'relayed', problem: POOR_LINK.create(subject, text, fix) };
     }
     const direct = connection === null ? null : connections.assess(connection, subject);
     if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
@@ -163,10 +167,12 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   );
   const withSuggestedFix = (host: HostHealth): HostHealth => {
     const { problem, name, nickname } = host;
-    if (problem?.severity !== 'fault' || problem.fix !== null || !healthyNicknames.has(nickname))
-      return host;
+    const isUnexplained = [HOST_UNREACHABLE.code, CONNECTION_FAILED.code].includes(
+      problem?.code ?? '',
+    );
+    if (problem === null || !isUnexplained || !healthyNicknames.has(nickname)) return host;
     const message = `${problem.message}; another host has the same nickname`;
-    const fix = `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
+    const fix = `${problem.fix?.text}. If the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
     return { ...host, problem: { ...problem, message, fix: { text: fix, command: null } } };
   };
   const ephemeral = new Set<string | null>(
@@ -193,7 +199,7 @@ function assessUnreachable(
   if (direct?.state === 'stopped' && direct.problem === null) return direct;
   const text = `unreachable${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
   if (direct?.problem?.severity !== 'fault')
-    return { state: 'unreachable', problem: createFault('host-unreachable', subject, text) };
+    return { state: 'unreachable', problem: HOST_UNREACHABLE.create(subject, text) };
   return {
     ...direct,
     problem: { ...direct.problem, message: `${text}: ${direct.problem.message}` },
@@ -274,11 +280,11 @@ class ConnectionAssessor {
     if (isConnectionOverTcp(extra)) {
       const port = getPeerUdpPort(connection, this.#port);
       const text = 'connected over TCP, because UDP is blocked';
-      const fix = `for more speed, open UDP port ${port} on both hosts and on any firewall between them: 'ufw allow ${port}/udp'`;
+      const fix = `for more speed, ${adviseOnBlockedUdp({ port })}`;
       const isPlain = isUnencryptedConnection(connection.Attrs, this.#hasPassword);
       return {
         state: isPlain ? 'unencrypted' : 'connected',
-        problem: createWarning('over-tcp', subject, text, fix),
+        problem: OVER_TCP.create(subject, text, fix),
       };
     }
     if (connection.State === 'established')
@@ -295,10 +301,7 @@ class ConnectionAssessor {
       return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex, subject);
     }
     if (connection.State === 'connecting' || connection.State === 'waiting') {
-      return {
-        state: 'connecting',
-        problem: createWarning('connecting', subject, 'not connected yet'),
-      };
+      return { state: 'connecting', problem: CONNECTING.create(subject, 'not connected yet') };
     }
     const problem = explainConnectionFault(
       connection,
@@ -360,7 +363,7 @@ function assessEstablished(
   const host = parseTargetHost(Address);
   const lossy = (text: string, fix: string): HostAssessment => ({
     state: 'lossy',
-    problem: createWarning('lossy', subject, text, fix),
+    problem: POOR_LINK.create(subject, text, fix),
   });
   const throttling = extra === undefined ? null : describeThrottling(extra);
   if (extra !== undefined && throttling !== null) {
@@ -372,7 +375,7 @@ function assessEstablished(
     return lossy(`${lossPercentOf(extra)} % packet loss`, adviseMeasuringLoss(host));
   if (ms !== null && ms >= SLOW_MS) {
     const text = `${Math.round(ms)} ms round-trip time`;
-    return { state: 'slow', problem: createWarning('slow', subject, text, `weave ping ${host}`) };
+    return { state: 'slow', problem: POOR_LINK.create(subject, text, `weave ping ${host}`) };
   }
   return ok(isUnencryptedConnection(Attrs, report.Router.Encryption) ? 'unencrypted' : 'connected');
 }

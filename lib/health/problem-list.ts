@@ -8,7 +8,6 @@ import { IPV6_MIN_MTU } from '../core/limits.js';
 import {
   areaOf,
   compareSeverities,
-  createFault,
   createWarning,
   fixByCommand,
   type Problem,
@@ -16,6 +15,7 @@ import {
 } from '../core/problem.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
+import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY, PATH_MTU } from './problems.js';
 import { findRulesAcrossSubnets } from './shared-subnets.js';
 
 /** The allocator's problems that are only symptoms if this host reaches no other host. */
@@ -53,7 +53,7 @@ export const problemsOf = (report: RouterStatusReport): readonly Problem[] =>
   report.WeaveNet?.Problems ?? assembleProblems(report, []);
 
 export const explainNotReady = (reason: string): Problem =>
-  createFault('not-ready', 'router', `not ready: ${reason.trim()}`);
+  NOT_READY.create('router', `not ready: ${reason.trim()}`);
 
 /** Returns what to print in front of a problem's message. */
 export function labelProblem(problem: Problem): string {
@@ -66,6 +66,23 @@ export const formatProblemLines = (problem: Problem, label = labelProblem(proble
   `${label}: ${problem.message}`,
   ...(problem.fix === null ? [] : [`  -> ${problem.fix.text}`]),
 ];
+
+/**
+ * Appends to a command's finding about a host what `weave status` says about that host, so that all
+ * commands give the same advice.
+ */
+export function appendHostProblem(
+  text: string,
+  peer: string | null,
+  report: RouterStatusReport,
+): string {
+  const problem =
+    problemsOf(report).find(({ code }) => code === NOT_A_MEMBER.code) ??
+    assessHostHealth(report).find(({ name }) => name !== null && name === peer)?.problem;
+  return problem == null
+    ? `${text}; run 'weave doctor'`
+    : [text, ...formatProblemLines(problem)].join('\n');
+}
 
 /** Returns whether there are other hosts, and none of them can be reached. */
 export const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
@@ -134,7 +151,7 @@ function findPathMtuProblems(
   return narrow.map(({ nickname, mtu }) => {
     const limit = mtu < lowestMtu ? `, and IPv6 needs at least ${lowestMtu}` : '';
     const text = `${senders} send packets that are larger than the path MTU of ${mtu}. Workloads use the bridge MTU, which is currently ${bridgeMtu}${limit}`;
-    return createWarning('path-mtu', `${HOST_AREA}/${nickname}`, text, fix);
+    return PATH_MTU.create(`${HOST_AREA}/${nickname}`, text, fix);
   });
 }
 
@@ -187,16 +204,13 @@ function findMulticastProblems({ WeaveNet: extras }: RouterStatusReport): Proble
     const text = `${name} sends ${rate} frames per second to ${group}`;
     if (rate === 0) return [];
     if (DroppedFrames > 0) {
-      return createWarning(
-        'multicast-limit',
+      return MULTICAST_DROPPED.create(
         `multicast/${name}`,
         `${text}; ${DroppedFrames} frames were dropped by the multicast rate limit`,
-        'send fewer, larger packets, or spread the traffic across several workloads',
       );
     }
     if (DroppedCopies === 0) return [];
-    return createWarning(
-      'multicast-copies',
+    return MULTICAST_DROPPED.create(
       `multicast/${name}`,
       `${text}, and ${DroppedCopies} frames were dropped while being flooded to hosts that receive all multicast groups`,
       "run 'weave status multicast' to see which hosts receive all groups, and why",

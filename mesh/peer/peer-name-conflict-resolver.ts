@@ -29,11 +29,12 @@ import {
 import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { TokenBucket } from '../../lib/core/token-bucket.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
+import { PEER_NAME_CONFLICT } from '../problems.js';
 import { toSafeLinkAddress } from '../topology/link-address.js';
 import type { IdentityChallenge } from './decide-identity-reset.js';
 
@@ -415,14 +416,12 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (this.#hasConflict(nowMs)) {
       return [
         this.#conflict?.sharesKey
-          ? createWarning(
-              'host-cloned',
+          ? PEER_NAME_CONFLICT.create(
               'membership',
               "another host has this host's peer name and host key, so this host allocates no addresses",
               `${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`,
             )
-          : createWarning(
-              'peer-name-taken',
+          : PEER_NAME_CONFLICT.create(
               'membership',
               `another member has this host's peer name (${name}), so this host allocates no addresses`,
               `${rejoin} on this host ${onNode}`,
@@ -431,8 +430,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     }
     if (this.#conflictDurationMs(nowMs) < 3 * SILENT_MS) return [];
     return [
-      createWarning(
-        'peer-name-shared',
+      PEER_NAME_CONFLICT.create(
         'membership',
         `another host has the same peer name as this host (${name}), so both hosts lose connections`,
         'if the other host runs Weave Net 2, restart it with another --name',

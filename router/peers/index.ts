@@ -15,11 +15,7 @@ import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import {
-  findUnderlayOverlapWarning,
-  updateForwardingLoopWarning,
-  updateIpv6RangeWarning,
-} from './health-warnings.js';
+import { findForwardingLoopWarning, findIpv6RangeWarning } from './health-warnings.js';
 import { createLivenessRoute, createPeerApiRoutes } from './http-routes.js';
 import { registerPeerMetrics } from './metrics.js';
 import { collectNetworkOptions } from './network-wide-options.js';
@@ -45,8 +41,8 @@ export interface PeerManagementFeature extends RouterFeature {
   /** Null if the network has no password, and therefore no certified host names. */
   readonly hostNaming: HostNaming | null;
   /**
-   * Updates the health warnings about peer connections, and returns the status of the mesh. The
-   * returned status also lists configured peers whose hostnames have not been resolved yet.
+   * Returns the status of the mesh. It also lists configured peers whose hostnames have not been
+   * resolved yet.
    */
   checkMesh(): MeshStatus;
 }
@@ -60,7 +56,7 @@ export function createPeerManagementFeature(
   deps: PeerConnectionServiceDeps,
 ): PeerManagementFeature {
   const { config, env, store, version } = context;
-  const { localPeer, host, hostDeps } = deps;
+  const { localPeer, hostDeps } = deps;
   const members = context.members.open(localPeer);
   const connectionService = new PeerConnectionService(context, deps);
   const { mesh, runner, hostnameResolver } = connectionService;
@@ -99,6 +95,16 @@ export function createPeerManagementFeature(
   );
   runner.acceptJoinClients(joinService.protocol);
   runner.addCounters(() => joinService.counters);
+  env.health.watch(() => {
+    const status = runner.status();
+    return [
+      findPeerNameChangeWarning(store.state, env.clock.wallMs()),
+      ...status.warnings,
+      findForkWarning(status),
+      findIpv6RangeWarning(hostDeps.ipv6Mapping.range, status),
+      findForwardingLoopWarning(routerInfo.all, status),
+    ].filter((problem) => problem !== null);
+  });
 
   return {
     connectionService,
@@ -111,14 +117,7 @@ export function createPeerManagementFeature(
     registerMetrics: registerPeerMetrics,
     report: () => ({ extendedFields: { Routers: routerInfo.report() } }),
     checkMesh: () => {
-      const { clock, health } = env;
       const status = runner.status();
-      health.set('name of this host', findPeerNameChangeWarning(store.state, clock.wallMs()));
-      health.set('routes to hosts', findUnderlayOverlapWarning(status, host));
-      health.set('mesh', status.warnings);
-      health.set('other CA key', findForkWarning(status));
-      updateIpv6RangeWarning(health, hostDeps.ipv6Mapping.range, status);
-      updateForwardingLoopWarning(health, routerInfo.all, status);
       return {
         ...status,
         targets: [...status.targets, ...hostnameResolver.texts],

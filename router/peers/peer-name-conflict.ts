@@ -6,9 +6,10 @@
 import { WeaveError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
+import { PEER_NAME_CHANGED } from './problems.js';
 import type { PeersState } from './state.js';
 
 /** How long `weave status` shows the warning about a changed peer name. */
@@ -56,8 +57,7 @@ export function findPeerNameChangeWarning(
 ): Problem | null {
   if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
   const { name, ownerDescription, atMs } = nameConflict;
-  return createWarning(
-    'peer-name-changed',
+  return PEER_NAME_CHANGED.create(
     'membership',
     `this host had the same peer name (${name}) as ${ownerDescription}, probably because its disk was cloned or reinstalled. It switched to the peer name ${peerName} and to new IP addresses at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC`,
   );

@@ -56,7 +56,8 @@ async function applyDoctorFixes(machine: Machine, finding: RegExp): Promise<void
   const json = await expectOutput(machine, 'weave doctor --output=json', finding);
   for (const { severity, fix } of (JSON.parse(json) as { problems: Problem[] }).problems) {
     if (severity !== 'warning' && severity !== 'fault') continue;
-    await machine.ok(fix?.command ?? assert.fail(`a finding has no command: ${json}`));
+    // A firewall rule that needs the operator's decision is advised as text only.
+    await machine.ok(fix?.command ?? fix?.text ?? assert.fail(`a finding has no fix: ${json}`));
   }
 }
 

@@ -60,7 +60,7 @@ function start(all: readonly Partial<SimNodeOptions>[], { isBehindNat = false } 
 
 const noteOn = (from: WorkloadHost, to: WorkloadHost) =>
   from.node.status().connections.find(({ peer }) => peer?.name === to.node.name)?.lastError?.text;
-const warningsOf = ({ node }: WorkloadHost) => node.status().warnings.map(({ code }) => code);
+const warningsOf = ({ node }: WorkloadHost) => node.status().warnings.map(({ message }) => message);
 
 for (const [entry, options] of [
   ['all', {}],
@@ -83,7 +83,7 @@ test('--force-tcp starts to apply when a connected host gets the listed name', (
   const plain = { password: null };
   const { network, h1, h2, ping, countUdp } = start([{ ...plain, forceTcp: ['new'] }, plain]);
   assert.deepEqual([ping(), noteOn(h1, h2)], [100, undefined]);
-  assert.deepEqual(warningsOf(h1), ['force-tcp-unmatched']);
+  assert.deepEqual(warningsOf(h1), ['--force-tcp lists new, but no known host has that name']);
   h2.node.mesh.rename('new', network.nowMs);
   assert.deepEqual([ping(), ping(), ping(), ping()], [100, 100, 100, 100]);
   const udpDatagrams = countUdp();
@@ -93,7 +93,7 @@ test('--force-tcp starts to apply when a connected host gets the listed name', (
 test('a peer with the protocol of Weave Net 2 keeps using UDP, and causes a warning', () => {
   const { h1, h2, ping } = start([{ forceTcp: ['all'] }, { maxVersion: 2, ciphers: ['nacl'] }]);
   assert.deepEqual([ping(), noteOn(h1, h2)], [100, undefined]);
-  assert.deepEqual(warningsOf(h1), ['force-tcp-unsupported']);
+  assert.match(warningsOf(h1).join(), /^traffic to host2 uses UDP despite --force-tcp/);
 });
 
 test('no hole is punched to a listed host, and the advice moves both relayed hops to TCP', () => {
@@ -111,7 +111,7 @@ test('no hole is punched to a listed host, and the advice moves both relayed hop
     assert.deepEqual([ping(), counters.map((count) => count() > 0)], [100, usesUdp]);
     assert.deepEqual(
       h1.node.status().warnings.map(({ code, fix }) => [code, fix?.text]),
-      [['force-tcp-relayed', `connect the two hosts directly, or ${advice}`]],
+      [['force-tcp-ineffective', `connect the two hosts directly, or ${advice}`]],
     );
     assert.deepEqual(h2.node.status().holePunchFailures, []);
   }

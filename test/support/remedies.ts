@@ -10,7 +10,7 @@
 
 import type { TestContext } from 'node:test';
 import type { FirewallKind } from '../../cli/doctor/firewall-checks.js';
-import type { Fix, Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { CONNECTION_ERRORS, type ConnectionError } from '../../lib/health/connection-problems.js';
 import { e2e } from './e2e.js';
 import type { Host } from './lab/host.js';
@@ -45,7 +45,7 @@ interface Scenario {
   /** Whether to follow the second alternative of a fix that offers two. */
   readonly isOtherCase?: boolean;
   /** The host on which to run the suggested commands. */
-  readonly on?: 'here' | 'there' | 'both';
+  readonly on?: 'here' | 'there';
   /** Performs the manual steps of the fix, such as choosing a value or stopping a process. */
   readonly rest?: (hostPair: HostPair, output: string) => Promise<unknown>;
   /** Cleans up anything that the scenario leaves behind after the fix. */
@@ -98,14 +98,6 @@ const ufw = (...opened: string[]): string =>
  */
 const STATELESS = `nft 'table ip stateless { chain pre {
   type filter hook prerouting priority -300; udp dport 6783 notrack; }; }'`;
-/** Scenario in which an unrelated server listens on the router's port on `there`. */
-const otherProgram: Scenario = {
-  inject: async (hostPair) => {
-    await reset(hostPair, '', listen(6783));
-    await hostPair.here.type(`weave launch ${PASSWORD} ${hostPair.target}`);
-  },
-  on: 'there',
-};
 /**
  * Routes workload traffic through a separate uplink with a policy rule, which reverse-path checks
  * don't take into account.
@@ -116,6 +108,9 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
   ip route add default via 198.51.100.9 dev uplink table 100
   ip rule add iif weave lookup 100 priority 50; ip route add default dev eth0;`;
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
+/** Runs the ufw commands in the output of `weave doctor`. */
+const pasteFirewallFixes = (host: WholeHost, output: string): Promise<unknown> =>
+  host.ok(output.match(/(?<=-> )ufw .*/g)?.join('\n') ?? 'echo doctor found no firewall; false');
 const toService = /blocks connections from the overlay to TCP port 8000/;
 
 type Remedies = Readonly<Record<string, Scenario | string>> &
@@ -129,6 +124,7 @@ const REMEDIES: Remedies = {
   'no-tun': 'the tun module is shared with the machine that runs the tests',
   'no-router': { inject: ({ here }) => here.ok('weave stop'), isCheap: true },
   'port-taken': {
+    expectedFinding: /another program is using port 6783/,
     inject: ({ here }) => here.ok(`weave stop; ${listen(6783)}`),
     rest: ({ here }, output) => here.ok(`${stopNamed(output)}; weave launch`),
   },
@@ -151,7 +147,7 @@ const REMEDIES: Remedies = {
     cleanUp: ({ here }) => here.ok('ip route del default'),
     isCheap: true,
   },
-  'names-silent': 'the suggested commands are only diagnostic',
+  'self-test-failed': 'the suggested commands are only diagnostic',
   'path-mtu': 'it needs a reboot; boot/reboot runs this fix',
   'pod-path-mtu': 'it needs a Kubernetes cluster',
   'secret-missing': 'it needs a Kubernetes cluster; cluster/members runs this fix',
@@ -163,7 +159,12 @@ const REMEDIES: Remedies = {
     inject: ({ there }) => there.ok(killRouter),
     on: 'there',
   },
-  'tcp-etimedout': { inject: relaunch(PASSWORD, PASSWORD, '', ufw()), on: 'there' },
+  'tcp-etimedout': {
+    inject: relaunch(PASSWORD, PASSWORD, '', ufw()),
+    on: 'there',
+    rest: ({ there }, output) => pasteFirewallFixes(there, output),
+  },
+  'router-silent': 'the suggested command is only diagnostic; e2e/router/doctor covers the fault',
   'tcp-ehostunreach': {
     inject: (hostPair) =>
       relaunch(PASSWORD, PASSWORD, `ip route add unreachable ${hostPair.target}`)(hostPair),
@@ -174,6 +175,7 @@ const REMEDIES: Remedies = {
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
     isCheap: true,
   },
+  'tcp-overlay-address': "only the user knows the peer's underlay address",
   unresolvable: { inject: relaunch(`${PASSWORD} no-such-host.invalid:7000`, PASSWORD) },
   'lookup-failed': 'it is what `unresolvable` shows on a host that reaches no name server',
   'no-such-host': {
@@ -184,24 +186,19 @@ const REMEDIES: Remedies = {
     isCheap: true,
   },
   'not-weave': {
-    ...otherProgram,
+    inject: async (hostPair) => {
+      await reset(hostPair, '', listen(6783));
+      await hostPair.here.type(`weave launch ${PASSWORD} ${hostPair.target}`);
+    },
+    on: 'there',
     rest: ({ there }) => there.ok(`${stopOther} weave launch ${PASSWORD}`),
   },
-  lossy: 'e2e/overlay/tcp-fallback runs the fix for throttled UDP; the rest only measures the path',
-  'force-tcp-unmatched': 'only the user knows which host was intended',
-  'force-tcp-unsupported': 'the fix is an upgrade of the other host',
-  'force-tcp-relayed': 'it needs a third host; sim/forced-tcp covers the fix',
-  slow: 'the suggested commands only measure the path',
-  'multicast-limit': 'the fix is a change to the sending application',
-  'multicast-copies': 'the suggested commands are only diagnostic',
+  'poor-link': 'e2e/overlay/tcp-fallback runs the fix for throttled UDP; the rest only measures',
+  'force-tcp-ineffective': 'it needs a third host or a decision; sim/forced-tcp covers the fix',
+  'multicast-dropped': 'the fix is a change to the sending application',
   'rule-unmatched': 'only the author of the rule knows which target was intended',
   'rule-across-subnets': "the fix is a change to the application's networks",
   'rule-bypassed': 'the cause is unknown, so the commands only help to find it',
-  'other-program': {
-    ...otherProgram,
-    needsTarget: true,
-    rest: ({ there }, output) => there.ok(`${stopNamed(output)}; weave launch ${PASSWORD}`),
-  },
   'not-connected': {
     expectedFinding: /a Weave router responds, but this host is not connected to it/,
     inject: async (hostPair) => {
@@ -217,12 +214,14 @@ const REMEDIES: Remedies = {
   'no-datagrams': {
     // A router that is limited to the cipher of Weave Net 2 does not fall back to TCP.
     inject: relaunch(`${PASSWORD} --cipher=nacl`, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
-    on: 'both',
+    on: 'there',
+    rest: ({ there }, output) => pasteFirewallFixes(there, output),
     cleanUp: together,
   },
   'over-tcp': {
     inject: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
-    on: 'both',
+    on: 'there',
+    rest: ({ there }, output) => pasteFirewallFixes(there, output),
   },
   'addresses-first': 'the fault clears automatically, and the commands are only diagnostic',
   'wrong-password': { inject: relaunch('--password=a-first-password', '--password=a-second-one') },
@@ -344,11 +343,13 @@ async function isHealthy({ here, there }: HostPair): Promise<boolean> {
 
 /** Runs the commands in a suggested fix and returns their output. */
 async function applyFix(
-  suggested: Fix | null,
+  { code, fix: suggested }: Problem,
   hostPair: HostPair,
   scenario: Scenario,
 ): Promise<string> {
-  const { text: fix = '', command: pasted = null } = suggested ?? {};
+  const { text: fix = '', command = null } = suggested ?? {};
+  // A firewall rule that needs the operator's decision is advised as text only.
+  const pasted = code.startsWith('firewall-') ? fix : command;
   const { here, there } = hostPair;
   const { on = 'here', isOtherCase = false } = scenario;
   const join = /'(weave [^']+)' and the printed command on (th(?:is|e other)\b)?/.exec(fix);
@@ -366,9 +367,7 @@ async function applyFix(
   const commands =
     pasted !== null ? [pasted] : quoted.filter((command) => !/[A-Z]{4}/.test(command));
   let output = '';
-  for (const host of on === 'both' ? [here, there] : [hostPair[on]]) {
-    for (const command of commands) output += (await host.type(command)).output;
-  }
+  for (const next of commands) output += (await hostPair[on].type(next)).output;
   return output;
 }
 
@@ -386,13 +385,9 @@ async function runScenario(name: string, scenario: Scenario, hostPair: HostPair)
     if (found === undefined) throw new Error(JSON.stringify(findings));
     return found;
   };
-  const { severity, fix } = await waitFor(
-    `finding for ${name}`,
-    DEADLINE_MS,
-    find,
-    POLL_INTERVAL_MS,
-  );
-  const output = await applyFix(fix, hostPair, scenario);
+  const finding = await waitFor(`finding for ${name}`, DEADLINE_MS, find, POLL_INTERVAL_MS);
+  const { severity, fix } = finding;
+  const output = await applyFix(finding, hostPair, scenario);
   const isRepaired = async (): Promise<boolean> => {
     // `isHealthy` ignores informational findings, so check separately that this one has gone.
     if (severity === 'ok' && (await poll()).some(isExpected))

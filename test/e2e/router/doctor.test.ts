@@ -10,6 +10,7 @@ import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Problem } from '../../../lib/core/problem.js';
+import { HOST_UNREACHABLE } from '../../../lib/health/problems.js';
 import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -95,6 +96,52 @@ e2e('weave doctor reports a port conflict, a small path MTU and packet loss', []
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h1.lose(30);
   await expectFault(h2, /% packet loss/, new RegExp(`weave ping ${h1.address} --sweep`));
+});
+
+e2e('all commands give the same advice for a host that is off or frozen', [], async (lab) => {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [h1, off, frozen] = hosts;
+  const options = { password: PASSWORD, args: ['--ipalloc-range', '10.32.0.0/12'] };
+  await h1.startRouter(options);
+  await h1.weaveOk('expose');
+  for (const host of [off, frozen]) {
+    await host.startRouter({ ...options, peers: [h1.address] });
+    await h1.waitEstablished(host);
+    // A host that owns addresses stays listed while it is unreachable.
+    await host.weaveOk('expose');
+  }
+  lab.ip(off.netns, ['link set eth0 down']);
+  await off.stopRouter('SIGKILL');
+  frozen.router?.kill('SIGSTOP');
+  const outputOf = async (...args: string[]): Promise<string> => {
+    const { stdout, stderr } = await h1.weave(...args);
+    return stdout + stderr;
+  };
+  const isUnreachable = async (): Promise<boolean> => {
+    const output = await outputOf('doctor');
+    assert.equal(output.match(/^FAULT +to host/gm)?.length, 2, output);
+    return true;
+  };
+  await waitFor('both faults', DEADLINE_MS, isUnreachable, POLL_INTERVAL_MS);
+  const outputs = [
+    await outputOf('status', '--full'),
+    await outputOf('doctor'),
+    (await h1.api('GET', '/overview')).body,
+  ];
+  for (const { nickname, address } of [off, frozen]) {
+    const isAdvised = (text: string): boolean =>
+      RegExp(`${nickname}(?:(?!host\\d)[^])*${HOST_UNREACHABLE.advice}`).test(text);
+    for (const output of [
+      ...outputs,
+      await outputOf('doctor', address),
+      await outputOf('ping', '--count=1', nickname),
+      await outputOf('trace', h1.nickname, nickname),
+    ]) {
+      assert.ok(isAdvised(output), output);
+      assert.doesNotMatch(output, /ufw|open (its|UDP)|another program/);
+    }
+  }
+  frozen.router?.kill('SIGCONT');
 });
 
 /**

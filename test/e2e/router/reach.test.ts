@@ -74,7 +74,7 @@ e2e('weave ping and weave report detect an MTU black hole and packet loss', [], 
   h2.block(h1);
   const silent = await h1.weave('ping', 'host2', '--count', '2', '--interval', '0.1');
   assert.equal(silent.code, 1);
-  assert.match(silent.stdout, /100 % loss\nno reply from the host; run 'weave doctor'/);
+  assert.match(silent.stdout, /100 % loss\nno reply from the host.*'weave doctor'/s);
   h2.heal();
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   // Loss is measured only on connections that carry traffic.

@@ -156,7 +156,7 @@ e2e(
     assert.doesNotMatch(list + status, /--remove|protects? nothing|match nothing/);
     for (const target of ['db', 'host2', db.ipv4]) {
       const { stdout } = await h1.weave('trace', 'web', target);
-      assert.match(stdout, /no route to host2, which is unreachable.*\nPolicies: not checked/);
+      assert.match(stdout, /no route to host2, which is unreachable.*\nPolicies: not checked/s);
       const ping = await h1.weave('ping', '--count=1', target);
       assert.match(ping.stdout + ping.stderr, /host2.* the host is unreachable/);
     }

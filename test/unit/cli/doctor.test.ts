@@ -7,20 +7,26 @@ import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
 import { CliCommandError } from '../../../cli/exit-codes-and-errors.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import {
-  createFault,
-  createWarning,
+  defineFault,
+  defineWarning,
   identifyProblem,
   type Problem,
 } from '../../../lib/core/problem.js';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
+  explainConnectionError,
 } from '../../../lib/health/connection-problems.js';
+import { HOST_UNREACHABLE } from '../../../lib/health/problems.js';
+import { PEER_NAME_CHANGED } from '../../../router/peers/problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';
 import { runOk } from '../../support/shell.js';
 import { fixture } from './fixture.js';
+
+const TEXTS = { meaning: 'A test.', advice: 'wait' };
+const fault = (code: string) => defineFault(code, TEXTS);
 
 const ROUTER = { IPAM: {}, DNS: { Domain: 'weave.local.', Address: '10.2.1.1:53' } };
 
@@ -94,8 +100,8 @@ async function problemIn(
 }
 
 test("weave doctor shows each of the router's problems once, even if a probe finds it too", async () => {
-  const blocked = createFault('route-blocked', 'routes/10.9.0.0/16', 'blocked for 5 s');
-  const twice = createFault('used-twice', 'addresses/10.32.0.1', 'in use twice', 'detach one');
+  const blocked = fault('route-blocked').create('routes/10.9.0.0/16', 'blocked for 5 s');
+  const twice = fault('used-twice').create('addresses/10.32.0.1', 'in use twice', 'detach one');
   const report = withProblems(WITH_RULES, [blocked, twice]);
   const problems = await problemsIn({
     report: async () => report,
@@ -133,7 +139,7 @@ test('a configured peer whose lookup fails is not reported as nonexistent', asyn
   const codeFor = async (error: string) =>
     (await problemIn({ report: async () => withConnection(error) })).code;
   assert.equal(await codeFor('target-unresolved'), 'host-not-found');
-  assert.equal(await codeFor('target-lookup-failed'), 'lookup-failed');
+  assert.equal(await codeFor('target-lookup-failed'), 'connection-failed');
   assert.equal(await codeFor('tcp-ehostunreach'), 'host-unreachable');
 });
 
@@ -223,10 +229,8 @@ test('weave doctor explains how to enable IP forwarding, but does not report dis
     ...([null, true] as const),
   );
   const [finding] = findings.filter(({ subject }) => subject === 'forwarding');
-  assert.deepEqual(
-    [finding?.severity, finding?.fix?.command],
-    ['ok', 'sysctl -w net.ipv4.ip_forward=1 | tee -a /etc/sysctl.d/90-forwarding.conf'],
-  );
+  assert.deepEqual([finding?.severity, finding?.fix?.command], ['ok', null]);
+  assert.match(finding?.fix?.text ?? '', /^if .* 'sysctl -w net.ipv4.ip_forward=1 \| tee -a /);
 });
 
 test('weave doctor reports packet loss and a path MTU below the bridge MTU', async () => {
@@ -265,7 +269,7 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
     const problem = await problemIn({
       report: async () =>
         withProblems(withConnection(code), [
-          createFault('cut-off', 'addresses', 'no host is in reach'),
+          fault('cut-off').create('addresses', 'no host is in reach'),
         ]),
       notReadyReason: async () => 'the passwords differ',
     });
@@ -282,16 +286,59 @@ test('weave doctor explains connection errors for both known peers and a host gi
   const silent = await problemIn({ report: async () => withConnection('', 'pending', 'no echo') });
   assert.match(
     `${silent.message} ${silent.fix?.text}`,
-    /get through \(no echo\) open UDP port 6783/,
+    /^TCP works, .* get through \(no echo\) run 'weave doctor' on both .* open UDP port 6783/,
   );
   const named = await problemIn({ probePeer: async () => 'tcp-etimedout' }, '192.0.2.9:7000');
-  assert.match(
-    `${named.message} ${named.fix?.text}`,
-    /^connection timed out .*'ufw allow 7000\/tcp'/,
+  assert.deepEqual(
+    [named.message, named.fix?.text],
+    ['no reply to TCP connection attempts', HOST_UNREACHABLE.advice],
   );
 });
 
-test('weave doctor HOST tests the router port of that host and uses the resolved IP address in its advice', async () => {
+test('a host that is off or frozen gets one advice, whichever error is observed', async () => {
+  for (const [error, state, observed] of [
+    ['tcp-etimedout', 'failed', /^no reply to TCP/],
+    ['tcp-ehostunreach', 'retrying', /^no route to host/],
+    ['socket-unacknowledged', 'retrying', /^traffic has stopped/],
+    ['data-path-lost', 'pending', /^traffic has stopped/],
+    ['message-timeout', 'retrying', /^traffic has stopped/],
+    ['protocol-header-timeout', 'failed', /accepts TCP connections, but no router responds/],
+  ] as const) {
+    const { message, fix } = await problemIn({ report: async () => withConnection(error, state) });
+    assert.match(message, observed);
+    assert.deepEqual(fix, { text: HOST_UNREACHABLE.advice, command: null });
+  }
+});
+
+test('weave doctor HOST repeats the diagnosis of weave status, whatever its own probe finds', async () => {
+  const errors = Object.keys(CONNECTION_ERRORS) as ConnectionError[];
+  // The router ignores a target that is this host itself.
+  for (const error of errors.filter((other) => other !== 'connected-to-self')) {
+    const report = withProblems(withConnection(error));
+    for (const probed of [null, 'tcp-etimedout'] as const) {
+      const sources = { ...HEALTHY, report: async () => report, probePeer: async () => probed };
+      const results = await runDoctorChecks(sources, '192.0.2.7', true);
+      const advised = results.filter(({ fix }) => fix !== null);
+      assert.deepEqual(advised, report.WeaveNet?.Problems, error);
+    }
+  }
+});
+
+test('a host with peers shows that it drops incoming connections, but not as a problem', async () => {
+  const refusal = { isReply: false, chain: 'inet own in', rule: null, isRouted: true };
+  const sources: DoctorDataSources = {
+    ...HEALTHY,
+    report: async () => syntheticReport(2),
+    underlayCidr: () => '192.0.2.1/24',
+    probeFirewall: async (packets) => packets.map(() => ({ refusal, source: null })),
+  };
+  const results = await runDoctorChecks(sources, null, true);
+  const [blocked, ...others] = results.filter(({ message }) => message.includes('blocks'));
+  assert.deepEqual([blocked?.severity, blocked?.fix?.command, others], ['ok', null, []]);
+  assert.match(blocked?.fix?.text ?? '', /^if other hosts need .* tcp dport 6783 accept/);
+});
+
+test('weave doctor HOST tests the router port of that host', async () => {
   const base = emptyReport();
   const WeaveNet = { Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
   const report = {
@@ -309,10 +356,7 @@ test('weave doctor HOST tests the router port of that host and uses the resolved
     },
   };
   assert.deepEqual(await problemsIn(sources, 'member'), []);
-  assert.match(
-    (await problemIn(sources, 'other')).fix?.text ?? '',
-    /switched on.*'ip route get 192\.0\.2\.9'/,
-  );
+  assert.equal((await problemIn(sources, 'other')).code, 'host-unreachable');
   assert.deepEqual(dialled, ['other:7000']);
 });
 
@@ -325,16 +369,17 @@ test('weave doctor suggests restarting a stopped router with weave launch, which
   );
 });
 
-test('every command that is suggested for a failed connection is valid shell syntax', async () => {
-  const commands = Object.values(CONNECTION_ERRORS).flatMap((explanation) =>
+test('every command that is suggested for a failed connection is valid shell syntax, and changes no firewall', async () => {
+  const commands = (Object.keys(CONNECTION_ERRORS) as ConnectionError[]).flatMap((error) =>
     (['new', 'cut off', 'connected'] as const).flatMap((membership) => {
-      const fix = explanation.fix({ host: '192.0.2.7', port: 7000, membership });
+      const parameters = { host: '192.0.2.7', port: 7000, membership };
+      const fix = explainConnectionError(error, '', parameters).fix?.text ?? '';
       assert.doesNotMatch(fix, /(?<!RIGHT_)HOST\b/);
       return [...fix.matchAll(/'([a-z]+ [^']*)'/g)].map(([, command = '']) => command);
     }),
   );
   const programs = new Set(commands.map((command) => command.split(' ')[0]));
-  assert.deepEqual([...programs].sort(), ['ip', 'ss', 'ufw', 'weave']);
+  assert.deepEqual([...programs].sort(), ['ip', 'weave']);
   await runOk(['sh', '-n', '-c', commands.join('\n')]);
 });
 
@@ -346,7 +391,7 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
   host.answer = 'tcp-etimedout';
   const faulty = await weave(['doctor', '192.0.2.9']);
   assert.equal(faulty.code, 1);
-  assert.match(faulty.stdout, /FAULT {4}host 192\.0\.2\.9: connection timed out\n +-> .*ufw allow/);
+  assert.match(faulty.stdout, /FAULT {4}host 192\.0\.2\.9: no reply to TCP .*\n +-> check that/);
   const json = JSON.parse((await weave(['doctor', '--output=json'])).stdout);
   assert.deepEqual([json.problems, json.passed[0].severity], [[], 'ok']);
   host.answer = null;
@@ -366,11 +411,11 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
 
 test('the last line of weave doctor mentions warnings, which do not fail it', async (t) => {
   const { control, weave } = await fixture(t);
-  const Problems = [createWarning('compose-service-split', 'Docker/db.shop', 'runs twice')];
+  const Problems = [defineWarning('split', TEXTS).create('Docker/db.shop', 'runs twice')];
   const WeaveNet = { Connections: [], Problems };
   control.reporter.base = { ...control.reporter.base, WeaveNet } as never;
   const { code, stdout } = await weave(['doctor']);
-  assert.match(stdout, /runs twice\n\nNo faults found, but see the warning above\.\n$/);
+  assert.match(stdout, /runs twice\n +-> wait\n\nNo faults found, but see the warning above\.\n$/);
   assert.equal(code, 0);
 });
 
@@ -385,7 +430,7 @@ test('a host is advised to replace a member only if it has lost the key of that 
   for (const status of ['uncertified', 'shadowed', 'member'])
     assert.equal(commandFor(status), `weave join-token --replace ${Peer}`);
   assert.equal(commandFor('shadowed', 'admin'), `weave join-token --admin --replace ${Peer}`);
-  const clone = createFault('peer-name-changed', 'membership', 'switched to a new peer name');
+  const clone = PEER_NAME_CHANGED.create('membership', 'switched to a new peer name');
   assert.equal(commandFor('uncertified', 'worker', [clone]), 'weave join-token');
   for (const status of ['removed', 'replaced'])
     assert.equal(commandFor(status), 'weave join-token');
@@ -433,7 +478,10 @@ test('weave doctor HOST does not advise connecting to a connected host whose nam
   };
   assert.equal(await adviceFor('six.example'), null);
   assert.equal(await adviceFor('2001:db8::7'), null);
-  assert.equal((await adviceFor('2001:db8::8'))?.command, 'weave connect 2001:db8::8');
+  assert.deepEqual(await adviceFor('2001:db8::8'), {
+    text: "if it belongs to this network, run 'weave connect 2001:db8::8'",
+    command: null,
+  });
 });
 
 test('weave doctor HOST recognises a dual-stack host that is connected over IPv6', async () => {

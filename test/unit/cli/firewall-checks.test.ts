@@ -51,8 +51,8 @@ const policyOf = (chain: string): FirewallDrop => ({
   isRouted: true,
 });
 
-/** Returns the suggested fix when only the probe packet at `index` is rejected. */
-function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
+/** Returns the finding when only the probe packet at `index` is rejected. */
+function findingFor(index: number, refusal: FirewallDrop, hasUfw = false) {
   const trials = buildFirewallProbes(FACTS);
   const verdicts = trials.map((_, at) => ({
     source: null,
@@ -65,8 +65,11 @@ function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
   };
   const [finding, ...others] = diagnoseFirewallDrops(trials, verdicts, host);
   assert.equal(others.length, 0);
-  return finding?.fix?.command ?? '';
+  return finding;
 }
+
+const fixFor = (...args: Parameters<typeof findingFor>): string =>
+  findingFor(...args)?.fix?.text ?? '';
 
 test('weave doctor checks whether the firewall blocks peers, local services, external networks or workloads', () => {
   assert.deepEqual(
@@ -120,19 +123,19 @@ test('weave doctor names the risk of loosening the reverse-path filter', () => {
 test('weave doctor suggests a fix in the syntax of whichever firewall is blocking the traffic', () => {
   const input = policyOf('ip filter INPUT');
   const output = policyOf('ip filter OUTPUT');
-  assert.equal(fixFor(3, input), 'iptables -I INPUT -p udp --dport 6783 -j ACCEPT');
-  assert.equal(fixFor(3, input, true), 'ufw allow 6783/udp');
-  assert.equal(fixFor(2, output, true), 'ufw allow out 7000/udp');
+  assert.equal(fixFor(3, input), 'iptables -I INPUT -s 192.0.2.3 -p udp --dport 6783 -j ACCEPT');
+  assert.equal(fixFor(3, input, true), 'ufw allow in from 192.0.2.3 to any port 6783 proto udp');
+  assert.equal(fixFor(2, output, true), 'ufw allow out to 192.0.2.3 port 7000 proto udp');
   const denied = {
     isReply: false,
     chain: 'ip filter ufw-user-input',
     rule: 'udp dport 6783 drop',
     isRouted: true,
   };
-  assert.equal(fixFor(3, denied, true), 'ufw prepend allow 6783/udp');
+  assert.match(fixFor(3, denied, true), /^ufw prepend allow in from /);
   assert.equal(
     fixFor(1, policyOf('inet firewalld filter_INPUT')),
-    'firewall-cmd --permanent --add-port=6783/tcp && firewall-cmd --reload',
+    "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=192.0.2.3 port port=6783 protocol=tcp accept' && firewall-cmd --reload",
   );
   assert.equal(
     fixFor(4, policyOf('inet own in')),
@@ -148,6 +151,27 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
   // Weave Net's own rules, such as network policies, reject packets on purpose, so no fix is
   // suggested.
   assert.equal(fixFor(4, policyOf('ip weave peers')), '');
+});
+
+test('a command that may be pasted blindly allows no more than the probe found blocked', () => {
+  const chains = ['ip filter INPUT', 'ip raw PREROUTING', 'inet own in', 'inet firewalld x', null];
+  const refusals = chains.flatMap((chain) =>
+    [0, 1, 2, 3].map((bits) => ({ chain, rule: null, isReply: bits > 1, isRouted: bits % 2 > 0 })),
+  );
+  for (const [index, { packet, replyTraffic }] of buildFirewallProbes(FACTS).entries()) {
+    for (const refusal of refusals) {
+      for (const hasUfw of [false, true]) {
+        const { text = '', command = null } = findingFor(index, refusal, hasUfw)?.fix ?? {};
+        const isReply = refusal.isReply && replyTraffic !== null;
+        if (isReply) assert.doesNotMatch(text, /^ufw /, 'ufw would admit new connections');
+        if (command === null) continue;
+        const isUnderlay = packet.from === null || packet.to === null;
+        assert.match(command, isUnderlay ? RegExp(`192.0.2.3 .*${packet.toPort}`) : /weave.*weave/);
+        if (isReply) assert.match(command, /established/i);
+        if (packet.from === null) assert.doesNotMatch(command, /firewall-cmd/, 'it opens inbound');
+      }
+    }
+  }
 });
 
 test('a packet that disappears outside nftables is reported with an unknown cause', () => {

@@ -127,7 +127,7 @@ test('weave join --wait retries while the issuer is unreachable, but not after a
   host.joinReply = new IssuerUnreachableError(false, 'cannot reach h');
   const once = await weave(['join', 'h', 'weave-T']);
   assert.deepEqual([once.code, host.asked.length], [EXIT_CODES.refused, 1]);
-  assert.match(once.stderr, /^cannot reach h\n.*add --wait 5m/);
+  assert.match(once.stderr, /^cannot reach h\n +-> check that the host is up.*\n.*add --wait 5m/);
 
   const late = await weave(['join', '--wait', '1m', 'h', 'weave-T']);
   assert.deepEqual([late.code, host.nowMs()], [EXIT_CODES.refused, 60_000]);

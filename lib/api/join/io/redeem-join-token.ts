@@ -216,7 +216,9 @@ function runExchange(
       reject(new WeaveError(code, message));
     };
     const timer = setTimeout(() => {
-      const text = `no response from ${where}; check that TCP port ${port} is open on that host`;
+      const text = socket.connecting
+        ? `no reply to TCP connection attempts to ${where}`
+        : `${where} accepts TCP connections, but no router responds`;
       fail('join-timeout', text);
     }, TIMEOUT_MS);
     const advance = (chunk?: Uint8Array): void => {

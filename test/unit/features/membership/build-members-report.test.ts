@@ -7,12 +7,10 @@ import { findLinkFault } from '../../../../features/membership/underlay-link.js'
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { updateIpv6RangeWarning } from '../../../../router/peers/health-warnings.js';
+import { findIpv6RangeWarning } from '../../../../router/peers/health-warnings.js';
 import { buildReport } from '../../../../router/report/build-report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
-import { newHealth } from '../../../support/env.js';
 import { hostKeyOf } from '../../../support/members.js';
-import { problemLines } from '../../../support/problems.js';
 import { connection, mesh, sampleReportInput } from '../../router/report/report-rig.js';
 import { identityOf, MemberRig, nameOf, replicate, START_MS } from './member-rig.js';
 
@@ -151,16 +149,13 @@ test("a peer's claim that this host was removed is shown only while there is no 
 });
 
 test('warns about peers that use a different IPv6 range', () => {
-  const health = newHealth();
   const range = parseCidr('fd00:1::/96');
   const connections = ['fd00:1::/96', null, 'fd00:2::/96'].map((ipv6Range) =>
     connection({ ipv6Range }),
   );
-  updateIpv6RangeWarning(health, range, mesh({ connections }));
   assert.match(
-    problemLines(health).join(),
+    findIpv6RangeWarning(range, mesh({ connections }))?.message ?? '',
     /^IPv6 range mismatch: this host uses fd00:1::\/96, but host2 has fd00:2::\/96, /,
   );
-  updateIpv6RangeWarning(health, null, mesh({ connections }));
-  assert.deepEqual(problemLines(health), []);
+  assert.equal(findIpv6RangeWarning(null, mesh({ connections })), null);
 });

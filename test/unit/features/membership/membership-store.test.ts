@@ -39,7 +39,7 @@ function createHost(t: TestContext, password: string) {
   const folder = mkdtempSync(join(tmpdir(), 'members-'));
   const dbPrefix = join(folder, 'db');
   const passwordFile = join(folder, 'password');
-  const health = newHealth();
+  const current = { health: newHealth() };
   const stores: MembershipStore[] = [];
   t.after(async () => {
     for (const store of stores) await store.flush();
@@ -55,7 +55,8 @@ function createHost(t: TestContext, password: string) {
   const create = async (): Promise<MembershipStore> => {
     await stores.at(-1)?.flush();
     const options = { dbPrefix, ...configured(), isMember: hasStoredMembership(dbPrefix) };
-    const store = new MembershipStore(options, testEnv({ health }));
+    current.health = newHealth();
+    const store = new MembershipStore(options, testEnv(current));
     stores.push(store);
     return store;
   };
@@ -63,7 +64,14 @@ function createHost(t: TestContext, password: string) {
     const store = await create();
     return { store, members: store.open(NAME) ?? assert.fail('the network is not encrypted') };
   };
-  return { dbPrefix, passwordFile, health, readPassword, configured, create, start };
+  return Object.assign(current, {
+    dbPrefix,
+    passwordFile,
+    readPassword,
+    configured,
+    create,
+    start,
+  });
 }
 
 const createAdmin = (password = PASSWORD): NetworkMembership =>
@@ -162,7 +170,7 @@ test('an admin keeps the new password and warns if its password file cannot be u
   assert.equal(store.passwordFile, null);
   assert.match(problemLines(host.health).join(), /does not contain the current network password/);
   rmSync(`${host.passwordFile}.new`, { recursive: true });
-  await host.start();
+  store.updatePasswordFile();
   assert.deepEqual([host.readPassword(), problemLines(host.health)], [members.password(), []]);
 });
 

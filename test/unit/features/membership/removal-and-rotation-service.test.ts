@@ -1,6 +1,7 @@
 /** Tests what removals and password rotations keep, drop, save and report. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { readMemberDirectory } from '../../../../features/membership/member-directory.js';
 import type {
   ChangeMembersRequest,
   ListedEntry,
@@ -258,7 +259,7 @@ test('a removal names the unreachable admins if the addresses are not released i
   rig.addAdmin(2);
   rig.addWorker(3);
   rig.owners.add(nameOf(3));
-  rig.monitor.updateWarnings();
+  readMemberDirectory(rig.deps);
   rig.online.delete(nameOf(2));
   rig.releasesAddresses = false;
   const { faults, addresses } = await apply(rig, { remove: [peerOf(3)] });
@@ -313,7 +314,7 @@ test('the preview of a rotation lists renamed hosts', async () => {
 test('removing an offline worker that went back to Weave Net 2 rotates the password', async () => {
   const rig = new MemberRig();
   rig.addWorker(2);
-  rig.monitor.updateWarnings();
+  readMemberDirectory(rig.deps);
   rig.members.admitLegacyPeer(nameOf(2));
   rig.online.delete(nameOf(2));
   rig.owners.add(nameOf(2));

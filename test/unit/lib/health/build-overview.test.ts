@@ -8,8 +8,8 @@ import {
 } from '../../../../lib/api/network-overview.js';
 import {
   compareSeverities,
-  createFault,
-  createWarning,
+  defineFault,
+  defineWarning,
   type Problem,
 } from '../../../../lib/core/problem.js';
 import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
@@ -19,13 +19,16 @@ import { summarizeHealth } from '../../../../lib/health/summarize-health.js';
 import { nicknameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
 import { withProblems } from '../../../support/problems.js';
 
+const WARNING = defineWarning('x', { meaning: '', advice: 'wait' });
+const FAULT = defineFault('y', { meaning: '', advice: 'wait' });
+
 const HOSTS: Readonly<Record<string, Partial<HostHealth>>> = {
   self: { state: 'self' },
   good: { state: 'connected' },
   off: { state: 'stopped' },
-  new: { state: 'connecting', problem: createWarning('x', 'host/x', 'not connected yet') },
-  poor: { state: 'lossy', problem: createWarning('x', 'host/x', '7 % packet loss') },
-  dead: { state: 'unreachable', problem: createFault('x', 'host/x', 'no answer') },
+  new: { state: 'connecting', problem: WARNING.create('host/x', 'not connected yet') },
+  poor: { state: 'lossy', problem: WARNING.create('host/x', '7 % packet loss') },
+  dead: { state: 'unreachable', problem: FAULT.create('host/x', 'no answer') },
 };
 
 const hostsOf = (kinds: string): HostHealth[] =>
@@ -68,7 +71,7 @@ test('the dashboard headline shows only the most severe problem', () => {
     level: 'fault',
     text: "host0 isn't ready",
   });
-  const local = ['rules/a', 'rules/b', 'names'].map((subject) => createWarning('x', subject, ''));
+  const local = ['rules/a', 'rules/b', 'names'].map((subject) => WARNING.create(subject, ''));
   assert.deepEqual(headlineOf('self good', ...local), {
     level: 'warning',
     text: 'Both hosts are connected; there are problems with rules, names',
@@ -123,7 +126,7 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
 });
 
 test("the dashboard shows the router's problems with their hosts, most severe first", () => {
-  const full = createWarning('save-failed', 'storage', 'the disk is full');
+  const full = WARNING.create('storage', 'the disk is full');
   const report = withProblems(syntheticReport(5, { lossy: 1, stopped: 4 }), [full]);
   const { problems, hosts } = buildDashboardOverview(report, []);
   assert.deepEqual(
@@ -134,14 +137,14 @@ test("the dashboard shows the router's problems with their hosts, most severe fi
     problems.map(({ host, code }) => [hosts[host]?.nickname, code]),
     [
       [nicknameOf(4), 'router-stopped'],
-      [nicknameOf(1), 'lossy'],
-      [nicknameOf(0), 'save-failed'],
+      [nicknameOf(1), 'poor-link'],
+      [nicknameOf(0), 'x'],
     ],
   );
 });
 
 test('the dashboard limits the number of problems that it lists', () => {
-  const many = Array.from({ length: 100 }, (_, at) => createWarning('x', `routes/${at}`, ''));
+  const many = Array.from({ length: 100 }, (_, at) => WARNING.create(`routes/${at}`, ''));
   const { problems } = buildDashboardOverview(withProblems(syntheticReport(2), many), []);
   assert.equal(problems.length, 20);
 });

@@ -115,7 +115,7 @@ test('the host health report derives a state, a severity and a reason from each 
     [refused, 'stopped', 'fault', /no router/],
     [{ state: 'stopped', code: 'peer-stopped' }, 'stopped', 'ok', /^$/],
     [{ state: 'stopped', code: 'peer-stopped', absent: 300 }, 'stopped', 'ok', /^$/],
-    [{ state: 'failed', code: 'tcp-etimedout' }, 'unreachable', 'fault', /^connection timed out$/],
+    [{ state: 'failed', code: 'tcp-etimedout' }, 'unreachable', 'fault', /^no reply to TCP/],
     [{ state: 'pending' }, 'unreachable', 'fault', /no UDP/],
     [{}, 'unreachable', 'fault', /^unreachable$/],
     [{ absent: 300 }, 'unreachable', 'fault', /^unreachable for 5 min$/],
@@ -229,10 +229,8 @@ test('the health report suggests weave rmpeer for an unreachable host whose nick
     /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
   );
   assert.equal(second?.problem, null);
-  assert.equal(
-    assessHostHealth(reportOf([former, { nickname: 'x', ...established }]))[1]?.problem?.fix,
-    null,
-  );
+  const [, alone] = assessHostHealth(reportOf([former, { nickname: 'x', ...established }]));
+  assert.doesNotMatch(alone?.problem?.fix?.text ?? '', /rmpeer/);
 });
 
 test('the health report suggests weave forget for a configured peer that has never responded', () => {
@@ -318,7 +316,7 @@ test("the advice for an inbound connection without UDP names this network's port
     { nickname: 'two', state: 'pending', outbound: false, address: '192.0.2.7:40000' },
   ]);
   const [, host] = assessHostHealth({ ...report, Router: { ...report.Router, Port: 7000 } });
-  assert.match(host?.problem?.fix?.text ?? '', /ufw allow 7000\/udp/);
+  assert.match(host?.problem?.fix?.text ?? '', /open UDP port 7000/);
 });
 
 test('a stopped host is not confused with another host behind the same address', () => {

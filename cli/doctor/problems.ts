@@ -1,0 +1,22 @@
+/** The kinds of problems that only the probes of `weave doctor` find. */
+import { defineFault, defineWarning } from '../../lib/core/problem.js';
+
+export const NO_ROUTER = defineFault('no-router', {
+  meaning: 'No router is running on this host, or none can start.',
+  advice: "run 'weave launch' once the cause is gone",
+});
+
+export const SELF_TEST_FAILED = defineFault('self-test-failed', {
+  meaning: 'The router is running, but its bridge or DNS server does not work.',
+  advice: "if this persists, see the router's log",
+});
+
+export const FIREWALL_BLOCKS = defineFault('firewall-blocks', {
+  meaning: 'A probe showed that this host drops traffic that Weave Net needs.',
+  advice: "check this host's firewall and routes for the traffic in the message",
+});
+
+export const FIREWALL_RESTRICTS = defineWarning('firewall-restricts', {
+  meaning: 'A probe showed that this host drops optional traffic, possibly on purpose.',
+  advice: "if that is not intended, check this host's firewall and routes",
+});

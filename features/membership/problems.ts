@@ -1,0 +1,41 @@
+/** The kinds of problems with the network's members and its password. */
+import { defineFault, defineWarning } from '../../lib/core/problem.js';
+
+export const HOST_ISOLATED = defineFault('host-isolated', {
+  meaning: "This host's own link is down, or it has lost all other hosts.",
+  advice: "check the link with 'ip -br link'",
+});
+
+export const EXPIRY_PAUSED = defineWarning('expiry-paused', {
+  meaning:
+    'This admin is not removing absent [ephemeral hosts](../guides/membership.md#add-hosts-that-come-and-go), because it may be the one that is cut off.',
+  advice:
+    "check this host's connection; expiry resumes when a new host joins here. If the hosts no longer exist, run 'weave remove --keep-token HOST...'",
+});
+
+export const REMOVAL_INCOMPLETE = defineWarning('removal-incomplete', {
+  meaning: 'A host that was removed may still be able to connect.',
+  advice: "run 'weave password rotate' on an admin",
+});
+
+export const PASSWORD_FORKED = defineWarning('password-forked', {
+  meaning: 'Two passwords are in use, for example because two admins changed it at the same time.',
+  advice: "if you trust the other side, merge the two with 'weave join-token --admin'",
+});
+
+export const PASSWORD_OUTDATED = defineWarning('password-outdated', {
+  meaning: "The password in this host's configuration is not the current one, and is ignored.",
+  advice: 'remove it from the configuration',
+});
+
+export const CERTIFICATE_UNSUPPORTED = defineWarning('certificate-unsupported', {
+  meaning:
+    'A host is refused because this version cannot enforce a restriction in its certificate.',
+  advice: 'upgrade Weave Net on this host',
+});
+
+export const MANY_MEMBERS = defineWarning('many-members', {
+  meaning: 'The network is approaching its limit of members.',
+  advice:
+    "on an admin, remove workers that no longer exist with 'weave remove --keep-token HOST...'",
+});

@@ -1,0 +1,80 @@
+/** The kinds of problems that follow from the router's report. */
+import { defineFault, defineWarning } from '../core/problem.js';
+
+/**
+ * A host that is off, a frozen router and a firewall look alike from here, and the observed error
+ * changes from one attempt to the next. They therefore share one advice, which opens nothing.
+ */
+export const HOST_UNREACHABLE = defineFault('host-unreachable', {
+  meaning: 'A host or its router does not respond. The message says what was observed.',
+  advice:
+    "check that the host is up and that there is a route to it; then run 'weave doctor' there, which tests its router and firewall",
+});
+
+/** A stopped router and a host that was reset or reinstalled look the same from here. */
+export const ROUTER_STOPPED = defineFault('router-stopped', {
+  meaning: "A host refuses TCP connections to the router's port.",
+  advice:
+    "run 'weave launch' on that host; if it was reset or reinstalled, run 'weave join-token' here and the printed command there",
+});
+
+export const HOST_NOT_FOUND = defineFault('host-not-found', {
+  meaning: "A peer's hostname does not exist.",
+  advice: "if the hostname is wrong, replace it with 'weave forget' and 'weave connect'",
+});
+
+export const MEMBERSHIP_MISMATCH = defineFault('membership-mismatch', {
+  meaning: "Two hosts have different passwords, or one refuses the other's certificate.",
+  advice: "if both belong to this network, run 'weave doctor' on each, which shows how to rejoin",
+});
+
+export const PEER_INCOMPATIBLE = defineFault('peer-incompatible', {
+  meaning: 'Two hosts cannot connect because of their versions or ciphers.',
+  advice: 'run the same version on both hosts, with the same --cipher and protocol options',
+});
+
+export const NO_DATAGRAMS = defineFault('no-datagrams', {
+  meaning: 'TCP to a host works, but no UDP datagrams get through, so no traffic flows.',
+  advice: "run 'weave doctor' on both hosts to test their firewalls",
+});
+
+export const CONNECTION_FAILED = defineFault('connection-failed', {
+  meaning: 'A connection carries no traffic, for the reason in the message.',
+  advice: "run 'weave doctor' on that host",
+});
+
+export const CONNECTING = defineWarning('connecting', {
+  meaning: 'The first attempt to connect to a host has not ended yet.',
+  advice: 'wait a few seconds',
+});
+
+export const OVER_TCP = defineWarning('over-tcp', {
+  meaning: 'Traffic to a host uses TCP, which is slower, because no UDP datagrams get through.',
+  advice: NO_DATAGRAMS.advice,
+});
+
+export const POOR_LINK = defineWarning('poor-link', {
+  meaning: 'The direct link to a host loses packets, is throttled or has a high round-trip time.',
+  advice: "measure the link with 'weave ping HOST --sweep'",
+});
+
+export const PATH_MTU = defineWarning('path-mtu', {
+  meaning: 'Workloads send packets that are larger than the path MTU.',
+  advice: "find the path MTU with 'weave ping HOST --sweep', and lower --mtu to it",
+});
+
+export const NOT_A_MEMBER = defineFault('not-a-member', {
+  meaning: 'The network rejects this host, for example because it was removed or has expired.',
+  advice:
+    "if this host belongs to the network, run 'weave join-token' on an admin, and the printed command here",
+});
+
+export const NOT_READY = defineFault('not-ready', {
+  meaning: 'The router cannot carry traffic yet. The message gives the reason.',
+  advice: "if this persists, see the router's log",
+});
+
+export const MULTICAST_DROPPED = defineWarning('multicast-dropped', {
+  meaning: "A workload's multicast frames are dropped by a rate limit.",
+  advice: 'send fewer, larger packets, or spread the traffic across several workloads',
+});
