@@ -44,6 +44,7 @@ import {
   type ContainerDirectoryDeps,
 } from './containers/container-directory.js';
 import { LocalContainerTracker } from './containers/local-container-tracker.js';
+import { registerContainerMetrics } from './containers/metrics.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-metrics.js';
 import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
@@ -212,6 +213,7 @@ export async function startWorkloads(
     ],
     registerMetrics: (registry, fromReport) => {
       if (ipam !== null) registerIpamMetrics(registry, fromReport);
+      registerContainerMetrics(registry, fromReport);
       registerDnsMetrics(registry, fromReport);
       if (names !== null) registry.registerMetric(names.server.queryDurations);
     },

@@ -9,6 +9,7 @@ import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import type { AllowRulesReport } from '../../lib/api/allow-and-route-endpoints.js';
 import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
 import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.js';
+import type { DenialCounter } from './metrics.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 const MAX_LINES = 20;
@@ -32,6 +33,11 @@ export class BlockedFlowHistory {
   >({
     max: MAX_LINES,
   });
+  readonly #denials: DenialCounter;
+
+  constructor(denials: DenialCounter) {
+    this.#denials = denials;
+  }
 
   handlePacket(payload: Buffer, prefix: string, evaluator: RuleEvaluator, nowMs: number): void {
     const flow = parseFlow(payload);
@@ -49,6 +55,10 @@ export class BlockedFlowHistory {
     // after every deployment, that its rule is not working.
     const hasRule = evaluator.rules.some((rule) => rule.from === from && rule.to === to);
     if (hasRule && prefix !== SPOOFED_LOG_PREFIX && isAllowedNow(flow, evaluator)) return;
+    this.#denials.count({
+      target: to === destination ? null : to,
+      reason: prefix === SPOOFED_LOG_PREFIX ? 'spoofed' : 'no-rule',
+    });
     const sender = prefix === SPOOFED_LOG_PREFIX ? `spoofed source ${from}` : from;
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
     const text = `${sender} -> ${to} ${service}`;

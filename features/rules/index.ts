@@ -7,6 +7,7 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import { createAllowRuleRoutes } from './http-routes.js';
 import type { KnownTargetsDeps } from './known-targets.js';
+import { registerRuleMetrics } from './metrics.js';
 import { RuleCommands } from './rule-commands.js';
 import { RuleDiagnostics } from './rule-diagnostics.js';
 import {
@@ -121,6 +122,8 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
       const rules = diagnostics.report();
       return rules === null ? {} : { extendedFields: { Rules: rules } };
     },
+    registerMetrics: (registry, fromReport) =>
+      registerRuleMetrics(registry, fromReport, enforcement.denials),
     describeRemoval: (hosts) => diagnostics.describeRemoval(hosts),
     blocksPing: (address) => diagnostics.blocksPing(address),
   };

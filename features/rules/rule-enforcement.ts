@@ -8,6 +8,7 @@ import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { truncateText } from '../../lib/core/truncate-and-escape.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
+import { DenialCounter } from './metrics.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
 import {
   AllowRuleEnforcer,
@@ -50,6 +51,7 @@ export interface EnforcementNetwork {
 export class RuleEnforcement {
   readonly options: RuleEnforcementOptions;
   readonly names: RuleNameTracker;
+  readonly denials = new DenialCounter();
   readonly #deps: RuleEnforcementDeps;
   #rules: readonly AllowRule[] = [];
   /** Until `connect` is called, no names are known. */
@@ -194,6 +196,7 @@ export class RuleEnforcement {
           { ...this.#deps, listRoutedNetworks: () => this.#network.listRoutedNetworks() },
           this.#rules,
           this.names,
+          this.denials,
         );
         this.rebuild();
         if (!this.#hasTables) this.#enforcer.enforce();

@@ -36,6 +36,7 @@ import {
   type BridgePort,
   compileAllowTables,
 } from './compile-nft-tables.js';
+import type { DenialCounter } from './metrics.js';
 import { NameChangeBatcher } from './name-change-batcher.js';
 import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
@@ -82,7 +83,7 @@ export interface LocalIdentitySources {
 }
 
 export class AllowRuleEnforcer {
-  readonly blockedFlows = new BlockedFlowHistory();
+  readonly blockedFlows: BlockedFlowHistory;
   readonly #options: EnforcerOptions;
   readonly #deps: EnforcerDeps & RoutedNetworkSource;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
@@ -109,9 +110,11 @@ export class AllowRuleEnforcer {
     deps: EnforcerDeps & RoutedNetworkSource,
     rules: readonly AllowRule[],
     ruleNames: RuleNameTracker,
+    denials: DenialCounter,
   ) {
     const { host, hostDeps, env } = deps;
     const { clock, log } = env;
+    this.blockedFlows = new BlockedFlowHistory(denials);
     this.#options = options;
     this.#deps = deps;
     this.#rules = rules;

@@ -16,8 +16,10 @@ const HEADINGS: Readonly<Record<string, string>> = {
   'router/peers': 'Hosts and connections',
   'router/data-plane': 'Data path',
   host: 'Workload ports',
+  'workloads/containers': 'Containers',
   'workloads/addresses': 'Addresses',
   'workloads/names': 'Names',
+  'features/rules': 'Access rules',
   'features/multicast': 'Multicast',
   'features/kubernetes/network-policy': 'Network policies',
 };

@@ -385,6 +385,10 @@ e2eWithSharedFixture<Fixture>(
         (await h2.api('GET', '/overview')).body,
         /denied by allow rules: evil -> db tcp\/5432/,
       );
+      assert.match(
+        (await h2.api('GET', '/metrics')).body,
+        /^weave_rules_denied_connections_total\{target="db",reason="no-rule"\} [1-9]/m,
+      );
     },
   },
 );

@@ -10,6 +10,7 @@ import {
 } from '../../../../features/rules/compile-nft-tables.js';
 import { createKnownTargets } from '../../../../features/rules/known-targets.js';
 import type { LocalNameHolders } from '../../../../features/rules/local-name-tracker.js';
+import { DenialCounter } from '../../../../features/rules/metrics.js';
 import { formatCanonicalRule, parseRule } from '../../../../features/rules/rule.js';
 import { RuleDiagnostics } from '../../../../features/rules/rule-diagnostics.js';
 import { RuleEnforcement } from '../../../../features/rules/rule-enforcement.js';
@@ -675,7 +676,7 @@ test("a packet that was dropped only because it overtook its source's name is no
   const router = new Router();
   router.rules = [parseRule('app.shop', 'db.shop:53/udp')];
   router.publish(SELF, 'db.shop', DB, CONTAINER);
-  const history = new BlockedFlowHistory();
+  const history = new BlockedFlowHistory(new DenialCounter());
   const drop = (port: number, prefix = ''): void => {
     const header = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 32, 0, 6, 10, 32, 0, 5];
     const packet = Buffer.from([...header, 200, 0, 0, port, 0, 8, 0, 0]);

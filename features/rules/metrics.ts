@@ -1,0 +1,49 @@
+/** The Prometheus metrics of the access rules. */
+
+import { Counter, type Registry } from 'prom-client';
+import type { CollectorFactory, MetricSample } from '../../lib/core/metrics.js';
+
+/** Maximum number of series with a target's name. Series are never removed. */
+const MAX_NAMED_SERIES = 100;
+const REASONS = ['no-rule', 'spoofed'] as const;
+/** The label value for all other targets. It is not a valid DNS name. */
+const OTHER = '(other)';
+
+export interface Denial {
+  /** The destination's name, or null if it has none. */
+  readonly target: string | null;
+  readonly reason: (typeof REASONS)[number];
+}
+
+/** Counts denied connection attempts for the life of the router, even if rules come and go. */
+export class DenialCounter {
+  readonly #samples = new Map<string, MetricSample>(
+    REASONS.map((reason) => [`${OTHER} ${reason}`, [{ target: OTHER, reason }, 0]]),
+  );
+
+  count({ target: name, reason }: Denial): void {
+    const hasRoom = this.#samples.size < MAX_NAMED_SERIES + REASONS.length;
+    const isNamed = name !== null && (hasRoom || this.#samples.has(`${name} ${reason}`));
+    const target = isNamed ? name : OTHER;
+    const [, count = 0] = this.#samples.get(`${target} ${reason}`) ?? [];
+    this.#samples.set(`${target} ${reason}`, [{ target, reason }, count + 1]);
+  }
+
+  get samples(): MetricSample[] {
+    return [...this.#samples.values()];
+  }
+}
+
+export function registerRuleMetrics(
+  registry: Registry,
+  fromReport: CollectorFactory<unknown>,
+  denials: DenialCounter,
+): void {
+  new Counter({
+    name: 'weave_rules_denied_connections_total',
+    help: 'Connection attempts that access rules denied on this host, by target and reason. Retries count too, and a flood counts as about 50 per second.',
+    labelNames: ['target', 'reason'],
+    registers: [registry],
+    collect: fromReport(() => denials.samples),
+  });
+}

@@ -1,0 +1,34 @@
+/** The Prometheus metrics of this host's containers. */
+
+import { Gauge, type Registry } from 'prom-client';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { CollectorFactory } from '../../lib/core/metrics.js';
+import { listWorkloads, type Workload } from '../../lib/health/list-workloads.js';
+
+export function registerContainerMetrics(
+  registry: Registry,
+  fromReport: CollectorFactory<RouterStatusReport>,
+): void {
+  // Container names are not labels, because Docker invents a new one for every `docker run`.
+  new Gauge({
+    name: 'weave_containers',
+    help: 'Number of containers on this host, by Compose project and service, and by their state in weave ps, such as unhealthy.',
+    labelNames: ['project', 'service', 'state'],
+    registers: [registry],
+    collect: fromReport((report) =>
+      listLocalContainers(report).map(({ project, service, state }) => [
+        { project: project ?? '', service: service ?? '', state },
+        1,
+      ]),
+    ),
+  });
+}
+
+/** Reduces the report first, because listing the workloads of a large network is slow. */
+function listLocalContainers(report: RouterStatusReport): Workload[] {
+  const { Router: router, WeaveNet: extras } = report;
+  const Containers = extras?.Containers?.filter(({ Peer }) => Peer === router.Name) ?? [];
+  if (extras === undefined || Containers.length === 0) return [];
+  const WeaveNet = { ...extras, Containers, Dns: null };
+  return listWorkloads({ ...report, DNS: undefined, WeaveNet }, []);
+}
