@@ -4,9 +4,13 @@
  */
 
 import { formatLocalRole } from '../lib/api/host-labels.js';
-import type { HealthLevel } from '../lib/api/host-state.js';
 import type { HostStatusSummary, NetworkOverview } from '../lib/api/network-overview.js';
-import { formatLatency, formatOpenSubnet, HOST_STATE_LABELS } from '../lib/api/overview-format.js';
+import {
+  formatLatency,
+  formatOpenSubnet,
+  formatVerdict,
+  HOST_STATE_LABELS,
+} from '../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { compareSeverities } from '../lib/core/problem.js';
 import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
@@ -23,17 +27,12 @@ const MAX_PROBLEMS = 5;
  */
 const MAX_NICKNAME_CHARS = 48;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT'] as const;
-const LABELS: Readonly<Record<HealthLevel, string>> = {
-  ok: 'OK',
-  warning: 'WARNING',
-  fault: 'FAULT',
-};
 
 export function formatStatusSummary(overview: NetworkOverview, report: RouterStatusReport): string {
   const sections = [
-    [`${LABELS[overview.summary.level]}: ${overview.summary.text}`],
+    [formatVerdict(overview.summary)],
     hostTable(overview),
-    problemLines(overview),
+    formatProblemList(overview, MAX_PROBLEMS),
     settingLines(report),
     ["'weave status --full' shows all services. 'weave doctor' also tests this host."],
   ];
@@ -75,15 +74,14 @@ function hostCells({ nickname, address, state, path }: HostStatusSummary): strin
   ];
 }
 
-function problemLines({ problems, hosts }: NetworkOverview): string[] {
+/** Formats the worst problems with their advice, and says so if there are more than `limit`. */
+export function formatProblemList({ problems, hosts }: NetworkOverview, limit: number): string[] {
   const lines = problems
-    .slice(0, MAX_PROBLEMS)
+    .slice(0, limit)
     .flatMap((problem) =>
       formatProblemLines(problem, problem.host === 0 ? undefined : hosts[problem.host]?.nickname),
     );
-  return problems.length > MAX_PROBLEMS
-    ? [...lines, "… and more problems; run 'weave doctor'"]
-    : lines;
+  return problems.length > limit ? [...lines, "… and more problems; run 'weave doctor'"] : lines;
 }
 
 function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusReport): string[] {

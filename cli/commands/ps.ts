@@ -1,6 +1,6 @@
 /**
- * `weave ps` shows a table of the whole network's workloads on a terminal. If its output is piped
- * or workloads are named, it lists this host's attachments in the format of Weave Net 2.
+ * `weave ps` shows a table of the whole network's workloads. With `--legacy`, or if workloads are
+ * named, it lists this host's attachments in the format of Weave Net 2.
  * Source: docs/weave-net-2/cli.md 5.
  */
 
@@ -15,7 +15,7 @@ import {
   workloadDisplayName,
 } from '../../lib/health/find-endpoint.js';
 import { listWorkloads } from '../../lib/health/list-workloads.js';
-import { list } from '../argument-types.js';
+import { flag, list } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
   type CommandContext,
@@ -31,13 +31,12 @@ export const ps = defineCommand({
   command: 'ps [WORKLOAD..]',
   describe: 'list workloads with their hosts, health and addresses',
   builder: (yargs) =>
-    yargs.positional(
-      'WORKLOAD',
-      list('print only the MAC and IP addresses of these local workloads'),
-    ),
-  async handler({ context, WORKLOAD: names }) {
+    yargs
+      .positional('WORKLOAD', list('print only the MAC and IP addresses of these local workloads'))
+      .option('legacy', flag('print the MAC and IP addresses on this host, as Weave Net 2 does')),
+  async handler({ context, WORKLOAD: names, legacy = false }) {
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
-    if (names.length === 0 && (context.isJsonOutput || context.host.terminalRows() !== null)) {
+    if (names.length === 0 && !legacy) {
       await checkLiveness(context);
       printWorkloads(context, await context.router.report(), attachments);
       return;
@@ -48,7 +47,7 @@ export const ps = defineCommand({
     ): string =>
       [name, attachment.mac, ...attachment.cidrs, ...(attachment.isOff ? ['(off)'] : [])].join(' ');
     if (names.length === 0) {
-      context.stdout(joinLines(attachments.map((attachment) => line(attachment))));
+      printResult(context, joinLines(attachments.map((each) => line(each))), attachments);
       return;
     }
     const chosen = names.map((name) => findAttachments(attachments, name));

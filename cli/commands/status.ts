@@ -55,7 +55,7 @@ export const status = defineCommand({
   builder: (yargs) =>
     yargs.option(
       'full',
-      flag('show all services in the Weave Net 2 format (default when output is not a terminal)'),
+      flag('follow the problems with the report of Weave Net 2 (default without a terminal)'),
     ),
   handler: ({ context, full = false }) => printStatus(null, full, context),
 });
@@ -71,16 +71,16 @@ async function printStatus(
     stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
     return;
   }
+  const isSummary = view === null && !isFull && host.terminalRows() !== null;
+  // The summary runs the readiness probe, so the verdict of the full report needs it too. A router
+  // that cannot answer either lacks the probe, or fails the next request.
+  if (view === null && !isSummary) await router.notReadyReason().catch(() => null);
   // Always fetch the plain-text status, even when the health summary will be printed instead.
   // This request determines the exit code, which must not depend on whether stdout is a terminal.
   const body = await failIfRouterUnreachable(router.statusView(view));
-  const text = view === null ? `\n${body}\n` : body;
-  if (host.terminalRows() === null) {
-    stdout(text);
-    return;
-  }
-  const summary = view === null && !isFull ? await fetchSummary(context) : null;
-  stdout(summary ?? text);
+  // Weave Net 2 has no verdict, and its report is surrounded by empty lines.
+  const text = view === null ? `${/^ *Version:/.test(body) ? '\n' : ''}${body}\n` : body;
+  stdout((isSummary ? await fetchSummary(context) : null) ?? text);
 }
 
 /**

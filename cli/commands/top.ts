@@ -16,10 +16,10 @@ import {
   HOST_STATE_LABELS,
   type ThroughputRates,
 } from '../../lib/api/overview-format.js';
-import { formatProblem } from '../../lib/core/problem.js';
 import { numberValue } from '../argument-types.js';
 import { defineCommand } from '../command-interface.js';
 import { formatTable } from '../format-table.js';
+import { formatProblemList } from '../status-summary.js';
 
 const DEFAULT_SECONDS = 2;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT', 'LOSS', 'SENT', 'RECEIVED'] as const;
@@ -27,7 +27,8 @@ const FLOW_COLUMNS = ['FROM', 'TO', 'SERVICE', 'RATE'] as const;
 /**
  * Number of terminal lines reserved for the heading, the drop counts and the "… and N more" line.
  */
-const OTHER_LINES = 9;
+const OTHER_LINES = 10;
+const SHOWN_PROBLEMS = 2;
 const SHOWN_FLOWS = 8;
 
 export const top = defineCommand({
@@ -110,19 +111,18 @@ function compare(before: NetworkOverview, now: NetworkOverview, seconds: number)
   };
 }
 
-function render({ hosts: [self], problems }: NetworkOverview, view: TopView, rows: number): string {
+function render(overview: NetworkOverview, view: TopView, rows: number): string {
+  const [self] = overview.hosts;
   const { summary, hosts, drops } = view;
   const names = [self?.address, self?.dnsName].filter((name) => name != null);
-  // List only this host's own problems (host index 0) above the table. Problems with other hosts
-  // are shown in their table rows.
-  const localProblems = problems.filter(({ host }) => host === 0).slice(0, 2);
+  const problems = formatProblemList(overview, SHOWN_PROBLEMS);
   const flows = (view.flows ?? []).slice(0, SHOWN_FLOWS);
   const flowLines = view.flows === null ? 0 : flows.length + 2;
-  const shown = hosts.slice(0, Math.max(3, rows - OTHER_LINES - flowLines));
+  const shown = hosts.slice(0, Math.max(3, rows - OTHER_LINES - problems.length - flowLines));
   const more = hosts.length - shown.length;
   return [
     `${self?.nickname}${names.length === 0 ? '' : ` (${names.join(', ')})`}: ${summary.text}\n`,
-    ...localProblems.map((problem) => `Warning: ${formatProblem(problem)}\n`),
+    ...problems.map((line) => `${line}\n`),
     ...(hosts.length === 0 ? [] : table(COLUMNS, shown.map(hostCells))),
     ...(more > 0 ? [`… and ${more} more\n`] : []),
     ...(view.flows === null ? [] : table(FLOW_COLUMNS, flows.map(flowCells))),
@@ -131,9 +131,9 @@ function render({ hosts: [self], problems }: NetworkOverview, view: TopView, row
   ].join('');
 }
 
-function hostCells({ nickname, address, state, problem, path, rates }: TopHost): string[] {
+function hostCells({ nickname, address, state, path, rates }: TopHost): string[] {
   const first = [nickname, address ?? '-'];
-  if (path === null) return [...first, problem || HOST_STATE_LABELS[state]];
+  if (path === null) return [...first, HOST_STATE_LABELS[state]];
   const { milliseconds: ms, lossPercent: loss } = path;
   return [
     ...[...first, HOST_STATE_LABELS[state]],

@@ -5,7 +5,7 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.js';
-import { formatEventSuffix } from '../../lib/api/overview-format.js';
+import { formatEvent } from '../../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { Env } from '../../lib/core/env.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
@@ -87,7 +87,7 @@ export class HistoryRecorder {
 
   #logAndSave(newEvents: readonly NetworkEvent[]): void {
     const { store, env } = this.#deps;
-    for (const event of newEvents) env.log.info(`${event.host}${formatEventSuffix(event)}`);
+    for (const event of newEvents) env.log.info(formatEvent(event));
     const eventLog = this.#events.snapshot;
     if (!isDeepStrictEqual(eventLog, store.state.eventLog)) store.update({ eventLog });
   }

@@ -1,13 +1,15 @@
 /** The dashboard's section of `state.json`. */
 import * as z from 'zod';
-import { HEALTH_LEVELS } from '../../lib/api/host-state.js';
+import { HEALTH_LEVELS, HOST_STATES } from '../../lib/api/host-state.js';
 
 const networkEvent = z.object({
   atSeconds: z.number(),
   level: z.enum(HEALTH_LEVELS),
   host: z.string(),
+  workload: z.string().optional(),
   text: z.string(),
-  kind: z.enum(['restarted', 'stopped', 'relayed']).optional(),
+  others: z.number().optional(),
+  kind: z.enum([...HOST_STATES, 'healthy', 'restarted']).optional(),
 });
 
 export const dashboardStateSchema = z.object({

@@ -157,16 +157,24 @@ export interface LanRouteSummary {
   readonly notes: readonly string[];
 }
 
+/**
+ * One short line about what happened. It contains no advice, because that would outlive the problem.
+ * See `formatEvent`.
+ */
 export interface NetworkEvent {
   /** Time of the event, as a Unix timestamp. */
   readonly atSeconds: number;
   readonly level: HealthLevel;
   /** Nickname of the affected host. */
   readonly host: string;
-  /** Description of the event, without the host name. */
+  /** The affected workload, if the event is not about the host itself. */
+  readonly workload?: string | undefined;
+  /** What happened: `is back` for a host, or `stopped on` for a workload. */
   readonly text: string;
+  /** Number of further hosts or workloads to which the same happened at the same time. */
+  readonly others?: number | undefined;
   /** Identifies the events that the log must recognise later, so that it does not repeat them. */
-  readonly kind?: 'restarted' | 'stopped' | 'relayed' | undefined;
+  readonly kind?: HostState | 'healthy' | 'restarted' | undefined;
 }
 
 /** The reply to `GET /history`. */

@@ -15,13 +15,20 @@ export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   unreachable: 'unreachable',
 };
 
+/** Formats the first line of `weave status`, such as `OK: Both hosts are connected`. */
+export const formatVerdict = ({ level, text }: NetworkOverview['summary']): string =>
+  `${level.toUpperCase()}: ${text}`;
+
 /** Describes a host address whose subnet `weave expose` has opened to the underlay. */
 export const formatOpenSubnet = (cidr: string): string =>
   `the subnet of ${cidr} is open to every machine that can route through this host`;
 
-/** Formats the text that follows the host name in an event, such as `: 12 % packet loss`. */
-export const formatEventSuffix = ({ level, text }: NetworkEvent): string =>
-  level === 'ok' ? ` ${text}` : `: ${text}`;
+/** Formats an event, such as `host2 is back` or `db.shop stopped on host2`. */
+export function formatEvent({ host, workload, text, others }: NetworkEvent): string {
+  const line = workload === undefined ? `${host} ${text}` : `${workload} ${text} ${host}`;
+  const noun = workload === undefined ? 'hosts' : 'workloads';
+  return others === undefined ? line : `${line}, like ${others} other ${noun}`;
+}
 
 /** Formats a Unix time in the local time zone, such as `2026-12-23 06:41`. */
 export function formatLocalTime(timeMs: number): string {

@@ -25,6 +25,7 @@ export interface RouterFeature {
   registerMetrics?(registry: Registry, fromReport: CollectorFactory<RouterStatusReport>): void;
   /**
    * Returns the feature's new entries for `weave events`, oldest first. It is polled every second.
+   * Add every new source of events to test/unit/lib/health/event-sources.test.ts.
    */
   takeEvents?(): readonly NetworkEvent[];
   /**

@@ -29,7 +29,7 @@ import {
   levelOf,
   listRemovals,
 } from './host-health.js';
-import { listWorkloads } from './list-workloads.js';
+import { listWorkloads, type Workload } from './list-workloads.js';
 import { lossPercentOf } from './packet-loss.js';
 import { problemsOf } from './problem-list.js';
 import { summarizeHealth } from './summarize-health.js';
@@ -39,6 +39,8 @@ import { summarizeRoutes, summarizeRules } from './summarize-rules-and-routes.js
 const MAX_REMOVED = 20;
 /** Maximum number of problems to list. A network partition causes one for every host. */
 const MAX_PROBLEMS = 20;
+/** A snapshot omits the workloads above this many DNS records, because listing them is slow. */
+const MAX_SNAPSHOT_RECORDS = 5_000;
 
 /** Builds the network overview that the dashboard displays. */
 export function buildDashboardOverview(
@@ -107,6 +109,8 @@ export function buildDashboardOverview(
 export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts'> {
   /** The problems of the local host. Those of other hosts are in `hosts`. */
   readonly problems: readonly Problem[];
+  /** The workloads that the report describes, or null if there are too many. */
+  readonly workloads: readonly Workload[] | null;
   /**
    * Peer names of the hosts that are reached through another host, because a direct connection to
    * them failed.
@@ -142,6 +146,8 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
     ),
     removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
     problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
+    workloads:
+      (report.DNS?.Entries?.length ?? 0) > MAX_SNAPSHOT_RECORDS ? null : listWorkloads(report, []),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
   };
 }

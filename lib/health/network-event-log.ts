@@ -1,34 +1,51 @@
 /**
  * Maintains the event log shown by `weave events` and the dashboard. It records when hosts join,
- * leave, fail, recover, restart or change their name or address, and when this host raises a
- * warning. Host states come from the same code as in the dashboard, so the two always agree.
- * Changes of members, rules and routes come from the features that manage them (see
+ * leave, fail, recover, restart or change their name or address, when workloads stop or fail, and
+ * when this host has a problem. States come from the same code as in the dashboard, so the two
+ * always agree. Changes of members, rules and routes come from the features that manage them (see
  * `RouterFeature.takeEvents`).
  *
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.
  */
 
+import type { HostState } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkEvent } from '../api/network-overview.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
-import { formatProblem, identifyProblem, type Problem } from '../core/problem.js';
+import { areaOf } from '../core/problem.js';
 import type { HostRun, NetworkSnapshot } from './build-overview.js';
 import { ABSENT_STATES, levelOf } from './host-health.js';
+import { WorkloadEventTracker } from './workload-event-tracker.js';
 
 const MAX_EVENTS = 50;
-/** If one poll finds more new hosts than this, they are reported in a single summary event. */
-const MAX_JOIN_EVENTS = 10;
+/** The share of MAX_EVENTS that workloads may use, so that they cannot displace all other events. */
+const MAX_WORKLOAD_EVENTS = 20;
+/** If one poll finds the same change more often than this, it is logged as a single event. */
+const MAX_SIMILAR_EVENTS = 5;
 /**
  * How long a host must be absent before it is logged as having left. The delay is long enough to
  * cover a router restart.
  */
 const GONE_AFTER_MS = 2 * 60_000;
-/** A problem that recurs within this time is not logged again. */
+/** Number of consecutive polls that must see a problem, because every start causes brief ones. */
+const PROBLEM_POLLS = 4;
+/** A problem that recurs in the same area within this time is not logged again. */
 const PROBLEM_DEDUP_MS = 10 * 60_000;
-/** The problems that every start of a router causes briefly. They are not logged. */
-const TRANSIENT_CODES = new Set(['not-ready', 'allocation-delayed', 'no-owners', 'route-blocked']);
+
+type LoggedState = HostState | 'healthy';
+
+/** The event for each state that a host can enter. The default is for a usable connection. */
+const STATE_TEXTS: Partial<Record<LoggedState, string>> = {
+  healthy: 'has recovered',
+  relayed: 'is relayed through other hosts',
+  slow: 'became slow',
+  lossy: 'started losing packets',
+  stopped: 'was stopped',
+  absent: 'is absent',
+  unreachable: 'became unreachable',
+};
 
 /** The part of the event log that is persisted across restarts. */
 export interface StoredEventLog {
@@ -56,13 +73,10 @@ interface KnownHost extends HostIdentity {
   readonly lastSeenMs: number;
   /** The host's last known underlay `ip:port`. */
   readonly underlayAddress: string | null;
-  /** The host's state at the last poll, or empty if it was healthy. */
-  readonly state: string;
-  /**
-   * The state that was last written to the event log for this host. Null if the host was loaded
-   * from disk at startup and no event has been logged for it since then.
-   */
-  readonly loggedState: string | null;
+  /** The host's state at the last poll, or null if there has been none. */
+  readonly state: LoggedState | null;
+  /** The state that was last written to the event log for this host. */
+  readonly loggedState: LoggedState;
   /** The host's router version, or null if it is unknown. */
   readonly version: string | null;
 }
@@ -85,22 +99,20 @@ export class NetworkEventLog {
   readonly #departedPeers = new Set<string>();
   #previousVersion: string;
   #localHost: HostIdentity | undefined;
-  /** The time at which each problem was last seen. Entries expire after PROBLEM_DEDUP_MS. */
-  readonly #problemSeenMs = new Map<string, number>();
+  /** The areas with a current problem, or with a logged one within PROBLEM_DEDUP_MS. */
+  readonly #problemAreas = new Map<string, { polls: number; lastSeenMs: number }>();
+  readonly #workloads = new WorkloadEventTracker();
 
   constructor({ events, hostNicknames, routerVersion, localHost }: StoredEventLog, nowMs: number) {
     this.#localHost = localHost;
     this.#events = events;
     this.#previousVersion = routerVersion;
-    const fresh = {
-      lastSeenMs: nowMs,
-      underlayAddress: null,
-      state: '',
-      loggedState: null,
-      version: null,
-    };
+    const unknown = { underlayAddress: null, state: null, version: null, uid: null, bootId: null };
     for (const [name, nickname] of Object.entries(hostNicknames)) {
-      this.#hosts.set(name, { ...fresh, nickname, uid: null, bootId: null });
+      const [loggedState = 'healthy'] = events.flatMap(({ host, kind }) =>
+        host !== nickname || kind === undefined || kind === 'restarted' ? [] : kind,
+      );
+      this.#hosts.set(name, { ...unknown, nickname, lastSeenMs: nowMs, loggedState });
     }
   }
 
@@ -132,15 +144,9 @@ export class NetworkEventLog {
    * every few seconds.
    */
   update(now: NetworkSnapshot, nowMs: number, wallMs: number): readonly NetworkEvent[] {
-    const found: NetworkEvent[] = [];
+    const changes: Omit<NetworkEvent, 'atSeconds'>[] = [];
     const add: Add = (level, host, text, kind) =>
-      found.push({
-        atSeconds: Math.floor(wallMs / 1000),
-        level,
-        host,
-        text,
-        ...(kind && { kind }),
-      });
+      changes.push({ level, host, text, ...(kind && { kind }) });
     const [self, ...others] = now.hosts;
     const localNickname = self?.nickname ?? '';
     if (this.#previousVersion !== now.version) {
@@ -152,27 +158,25 @@ export class NetworkEventLog {
       compareIdentity(this.#localHost, self, bootId, add);
       this.#localHost = { nickname: localNickname, bootId };
     }
-    const newcomers: string[] = [];
     for (const host of others) {
       const { name, state } = host;
       if (name === null) continue;
       const hasJoined = !ABSENT_STATES.includes(state) || this.#departedPeers.has(name);
       if (!hasJoined && !this.#hosts.has(name)) continue;
-      if (!this.#hosts.has(name)) newcomers.push(host.nickname);
+      if (!this.#hosts.has(name)) add('ok', host.nickname, 'has joined');
       const nickname = (!hasNickname(host) && this.#hosts.get(name)?.nickname) || host.nickname;
       this.#hosts.set(name, this.#logHostChanges({ ...host, nickname }, now, nowMs, add));
     }
-    if (newcomers.length > MAX_JOIN_EVENTS) {
-      add('ok', localNickname, `discovered ${newcomers.length} hosts`);
-    } else for (const nickname of newcomers) add('ok', nickname, 'has joined');
     this.#departedPeers.clear();
     for (const [name, { lastSeenMs, nickname }] of this.#hosts) {
       if (nowMs - lastSeenMs < GONE_AFTER_MS) continue;
       this.#hosts.delete(name);
       if (!now.removedPeers.has(name)) add('ok', nickname, 'has left');
     }
-    for (const problem of this.#findNewProblems(now, nowMs))
-      add(levelOf({ problem }), localNickname, formatProblem(problem));
+    changes.push(...this.#workloads.update(now));
+    this.#logProblems(now, localNickname, nowMs, add);
+    const atSeconds = Math.floor(wallMs / 1000);
+    const found = mergeSimilarEvents(changes.map((change) => ({ atSeconds, ...change })));
     this.append(found);
     // A change can arrive before its author's nickname does.
     this.#fillInNicknames(new Map(now.hosts.filter(hasNickname).map((host) => [host.name, host])));
@@ -181,7 +185,10 @@ export class NetworkEventLog {
 
   /** Adds events, which must be ordered oldest first. */
   append(events: readonly NetworkEvent[]): void {
-    this.#events = [...events.toReversed(), ...this.#events].slice(0, MAX_EVENTS);
+    let workloadEvents = 0;
+    this.#events = [...events.toReversed(), ...this.#events]
+      .filter(({ workload }) => workload === undefined || ++workloadEvents <= MAX_WORKLOAD_EVENTS)
+      .slice(0, MAX_EVENTS);
     this.#fillInNicknames(this.#hosts);
   }
 
@@ -198,10 +205,10 @@ export class NetworkEventLog {
     const hasRebooted = compareIdentity(known, host, run.bootId, add);
     const hasRestarted = known.uid !== null && run.uid !== known.uid;
     // An upgrade and an outage have their own events, and a crash loop is logged once.
-    const isExplained = hasRebooted || host.version !== known.version || Boolean(known.loggedState);
-    const isRepeated =
-      this.#events.find((event) => event.host === host.nickname)?.kind === 'restarted';
-    if (hasRestarted && !isExplained && !isRepeated)
+    const isExplained =
+      hasRebooted || host.version !== known.version || known.loggedState !== 'healthy';
+    const last = this.#events.find((event) => event.host === host.nickname && !event.workload);
+    if (hasRestarted && !isExplained && last?.kind !== 'restarted')
       add('ok', host.nickname, 'had its router restarted', 'restarted');
   }
 
@@ -215,7 +222,7 @@ export class NetworkEventLog {
     const hasDirectFailed = snapshot.relayedPeers.has(host.name);
     const run = snapshot.runs.get(host.name);
     if (known !== undefined && run !== undefined) this.#logRenameOrRestart(known, host, run, add);
-    const { nickname, level, problem, path } = host;
+    const { nickname, level, path } = host;
     const underlay = path?.underlay ?? null;
     const before = known?.underlayAddress ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
@@ -232,19 +239,12 @@ export class NetworkEventLog {
     const isRelayed =
       host.state === 'relayed' && (hasDirectFailed || known?.loggedState === 'relayed');
     const isHealthy = level === 'ok' && !ABSENT_STATES.includes(host.state) && !isRelayed;
-    const state = isHealthy ? '' : host.state;
-    let { loggedState = '' } = known ?? {};
+    const state = isHealthy ? 'healthy' : host.state;
+    let { loggedState = 'healthy' } = known ?? {};
     // Log a new state only once two consecutive polls have seen it. Never log "connecting", because
     // it is not a failure and every host is in that state after the router restarts.
     if (state !== loggedState && state === known?.state && state !== 'connecting') {
-      const recovery = loggedState === 'relayed' ? 'is connected directly' : 'has recovered';
-      const kind = isHealthy || problem ? undefined : isRelayed ? 'relayed' : 'stopped';
-      const absence = state === 'absent' ? 'is absent' : 'was stopped';
-      const outage = isRelayed ? 'is relayed through other hosts' : absence;
-      const text = isHealthy ? recovery : problem || outage;
-      if (loggedState !== null || !this.#isAlreadyLogged({ level, host: nickname, kind })) {
-        add(level, nickname, text, kind);
-      }
+      add(level, nickname, describeStateChange(loggedState, state, level), state);
       loggedState = state;
     }
     return {
@@ -259,27 +259,46 @@ export class NetworkEventLog {
     };
   }
 
-  /**
-   * Returns whether the most recent event for this host already describes the given state. This
-   * check stops the router from logging the same event again after it restarts.
-   */
-  #isAlreadyLogged({ level, host, kind }: Omit<NetworkEvent, 'atSeconds' | 'text'>): boolean {
-    const last = this.#events.find((event) => event.host === host);
-    if (kind !== undefined) return last?.kind === kind;
-    return (last?.level ?? 'ok') === level && last?.kind !== 'stopped';
-  }
-
-  #findNewProblems({ problems }: NetworkSnapshot, nowMs: number): Problem[] {
-    const fresh = problems.filter(
-      (problem) =>
-        !TRANSIENT_CODES.has(problem.code) && !this.#problemSeenMs.has(identifyProblem(problem)),
-    );
-    for (const problem of problems) this.#problemSeenMs.set(identifyProblem(problem), nowMs);
-    for (const [id, seenMs] of this.#problemSeenMs) {
-      if (nowMs - seenMs > PROBLEM_DEDUP_MS) this.#problemSeenMs.delete(id);
+  /** Logs only the area of a problem. Its message and advice are in the router's own log. */
+  #logProblems({ problems }: NetworkSnapshot, host: string, nowMs: number, add: Add): void {
+    // The problems are sorted, so each area keeps its most severe one.
+    const current = new Map(problems.toReversed().map((problem) => [areaOf(problem), problem]));
+    for (const [area, problem] of current) {
+      const polls = (this.#problemAreas.get(area)?.polls ?? 0) + 1;
+      this.#problemAreas.set(area, { polls, lastSeenMs: nowMs });
+      if (polls === PROBLEM_POLLS)
+        add(levelOf({ problem }), host, `reported a problem with ${area}`);
     }
-    return fresh;
+    for (const [area, { polls, lastSeenMs }] of this.#problemAreas) {
+      const isRecent = polls >= PROBLEM_POLLS && nowMs - lastSeenMs <= PROBLEM_DEDUP_MS;
+      if (!current.has(area) && !isRecent) this.#problemAreas.delete(area);
+    }
   }
+}
+
+function describeStateChange(
+  from: LoggedState,
+  to: LoggedState,
+  level: NetworkEvent['level'],
+): string {
+  if (to === 'healthy' && from === 'relayed') return 'is connected directly';
+  if (to === 'healthy' && ABSENT_STATES.some((state) => state === from)) return 'is back';
+  if (to === 'stopped' && level !== 'ok') return 'has no router running';
+  return STATE_TEXTS[to] ?? 'has a degraded connection';
+}
+
+/** Replaces the events that are numerous and have the same text with the first of them. */
+function mergeSimilarEvents(events: readonly NetworkEvent[]): NetworkEvent[] {
+  const counts = new Map<string, number>();
+  for (const { text } of events) counts.set(text, (counts.get(text) ?? 0) + 1);
+  const merged = new Set<string>();
+  return events.flatMap((event) => {
+    const count = counts.get(event.text) as number;
+    if (count <= MAX_SIMILAR_EVENTS) return event;
+    if (merged.has(event.text)) return [];
+    merged.add(event.text);
+    return { ...event, others: count - 1 };
+  });
 }
 
 /** Returns false if the host's nickname is unknown, so that it is shown by peer name or address. */

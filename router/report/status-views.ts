@@ -5,14 +5,14 @@
  * - Connection attributes are separated by spaces (`encrypted=true mtu=1414`).
  * - Each connection also shows its RTT, its packet loss and any reason for not using fastdp.
  * - Peers without a direct connection are listed after the connections.
- * - The main view ends with the hosts and the warnings.
+ * - The main view begins with the overall health and the problems, and ends with the hosts.
  *
  * Source: docs/weave-net-2/http-api.md 7, docs/weave-net-2/cli.md 5 and 10.
  */
 
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../lib/api/host-labels.js';
 import { buildMulticastStatusRows } from '../../lib/api/multicast-status-rows.js';
-import { formatLocalTime, formatOpenSubnet } from '../../lib/api/overview-format.js';
+import { formatLocalTime, formatOpenSubnet, formatVerdict } from '../../lib/api/overview-format.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -25,9 +25,10 @@ import type {
 } from '../../lib/api/status-report.js';
 import { formatDuration } from '../../lib/core/duration.js';
 import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
-import { HOST_AREA } from '../../lib/health/host-health.js';
+import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import { lossPercentOf } from '../../lib/health/packet-loss.js';
 import { labelProblem } from '../../lib/health/problem-list.js';
+import { summarizeHealth } from '../../lib/health/summarize-health.js';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A
@@ -76,9 +77,11 @@ export function renderStatus(report: RouterStatusReport): string {
   if (exitNode !== null) blocks.push([row('Route', exitNode)]);
   const open = report.WeaveNet?.OpenAddresses ?? [];
   if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
-  // Print the warnings last, where they are most visible in a terminal.
-  const warnings = (report.WeaveNet?.Problems ?? []).map(formatWarning);
-  if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));
+  const problems = report.WeaveNet?.Problems;
+  if (problems !== undefined) {
+    const verdict = formatVerdict(summarizeHealth(assessHostHealth(report), problems));
+    blocks.unshift([verdict, ...problems.map((problem) => row('Warning', formatWarning(problem)))]);
+  }
   return blocks.map(lines).join('\n');
 }
 

@@ -191,7 +191,7 @@ function checkSweep(sandbox: Sandbox, model: Model, random: Random): Check[] {
 /** Checks that `weave ps` lists each running workload's address, and no deleted namespace. */
 function checkWorkloadList(sandbox: Sandbox, model: Model, host: Host, seen: Observation): Check {
   return async () => {
-    const { output } = await sandbox.query(host.id, 'ps');
+    const { output } = await sandbox.query(host.id, 'ps --legacy');
     const workloads = workloadsOn(model, host);
     const isComplete = workloads
       .filter((workload) => workload.isRunning)

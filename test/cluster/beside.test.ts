@@ -414,7 +414,7 @@ step(
       assert.equal(actual.flat().filter((candidate) => candidate === address).length, 1);
     await cluster.kubectlOk('delete', 'pods', ...names, '--wait=false');
     await waitFor('the end of all of them', BURST_LIMIT_MS, async () => {
-      const rest = await Promise.all(nodes.map((node) => weave(current, node, 'ps')));
+      const rest = await Promise.all(nodes.map((node) => weave(current, node, 'ps', '--legacy')));
       return !reported.some((address) => rest.join().includes(`${address}/`));
     });
   },

@@ -240,8 +240,8 @@ step('commands from the Weave Net 2 documentation still work', async ({ cluster,
   assert.match(await weave('status'), /Service: router/);
   assert.match(await weave('status', 'connections'), /established/);
   assert.match(await weave('status', 'ipam'), /node-2/);
-  assert.match(await weave('ps'), /weave:expose/);
-  assert.match(await weave('ps'), /^default\/alone /m);
+  assert.match(await weave('ps', '--legacy'), /weave:expose/);
+  assert.match(await weave('ps', '--legacy'), /^default\/alone /m);
   assert.match(
     await weave('trace', 'default/a', 'default/b', '8080/tcp'),
     /default\/b.* on node-2/,

@@ -110,7 +110,6 @@ function Columns(props: { network: NetworkStatus; search: Search; selectedId: st
           />
         </Card>
         {selected && <HostDetails network={network} host={selected} />}
-        <EventTable network={network} search={search} />
       </div>
       <div class="lists">
         <AddHost isOpen={isAlone} />
@@ -122,6 +121,7 @@ function Columns(props: { network: NetworkStatus; search: Search; selectedId: st
         {groups.length > 0 && <MulticastTable network={network} search={search} />}
         <DropTable network={network} />
       </div>
+      <EventTable network={network} search={search} />
     </div>
   );
 }

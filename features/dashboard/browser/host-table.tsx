@@ -67,7 +67,9 @@ interface HostRowProps {
 
 function HostRow({ network, host }: HostRowProps) {
   const { name, level, state, path, address, role, uptimeSeconds } = host;
-  const facts = [role, versionOf(host)].filter((fact) => fact !== null);
+  // The time and commit of a development build are shown in the host's details.
+  const version = versionOf(host)?.replace(/\.\d{14}\..*/, '') ?? null;
+  const facts = [role, version].filter((fact) => fact !== null);
   const hour = network.history.hosts[name ?? ''];
   const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
   const { sent = 0, received = 0 } = network.rates.get(name) ?? {};

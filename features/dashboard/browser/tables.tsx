@@ -3,7 +3,7 @@ import type { VNode } from 'preact';
 import { useState } from 'preact/hooks';
 import type { HealthLevel } from '../../../lib/api/host-state.js';
 import type { WorkloadState } from '../../../lib/api/network-overview.js';
-import { formatBitRate, formatEventSuffix } from '../../../lib/api/overview-format.js';
+import { formatBitRate, formatEvent } from '../../../lib/api/overview-format.js';
 import { Card, Command, CopyButton, HostButton, StatusIcon } from './controls.js';
 import { type Search, searchTermsOf } from './search.js';
 import type { NetworkStatus } from './use-network-status.js';
@@ -244,15 +244,14 @@ export const EventTable = ({ network, search }: TableCardProps) => (
   <Card title="Events">
     <Table id="events" emptyText="No events yet" maxRows={MAX_EVENTS}>
       {network.events
-        .filter(({ host, text }) => search.matches(host, text))
+        .filter((event) => search.matches(formatEvent(event)))
         .map((event) => (
-          <tr key={`${event.atSeconds} ${event.host} ${event.text}`}>
+          <tr key={`${event.atSeconds} ${formatEvent(event)}`}>
             <EventTime date={new Date(1000 * event.atSeconds)} />
             <td>
               {/* Coloured text would make a past event look like a current problem. */}
               {event.level !== 'ok' && <StatusIcon level={event.level} />}
-              <b>{event.host}</b>
-              {formatEventSuffix(event)}
+              {formatEvent(event)}
             </td>
           </tr>
         ))}

@@ -105,7 +105,7 @@ e2e(
         return (await h1.weave('dns-lookup', 'a')).stdout === `${a}\n`;
       });
       const id = (await podman.ok('inspect', '--format', '{{.Id}}', 'a')).slice(0, 12);
-      assert.match(await h1.weaveOk('ps'), new RegExp(`^${id} .* ${a}/`, 'm'));
+      assert.match(await h1.weaveOk('ps', '--legacy'), new RegExp(`^${id} .* ${a}/`, 'm'));
     } finally {
       await podman.close();
     }

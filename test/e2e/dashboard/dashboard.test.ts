@@ -67,18 +67,18 @@ e2e(
     await h2.weaveOk('allow', '--remove', 'web', 'db:5432');
     await h3.weaveOk('dns-add', w3?.netns ?? '', '-h', 'cache.weave.local');
     await waitForText(page, '#workloads tr', /^cachehost3running/);
-    await waitForText(page, '#hosts tr', /^host2admin, \d/);
+    await waitForText(page, '#hosts tr', /^host2admin, \d(?!.*\d{14})/);
     await h3.stopRouter('SIGKILL');
     // The host disappears from the topology, but the dashboard and other diagnostics still report
     // it.
     await waitForText(page, 'h1', /^host3 can't be reached/);
     await waitForText(page, '#problems', /^host3: .*no router is running on that host/);
     await waitForText(page, '#workloads tr', /^cachehost3down/);
-    await waitForText(page, '#events', /host3: .*no router/);
-    assert.match(await h1.weaveOk('events'), /host3 has joined\n(.*\n)*.* host3: .*no router/);
+    await waitForText(page, '#events', /host3 has no router running/);
+    assert.match(await h1.weaveOk('events'), /host3 has joined\n.* host3 has no router running\n/s);
     assert.match(
       await h1.weaveOk('top', '--interval', '0.2'),
-      /can't be reached\n.*\nhost3 .*no router/s,
+      /can't be reached\nhost3: .*no router/,
     );
     assert.match(
       (await h1.weave('doctor')).stdout,
@@ -212,6 +212,15 @@ test('the dashboard is legible and accessible with 1 to 300 hosts, on phone and 
       const what = `${count} hosts, ${size.width} pixels`;
       if (count <= 12) assert.deepEqual(await page.evaluate(COLLISIONS), [], what);
       assert.equal(await page.evaluate(OVERFLOW), 0, `the page overflows horizontally: ${what}`);
+      if (count > 1) {
+        const [hosts, events] = await Promise.all(
+          ['#hosts', '#events'].map((id) => page.locator(id).boundingBox()),
+        );
+        assert.ok(
+          hosts && events && (size === WIDE ? events.x < hosts.x : hosts.y < events.y),
+          what,
+        );
+      }
       // Larger networks have the same elements as one of 30 hosts.
       if (count > 30) continue;
       for (const colorScheme of ['light', 'dark'] as const) {

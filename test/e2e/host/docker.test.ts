@@ -83,7 +83,7 @@ dockerTest(
       line(first, '10.36.0.2'),
       line(second, '10.36.0.3'),
     ];
-    assert.match(await host.weaveOk('ps'), new RegExp(`^${lines.join('')}$`));
+    assert.match(await host.weaveOk('ps', '--legacy'), new RegExp(`^${lines.join('')}$`));
     const sidecar = await docker.run('sidecar', '--net=container:c2');
     for (const word of ['c2', byHostname, second.slice(0, 6), 'sidecar', sidecar]) {
       const expected = line(word.slice(0, 12), '10.36.0.3');

@@ -126,7 +126,7 @@ async function prepare(lab: Lab): Promise<Stage> {
   ];
   await h1.startRouter({ password: PASSWORD, args: [...range, ...listeners] });
   await waitFor('the overlay address', 20_000, async () =>
-    (await h1.weaveOk('ps')).includes(`${GATEWAY}/16`),
+    (await h1.weaveOk('ps', '--legacy')).includes(`${GATEWAY}/16`),
   );
   await h2.startRouter({ password: PASSWORD, args: range, peers: [H1] });
   const attacker = await Workload.join(h1, 'attacker');

@@ -178,7 +178,7 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
       await waitFor('repair', REPAIR_MS, isRepaired).catch(async () =>
         assert.deepEqual([now, await routes()], [leftovers, ownRoutes], name),
       );
-      assert.match(await machine.weave('ps'), /^blue .*10\./m, name);
+      assert.match(await machine.weave('ps --legacy'), /^blue .*10\./m, name);
     }
     await machine.weave('reset');
     assert.deepEqual(await machine.leftovers(), ['']);

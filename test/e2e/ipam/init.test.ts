@@ -73,7 +73,7 @@ e2e('an explicit address is refused if a disconnected host may be using it', [],
   await h1.stopRouter();
   const refused = await h2.weave('attach', cidr, w2.netns);
   assert.match(refused.stderr, /that peer is unreachable and may be using the address/);
-  assert.doesNotMatch(await h2.weaveOk('ps'), /10\.36\.0\.99/);
+  assert.doesNotMatch(await h2.weaveOk('ps', '--legacy'), /10\.36\.0\.99/);
 });
 
 e2e(

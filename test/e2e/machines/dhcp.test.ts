@@ -67,7 +67,7 @@ e2e(
       assert.match((await machine.exec('ip', 'link', 'show', 'eth0')).stdout, /mtu 1376/);
       assert.match((await machine.exec('ip', 'route')).stdout, /default via 10\.36\.0\./);
       const line = `vm-${client} ${machine.mac} ${address}/24`;
-      assert.ok((await h1.weaveOk('ps')).includes(line));
+      assert.ok((await h1.weaveOk('ps', '--legacy')).includes(line));
       assert.match((await machine.exec('ping', '-c', '1', '10.36.0.1')).stdout, /1 received/);
     }
     const second = new VirtualMachine(h2, 'second', 9);
@@ -111,7 +111,7 @@ e2e(
       return states.filter((state) => state === 'established').length < 2;
     });
     assert.equal(await resolve(h3, 'web1'), address);
-    assert.ok((await h2.weaveOk('ps')).includes(`web1 ${machine.mac} ${address}/24`));
+    assert.ok((await h2.weaveOk('ps', '--legacy')).includes(`web1 ${machine.mac} ${address}/24`));
     // After a reboot on the new host, the VM gets the same address.
     machine.switchOff();
     machine.switchOn();
@@ -132,7 +132,9 @@ e2e(
     await waitFor('the VM on its new host', 10_000, async () => {
       await machine.exec('ping', '-c', '1', '-W', '1', '10.36.0.1');
       // A VM without a name is listed under its MAC address.
-      return (await h2.weaveOk('ps')).includes(`${machine.mac} ${machine.mac} ${address}/24`);
+      return (await h2.weaveOk('ps', '--legacy')).includes(
+        `${machine.mac} ${machine.mac} ${address}/24`,
+      );
     });
     // Publish the record as the previous host would, if it were slower than the new one.
     const form = { 'Content-Type': 'application/x-www-form-urlencoded' };

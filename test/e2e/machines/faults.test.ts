@@ -57,7 +57,7 @@ e2e('weave status reports a VM that exceeds the limit of 32 addresses', [], asyn
   await waitFor('the warning', 10_000, async () =>
     (await h1.weaveOk('status')).includes('the VM on port tap1 exceeds the limit of 32'),
   );
-  assert.equal((await h1.weaveOk('ps')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
+  assert.equal((await h1.weaveOk('ps', '--legacy')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
 });
 
 e2eOnBothPaths(

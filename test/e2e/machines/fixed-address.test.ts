@@ -27,7 +27,7 @@ async function configureAddress(
 }
 
 const lineOf = async (host: Host, { mac }: VirtualMachine): Promise<string> =>
-  (await host.weaveOk('ps')).split('\n').find((line) => line.includes(mac)) ?? '';
+  (await host.weaveOk('ps', '--legacy')).split('\n').find((line) => line.includes(mac)) ?? '';
 
 e2e(
   "a VM's static address stays reserved while the VM is off and across a router restart",

@@ -61,7 +61,7 @@ e2e(
     await shutDown();
     const off = `guest ${MAC} ${address}/23 (off)`;
     await waitFor('the VM to be listed as off', 5_000, async () =>
-      (await h1.weaveOk('ps')).includes(off),
+      (await h1.weaveOk('ps', '--legacy')).includes(off),
     );
     // For speed, most addresses are allocated without attaching a workload.
     const attached = searchSize(BATCH_SIZE, WORKLOADS);
@@ -79,6 +79,6 @@ e2e(
     assert.match((await h1.weave('detach', 'guest')).stderr, /shut it down/);
     await shutDownAgain();
     await waitFor('the VM to be detached', 5_000, () => h1.weaveOk('detach', 'guest'));
-    assert.ok(!(await h1.weaveOk('ps')).includes(MAC));
+    assert.ok(!(await h1.weaveOk('ps', '--legacy')).includes(MAC));
   },
 );

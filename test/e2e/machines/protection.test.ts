@@ -104,7 +104,8 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
     await vm.exec('ping', '-c', '1', nearAddress);
     lab.ip(vm.netns, ['address flush dev eth0']);
     send(vm.netns, 'eth0', { type: Type.release, mac: vm.mac, current });
-    const isFree = async (): Promise<boolean> => !(await h1.weaveOk('ps')).includes(`${current}/`);
+    const isFree = async (): Promise<boolean> =>
+      !(await h1.weaveOk('ps', '--legacy')).includes(`${current}/`);
     await waitFor('the release', 5_000, isFree);
     await holdFor(1_500);
     assert.ok(await isFree(), 'the earlier traffic does not reserve the address again');
@@ -117,7 +118,7 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
       await lease(near, { hostName: 'db' });
       await waitForName(h2, 'db-0001', nearAddress);
       assert.equal(await resolve(h2, 'db'), address);
-      assert.match(await h1.weaveOk('ps'), new RegExp(`^db-0001 ${near.mac}`, 'm'));
+      assert.match(await h1.weaveOk('ps', '--legacy'), new RegExp(`^db-0001 ${near.mac}`, 'm'));
     },
   );
 
@@ -129,8 +130,11 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
       }
     }
     await holdFor(2_500);
-    assert.match(await h1.weaveOk('ps'), new RegExp(`^db ${db.mac} ${address}/24$`, 'm'));
-    assert.ok(!(await h2.weaveOk('ps')).includes(db.mac));
+    assert.match(
+      await h1.weaveOk('ps', '--legacy'),
+      new RegExp(`^db ${db.mac} ${address}/24$`, 'm'),
+    );
+    assert.ok(!(await h2.weaveOk('ps', '--legacy')).includes(db.mac));
     for (const host of hosts) {
       assert.deepEqual([await resolve(host, 'db'), await resolve(host, 'x')], [address, '']);
     }

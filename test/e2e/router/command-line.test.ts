@@ -23,7 +23,7 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
 
   assert.equal(await h1.weaveOk('attach', '10.41.0.1/24', w1.netns), '10.41.0.1\n');
   assert.match(await addresses(w1), /10\.40\.0\.1\/16[\s\S]*10\.41\.0\.1\/24/);
-  assert.match(await h1.weaveOk('ps'), /10\.40\.0\.1\/16/);
+  assert.match(await h1.weaveOk('ps', '--legacy'), /10\.40\.0\.1\/16/);
   assert.equal(
     await h1.weaveOk('attach', '10.41.0.1/24', w1.netns),
     '10.41.0.1\n',

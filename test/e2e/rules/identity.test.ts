@@ -308,7 +308,9 @@ async function lease(lab: Lab, vm: VirtualMachine, claims: Claims, mac = vm.mac)
   const request = dhcpRequest({ type: DhcpMessageType.discover, mac, ...claims });
   const [, address = ''] = await waitFor('a lease', SOON_MS, async () => {
     withNetns(`/run/netns/${vm.netns}`, () => sendFrame('eth0', request));
-    return new RegExp(`${mac} .*?(10\\.36\\.\\d+\\.\\d+)`).exec(await vm.host.weaveOk('ps'));
+    return new RegExp(`${mac} .*?(10\\.36\\.\\d+\\.\\d+)`).exec(
+      await vm.host.weaveOk('ps', '--legacy'),
+    );
   });
   lab.ip(vm.netns, [`address replace ${address}/16 dev eth0`]);
   return address;

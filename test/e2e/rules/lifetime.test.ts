@@ -214,7 +214,7 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
   await waitFor("the VM's address in weave ps", 10_000, async () => {
     await lab.exec(machine.netns, ['ip', 'neigh', 'flush', 'all']);
     db.send(web.ipv4, PORT, 'hello');
-    return (await host.weaveOk('ps')).includes(DB);
+    return (await host.weaveOk('ps', '--legacy')).includes(DB);
   });
   // `weave ps` can show the address before IPAM has recorded the VM's claim.
   await waitFor('the claim', 10_000, async () => {

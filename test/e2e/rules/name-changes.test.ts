@@ -209,7 +209,7 @@ e2e(
         },
       'the VM migrates': async () => {
         vm.moveTo(h4);
-        await waitForOutput(h4, 'ps', new RegExp(vm.mac));
+        await waitForOutput(h4, 'ps --legacy', new RegExp(vm.mac));
       },
       'the host reboots': async () => {
         await h2.stopRouter('SIGKILL');

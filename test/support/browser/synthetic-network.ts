@@ -58,10 +58,10 @@ export function syntheticHistory(
     return [nameOf(host), history];
   });
   const events: readonly (readonly [minutes: number, HealthLevel, host: string, text: string])[] = [
-    [5, 'fault', nicknameOf(faults.stopped ?? 2), 'unreachable: no router is running on that host'],
-    [11, 'warning', nicknameOf(faults.lossy ?? 1), '12 % packet loss'],
-    [29, 'ok', nicknameOf(away), 'has recovered'],
-    [30, 'fault', nicknameOf(away), 'unreachable: connection timed out'],
+    [5, 'fault', nicknameOf(faults.stopped ?? 2), 'has no router running'],
+    [11, 'warning', nicknameOf(faults.lossy ?? 1), 'started losing packets'],
+    [29, 'ok', nicknameOf(away), 'is back'],
+    [30, 'fault', nicknameOf(away), 'became unreachable'],
     [64, 'ok', nicknameOf(count - 1), 'has joined'],
     [1500, 'ok', 'old-node', `was removed by ${nicknameOf(0)}`],
   ];

@@ -152,10 +152,15 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   assert.equal(code, 0);
   const lines = stdout.split('\n');
   assert.match(lines[0] ?? '', /host1: 192\.0\.2\.9:6783 can't be reached$/);
-  assert.match(lines[3] ?? '', /^192\.0\.2\.9:6783 +- +connection refused$/);
+  assert.equal(lines[1], '192.0.2.9:6783: connection refused');
+  const table = lines.slice(lines.indexOf('') + 2);
+  assert.match(table[0] ?? '', /^192\.0\.2\.9:6783 +- +unreachable$/);
   // 21 MB in two seconds is 84 Mbit/s.
-  assert.match(lines[4] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);
-  assert.match(stdout, /… and 15 more\n/);
+  assert.match(table[1] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);
+  assert.match(
+    stdout,
+    new RegExp(`… and ${20 - table.filter((row) => /^192/.test(row)).length} more\n`),
+  );
   assert.match(stdout, /1000000 datagrams that failed authentication/);
   assert.ok(lines.length <= host.rows, 'the output fits the terminal');
   const json = JSON.parse((await weave(['top', '--output=json'])).stdout);

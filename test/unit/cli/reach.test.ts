@@ -303,7 +303,7 @@ test("all commands accept a workload's name, ID, DNS name or address", async (t)
     }
   }
   assert.deepEqual(
-    (await weave(['ps'])).stdout.split('\n').map((line) => line.split(' ')[0]),
+    (await weave(['ps', '--legacy'])).stdout.split('\n').map((line) => line.split(' ')[0]),
     ['blue', 'free/f1', 'cdcdcdcdcdcd', ''],
   );
 });
@@ -488,13 +488,18 @@ test('a rule is reported only if its containers are known to share no subnet', (
   );
 });
 
-test("weave ps lists all hosts' workloads on a terminal, and keeps its format in a pipe", async (t) => {
+test("weave ps lists all hosts' workloads in a pipe as on a terminal, and keeps the old format behind --legacy", async (t) => {
   const { host, weave } = await composeMesh(t);
-  assert.match((await weave(['ps'])).stdout, /^\w{12} 02:00:00:00:00:01 10\.32\.0\.1\/12\n$/);
+  assert.match(
+    (await weave(['ps', '--legacy'])).stdout,
+    /^\w{12} 02:00:00:00:00:01 10\.32\.0\.1\/12\n$/,
+  );
   const [first] = JSON.parse((await weave(['ps', '--output=json'])).stdout);
   assert.deepEqual([first.project, first.service, first.host], ['blog', 'db', 'host2']);
+  const piped = await weave(['ps']);
   host.rows = 24;
-  assert.deepEqual((await weave(['ps'])).stdout.split('\n'), [
+  assert.deepEqual(await weave(['ps']), piped);
+  assert.deepEqual(piped.stdout.split('\n'), [
     'NAME        PROJECT  HOST   STATE      ADDRESS    DNS NAME',
     'blog-db-1   blog     host2  running    10.32.0.4  db.blog.weave.local',
     'shop-app-1  shop     host1  unhealthy  10.32.0.1  app.shop.weave.local',

@@ -10,9 +10,12 @@ import { type ApiResponse, RouterUnreachableError } from '../../../lib/api/trans
 import { createFault, createWarning, fixByCommand } from '../../../lib/core/problem.js';
 import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
 import { explainNotReady } from '../../../lib/health/problem-list.js';
+import { renderStatus } from '../../../router/report/status-views.js';
+import { findSources } from '../../../scripts/reference/sources.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';
+import { projectRoot } from '../../support/vectors.js';
 import { FakeHost, fixture } from './fixture.js';
 
 async function onTerminal(t: TestContext, report: RouterStatusReport) {
@@ -208,4 +211,47 @@ test('weave status --full prints the same text as weave status does when its out
   host.isTerminal = true;
   assert.deepEqual(await weave(['status']), full);
   assert.match(full.stdout, /^\n {8}Version: /);
+});
+
+test('a piped weave status begins with the verdict and the problems, and keeps the report of Weave Net 2', async (t) => {
+  const report = syntheticReport(3, { stopped: 2 });
+  const { host, weave } = await onTerminal(t, report);
+  const [verdict] = (await weave(['status'])).stdout.split('\n');
+  host.rows = null;
+  const [head = '', ...rest] = (await weave(['status'])).stdout.split('\n\n');
+  const [first, ...problems] = head.split('\n');
+  assert.deepEqual([first, first?.split(':')[0], problems.length], [verdict, 'FAULT', 1]);
+  assert.match(problems[0] ?? '', new RegExp(`^ +Warning: to ${nicknameOf(2)}: `));
+  const original = renderStatus({
+    ...report,
+    WeaveNet: undefined,
+  } as unknown as RouterStatusReport);
+  assert.ok(rest.join('\n\n').startsWith(original));
+  assert.doesNotMatch(rest.join(), /Warning/);
+});
+
+test('weave status runs the readiness probe in a pipe as on a terminal', async (t) => {
+  const { control, host, weave } = await onTerminal(t, syntheticReport(1));
+  t.mock.method(control.reporter.health, 'checkReadiness', async () => {
+    control.reporter.base = withProblems(syntheticReport(1), [explainNotReady('no TAP device')]);
+    return { ok: false, text: 'no TAP device' };
+  });
+  host.rows = null;
+  assert.match((await weave(['status'])).stdout, /^FAULT: \S+ isn't ready\n/);
+});
+
+test('no command but status and top asks whether its output is a terminal', () => {
+  const users = findSources(projectRoot, /\.terminalRows\(|stdout\.isTTY/).map(({ path }) => path);
+  assert.deepEqual(users, [
+    'cli/commands/status.ts',
+    'cli/commands/top.ts',
+    'cli/io/create-host-actions.ts',
+  ]);
+});
+
+test('weave top prints the same screen in a pipe as on a terminal', async (t) => {
+  const { host, weave } = await onTerminal(t, syntheticReport(3, { lossy: 2 }));
+  const screen = (await weave(['top', '--count=1'])).stdout;
+  host.rows = null;
+  assert.equal(`\u001b[H\u001b[2J${(await weave(['top'])).stdout}`, screen);
 });

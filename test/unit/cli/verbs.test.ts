@@ -183,7 +183,7 @@ test('weave attach and weave detach print addresses, and weave ps lists the atta
   assert.deepEqual(control.calls, [`attach ${id} 10.32.5.1/24,ip:10.33.1.1/24 multicast=false`]);
   await weave(['attach', '10.2.1.7/24', '1234']);
   assert.deepEqual(
-    await weave(['ps']),
+    await weave(['ps', '--legacy']),
     ok(
       'aaaaaaaaaaaa 1e:d2:e0:e3:0c:b6 10.32.5.1/24 10.33.1.1/24\n' +
         '1234 1e:d2:e0:e3:0c:b6 10.2.1.7/24\n',

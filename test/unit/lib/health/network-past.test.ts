@@ -5,8 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_STATES, type HostState } from '../../../../lib/api/host-state.js';
-import { formatEventSuffix } from '../../../../lib/api/overview-format.js';
+import { formatEvent } from '../../../../lib/api/overview-format.js';
 import { MAX_PEERS } from '../../../../lib/core/limits.js';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
 import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
 import { LinkHistory } from '../../../../lib/health/link-history.js';
 import { NetworkEventLog, type StoredEventLog } from '../../../../lib/health/network-event-log.js';
@@ -27,9 +28,7 @@ function watcher(events: NetworkEventLog) {
     Array.from({ length: looks }, () => {
       nowMs += POLL_INTERVAL_MS;
       const glimpse = { ...buildNetworkSnapshot(syntheticReport(count, faults)), ...change };
-      return events
-        .update(glimpse, nowMs, 1000 + nowMs)
-        .map((event) => event.host + formatEventSuffix(event));
+      return events.update(glimpse, nowMs, 1000 + nowMs).map(formatEvent);
     }).flat();
 }
 
@@ -39,14 +38,10 @@ test('the event log records one event whenever a host joins, fails, recovers or 
   assert.deepEqual(see(3), [`${first} has joined`, `${second} has joined`]);
   assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'a single lossy sample is ignored');
   assert.deepEqual(see(3), []);
-  assert.deepEqual(see(3, { lossy: 1 }, 5), [`${first}: 12 % packet loss`]);
+  assert.deepEqual(see(3, { lossy: 1 }, 5), [`${first} started losing packets`]);
   assert.deepEqual(see(3), [`${first} has recovered`]);
-  const [stopped] = see(3, { stopped: 2 });
-  assert.match(
-    stopped ?? '',
-    new RegExp(`^${second}: unreachable .*no router is running on that host$`),
-  );
-  assert.deepEqual(see(4), [`${third} has joined`, `${second} has recovered`]);
+  assert.deepEqual(see(3, { stopped: 2 }), [`${second} has no router running`]);
+  assert.deepEqual(see(4), [`${third} has joined`, `${second} is back`]);
   assert.deepEqual(see(3, {}, 11), [], 'no event while the host may still return');
   assert.deepEqual(see(3, {}, 3), [`${third} has left`]);
   const removal = {
@@ -90,12 +85,10 @@ test('the event log records both a join and a failure for a host that joins and 
   const see = watcher(events);
   see(2);
   events.noteDeparture('7a:00:00:00:00:03');
-  assert.match(
-    see(3, { stopped: 2 }).join('\n'),
-    new RegExp(
-      `^${second} has joined\n${second}: unreachable .*no router is running on that host$`,
-    ),
-  );
+  assert.deepEqual(see(3, { stopped: 2 }), [
+    `${second} has joined`,
+    `${second} has no router running`,
+  ]);
 });
 
 test('the event log ignores forged peer names and tracks only a limited number of departed hosts', () => {
@@ -117,7 +110,7 @@ test('the event log survives a router restart without duplicates and records a v
   const later = new NetworkEventLog(stored, 0);
   const see = watcher(later);
   assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'the host was already stopped');
-  assert.deepEqual(see(3), [`${second} has recovered`]);
+  assert.deepEqual(see(3), [`${second} is back`]);
   assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
   assert.equal(later.list.length, 5);
 });
@@ -157,7 +150,7 @@ test('the dashboard keeps one hour of history per connection, storing the worst 
 
 test('the event log records one event when this host discovers a large network', () => {
   const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
-  assert.deepEqual(see(40), [`${nicknameOf(0)} discovered 39 hosts`]);
+  assert.deepEqual(see(40), [`${nicknameOf(5)} has joined, like 38 other hosts`]);
 });
 
 test('the event log does not record that a removed host has left', () => {
@@ -225,4 +218,67 @@ test('an event names its host by nickname, even if the nickname is learnt later 
   );
   events.append([change]);
   assert.deepEqual([...new Set(events.list.map(({ host }) => host))], [first]);
+});
+
+test('a problem of this host is logged by its area, once, and only if it lasts', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  const failing = { problems: [OPERATION_FAILED.create('storage/state', 'the disk is full')] };
+  for (let start = 0; start < 3; start++)
+    assert.deepEqual([...see(1, {}, 3, failing), ...see(1, {}, 1)], []);
+  const logged = [`${nicknameOf(0)} reported a problem with storage`];
+  assert.deepEqual(see(1, {}, 100, failing), logged);
+  assert.deepEqual([...see(1, {}, 6), ...see(1, {}, 6, failing)], []);
+  assert.deepEqual([...see(1, {}, 70), ...see(1, {}, 6, failing)], logged);
+});
+
+/** Returns the field of a snapshot in which the third host runs services in the given states. */
+function withServices(...states: string[]) {
+  const db = buildNetworkSnapshot(syntheticReport(3)).workloads?.find(
+    ({ service }) => service === 'db',
+  );
+  return {
+    workloads: states.map((state, at) => ({
+      ...db,
+      state,
+      ...(at > 0 && { name: `job${at}`, service: null }),
+    })),
+  };
+}
+
+test('the event log records lasting changes of a workload, but not its arrival', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  see(3, {}, 2, withServices());
+  const change = (...states: string[]) => see(3, {}, 3, withServices(...states));
+  assert.deepEqual([...change('starting'), ...change('healthy')], []);
+  assert.deepEqual([...see(3, {}, 1, withServices('stopped')), ...change('healthy')], []);
+  assert.deepEqual(change('unhealthy'), [`db.blog became unhealthy on ${second}`]);
+  assert.deepEqual(change('healthy'), [`db.blog recovered on ${second}`]);
+  assert.deepEqual([...change('stopping'), ...change('stopped')], [`db.blog stopped on ${second}`]);
+  assert.deepEqual(change('running'), [`db.blog is running again on ${second}`]);
+  assert.deepEqual(change(), [`db.blog disappeared from ${second}`]);
+});
+
+test('the outage of a host causes events only for the workloads that do not return with it', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  see(3, {}, 2, withServices('running', 'running'));
+  assert.deepEqual(see(3, { stopped: 2 }, 3, withServices('down')), [
+    `${second} has no router running`,
+  ]);
+  assert.deepEqual(see(3, {}, 3, withServices('stopped', 'running')), [
+    `${second} is back`,
+    `db.blog stopped on ${second}`,
+  ]);
+  assert.deepEqual(see(2, {}, 14, withServices()), [`${second} has left`]);
+});
+
+test('many workloads cannot flood the event log', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  see(3, {}, 2, withServices(...new Array(30).fill('running')));
+  assert.deepEqual(see(3, {}, 2, withServices(...new Array(30).fill('stopped'))), [
+    `db.blog stopped on ${second}, like 29 other workloads`,
+  ]);
+  for (let round = 0; round < 60; round++)
+    see(3, {}, 2, withServices(round % 2 === 0 ? 'running' : 'stopped'));
+  assert.equal(events.list.at(-1)?.text, 'has joined');
 });
