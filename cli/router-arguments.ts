@@ -10,6 +10,14 @@ export function findOptionValue(name: string, args: readonly string[]): string |
   return arg.includes('=') ? arg.slice(arg.indexOf('=') + 1) : (args[at + 1] ?? '');
 }
 
+/** Returns whether a router switch is turned on, as by `--name` or `--name=true`. */
+export const isSwitchOn = (name: string, args: readonly string[]): boolean =>
+  /^[^=]+(=(1|t|true))?$/i.test(args.findLast((arg) => isOption(name, arg)) ?? '');
+
+/** Converts `-port` and similar to the two-dash form. Weave Net 2 accepted both forms. */
+export const withTwoDashes = (arg: string): string =>
+  arg.replace(/^-(?=(port|password|log-file|iprange|tls|tlsverify|no-detect-tls)(=|$))/, '--');
+
 export const removeOptionFromArgs = (name: string, args: readonly string[]): string[] =>
   args.filter((arg, at) => !isOption(name, arg) && args[at - 1] !== `--${name}`);
 

@@ -25,7 +25,12 @@ import {
   PUBLIC_ADDRESS_HINT,
   requestJoinInvitation,
 } from '../request-join-invitation.js';
-import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
+import {
+  findOptionValue,
+  isSwitchOn,
+  removeOptionFromArgs,
+  withTwoDashes,
+} from '../router-arguments.js';
 import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 import { type JoinPlan, joinNetwork } from './join-network.js';
 import { listJoinTokens, revokeJoinToken } from './manage-join-tokens.js';
@@ -237,11 +242,11 @@ async function parseJoinArguments(
     throw new CommandUsageError(`--wait: expected a duration such as 30s or 5m, got "${wait}"`);
   }
   const hasToken = rest[0]?.startsWith('-') === false;
-  const options = hasToken ? rest.slice(1) : rest;
+  const options = rest.slice(hasToken ? 1 : 0).map(withTwoDashes);
   if (findOptionValue('password', options) !== null) {
     throw new CommandUsageError("the token provides the network's credentials; omit --password");
   }
-  if (options.includes('--check-config')) {
+  if (isSwitchOn('check-config', options)) {
     throw new CommandUsageError(
       "a join cannot be checked in advance; use 'weave launch --check-config' for the options",
     );

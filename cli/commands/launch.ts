@@ -30,6 +30,12 @@ import {
   inviteNextHost,
   PUBLIC_ADDRESS_HINT,
 } from '../request-join-invitation.js';
+import {
+  findOptionValue,
+  isSwitchOn,
+  removeOptionFromArgs,
+  withTwoDashes,
+} from '../router-arguments.js';
 import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
 import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 
@@ -232,7 +238,7 @@ export async function launchRouter(
   if (!host.isRoot) {
     throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }
-  const isCheckOnly = args.includes('--check-config');
+  const isCheckOnly = isSwitchOn('check-config', request.options);
   if (!isCheckOnly) checkHostRequirements(context);
   const requested = host.describeLaunch(request);
   for (const text of [...requested.overrideWarnings, ...requested.warnings])
@@ -240,7 +246,7 @@ export async function launchRouter(
   if (isCheckOnly) return null;
   const peers = requested.givenPeers.map(normalizeTargetAddress);
   const isRunning = await context.router.isRunning();
-  if (isRunning && !args.includes('--take-over'))
+  if (isRunning && !isSwitchOn('take-over', request.options))
     return await updateRouter(request, requested, peers, context);
   const timeoutMs = isRunning ? TAKE_OVER_TIMEOUT_MS : START_TIMEOUT_MS;
   const launched = startRouter(request, requested, context);
@@ -300,7 +306,7 @@ async function updateRouter(
     printNote(
       `This host keeps the name ${before.nickname} until you run 'weave rename' on an admin.`,
     );
-  const options = ['--take-over', ...request.options];
+  const options = ['--take-over', ...request.options.filter((arg) => !/^--take-over=/.test(arg))];
   const launched = startRouter({ ...request, options }, plan, context);
   if (launched.pid === null) {
     const isApplied = async (now: RunningSettings) =>
@@ -423,26 +429,25 @@ async function finishLaunch(
  */
 export function parseLaunchRequest(
   args: readonly string[],
-  context: CommandContext,
+  context: Pick<CommandContext, 'env' | 'socketOption'>,
 ): LaunchRequest {
   const options: string[] = [];
   const given = context.env['WEAVE_PASSWORD'] ?? '';
   // A password given with --password or --password-file overrides WEAVE_PASSWORD. The router uses
   // the same order of precedence.
-  const hasFile = args.some((arg) => /^--?password-file(=|$)/.test(arg));
+  const hasFile = findOptionValue('password-file', args) !== null;
   let password = given === '' || hasFile ? null : given;
   let logFile = DEFAULT_LOG_PATH;
   let startsAtBoot = true;
   for (let i = 0; i < args.length; i++) {
-    const arg = args[i] as string;
-    const match = /^--?(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
+    const arg = withTwoDashes(args[i] as string);
+    const match = /^--(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
     if (arg === '--version')
       throw new CliCommandError(EXIT_CODES.badInput, "--version: use 'weave version'");
     if (arg === '--no-restart') {
       startsAtBoot = false;
     } else if (match === null) {
-      // Convert `-port`, `-tls` and similar to the two-dash form. Weave Net 2 accepted both forms.
-      options.push(arg.replace(/^-(?=(port|tls|tlsverify|no-detect-tls)(=|$))/, '--'));
+      options.push(arg);
     } else {
       const value = match[2] ?? args[++i];
       if (value === undefined) {
@@ -455,8 +460,11 @@ export function parseLaunchRequest(
     }
   }
   if (context.socketOption !== null) options.unshift(`--socket=${context.socketOption}`);
-  if (password !== '') return { options, password, logFile, startsAtBoot };
+  if (password === null) return { options, password, logFile, startsAtBoot };
+  // The password travels in the environment, where --password-file would override it.
+  const others = removeOptionFromArgs('password-file', options);
+  if (password !== '') return { options: others, password, logFile, startsAtBoot };
   // The user asked for an empty password. Pass it as `--password=`, because an empty WEAVE_PASSWORD
   // variable would not override a password in the config file.
-  return { options: ['--password=', ...options], password: null, logFile, startsAtBoot };
+  return { options: ['--password=', ...others], password: null, logFile, startsAtBoot };
 }

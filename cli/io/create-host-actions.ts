@@ -139,9 +139,12 @@ const withAbsolutePaths = (request: LaunchRequest): LaunchRequest => ({
   options: makePathOptionsAbsolute(request.options, process.cwd()),
 });
 
-/** Runs the router executable (`weaver`) synchronously and captures its output. */
+/**
+ * Runs the router executable (`weaver`) synchronously and captures its output. It gets the working
+ * directory of a real router, so that relative paths in the settings name the same files.
+ */
 const runWeaver = (args: readonly string[], env: NodeJS.ProcessEnv) =>
-  spawnSync(process.execPath, [WEAVER, ...args], { encoding: 'utf8', env });
+  spawnSync(process.execPath, [WEAVER, ...args], { encoding: 'utf8', env, cwd: '/' });
 
 function configErrors(): string | null {
   if (!existsSync(DEFAULT_CONFIG_PATH)) return null;
@@ -163,7 +166,7 @@ function describeLaunch(request: LaunchRequest): RequestedSettings {
   const { status, stdout, stderr, error } = runWeaver(args, buildDaemonEnvironment(request));
   if (status !== 0) throw new CliCommandError(status ?? 1, error?.message ?? stderr.trimEnd());
   const requested = JSON.parse(stdout) as RequestedSettings;
-  return usesHostConfigFile(request) ? { ...requested, overrideWarnings: [] } : requested;
+  return usesHostConfigFile(requested) ? { ...requested, overrideWarnings: [] } : requested;
 }
 
 /**

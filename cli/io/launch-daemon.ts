@@ -35,11 +35,7 @@ import { errorText } from '../../lib/core/errors.js';
 import { editFile } from '../../lib/core/io/edit-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { HostActions, LaunchedRouter, LaunchRequest } from '../host-actions.js';
-import {
-  checkPathsAccessibleToService,
-  listSettingsOnlyInConfigFile,
-  stripLaunchSettings,
-} from '../launch-settings.js';
+import { checkPathsAccessibleToService, stripLaunchSettings } from '../launch-settings.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { assertPasswordIsSingleLine, savePassword } from './password-file.js';
 
@@ -66,10 +62,10 @@ function serviceIsInstalled(): boolean {
 
 /**
  * Reports whether the options of `weave launch` will be saved to the host's config file. They are
- * not saved if the router runs in a separate network namespace, or if `--config` is given.
+ * not saved if the router runs in a separate network namespace, or reads another file.
  */
-export const usesHostConfigFile = ({ options }: LaunchRequest): boolean =>
-  inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
+export const usesHostConfigFile = ({ configFile }: LaunchPlan): boolean =>
+  inInitialNamespace() && configFile.path === DEFAULT_CONFIG_PATH;
 
 export function launchDaemon(request: LaunchRequest, program: string): LaunchedRouter {
   let log: number;
@@ -130,7 +126,7 @@ export function saveSettingsAndStartRouter(
   program: string,
 ): LaunchedRouter {
   const isService = serviceIsInstalled();
-  if (!usesHostConfigFile(request)) {
+  if (!usesHostConfigFile(plan)) {
     if (!isService) return launchDaemon(request, program);
     const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
     throw new CliCommandError(EXIT_CODES.badInput, `--config: ${text}`);
@@ -157,14 +153,14 @@ export function saveSettingsAndStartRouter(
     const text = `Warning: these settings could not be saved for the next start: ${given.join(' ')} (${error.message})`;
     return { ...launchDaemon(request, program), notes: [text] };
   }
-  const others = listSettingsOnlyInConfigFile(readSettings() ?? '', request.options);
+  const others = plan.inheritedSettings;
   if (others.length > 0)
     notes.push(`These settings from ${DEFAULT_CONFIG_PATH} also apply: ${others.join(', ')}`);
   if (isService) {
     const started = startService(request, restore);
     return { ...started, notes: [...notes, ...(started.notes ?? [])] };
   }
-  const forThisStart = request.options.filter((arg) => /^--(take-over|resume)$/.test(arg));
+  const forThisStart = request.options.filter((arg) => /^--(take-over|resume)(=|$)/.test(arg));
   let launched: LaunchedRouter;
   try {
     launched = launchDaemon({ ...request, password: null, options: forThisStart }, program);
@@ -188,7 +184,7 @@ export function saveLaunchSettings(
   request: LaunchRequest,
   plan: LaunchPlan,
 ): ReturnType<HostActions['saveLaunchSettings']> {
-  if (!usesHostConfigFile(request)) return { changed: false, notes: [] };
+  if (!usesHostConfigFile(plan)) return { changed: false, notes: [] };
   const isService = serviceIsInstalled();
   if (isService) checkPathsAccessibleToService(request.options);
   const startsAtBoot = (): boolean =>

@@ -33,6 +33,8 @@ export interface LaunchPlan {
   readonly overrideWarnings: readonly string[];
   /** The peers from the arguments. The CLI cannot distinguish a peer from an option's value. */
   readonly givenPeers: readonly string[];
+  /** Describes the settings that apply although only the configuration file has them. */
+  readonly inheritedSettings: readonly string[];
   /** The configuration file with the arguments and variables merged in. */
   readonly configFile: { readonly path: string; readonly text: string };
 }

@@ -3,7 +3,7 @@
  * parsed and validated later.
  * Source: docs/weave-net-2/cli.md 6 (syntax), 7 (variables).
  */
-import { createRequire } from 'node:module';
+import { loadYaml, parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import { ConfigError } from '../../lib/core/errors.js';
 import { findClosestWord } from '../../lib/core/find-closest-word.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
@@ -110,51 +110,34 @@ export function parseConfigFileSettings(text: string, path: string): OptionValue
   const fail = (field: string, message: string): void => {
     errors.push(new ConfigError(field, message));
   };
-  // Load the YAML library only when there is a file to parse, because loading it takes about 0.1 s
-  // and 9 MB of memory.
-  const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
-  let root: unknown = null;
-  try {
-    // Numbers stay text, because converting them back would turn a name such as 007 into 7.
-    root = yaml.parse(text, { maxAliasCount: 0, schema: 'failsafe', customTags: ['bool', 'null'] });
-  } catch (error) {
-    // Keep only the first line of the parser's error, which gives the position. The remaining lines
-    // quote the file's contents, which should not end up in the log.
-    const message =
-      error instanceof yaml.YAMLParseError
-        ? error.message.split('\n')[0]?.replace(/:$/, '')
-        : 'invalid YAML';
-    fail(path, message ?? 'invalid YAML');
-  }
-  if (root === null || root === undefined) root = {};
-  if (typeof root !== 'object' || Array.isArray(root)) {
+  const yaml = loadYaml();
+  const document = parseConfigDocument(text);
+  const { contents } = document;
+  // Keep only the first line of the parser's error, which gives the position. The remaining lines
+  // quote the file's contents, which should not end up in the log.
+  const syntaxError = document.errors[0]?.message.replace(/:?\n.*/s, '');
+  const isEmpty = contents === null || (yaml.isScalar(contents) && contents.value === null);
+  if (syntaxError !== undefined) fail(path, syntaxError);
+  else if (!isEmpty && !yaml.isMap(contents))
     fail(path, 'expected lines of the form "option: value"');
-    root = {};
-  }
-  for (const [key, raw] of Object.entries(root as Record<string, unknown>)) {
+  const pairs = errors.length === 0 && yaml.isMap(contents) ? contents.items : [];
+  for (const key of pairs.map((pair) => String(pair.key))) {
     const field = `${key} in ${path}`;
-    const items = Array.isArray(raw) ? raw : [raw];
-    const texts = items.map(scalarText);
-    if (texts.includes(null)) fail(field, 'expected a string, a number, a boolean or a list');
-    else if (key === 'peers') peers = splitPeers(texts as string[]);
+    const value = readConfigValue(document, key);
+    if (value === null) fail(field, 'expected a string, a number, a boolean or a list');
+    else if (key === 'peers') peers = splitPeers(value);
     else if (isSwitch(key) === undefined)
       fail(field, `unknown option; ${suggestSimilarOption(key, '')}`);
     else if (COMMAND_LINE_ONLY_OPTIONS[key] !== undefined)
       fail(field, COMMAND_LINE_ONLY_OPTIONS[key]);
-    else settings.push({ option: key, value: texts.join(','), field });
+    else settings.push({ option: key, value, field });
   }
   return { settings, peers, peersField: `peers in ${path}`, errors, unknownFlag: null };
 }
 
 /** Splits the peers, which may be given as a list or as a comma-separated string. */
-const splitPeers = (texts: readonly string[]): string[] =>
-  texts
-    .flatMap((text) => text.split(','))
+const splitPeers = (value: string): string[] =>
+  value
+    .split(',')
     .map((text) => text.trim())
     .filter((text) => text !== '');
-
-function scalarText(value: unknown): string | null {
-  if (typeof value === 'string') return value;
-  if (typeof value === 'boolean') return String(value);
-  return value === null ? '' : null;
-}

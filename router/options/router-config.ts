@@ -13,6 +13,7 @@ import {
 } from '../../features/kubernetes/options.js';
 import { buildHostConfig } from '../../host/options.js';
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.js';
 import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../lib/core/errors.js';
@@ -247,7 +248,9 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
   if (asked('print-identity')) {
     const { warnings, overrideWarnings } = loaded;
     const configFile = buildConfigFile(input, argv);
-    const plan = { warnings, overrideWarnings, givenPeers: typed.peers, configFile };
+    const inheritedSettings = listInheritedSettings(input, argv, loaded);
+    const givenPeers = typed.peers;
+    const plan = { warnings, overrideWarnings, givenPeers, inheritedSettings, configFile };
     return { kind: 'print-identity', loaded, plan };
   }
   if (asked('check-config')) {
@@ -273,6 +276,24 @@ function buildConfigFile(input: ConfigInput, argv: OptionValuesAndPeers): Launch
   const { path, reading } = findConfigFile(input, settings);
   const text = mergeSettingsIntoYaml(reading.ok ? reading.text : '', { ...argv, settings });
   return { path, text };
+}
+
+function listInheritedSettings(
+  input: ConfigInput,
+  argv: OptionValuesAndPeers,
+  { isMember }: LoadedConfig,
+): string[] {
+  const given = [...readEnvironmentSettings(input.env), ...argv.settings];
+  const omitted = new Set([
+    ...given.map(({ option }) => (option === 'password' ? 'password-file' : option)),
+    // The user did not choose these, because `weave join` copies them from the existing network.
+    ...NETWORK_WIDE_OPTION_NAMES,
+  ]);
+  return readConfigFile(input, given).settings.flatMap(({ option, value }) => {
+    if (omitted.has(option)) return [];
+    if (option !== 'password-file') return `${option}: ${value}`;
+    return value === '' && !isMember ? 'no password, so traffic is not encrypted' : [];
+  });
 }
 
 function exit(code: number, stdout: string, stderr: string): StartupAction {

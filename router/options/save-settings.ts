@@ -2,7 +2,7 @@
  * Merges the options of `weave launch` into the text of the configuration file, which the CLI then
  * saves for the next start. Existing comments and other settings are preserved.
  */
-import { createRequire } from 'node:module';
+import { loadYaml, parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import type { OptionValueWithSource } from '../../lib/core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
 
@@ -26,20 +26,20 @@ export function mergeSettingsIntoYaml(
   yamlText: string,
   { settings, peers }: SettingsToSave,
 ): string {
-  const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
-  const parsed = yaml.parseDocument(yamlText);
+  const yaml = loadYaml();
+  const parsed = parseConfigDocument(yamlText);
   // A file without settings parses to null, so create a mapping and keep the comments.
-  const document = yaml.isMap(parsed.contents) ? parsed : new yaml.Document({});
+  const document = yaml.isMap(parsed.contents) ? parsed : parseConfigDocument('{}');
+  // `weave reset` removes whole lines, so each setting needs its own.
+  if (yaml.isMap(document.contents)) document.contents.flow = false;
   if (document !== parsed) {
     const { commentBefore, contents, comment } = parsed;
     const comments = [commentBefore, contents?.commentBefore, contents?.comment, comment];
     document.commentBefore = comments.filter(Boolean).join('\n') || null;
   }
   let isSame = true;
-  const set = (name: string, value: unknown): void => {
-    const present = document.get(name);
-    const before = yaml.isCollection(present) ? present.toJSON() : present;
-    if (JSON.stringify(before) === JSON.stringify(value)) return;
+  const set = (name: string, value: string | boolean | string[]): void => {
+    if (readConfigValue(document, name) === String(value)) return;
     isSame = false;
     const node = document.createNode(value, { flow: true });
     node.comment = LAUNCH_COMMENT;
@@ -57,7 +57,5 @@ export function mergeSettingsIntoYaml(
   return isSame ? yamlText : document.toString({ lineWidth: 0, flowCollectionPadding: false });
 }
 
-function plain(value: string): string | number | boolean {
-  if (value === 'true' || value === 'false') return value === 'true';
-  return /^(0|[1-9]\d{0,8})$/.test(value) ? Number(value) : value;
-}
+const plain = (value: string): string | boolean =>
+  value === 'true' || value === 'false' ? value === 'true' : value;

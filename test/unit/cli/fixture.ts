@@ -79,6 +79,7 @@ export class FakeHost implements HostActions {
     warnings: [],
     overrideWarnings: [],
     givenPeers: [],
+    inheritedSettings: [],
     configFile: { path: '/etc/weave/weave.yaml', text: '' },
     givenOptions: [],
     peers: [],

@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import {
   checkPathsAccessibleToService,
-  listSettingsOnlyInConfigFile,
   stripLaunchSettings,
 } from '../../../cli/launch-settings.js';
 import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.js';
@@ -19,22 +18,6 @@ test('weave reset removes only the settings written by weave launch', () => {
   const given = { settings: [setting('dns-ttl', '7')], peers: ['192.0.2.1'] };
   assert.equal(stripLaunchSettings(mergeSettingsIntoYaml(own, given)), own);
   assert.equal(stripLaunchSettings(mergeSettingsIntoYaml('', given)), null);
-});
-
-test('weave launch lists the saved settings that were not given on its command line', () => {
-  const text = mergeSettingsIntoYaml('mtu: 1400 # jumbo\npassword-file: /p\n', {
-    settings: [setting('dns-ttl', '7')],
-    peers: ['192.0.2.1'],
-  });
-  assert.deepEqual(listSettingsOnlyInConfigFile(text, ['--dns-ttl=7']), ['mtu: 1400']);
-  assert.deepEqual(listSettingsOnlyInConfigFile(text, ['192.0.2.1']), ['mtu: 1400', 'dns-ttl: 7']);
-  const joined = mergeSettingsIntoYaml('', { settings: [setting('port', '6783')], peers: [] });
-  assert.deepEqual(listSettingsOnlyInConfigFile(joined, []), []);
-  const open = mergeSettingsIntoYaml('', { settings: [setting('password', '')], peers: [] });
-  assert.deepEqual(listSettingsOnlyInConfigFile(open, ['192.0.2.1']), [
-    'no password, so traffic is not encrypted',
-  ]);
-  assert.deepEqual(listSettingsOnlyInConfigFile(open, ['--password=']), []);
 });
 
 test('weave launch rejects files in home directories because the systemd service cannot read them', () => {
