@@ -158,7 +158,7 @@ export interface LanRouteSummary {
 }
 
 /**
- * One short line about what happened. It contains no advice, because that would outlive the problem.
+ * One short line about what happened. It contains no advice, which would outlive the problem.
  * See `formatEvent`.
  */
 export interface NetworkEvent {

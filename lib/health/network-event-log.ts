@@ -20,7 +20,7 @@ import { ABSENT_STATES, levelOf } from './host-health.js';
 import { WorkloadEventTracker } from './workload-event-tracker.js';
 
 const MAX_EVENTS = 50;
-/** The share of MAX_EVENTS that workloads may use, so that they cannot displace all other events. */
+/** The share of MAX_EVENTS that workloads may use, so that they cannot displace the rest. */
 const MAX_WORKLOAD_EVENTS = 20;
 /** If one poll finds the same change more often than this, it is logged as a single event. */
 const MAX_SIMILAR_EVENTS = 5;
