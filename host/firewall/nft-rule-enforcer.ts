@@ -10,6 +10,9 @@
  * - enforcing: At most one action is in flight. Changes are batched for a few milliseconds. The
  *   delay starts at the first change, so a steady stream of changes cannot postpone a transaction.
  *
+ * A caller that waits for its change is answered by the first transaction that was compiled after
+ * the change, regardless of later changes.
+ *
  * Transactions are atomic. If a transaction fails, or another program changes the tables, the next
  * transaction replaces the tables completely.
  *
@@ -27,8 +30,9 @@ export interface NftRuleCompiler<State> {
   /**
    * Returns the state to enforce at startup, while the complete desired state is still being
    * loaded. This state is not used if the previous router process left its tables in the kernel.
+   * The default is `compile`.
    */
-  start(): State;
+  start?(): State;
   /** Returns the current desired state. */
   compile(): State;
   /** Returns an `nft` script that replaces the tables completely. */
@@ -56,13 +60,19 @@ export interface NftRuleObserver<State> {
     readonly full: boolean | null;
     readonly waitedMs: number;
   }): void;
-  /** Called when a transaction or a check fails. The enforcer will retry. */
+  /** Called when a transaction fails. The enforcer will retry. */
   onFailed?(fault: { readonly code: string; readonly error: string }): void;
   /**
    * Called after an external change has been reverted.
    * @param repair.sinceMs The time from detecting the change to the kernel's reply.
    */
   onRepaired?(repair: { readonly sinceMs: number }): void;
+}
+
+/** A caller that is waiting for its change to reach the kernel. */
+export interface NftWaiter {
+  readonly resolve: () => void;
+  readonly reject: (error: unknown) => void;
 }
 
 export type NftEnforcerAction =
@@ -100,10 +110,15 @@ interface InFlightApply<State> {
    * unless this transaction repairs such a change.
    */
   readonly damagedMs: number | null;
+  /** The callers that were waiting when `state` was compiled. */
+  readonly waiters: readonly NftWaiter[];
+  /** Whether `state` is the desired state, and not the startup rules. */
+  readonly isComplete: boolean;
 }
 
 interface InFlightRead {
-  readonly noticedMs: number;
+  /** The time of the notification that prompted the read, or null for a periodic check. */
+  readonly touchedMs: number | null;
 }
 
 export class NftRuleEnforcer<State> {
@@ -133,7 +148,9 @@ export class NftRuleEnforcer<State> {
   #externalChangeAtMs: number | null = null;
   #damagedAtMs: number | null = null;
   #inFlight: InFlightApply<State> | InFlightRead | null = null;
+  readonly #waiters = new Set<NftWaiter>();
   #lastError: unknown = null;
+  #readError: unknown = null;
   #backoffMs = 0;
   #notBeforeMs = 0;
   #nextCheckAtMs = 0;
@@ -163,9 +180,17 @@ export class NftRuleEnforcer<State> {
     );
   }
 
-  /** The error from the last transaction, or null if it succeeded. */
+  /**
+   * The reason why the rules could not be applied, or null if the last attempt succeeded. A failed
+   * transaction that has an immediate fallback does not count.
+   */
   get lastError(): unknown {
     return this.#lastError;
+  }
+
+  /** The reason why the last check of the tables failed, or null if no check is outstanding. */
+  get readError(): unknown {
+    return this.#readError;
   }
 
   /**
@@ -198,13 +223,17 @@ export class NftRuleEnforcer<State> {
   }
 
   /**
-   * Schedules an nftables transaction and cancels any retry backoff. Use this instead of
-   * `handleChange` when a caller is waiting for the rules to be applied.
+   * Schedules an nftables transaction, cancels any retry backoff, and passes the outcome of that
+   * transaction to `waiter`.
    */
-  handleUrgentChange(nowMs: number): void {
+  handleUrgentChange(waiter: NftWaiter, nowMs: number): void {
+    this.#waiters.add(waiter);
     this.handleChange(nowMs);
-    this.#lastError = null;
     this.#notBeforeMs = nowMs;
+  }
+
+  rejectWaiters(error: unknown): void {
+    for (const { reject } of this.#takeWaiters([...this.#waiters])) reject(error);
   }
 
   /** Records that another process changed the tables, or that change notifications were lost. */
@@ -213,12 +242,15 @@ export class NftRuleEnforcer<State> {
   }
 
   handleApplied(nowMs: number): void {
-    const { state, full, sinceMs, damagedMs } = this.#takeInFlight() as InFlightApply<State>;
+    const run = this.#takeInFlight() as InFlightApply<State>;
+    const { state, full, sinceMs, damagedMs } = run;
     this.#nextCheckAtMs = Math.max(this.#nextCheckAtMs, nowMs + QUIET_MS);
     this.#stateInKernel = state;
     this.#fingerprint = null;
     this.#lastError = null;
+    this.#readError = null;
     this.#backoffMs = 0;
+    if (run.isComplete) for (const { resolve } of this.#takeWaiters(run.waiters)) resolve();
     this.#observer.onApplied?.({ state, full, waitedMs: nowMs - sinceMs });
     if (damagedMs !== null) this.#observer.onRepaired?.({ sinceMs: nowMs - damagedMs });
   }
@@ -228,10 +260,10 @@ export class NftRuleEnforcer<State> {
     const run = this.#takeInFlight() as InFlightApply<State>;
     this.#damagedAtMs ??= run.damagedMs;
     this.#changedAtMs = Math.min(this.#changedAtMs ?? run.sinceMs, run.sinceMs);
-    this.#fail(error, nowMs);
     // If an incremental update failed, retry immediately with a full replacement. Another process
     // may have deleted the table.
-    if (!run.full || this.#compiler.adaptToError?.(error) === true) this.#notBeforeMs = nowMs;
+    const hasFallback = !run.full || this.#compiler.adaptToError?.(error) === true;
+    this.#fail(error, hasFallback ? null : run.waiters, nowMs);
   }
 
   /**
@@ -240,7 +272,8 @@ export class NftRuleEnforcer<State> {
    * the tables exist.
    */
   handleRead(fingerprint: string, nowMs: number): void {
-    const { noticedMs } = this.#takeInFlight() as InFlightRead;
+    const { touchedMs } = this.#takeInFlight() as InFlightRead;
+    this.#readError = null;
     this.#nextCheckAtMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
       // Skip the repair if the tables' fingerprint is unchanged, or if the enforcer does not know
@@ -251,13 +284,16 @@ export class NftRuleEnforcer<State> {
         return;
       }
     }
-    this.#noteDamage(noticedMs, nowMs);
+    this.#noteDamage(touchedMs ?? nowMs, nowMs);
   }
 
   handleReadFailed(error: unknown, nowMs: number): void {
-    this.#takeInFlight();
+    const { touchedMs } = this.#takeInFlight() as InFlightRead;
+    this.#readError = error;
     this.#nextCheckAtMs = nowMs + QUIET_MS;
-    this.#observer.onFailed?.({ code: errorCode(error), error: errorText(error) });
+    // Assume that the other program has modified the tables. The next read cannot be relied on to
+    // show that, because a transaction before it would discard the fingerprint.
+    if (touchedMs !== null && this.#stateInKernel !== null) this.#noteDamage(touchedMs, nowMs);
   }
 
   /**
@@ -303,7 +339,7 @@ export class NftRuleEnforcer<State> {
       return this.pollAction(nowMs);
     }
     if (touchedMs !== null || this.isCheckNext) {
-      this.#inFlight = { noticedMs: touchedMs ?? nowMs };
+      this.#inFlight = { touchedMs };
       return { kind: 'read' };
     }
     return this.#apply(nowMs);
@@ -319,8 +355,10 @@ export class NftRuleEnforcer<State> {
 
   #apply(nowMs: number): NftEnforcerAction | null {
     const sinceMs = this.#changedAtMs ?? nowMs;
+    const waiters = [...this.#waiters];
+    const isComplete = this.#phase === 'enforcing';
     try {
-      const state = this.#phase === 'waiting' ? this.#compiler.start() : this.#compiler.compile();
+      const state = (isComplete ? null : this.#compiler.start?.()) ?? this.#compiler.compile();
       const before = this.#stateInKernel;
       const full = before === null;
       const change = full
@@ -329,27 +367,36 @@ export class NftRuleEnforcer<State> {
       this.#changedAtMs = null;
       if (change === null) {
         this.#stateInKernel = state;
+        if (isComplete) for (const { resolve } of this.#takeWaiters(waiters)) resolve();
         this.#observer.onApplied?.({ state, full: null, waitedMs: nowMs - sinceMs });
         return null;
       }
-      this.#inFlight = { state, full, sinceMs, damagedMs: this.#damagedAtMs };
+      this.#inFlight = { state, full, sinceMs, damagedMs: this.#damagedAtMs, waiters, isComplete };
       if (this.#damagedAtMs !== null) this.#lastRepairMs = nowMs;
       this.#damagedAtMs = null;
       return { kind: 'apply', change };
     } catch (error) {
-      this.#fail(error, nowMs);
+      this.#fail(error, waiters, nowMs);
       return null;
     }
   }
 
-  #fail(error: unknown, nowMs: number): void {
-    this.#lastError = error;
+  /** @param waiters The callers to reject, or null if a fallback is tried first. */
+  #fail(error: unknown, waiters: readonly NftWaiter[] | null, nowMs: number): void {
+    if (waiters !== null) this.#lastError = error;
+    for (const { reject } of this.#takeWaiters(waiters ?? [])) reject(error);
     this.#stateInKernel = null;
     this.#fingerprint = null;
     this.#changedAtMs ??= nowMs;
     this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
-    this.#notBeforeMs = nowMs + this.#backoffMs;
+    // A caller that arrived during the transaction gets its own attempt, without the backoff.
+    const isUrgent = waiters === null || this.#waiters.size > 0;
+    this.#notBeforeMs = isUrgent ? nowMs : nowMs + this.#backoffMs;
     this.#observer.onFailed?.({ code: errorCode(error), error: errorText(error) });
+  }
+
+  #takeWaiters(waiters: readonly NftWaiter[]): NftWaiter[] {
+    return waiters.filter((waiter) => this.#waiters.delete(waiter));
   }
 
   #takeInFlight(): InFlightApply<State> | InFlightRead {

@@ -4,7 +4,9 @@
  * and this file performs the I/O. The tables remain in the kernel after the process exits.
  */
 import type { Clock } from '../../lib/core/clock.js';
-import { WeaveError } from '../../lib/core/errors.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED, PROTECTION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps, NftTableName } from '../linux/host-deps.js';
 import {
   type NftEnforcerAction,
@@ -59,11 +61,6 @@ export class NftTableManager {
 const stopping = (): WeaveError =>
   new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
 
-interface Waiter {
-  readonly resolve: () => void;
-  readonly reject: (error: unknown) => void;
-}
-
 /** Keeps a feature's nftables tables in sync with the feature's desired state. */
 export class ManagedNftTables<State> {
   readonly #tables: readonly NftTableName[];
@@ -72,8 +69,8 @@ export class ManagedNftTables<State> {
   readonly #enforcer: NftRuleEnforcer<State>;
   readonly #scriptApplier: NftScriptApplier;
   #timer: NodeJS.Timeout | undefined;
-  #waiters: Waiter[] = [];
   #stopWatch: (() => Promise<void>) | null = null;
+  #stopReporting = (): void => {};
   #isRunning = false;
   /** Resolves when the `nft` script in progress has finished. */
   #pendingScript: Promise<void> = Promise.resolve();
@@ -103,9 +100,19 @@ export class ManagedNftTables<State> {
     return this.#enforcer.isSettled;
   }
 
-  /** The error from the last transaction, or null if it succeeded. */
+  /** The reason why the rules could not be applied, or null if the last attempt succeeded. */
   get lastError(): unknown {
     return this.#enforcer.lastError;
+  }
+
+  /**
+   * Returns a fault while the rules cannot be applied.
+   * @param what Names the rules, and says what happens without them.
+   */
+  findFailure(subject: string, what: string): Problem | null {
+    if (!this.#isRunning || this.lastError === null) return null;
+    const text = `failed to install ${what}: ${errorText(this.lastError)}`;
+    return PROTECTION_FAILED.create(subject, text);
   }
 
   /**
@@ -115,7 +122,8 @@ export class ManagedNftTables<State> {
   start(): void {
     if (this.#isRunning) return;
     this.#isRunning = true;
-    const { nft, netns } = this.#deps;
+    const { nft, netns, env } = this.#deps;
+    this.#stopReporting = env.health.watch(() => this.#findReadFailure());
     this.#stopWatch = nft.watch(netns.host, this.#tables, () => {
       this.#enforcer.handleExternalChange(this.#clock.nowMs());
       this.#drive();
@@ -141,27 +149,37 @@ export class ManagedNftTables<State> {
   }
 
   /**
-   * Resolves once the kernel's tables match the current desired state.
+   * Resolves once the kernel's tables contain every change that was made before the call. It does
+   * not wait for later changes.
    * @throws {WeaveError} The kernel's error if it rejects the rules, or `stopping` if this object
    *   has not been started or has been stopped.
    */
   async settle(): Promise<void> {
     if (!this.#isRunning) throw stopping();
-    const settled = new Promise<void>((resolve, reject) => this.#waiters.push({ resolve, reject }));
-    this.#enforcer.handleUrgentChange(this.#clock.nowMs());
-    this.#drive();
-    await settled;
+    await new Promise<void>((resolve, reject) => {
+      this.#enforcer.handleUrgentChange({ resolve, reject }, this.#clock.nowMs());
+      this.#drive();
+    });
   }
 
   /** Stops maintaining the tables, and leaves the rules in place. `start` may be called again. */
   async stop(): Promise<void> {
     this.#isRunning = false;
     clearTimeout(this.#timer);
-    for (const { reject } of this.#waiters.splice(0)) reject(stopping());
+    this.#stopReporting();
+    this.#enforcer.rejectWaiters(stopping());
     // `start` may replace the watch while the script finishes.
     const endWatch = this.#stopWatch;
     await this.#pendingScript;
     await endWatch?.();
+  }
+
+  #findReadFailure(): Problem | null {
+    const { readError } = this.#enforcer;
+    if (readError === null) return null;
+    const name = this.#tables[0]?.name;
+    const text = `failed to check the nftables table ${name} for changes: ${errorText(readError)}`;
+    return OPERATION_FAILED.create(`firewall/${name}`, text);
   }
 
   #tablesExist(): boolean {
@@ -193,13 +211,8 @@ export class ManagedNftTables<State> {
     ) {
       this.#perform(action);
     }
-    const { isSettled, lastError } = this.#enforcer;
-    if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
     const atMs = this.#enforcer.nextTimeoutMs();
     if (atMs === Infinity) return;
-    // If the last transaction failed, reject all callers that are waiting for the rules. They
-    // should not have to wait for the retry.
-    if (lastError !== null) for (const { reject } of this.#waiters.splice(0)) reject(lastError);
     const waitMs = Math.max(0, atMs - this.#clock.nowMs());
     this.#timer = setTimeout(() => this.#drive(), waitMs);
     // A periodic check should not keep the process alive.

@@ -146,7 +146,8 @@ test('a failed incremental nftables update is retried as a full update, immediat
   assert.match(String(r.enforcer.lastError), /no/);
   // A caller that is waiting for a change bypasses the backoff.
   r.wanted = 3;
-  r.enforcer.handleUrgentChange(r.nowMs);
+  r.enforcer.handleUrgentChange({ resolve: () => {}, reject: () => {} }, r.nowMs);
+  assert.notEqual(r.enforcer.lastError, null, 'the rules are still missing');
   assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 3' });
   r.enforcer.handleApplied(r.nowMs);
   assert.equal(r.enforcer.lastError, null);
@@ -259,4 +260,52 @@ test('the nftables rules are checked periodically even without a change notifica
   // A failed read is retried and does not cause the tables to be replaced.
   r.enforcer.handleReadFailed(new Error('no'), r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
+});
+
+test('a change by another program is repaired even if the read that should find it fails', () => {
+  const r = enforcing();
+  r.enforcer.handleExternalChange(r.nowMs);
+  assert.deepEqual(r.next(), { kind: 'read' });
+  r.enforcer.handleReadFailed(new Error('no'), r.nowMs);
+  r.wanted = 2;
+  r.enforcer.handleChange(r.nowMs);
+  assert.deepEqual(r.next(), { kind: 'apply', change: 'all 2' });
+});
+
+/** Adds a caller that waits for a change, and records its outcome among the events. */
+function waitFor(r: Fixture, wanted: number): void {
+  r.wanted = wanted;
+  const resolve = (): void => void r.events.push(`resolved ${wanted}`);
+  const reject = (): void => void r.events.push(`rejected ${wanted}`);
+  r.enforcer.handleUrgentChange({ resolve, reject }, r.nowMs);
+}
+
+const outcomes = ({ events }: Fixture): string[] => events.filter((line) => /^re[sj]/.test(line));
+
+test('a caller gets the outcome of the transaction that contains its change, and of no other', () => {
+  const r = enforcing();
+  waitFor(r, 2);
+  assert.deepEqual(r.next(), { kind: 'apply', change: '1 to 2' });
+  r.enforcer.handleApplyFailed(new Error('no'), r.nowMs);
+  assert.deepEqual([outcomes(r), r.enforcer.lastError], [[], null], 'a fallback remains');
+  assert.deepEqual(r.next(), { kind: 'apply', change: 'all 2' });
+  waitFor(r, 3);
+  r.enforcer.handleApplyFailed(new Error('no'), r.nowMs);
+  assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 3' });
+  waitFor(r, 4);
+  r.enforcer.handleApplied(r.nowMs);
+  assert.deepEqual(outcomes(r), ['rejected 2', 'resolved 3']);
+});
+
+test('the startup rules do not end the wait for a change', () => {
+  const r = createFixture();
+  r.enforcer.handleTablesFound(false, r.nowMs);
+  waitFor(r, 2);
+  assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
+  r.enforcer.handleSynced(r.nowMs);
+  r.enforcer.handleApplied(r.nowMs);
+  assert.deepEqual(outcomes(r), []);
+  assert.deepEqual(r.next(), { kind: 'apply', change: '-1 to 2' });
+  r.enforcer.handleApplied(r.nowMs);
+  assert.deepEqual(outcomes(r), ['resolved 2']);
 });
