@@ -88,9 +88,6 @@ function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusRepo
   const range = [IPAM?.Range, WeaveNet?.Ipam?.Summary].filter(Boolean).join(', ');
   return [
     `Version:     ${Version}`,
-    ...(WeaveNet?.Installation?.Service === 'missing'
-      ? ['At boot:     not started, because no package is installed']
-      : []),
     `Encryption:  ${Router.Encryption ? 'enabled' : 'disabled'}`,
     ...(WeaveNet?.Members ? [`Role:        ${formatLocalRole(WeaveNet.Members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,

@@ -40,7 +40,7 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
   const netns = createNetnsManager(
     hostNetnsPath === undefined ? { procPath } : { procPath, hostNetnsPath },
   );
-  const sysctl = createSysctlFiles(procPath, env.health);
+  const sysctl = createSysctlFiles(procPath, netns.host, env);
   const disableIpv6 = sysctl.read(netns.host, DISABLE_IPV6_SYSCTL);
   const mtu = options.mtu ?? readLink(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
   const canUseIpv6 = disableIpv6 === '0' && mtu >= IPV6_MIN_MTU;

@@ -12,7 +12,8 @@ import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../lib/core/limits.js';
 import { formatMac, type Mac, parseMac } from '../lib/core/mac.js';
-import { createWarning, fixByRunning } from '../lib/core/problem.js';
+import { fixByRunning, type Problem } from '../lib/core/problem.js';
+import { PROTECTION_FAILED } from '../lib/core/problems.js';
 import { formatSetMtuCommand } from '../lib/health/problem-list.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge } from './bridge/bridge.js';
@@ -32,6 +33,7 @@ import type { HostDeps } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
+import { BRIDGE_MISCONFIGURED } from './problems.js';
 import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.js';
 import {
   ExposedAddressManager,
@@ -106,7 +108,8 @@ export class HostNetwork {
   repairKernelPort: () => boolean = () => false;
   readonly #kernelTableMonitor = new KernelTableMonitor();
   #isUp = false;
-  #hasLostIpv6 = false;
+  /** The bridge's MTU at the last check, or null before the first check. */
+  #checkedMtu: number | null = null;
   readonly #counters = {
     ruleRepairs: 0,
     bridgeRepairs: 0,
@@ -165,6 +168,7 @@ export class HostNetwork {
         },
       },
     );
+    deps.env.health.watch(() => this.#findProblems());
   }
 
   /**
@@ -349,30 +353,26 @@ export class HostNetwork {
     if (await this.#bridge.repairPorts(links)) counters.bridgeRepairs += 1;
     if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
     if (this.repairKernelPort()) counters.tapRepairs += 1;
-    this.#bridge.checkHairpin(links);
-    this.#bridge.checkPortsAreUp(links);
+    this.#bridge.checkPorts(links);
+    this.#deps.sysctl.retryFailedWrites();
     const bridge = links.find(wanted) ?? this.#bridge.requireLink().bridge;
     if (this.#externalPortRestorer.repair(bridge, links)) {
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
     }
-    this.#checkIpv6Mtu(bridge);
+    this.#checkedMtu = bridge.mtu;
     counters.addressRepairs += this.#exposures.repairAddresses(bridge, () =>
       this.routes.createConflictChecker(),
     );
     if (await this.#firewall.repair(links)) counters.ruleRepairs += 1;
-    this.routes.syncReplyRoutes();
     this.ensureBridgeNetfilter();
     const { ip, netns } = this.#deps;
-    const { health } = this.#deps.env;
     ip.change(netns.host, this.#snooping.planRepairs(bridge, links, nowMs));
     ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.reconcile(linkNames(links), guarded);
-    health.set(
-      'kernel table overflow',
-      this.#kernelTableMonitor.check(netns.readTableUsage(netns.host)),
-    );
+    this.routes.repair();
+    this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
     return totalRepairs(counters) > before;
   }
 
@@ -384,7 +384,7 @@ export class HostNetwork {
 
   /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */
   get hasLostIpv6(): boolean {
-    return this.#hasLostIpv6;
+    return this.#deps.ipv6Mapping.range !== null && (this.#checkedMtu ?? Infinity) < IPV6_MIN_MTU;
   }
 
   /** The bridge's current MTU, or null if the bridge is missing. */
@@ -393,15 +393,18 @@ export class HostNetwork {
     return ip.link(netns.host, this.#options.bridge)?.mtu ?? null;
   }
 
-  #checkIpv6Mtu({ mtu }: LinkState): void {
-    this.#hasLostIpv6 = this.#deps.ipv6Mapping.range !== null && mtu < IPV6_MIN_MTU;
-    const problem = createWarning(
-      'ipv6-mtu',
-      'bridge',
-      `this host has no IPv6 overlay address because the bridge MTU was lowered to ${mtu}`,
-      fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU)),
-    );
-    this.#deps.env.health.set('bridge MTU', this.#hasLostIpv6 ? problem : null);
+  #findProblems(): Problem[] {
+    const problems = this.#kernelTableMonitor.problems();
+    if (this.hasLostIpv6) {
+      const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${this.#checkedMtu}`;
+      const fix = fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU));
+      problems.push(BRIDGE_MISCONFIGURED.create('bridge', text, fix));
+    }
+    if (this.policyProblem !== null) {
+      const text = `network policies and Services do not work between pods on this host: ${this.policyProblem}`;
+      problems.push(PROTECTION_FAILED.create('bridge', text, 'the router keeps trying'));
+    }
+    return problems;
   }
 
   /** Whether the bridge has containers that Weave Net 2 attached. `reconcile` updates the value. */
@@ -432,14 +435,6 @@ export class HostNetwork {
   /** Ensures that bridged packets between workloads traverse netfilter. Call this every second. */
   ensureBridgeNetfilter(): void {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
-    const problem = this.policyProblem;
-    const what = 'network policies and Services do not work between pods on this host';
-    this.#deps.env.health.set(
-      'bridge netfilter',
-      problem === null
-        ? null
-        : createWarning('bridge-netfilter-off', 'bridge', `${what}: ${problem}`),
-    );
   }
 
   /**

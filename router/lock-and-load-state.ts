@@ -9,7 +9,7 @@ import { checkLegacyDatabase } from './state/legacy/check-database-after-import.
 import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
 import type { RouterTakeOver } from './upgrade/take-over.js';
 
-const FILE_POLL_MS = 5_000;
+const RETRY_MS = 5_000;
 
 /**
  * Locks and loads the stored state, and arranges for it to be saved on shutdown. On the first
@@ -47,16 +47,13 @@ export async function lockAndLoadState(
   );
   recordDeletedState(dbPrefix, env.log);
   store.load();
-  const newer = await checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
-  if (newer !== null) {
-    env.health.set('migration', newer);
-    env.scheduler.every(FILE_POLL_MS, 'the Weave Net 2 database', () => {
-      if (findLegacyDatabase(dbPrefix) === undefined) env.health.set('migration', null);
-    });
-  }
-  const reportDamage = (): void => env.health.set('state files', findDamagedStateFiles(dbPrefix));
-  reportDamage();
-  env.scheduler.every(FILE_POLL_MS, 'damaged state files', reportDamage);
+  const checkDatabase = () => checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
+  let legacyProblem = await checkDatabase();
+  env.scheduler.every(RETRY_MS, 'the Weave Net 2 database', async () => {
+    if (legacyProblem?.severity === 'unknown') legacyProblem = await checkDatabase();
+  });
+  env.health.watch(() => (legacyProblem && findLegacyDatabase(dbPrefix) ? legacyProblem : null));
+  env.health.watch(() => findDamagedStateFiles(dbPrefix));
   if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
   assertNoPeerNameConflict(name, store.state.nameConflict, formatResetCommand(dbPrefix));
 }

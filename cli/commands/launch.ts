@@ -262,7 +262,8 @@ async function isStaleRouter({ router }: CommandContext): Promise<boolean> {
   const problems = (await router.report()).WeaveNet?.Problems ?? [];
   return problems.some(
     ({ code, fix }) =>
-      ['version-differs', 'outside-service'].includes(code) && fix?.command != null,
+      ['version-differs', 'upgrade-failed', 'outside-service'].includes(code) &&
+      fix?.command != null,
   );
 }
 

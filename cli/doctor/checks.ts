@@ -3,7 +3,6 @@
  * A check that throws is reported as `UNKNOWN`.
  */
 
-import { DEFAULT_CONFIG_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import { formatOpenSubnet } from '../../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
@@ -25,6 +24,7 @@ import {
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
 import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
+import { CONFIG_INVALID } from '../../lib/core/problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../lib/health/problem-list.js';
 import { CliCommandError } from '../exit-codes-and-errors.js';
@@ -50,12 +50,7 @@ function checkConfigFile(sources: DoctorDataSources): Problem[] {
   const errors = sources.configErrors();
   if (errors === null) return [];
   return [
-    createFault(
-      'config-invalid',
-      'configuration',
-      `the next start of the router will fail: ${errors}`,
-      `correct ${DEFAULT_CONFIG_PATH}, and test it with 'weaver --check-config'`,
-    ),
+    CONFIG_INVALID.create('configuration', `the next start of the router will fail: ${errors}`),
   ];
 }
 
@@ -152,13 +147,6 @@ const CHECKS: Readonly<Record<string, Check>> = {
       return [createPassedCheck('router', `the router on ${report.Router.NickName} is ready`)];
     // The router lists the cause, unless only this probe has revealed it.
     return problemsOf(report)[0]?.severity === 'fault' ? [] : [explainNotReady(reason)];
-  },
-  async installation(_sources, report) {
-    // Trying Weave Net from a clone is not a problem, but its user should know the consequence.
-    if (report.WeaveNet?.Installation?.Service !== 'missing') return [];
-    const text = 'the router will not start at boot, because no package is installed';
-    const fix = "run 'npm run package' in the clone, and install the package from dist-packages/";
-    return [createPassedCheck('installation', text, fix)];
   },
   hosts: async (_sources, report) => describeHealthyHosts(report),
   async forwarding(sources) {

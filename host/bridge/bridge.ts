@@ -5,11 +5,12 @@
 
 import { WeaveError } from '../../lib/core/errors.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
-import { createWarning, fixByCommand } from '../../lib/core/problem.js';
+import { fixByRunning, type Problem } from '../../lib/core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP } from '../linux/interface-names.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { NetworkConfigChange } from '../linux/network-config-change.js';
+import { BRIDGE_MISCONFIGURED } from '../problems.js';
 import {
   type BridgeOptions,
   isDetachedWorkloadPort,
@@ -46,6 +47,8 @@ export class Bridge {
   readonly #options: BridgeOptions;
   readonly #deps: HostDeps;
   #ownsTap = false;
+  /** The result of the last `checkPorts` call. */
+  #portProblems: readonly Problem[] = [];
   /**
    * The name of the VXLAN device that connects the bridge to the overlay, or null if the TAP device
    * is used instead.
@@ -63,6 +66,7 @@ export class Bridge {
   constructor(options: BridgeOptions, deps: HostDeps) {
     this.#options = options;
     this.#deps = deps;
+    deps.env.health.watch(() => this.#portProblems);
   }
 
   links(): LinkState[] {
@@ -165,7 +169,7 @@ export class Bridge {
     }
     if (port !== tap && !tap.up) changes.push({ setLink: tapName, up: true });
     ip.change(netns.host, changes);
-    this.checkHairpin(this.links());
+    this.checkPorts(this.links());
   }
 
   /**
@@ -243,39 +247,23 @@ export class Bridge {
   }
 
   /**
-   * Reports workload ports that another program has set down. They are not repaired, because an
-   * operator may do this to cut a workload off.
+   * Finds the port settings that the router reports but does not repair. An operator may set a
+   * workload's port down to cut it off. Hairpin mode on the TAP or VXLAN device causes a loop.
    */
-  checkPortsAreUp(links: readonly LinkState[]): void {
-    const problems = links
-      .filter(isDisabledWorkloadPort)
-      .map(({ name }) =>
-        createWarning(
-          'workload-port-down',
-          `bridge/${name}`,
-          `the port ${name} is down, so its workload is cut off`,
-          fixByCommand(`ip link set ${name} up`),
-        ),
-      );
-    this.#deps.env.health.set('workload ports', problems);
-  }
-
-  /**
-   * Raises a health warning if hairpin mode is enabled on the TAP or VXLAN device that connects the
-   * bridge to other hosts. Hairpin mode would send frames back to the overlay and cause a loop.
-   */
-  checkHairpin(links: readonly LinkState[]): void {
-    const { tapName } = this.#options;
-    const port = this.#vxlanDeviceName ?? tapName;
-    const hairpin = links.some((link) => link.name === port && link.hairpin);
-    const command = `bridge link set dev ${port} hairpin off`;
-    // This message must start with the same words as the equivalent Weave Net 2 message.
-    const problem = createWarning(
-      'hairpin-mode',
-      'bridge',
-      `Hairpin mode enabled on "${port}": frames from other hosts are reflected back and will loop`,
-      fixByCommand(command, `run "${command}"`),
-    );
-    this.#deps.env.health.set('hairpin mode', hairpin ? problem : null);
+  checkPorts(links: readonly LinkState[]): void {
+    const overlayPort = this.#vxlanDeviceName ?? this.#options.tapName;
+    this.#portProblems = links.flatMap((link) => {
+      const { name } = link;
+      if (name === overlayPort && link.hairpin) {
+        // This message must start with the same words as the equivalent Weave Net 2 message.
+        const text = `Hairpin mode enabled on "${name}": frames from other hosts are reflected back and will loop`;
+        const fix = fixByRunning(`bridge link set dev ${name} hairpin off`);
+        return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, fix);
+      }
+      if (!isDisabledWorkloadPort(link)) return [];
+      const text = `the port ${name} is down, so its workload is cut off`;
+      const advice = `if that is not intended, run 'ip link set ${name} up'`;
+      return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, advice);
+    });
   }
 }

@@ -6,7 +6,8 @@
  */
 import { errorText } from '../../lib/core/errors.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
-import { createFault, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWeaveBridgePort } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -16,10 +17,13 @@ export class ExternalPortRestorer {
   readonly #store: HostStore;
   readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'env'>;
   readonly #bootId = readKernelBootId();
+  /** The ports that the last `repair` call could not attach. */
+  #failures: readonly Problem[] = [];
 
   constructor(store: HostStore, deps: Pick<HostDeps, 'ip' | 'netns' | 'env'>) {
     this.#store = store;
     this.#deps = deps;
+    deps.env.health.watch(() => this.#failures);
   }
 
   /**
@@ -51,11 +55,11 @@ export class ExternalPortRestorer {
         isRepaired = true;
       } catch (error) {
         const text = `${name} was on the bridge when that was deleted, and cannot be reattached: ${errorText(error)}`;
-        problems.push(createFault('bridge-port-detached', `bridge/${name}`, text));
+        problems.push(OPERATION_FAILED.create(`bridge/${name}`, text));
         ports.push(orphan);
       }
     }
-    env.health.set('detached ports', problems);
+    this.#failures = problems;
     if (JSON.stringify(ports) !== JSON.stringify(stored))
       this.#store.update({ externalPorts: ports });
     return isRepaired;

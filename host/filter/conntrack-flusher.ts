@@ -6,12 +6,16 @@
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import type { Ip } from '../../lib/core/ip.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
 import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
+
+const RETRY_MS = 1000;
 
 export class ConntrackFlusher {
   readonly #env: Env;
   #conntrack: Conntrack | null = null;
+  /** The addresses whose flush has failed. The size is limited by the overlay's address range. */
+  readonly #pending = new Set<Ip>();
+  #stopRetries: (() => void) | null = null;
 
   constructor(env: Env) {
     this.#env = env;
@@ -20,28 +24,38 @@ export class ConntrackFlusher {
   /**
    * Deletes all conntrack entries for the given IP addresses. Call this only before a workload
    * starts to use the addresses, because it would also disrupt the workload's own connections.
+   * A failed flush is retried, and the scheduler reports it if it keeps failing.
    */
   flush(addresses: ReadonlySet<Ip>): void {
-    let problem: Problem | null = null;
+    for (const address of addresses) this.#pending.add(address);
     try {
-      this.#conntrack ??= new Conntrack();
-      const count = this.#conntrack.deleteEntries(addresses);
-      if (count > 0) {
-        this.#env.log.info('flushed stale conntrack entries for reused addresses', { count });
-      }
+      this.#flushPending();
     } catch (error) {
-      problem = createWarning(
-        'conntrack-flush-failed',
-        'policies',
-        `failed to flush conntrack entries, so new pods may inherit old connections: ${errorText(error)}`,
-      );
+      if (this.#stopRetries !== null) return;
+      const { log, scheduler } = this.#env;
+      log.warn('failed to flush conntrack entries; retrying', { error: errorText(error) });
+      const name = 'conntrack entries that new workloads may inherit';
+      this.#stopRetries = scheduler.every(RETRY_MS, name, () => this.#flushPending());
     }
-    this.#env.health.set('conntrack flush', problem);
   }
 
   close(): void {
     this.#conntrack?.close();
     this.#conntrack = null;
-    this.#env.health.set('conntrack flush', null);
+    this.#clearPending();
+  }
+
+  #flushPending(): void {
+    this.#conntrack ??= new Conntrack();
+    const count = this.#conntrack.deleteEntries(this.#pending);
+    if (count > 0)
+      this.#env.log.info('flushed stale conntrack entries for reused addresses', { count });
+    this.#clearPending();
+  }
+
+  #clearPending(): void {
+    this.#pending.clear();
+    this.#stopRetries?.();
+    this.#stopRetries = null;
   }
 }

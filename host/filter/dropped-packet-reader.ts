@@ -5,7 +5,7 @@
 
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { type LoggedPacket, NflogReader } from '../../lib/sys/netlink/nflog-reader.js';
 
 /**
@@ -26,6 +26,9 @@ export class DroppedPacketReader {
   readonly #copyBytes: number;
   readonly #deps: DroppedPacketReaderDeps;
   #nflogReader: NflogReader | null = null;
+  /** The reason why the last attempt to open the socket failed. */
+  #openError = '';
+  #stopReporting: (() => void) | null = null;
 
   /**
    * Creates a reader for an NFLOG group. `copyBytes` is the number of bytes to capture from each
@@ -58,27 +61,25 @@ export class DroppedPacketReader {
   close(): void {
     this.#nflogReader?.close();
     this.#nflogReader = null;
-    this.#deps.env.health.set('drop log', null);
+    this.#stopReporting?.();
+    this.#stopReporting = null;
   }
 
   /**
-   * Opens a socket for the NFLOG group. On failure, it raises a health warning and returns null.
+   * Opens a socket for the NFLOG group. On failure, it returns null, and `poll` tries again.
    * Only one process can read a group, so this fails if, for example, Weave Net 2's `weave-npc` is
    * still running.
    */
   #open(): NflogReader | null {
-    let packets: NflogReader | null = null;
-    let problem: Problem | null = null;
+    this.#stopReporting ??= this.#deps.env.health.watch(() => {
+      const text = `cannot log dropped connections: ${this.#openError}`;
+      return this.#nflogReader ? null : OPERATION_FAILED.create('firewall/drop log', text);
+    });
     try {
-      packets = new NflogReader(this.#nflogGroup, this.#copyBytes);
+      return new NflogReader(this.#nflogGroup, this.#copyBytes);
     } catch (error) {
-      problem = createWarning(
-        'drop-log-failed',
-        'policies',
-        `cannot log the connections that network policies drop: ${errorText(error)}`,
-      );
+      this.#openError = errorText(error);
+      return null;
     }
-    this.#deps.env.health.set('drop log', problem);
-    return packets;
   }
 }

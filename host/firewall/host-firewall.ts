@@ -9,7 +9,8 @@ import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/errors.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { LISTENER_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -30,13 +31,16 @@ import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
 import { ARP_TABLE } from './port-input-rules.js';
 import { ThirdPartyChainManager } from './third-party-chain-manager.js';
-import { TransitFilter } from './transit-filter.js';
+import { buildTransitTables, TRANSIT_TABLES } from './transit-rules.js';
 
 /**
  * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
  * traffic is not masqueraded.
  */
 const GLOBAL_IPV6 = parseCidr('2000::/3');
+
+/** How long to go without the DNS redirect after the kernel has rejected it. */
+const DNS_REDIRECT_RETRY_MS = 60_000;
 
 /** Returns whether `nft` failed to run or ran out of memory, which says nothing about the rules. */
 const isTransient = (error: unknown): boolean =>
@@ -87,12 +91,14 @@ export class HostFirewall {
    * rules are omitted while this is set.
    */
   #dnsRedirectError: string | null = null;
+  #dnsRedirectRetryAtMs = 0;
   /**
    * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
    */
   #unmasqueradedRanges: readonly string[] | null = null;
   readonly #thirdPartyChains: ThirdPartyChainManager;
-  readonly #transitFilter: TransitFilter;
+  /** The tables that restrict which traffic other hosts may route through this host. */
+  readonly #transitTables: ManagedNftTables<readonly NftTableSpec[]>;
   /** The input from which the host's tables were last compiled. */
   #rulesetInput: HostRulesetInput | null = null;
 
@@ -101,7 +107,6 @@ export class HostFirewall {
     this.#options = options;
     this.#deps = deps;
     this.#thirdPartyChains = new ThirdPartyChainManager(options, deps);
-    this.#transitFilter = new TransitFilter(nftTables, deps.env);
     const compile = (): NftTableSpec[] => {
       this.#rulesetInput = this.#inputFor(links());
       return buildHostTables(this.#rulesetInput);
@@ -113,7 +118,6 @@ export class HostFirewall {
       ],
       debounceMs: 0,
       rules: {
-        start: compile,
         compile,
         ...NFT_TABLE_RENDERER,
         adaptToError: (error) => this.#disableDnsRedirect(error),
@@ -129,9 +133,18 @@ export class HostFirewall {
     this.#managedTables.handleSynced();
     this.#arpTable = nftTables.manage({
       tables: [ARP_TABLE],
-      rules: { start: () => [ARP_TABLE], compile: () => [ARP_TABLE], ...NFT_TABLE_RENDERER },
+      rules: { compile: () => [ARP_TABLE], ...NFT_TABLE_RENDERER },
     });
     this.#arpTable.handleSynced();
+    this.#transitTables = nftTables.manage({
+      tables: TRANSIT_TABLES,
+      debounceMs: 0,
+      rules: { compile: () => this.#compileTransitTables(), ...NFT_TABLE_RENDERER },
+    });
+    this.#transitTables.handleSynced();
+    const what = 'the bridge rules that stop other hosts from routing through this host';
+    deps.env.health.watch(() => this.#transitTables.findFailure('firewall/transit', what));
+    deps.env.health.watch(() => this.#findDnsRedirectProblem());
   }
 
   /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
@@ -149,9 +162,9 @@ export class HostFirewall {
    * to be changed.
    */
   async repair(links: readonly LinkState[]): Promise<boolean> {
+    if (this.#deps.env.clock.nowMs() >= this.#dnsRedirectRetryAtMs) this.#dnsRedirectError = null;
     await this.#managedTables.settle();
     await this.#applyTransitRules();
-    this.#updateHealth();
     return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
   }
 
@@ -208,18 +221,15 @@ export class HostFirewall {
     // apply the router's rules again.
     if (this.#thirdPartyChains.hasNat !== knewNat) await this.#managedTables.settle();
     await this.#applyTransitRules();
-    this.#updateHealth();
   }
 
-  #updateHealth(): void {
-    const { health } = this.#deps.env;
-    const warning = createWarning(
-      'dns-redirect-failed',
-      'names',
+  #findDnsRedirectProblem(): Problem | null {
+    if (this.#dnsRedirectError === null) return null;
+    return LISTENER_FAILED.create(
+      'names/redirect',
       `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError})`,
       'set dns-listen-address to an address with port 53',
     );
-    health.set('DNS redirect', this.#dnsRedirectError === null ? null : warning);
   }
 
   /**
@@ -231,16 +241,23 @@ export class HostFirewall {
     if (isTransient(error)) return false;
     const hadRedirect = this.#hasDnsRedirect;
     this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
+    this.#dnsRedirectRetryAtMs = this.#deps.env.clock.nowMs() + DNS_REDIRECT_RETRY_MS;
     return hadRedirect;
   }
 
+  /** A failure is reported as a fault, and is retried. */
   async #applyTransitRules(): Promise<void> {
-    if (this.#rulesetInput === null) return;
-    const { bridge, bridgeMac, exposures } = this.#rulesetInput;
+    // A router that is stopping must not start the tables again.
+    if (this.#managedTables.isRunning) this.#transitTables.start();
+    await this.#transitTables.settle().catch(() => {});
+  }
+
+  #compileTransitTables(): NftTableSpec[] {
+    if (this.#rulesetInput === null) return [];
+    const { bridge, bridgeMac, exposures, isWorkloadGateway = false } = this.#rulesetInput;
     // After `weave expose --without-masquerade`, external clients can connect to workloads on other
     // hosts. Only conntrack can recognise the replies.
-    const { isWorkloadGateway = false } = this.#rulesetInput;
-    await this.#transitFilter.apply({
+    return buildTransitTables({
       bridge,
       bridgeMac,
       hasIpv6: this.#deps.hasIpv6,

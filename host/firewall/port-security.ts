@@ -11,7 +11,8 @@ import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { NftSetElementInfo } from '../../lib/core/nftables-types.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload } from '../linux/link-state.js';
@@ -68,7 +69,8 @@ export class PortSecurity {
   readonly #trafficMonitor = new PortTrafficLimitMonitor();
   #penaltyEndMs = Number.NEGATIVE_INFINITY;
   #lastTrafficCheckMs = 0;
-  #state: 'starting' | 'on' | 'failed' = 'starting';
+  /** Whether the kernel has ever accepted the table. It may lack support for bridge tables. */
+  #isInstalled = false;
   #isOldNft = false;
   #bridge = EMPTY_BRIDGE_SNAPSHOT;
   /** Called whenever a pod's bridge port is added, removed or unblocked. */
@@ -82,22 +84,20 @@ export class PortSecurity {
   ) {
     this.#options = options;
     this.#deps = deps;
-    const compile = (): PortSecurityRuleState => this.#compile();
     this.#managedTables = filter.manage({
       tables: [{ family: 'bridge', name: BRIDGE_PORT_NFT_TABLE }],
       debounceMs: 0,
       rules: {
-        start: compile,
-        compile,
+        compile: () => this.#compile(),
         renderAll: (rules) => renderPortSecurityRuleset(rules),
         renderChange: diffPortSecurityRules,
         adaptToError: (error) => this.#adaptToOldNft(error),
       },
       observer: {
         onApplied: () => {
-          const wasOn = this.#state === 'on';
-          this.#state = 'on';
-          if (!wasOn) this.onPortsChanged();
+          if (this.#isInstalled) return;
+          this.#isInstalled = true;
+          this.onPortsChanged();
         },
         onRepaired: ({ sinceMs }) => {
           onRepaired();
@@ -107,6 +107,10 @@ export class PortSecurity {
       },
     });
     this.#managedTables.handleSynced();
+    const what = 'the port security rules, which stop workloads from spoofing source addresses';
+    deps.env.health.watch(
+      () => this.#managedTables.findFailure('firewall/ports', what) ?? this.#findIsolatedPods(),
+    );
   }
 
   /**
@@ -150,13 +154,12 @@ export class PortSecurity {
     if (!this.#options.checksPods) return;
     const known = this.#ports.get(port.name);
     const isSame = known !== undefined && known.pod === port.pod && known.mac === port.mac;
-    const isOn = this.#state === 'on';
-    const isClosed = isSame ? known.isClosed : this.#options.expectNpc && isOn;
+    const isClosed = isSame ? known.isClosed : this.#options.expectNpc && this.#isInstalled;
     this.#ports.set(port.name, { ...port, isClosed });
     this.#recentlyAddedPorts.add(port.name);
-    // If the nftables table could not be installed, let the pod start without port security. `weave
-    // status` already shows a warning in that case.
-    if (!isOn) return;
+    // If the kernel has never accepted the table, let the pod start without port security. `weave
+    // status` shows a fault in that case.
+    if (!this.#isInstalled) return;
     // Wait for the rules, because the pod must not start without them.
     await this.#managedTables.settle();
     this.onPortsChanged();
@@ -169,9 +172,9 @@ export class PortSecurity {
     this.onPortsChanged();
   }
 
-  /** Returns the ports of local pods, or null if port security is disabled or not active. */
+  /** Returns the ports of local pods, or null if port security is disabled or not installed. */
   ports(): readonly PodBridgePort[] | null {
-    return this.#options.checksPods && this.#state === 'on' ? [...this.#ports.values()] : null;
+    return this.#options.checksPods && this.#isInstalled ? [...this.#ports.values()] : null;
   }
 
   /**
@@ -264,13 +267,9 @@ export class PortSecurity {
     return true;
   }
 
+  /** Applies the rules. A failure is reported as a fault, and is retried. */
   async #settle(): Promise<void> {
-    try {
-      await this.#managedTables.settle();
-    } catch {
-      this.#state = 'failed';
-    }
-    this.#updateHealth();
+    await this.#managedTables.settle().catch(() => {});
   }
 
   /**
@@ -337,8 +336,9 @@ export class PortSecurity {
           Frames: frames,
         }),
       );
+    const state = this.#isInstalled ? 'on' : 'starting';
     return {
-      State: this.#state,
+      State: this.#managedTables.lastError === null ? state : 'failed',
       Pods: this.#ports.size,
       Isolated: [...this.#ports.values()].filter(({ isClosed }) => isClosed).length,
       Dropped: [
@@ -351,26 +351,14 @@ export class PortSecurity {
     };
   }
 
-  #updateHealth(): void {
-    const { health } = this.#deps.env;
-    if (this.#state === 'failed') {
-      const why = errorText(this.#managedTables.lastError);
-      const text = `port security is inactive, so pods can spoof their source addresses; the kernel rejected the nftables rules: ${why}`;
-      health.set('port security', createWarning('port-security-off', 'pods', text));
-      return;
-    }
-    const count = [...this.#blockedCheckCounts.values()].filter(
-      (repairs) => repairs >= CLOSED_WARNING_CHECKS,
+  #findIsolatedPods(): Problem | null {
+    const count = [...this.#blockedCheckCounts].filter(
+      ([name, checks]) => checks >= CLOSED_WARNING_CHECKS && this.#ports.get(name)?.isClosed,
     ).length;
+    if (count === 0) return null;
     const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;
     const text = `${pods} been isolated for more than a minute, waiting for network policies to be applied`;
-    const problem = createWarning(
-      'pods-isolated',
-      'pods',
-      text,
-      'run "weave status npc" for details',
-    );
-    health.set('port security', count === 0 ? null : problem);
+    return OPERATION_FAILED.create('pods/isolated', text, "run 'weave status npc' for details");
   }
 }
 

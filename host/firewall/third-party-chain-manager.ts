@@ -15,9 +15,11 @@
 import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { errorText } from '../../lib/core/errors.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
-import { createWarning, type Fix, fixByCommand, type Problem } from '../../lib/core/problem.js';
+import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
+import { FIREWALL_LOCKED } from '../problems.js';
 import {
   type AcceptRuleConfig,
   chainDropsByDefault,
@@ -64,6 +66,8 @@ export class ThirdPartyChainManager {
    * until the chains have been checked for the first time.
    */
   #wasInputClosed: boolean | null = null;
+  /** The problems that the last `apply` call found. */
+  #problems: readonly Problem[] = [];
 
   constructor(
     {
@@ -84,6 +88,7 @@ export class ThirdPartyChainManager {
     this.dnsPort = dnsPort;
     this.#expectNpc = expectNpc;
     this.#deps = deps;
+    deps.env.health.watch(() => this.#problems);
   }
 
   /**
@@ -120,6 +125,7 @@ export class ThirdPartyChainManager {
     let isInputClosed = false;
     const refused: Problem[] = [];
     for (const chain of chains) {
+      let isNeeded = false;
       try {
         const rules = nft.readRules(netns.host, chain);
         const others = rules.filter(
@@ -129,23 +135,24 @@ export class ThirdPartyChainManager {
         if (chain.hook === 'input' && isClosed) isInputClosed = true;
         if (arePoliciesReplaced && (await this.#removeLegacyPolicies(chain, others)))
           repaired = true;
-        const isNeeded = isClosed && needsAcceptRules(chain, wanted);
+        isNeeded = isClosed && needsAcceptRules(chain, wanted);
         const hasChanged = isNeeded
           ? await this.#ensureAcceptRules(chain, rules, wanted)
           : await this.#removeAcceptRules(chain, listed);
         if (hasChanged) repaired = true;
       } catch (error) {
-        if (!this.#isTrusted(chain, networks)) refused.push(this.#explainRefusal(chain, error));
+        // Advise opening a firewall only if it drops the traffic, and its owner has locked it.
+        const text = `failed to update nftables chain "${chain.key}": ${errorText(error)}`;
+        if (!isNeeded || !/not permitted/.test(text))
+          refused.push(OPERATION_FAILED.create(`firewall/${chain.key}`, text));
+        else if (!this.#isTrusted(chain, networks))
+          refused.push(this.#explainRefusal(chain, error));
       }
     }
     this.#iptablesLegacyFilter = this.#readIptablesLegacy(refused);
     if (this.#iptablesLegacyFilter?.dropsInput === true) isInputClosed = true;
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
-    const legacy =
-      this.#iptablesLegacyFilter === null
-        ? []
-        : this.#iptablesLegacyWarnings(this.#iptablesLegacyFilter);
-    this.#deps.env.health.set('other firewalls', [...legacy, ...refused]);
+    this.#problems = [...this.#findIptablesLegacyDrops(arePoliciesReplaced), ...refused];
     return repaired;
   }
 
@@ -187,8 +194,7 @@ export class ThirdPartyChainManager {
   #explainRefusal({ key, table, hook }: ThirdPartyNftChain, error: unknown): Problem {
     const bridge = this.#bridge;
     if (table !== 'firewalld') {
-      return createWarning(
-        'firewall-locked',
+      return FIREWALL_LOCKED.create(
         `firewall/${key}`,
         `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)})`,
         `allow traffic on "${bridge}" in the firewall that owns the chain`,
@@ -196,14 +202,13 @@ export class ThirdPartyChainManager {
     }
     const text = 'firewalld drops workload traffic, and its rules are locked against changes';
     if (hook === 'prerouting') {
-      const advice = 'run "weave expose --closed", or set IPv6_rpfilter=no in firewalld.conf';
-      const fix = fixByCommand('weave expose --closed', advice);
-      return createWarning('firewall-locked', 'firewall/firewalld rpfilter', text, fix);
+      const fix = fixByRunning('weave expose --closed');
+      return FIREWALL_LOCKED.create('firewall/firewalld rpfilter', text, fix);
     }
     const fix = runAll(
       `firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload`,
     );
-    return createWarning('firewall-locked', 'firewall/firewalld', text, fix);
+    return FIREWALL_LOCKED.create('firewall/firewalld', text, fix);
   }
 
   /**
@@ -215,13 +220,8 @@ export class ThirdPartyChainManager {
     try {
       return netns.readIptablesLegacyFilter(netns.host);
     } catch (error) {
-      warnings.push(
-        createWarning(
-          'iptables-legacy-unreadable',
-          'firewall',
-          `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`,
-        ),
-      );
+      const text = `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`;
+      warnings.push(OPERATION_FAILED.create('firewall/iptables-legacy', text));
       return null;
     }
   }
@@ -230,62 +230,49 @@ export class ThirdPartyChainManager {
    * Returns warnings about iptables-legacy rules that drop workload traffic, with the commands that
    * fix them.
    */
-  #iptablesLegacyWarnings({
-    dropsForwarded,
-    acceptedInputInterfaces,
-    droppedOutputInterfaces,
-    ...input
-  }: IptablesLegacyFilter): Problem[] {
+  #findIptablesLegacyDrops(arePoliciesReplaced: boolean): Problem[] {
+    const filter = this.#iptablesLegacyFilter;
+    if (filter === null) return [];
     const bridge = this.#bridge;
-    if (droppedOutputInterfaces.has(bridge)) {
+    const describe = (subject: string, what: string, fix: Fix): Problem =>
+      FIREWALL_LOCKED.create(
+        `firewall/${subject}`,
+        `iptables-legacy ${what}, and the router cannot change its rules`,
+        fix,
+      );
+    if (filter.droppedOutputInterfaces.has(bridge)) {
+      // Until this router enforces the policies, the old rules protect the running pods.
+      if (!arePoliciesReplaced) return [];
       const { text, command } = runAll(
         `iptables-legacy -D FORWARD -o ${bridge} -j DROP`,
         'iptables-legacy -F WEAVE-NPC-EGRESS',
       );
+      const fix = { text: `${text}, or reboot this host`, command };
       return [
-        createWarning(
-          'iptables-legacy-drops',
-          'firewall/Weave Net 2',
-          'iptables-legacy rules left by Weave Net 2 drop traffic to new workloads, and the router cannot change them',
-          { text: `${text}, or reboot this host`, command },
-        ),
+        describe('Weave Net 2', 'rules left by Weave Net 2 drop traffic to new workloads', fix),
       ];
     }
-    const forward = 'iptables-legacy -I FORWARD';
-    const toHost = 'iptables-legacy -I INPUT';
     const port = this.dnsPort;
-    const isOpen = input.allowedUdpPorts.some(
+    const isOpen = filter.allowedUdpPorts.some(
       ({ inputInterface, first, last }) =>
         (inputInterface === '' || inputInterface === bridge) &&
         port !== null &&
         first <= port &&
         port <= last,
     );
-    return [
-      ...(dropsForwarded && !acceptedInputInterfaces.has(bridge)
-        ? [
-            createWarning(
-              'iptables-legacy-drops',
-              'firewall/FORWARD',
-              'iptables-legacy drops forwarded packets, including workload traffic, and the router cannot change its rules',
-              runAll(`${forward} -i ${bridge} -j ACCEPT`, `${forward} -o ${bridge} -j ACCEPT`),
-            ),
-          ]
-        : []),
-      ...(input.dropsInput && port !== null && !isOpen
-        ? [
-            createWarning(
-              'iptables-legacy-drops',
-              'firewall/INPUT',
-              'iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules',
-              runAll(
-                `${toHost} -i ${bridge} -p udp --dport ${port} -j ACCEPT`,
-                `${toHost} -i ${bridge} -p tcp --dport ${port} -j ACCEPT`,
-              ),
-            ),
-          ]
-        : []),
-    ];
+    const problems: Problem[] = [];
+    if (filter.dropsForwarded && !filter.acceptedInputInterfaces.has(bridge)) {
+      const accept = (side: string) => `iptables-legacy -I FORWARD ${side} ${bridge} -j ACCEPT`;
+      const what = 'drops forwarded packets, including workload traffic';
+      problems.push(describe('FORWARD', what, runAll(accept('-i'), accept('-o'))));
+    }
+    if (filter.dropsInput && port !== null && !isOpen) {
+      const accept = (protocol: string) =>
+        `iptables-legacy -I INPUT -i ${bridge} -p ${protocol} --dport ${port} -j ACCEPT`;
+      const what = 'drops incoming packets, including DNS queries from workloads';
+      problems.push(describe('INPUT', what, runAll(accept('udp'), accept('tcp'))));
+    }
+    return problems;
   }
 
   /** Removes Weave Net 2's network policy rules from the chain. Returns whether there were any. */

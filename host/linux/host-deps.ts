@@ -376,10 +376,12 @@ export interface SysctlFiles {
    */
   read(netns: NetnsHandle, key: string): string | null;
   /**
-   * Writes each sysctl that does not already have the given value. A failed write raises a health
-   * warning instead of throwing, because forwarding works without these settings.
+   * Writes each sysctl that does not already have the given value. A failed write is reported or
+   * logged instead of thrown, because forwarding works without these settings.
    */
   writeAll(netns: NetnsHandle, settings: readonly (readonly [key: string, value: string])[]): void;
+  /** Repeats the writes to the host's sysctls that have failed. */
+  retryFailedWrites(): void;
 }
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */

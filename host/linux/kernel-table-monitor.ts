@@ -3,7 +3,8 @@
  * entries keep working but new ones fail, which causes intermittent failures that are hard to
  * diagnose.
  */
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { KERNEL_TABLE_FULL } from '../problems.js';
 
 /**
  * Usage of the neighbour and conntrack tables. A field is null if the kernel does not report it.
@@ -25,51 +26,45 @@ const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;
 
 export class KernelTableMonitor {
-  #neighbourOverflows: number | null = null;
-  /**
-   * The active warning for each kernel table, and the number of checks until the warning expires.
-   */
-  readonly #warnings = new Map<
-    'neighbours' | 'connections',
-    { problem: Problem; checksLeft: number }
-  >();
+  #usage: KernelTableUsage | null = null;
+  #checkCount = 0;
+  /** The last check at which each table was full. */
+  readonly #lastFull = { neighbours: -Infinity, connections: -Infinity };
 
-  /** Returns a warning for each table that was recently full. Call this every five seconds. */
-  check(readings: KernelTableUsage): readonly Problem[] {
-    const { neighbourOverflows: overflows, maxNeighbours } = readings;
-    const { connections, maxConnections } = readings;
-    for (const [table, warning] of this.#warnings) {
-      warning.checksLeft -= 1;
-      if (warning.checksLeft === 0) this.#warnings.delete(table);
-    }
-    const hasOverflowed =
-      this.#neighbourOverflows !== null && (overflows ?? 0) > this.#neighbourOverflows;
-    this.#neighbourOverflows = overflows;
-    if (hasOverflowed) {
-      this.#warn(
-        'neighbours',
-        "the kernel's neighbour table is full, so some workloads cannot reach each other or this host",
-        `raise net.ipv4.neigh.default.gc_thresh3${currentLimit(maxNeighbours)} and gc_thresh2`,
-      );
-    }
+  /** Records which tables are full. Call this every five seconds. */
+  check(usage: KernelTableUsage): void {
+    const { neighbourOverflows, connections, maxConnections } = usage;
+    this.#checkCount += 1;
+    if ((neighbourOverflows ?? 0) > (this.#usage?.neighbourOverflows ?? Infinity))
+      this.#lastFull.neighbours = this.#checkCount;
     // Skip the check if `nf_conntrack_max` is 0, which means that the table size is unlimited.
-    if (connections !== null && maxConnections && connections >= FULL_RATIO * maxConnections) {
-      this.#warn(
-        'connections',
-        "the kernel's conntrack table is full, so new connections fail",
-        `raise net.netfilter.nf_conntrack_max${currentLimit(maxConnections)}`,
-      );
-    }
-    return [...this.#warnings.values()].map(({ problem }) => problem);
+    if (connections !== null && maxConnections && connections >= FULL_RATIO * maxConnections)
+      this.#lastFull.connections = this.#checkCount;
+    this.#usage = usage;
   }
 
-  #warn(table: 'neighbours' | 'connections', text: string, fix: string): void {
-    const problem = createWarning('kernel-table-full', `kernel/${table}`, text, fix);
-    this.#warnings.set(table, { problem, checksLeft: WARNING_CHECKS });
+  /** Returns a warning for each table that was recently full. */
+  problems(): Problem[] {
+    const describe = (table: 'neighbours' | 'connections', text: string, advice: string) =>
+      this.#checkCount - this.#lastFull[table] < WARNING_CHECKS
+        ? [KERNEL_TABLE_FULL.create(`kernel/${table}`, text, advice)]
+        : [];
+    return [
+      ...describe(
+        'neighbours',
+        "the kernel's neighbour table is full, so some workloads cannot reach each other or this host",
+        `raise net.ipv4.neigh.default.gc_thresh3${currentLimit(this.#usage?.maxNeighbours)} and gc_thresh2`,
+      ),
+      ...describe(
+        'connections',
+        "the kernel's conntrack table is full, so new connections fail",
+        `raise net.netfilter.nf_conntrack_max${currentLimit(this.#usage?.maxConnections)}`,
+      ),
+    ];
   }
 }
 
-const currentLimit = (limit: number | null): string => (limit === null ? '' : ` (now ${limit})`);
+const currentLimit = (limit?: number | null): string => (limit ? ` (now ${limit})` : '');
 
 /**
  * Returns the total of the `table_fulls` column in /proc/net/stat/arp_cache, or null if the column

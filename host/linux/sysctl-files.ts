@@ -4,10 +4,11 @@
  */
 
 import { readFileSync, writeFileSync } from 'node:fs';
+import type { Env } from '../../lib/core/env.js';
 import { errorCode } from '../../lib/core/errors.js';
-import type { HealthTracker } from '../../lib/core/health-tracker.js';
-import { createWarning } from '../../lib/core/problem.js';
-import type { SysctlFiles } from './host-deps.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
+import type { NetnsHandle, SysctlFiles } from './host-deps.js';
 import { runInsideNetns } from './run-inside-netns.js';
 
 /**
@@ -16,15 +17,25 @@ import { runInsideNetns } from './run-inside-netns.js';
  */
 const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
-export function createSysctlFiles(procPath: string, health: HealthTracker): SysctlFiles {
+export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env): SysctlFiles {
   const pathOf = (key: string): string => `${procPath}/sys/${key}`;
-  /** Maps the name of each sysctl that could not be written to the error code of the failure. */
-  const failures = new Map<string, string>();
+  const log = new RateLimitedLog(env);
+  /** The writes to retry, by key. The size is limited by the number of the host's interfaces. */
+  const failures = new Map<string, { readonly value: string; readonly code: string }>();
+  env.health.watch(() => {
+    if (failures.size === 0) return null;
+    const codes = [...new Set([...failures.values()].map(({ code }) => code))].join(', ');
+    const names = [...new Set([...failures.keys()].map(settingOf))].join(', ');
+    return OPERATION_FAILED.create('kernel', `failed to set sysctls (${codes}): ${names}`);
+  });
 
   /**
    * Writes a sysctl only if its value differs, because /proc/sys may be read-only in a container.
    */
-  const write = (key: string, value: string): void => {
+  const write = (netns: NetnsHandle, key: string, value: string): void => {
+    // A workload's namespace is not kept open, and forwarding may no longer be wanted later.
+    const isRetried = netns.inode === host.inode && !key.includes('forward');
+    if (isRetried) failures.delete(key);
     try {
       if (readFileSync(pathOf(key), 'utf8').trim() === value) return;
       writeFileSync(pathOf(key), value);
@@ -33,16 +44,8 @@ export function createSysctlFiles(procPath: string, health: HealthTracker): Sysc
       // Ignore missing sysctls. The kernel either has no IPv6 support or is too old to have this
       // setting.
       if (code === 'ENOENT') return;
-      failures.set(settingOf(key), code);
-      const codes = [...new Set(failures.values())].join(', ');
-      health.set(
-        'sysctls',
-        createWarning(
-          'sysctl-failed',
-          'kernel',
-          `failed to set sysctls (${codes}): ${[...failures.keys()].join(', ')}`,
-        ),
-      );
+      if (isRetried) failures.set(key, { value, code });
+      else log.warn('sysctl-failed', 'failed to set a sysctl', { key, code }, env.clock.nowMs());
     }
   };
   return {
@@ -55,7 +58,11 @@ export function createSysctlFiles(procPath: string, health: HealthTracker): Sysc
     },
     writeAll: (netns, settings) =>
       runInsideNetns(netns, () => {
-        for (const [key, value] of settings) write(key, value);
+        for (const [key, value] of settings) write(netns, key, value);
       }),
+    retryFailedWrites(): void {
+      for (const [key, { value }] of [...failures])
+        runInsideNetns(host, () => write(host, key, value));
+    },
   };
 }

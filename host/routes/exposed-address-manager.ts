@@ -13,11 +13,11 @@ import {
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import { createWarning } from '../../lib/core/problem.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
+import { OVERLAY_SHADOWED } from '../problems.js';
 import type { HostStore } from '../state.js';
 
 /**
@@ -74,6 +74,17 @@ export class ExposedAddressManager {
     this.#options = options;
     this.#bridge = bridge;
     this.#deps = deps;
+    deps.env.health.watch(() =>
+      [...this.#withheldReasons]
+        .filter(([cidr]) => this.#exposures.has(cidr))
+        .map(([cidr, why]) =>
+          OVERLAY_SHADOWED.create(
+            `addresses/${cidr}`,
+            `cannot restore an exposed address on this host: ${why}`,
+            `if the address is no longer needed, run 'weave hide ${cidr}'`,
+          ),
+        ),
+    );
   }
 
   list(): ExposedAddressRecord[] {
@@ -239,7 +250,6 @@ export class ExposedAddressManager {
       else withheld.set(text, problem);
     }
     this.#withheldReasons = withheld;
-    this.#updateHealth();
     return lost.map(({ text }) => text).filter((text) => !withheld.has(text));
   }
 
@@ -281,18 +291,6 @@ export class ExposedAddressManager {
       );
       throw error;
     }
-  }
-
-  #updateHealth(): void {
-    const { health } = this.#deps.env;
-    const withheld = [...this.#withheldReasons].map(([cidr, why]) =>
-      createWarning(
-        'exposure-withheld',
-        `addresses/${cidr}`,
-        `cannot restore an exposed address on this host: ${why}`,
-      ),
-    );
-    health.set('exposed addresses', withheld);
   }
 
   /** Clears the in-memory list of exposed addresses. */

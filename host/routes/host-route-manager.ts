@@ -2,7 +2,7 @@
 
 import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import { errorText } from '../../lib/core/errors.js';
+import type { WatchedOperation } from '../../lib/core/health-tracker.js';
 import {
   type Cidr,
   cidrContains,
@@ -15,7 +15,8 @@ import {
   parseCidr,
 } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { RouteState } from '../linux/link-state.js';
 import type { AddressConflictChecker, ExposedAddressRecord } from './exposed-address-manager.js';
@@ -54,6 +55,9 @@ export class HostRouteManager {
   readonly #deps: HostRouteManagerDeps;
   #hasTooManyRoutes = false;
   #isStopped = false;
+  /** The routes and rules that diverted overlay traffic at the last `check`. */
+  #conflicts: readonly Problem[] = [];
+  readonly #update: WatchedOperation;
   /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
   /** The endpoints that `handleDial` has recorded most recently. */
@@ -68,6 +72,14 @@ export class HostRouteManager {
     this.#bridge = bridge;
     this.#meshPort = meshPort;
     this.#deps = deps;
+    const { health } = deps.env;
+    health.watch(() => (this.#hasTooManyRoutes ? null : this.#conflicts));
+    this.#update = health.watchOperation((reason) =>
+      OPERATION_FAILED.create(
+        'routes/policy routing',
+        `failed to install routing rules (${reason}), so this host may be unreachable for its peers, or for external clients with addresses in the overlay range`,
+      ),
+    );
   }
 
   /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
@@ -101,12 +113,21 @@ export class HostRouteManager {
 
   /**
    * Checks for conflicts and updates the routing rules. Call this whenever the host's addresses or
-   * routes change.
+   * routes change. A failure is reported instead of thrown.
    */
   check(): void {
     if (this.#isStopped || this.#hasTooManyRoutes) return;
+    this.#update.attempt(() => this.#syncAll());
+  }
+
+  /** Restores the reply rules, and repeats a check that failed. Call this every few seconds. */
+  repair(): void {
+    if (this.#update.hasFailed() && !this.#hasTooManyRoutes) this.check();
+    else this.#update.attempt(() => this.#syncReplyRoutes(false));
+  }
+
+  #syncAll(): void {
     const { ip, netns } = this.#deps;
-    const { health } = this.#deps.env;
     const all = this.#routes();
     const foreign = this.#nonOverlayRoutes(all);
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
@@ -114,11 +135,13 @@ export class HostRouteManager {
     this.#restore(exposed, all);
     const parts = describeRoutesShadowingOverlay(exposed, foreign);
     const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
-    const diverted =
+    this.#conflicts =
       parts.length > 0 ? parts : describeIpRulesShadowingOverlay(exposed, this.#bridge, deviceTo);
-    health.set('overlay route conflicts', diverted);
-    this.#syncUnderlayRoutes(exposed);
-    this.syncReplyRoutes(true);
+    try {
+      this.#syncUnderlayRoutes(exposed);
+    } finally {
+      this.#syncReplyRoutes(true);
+    }
   }
 
   /**
@@ -155,25 +178,13 @@ export class HostRouteManager {
    */
   #syncUnderlayRoutes(exposed: readonly Cidr[]): void {
     const { ip, netns } = this.#deps;
-    const { health } = this.#deps.env;
-    const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
-    const plan = {
+    ip.syncUnderlayRoutes(netns.host, {
       bridge: this.#bridge,
       overlayNetworks: exposed,
-      ...ports,
+      meshPort: this.#meshPort,
+      peerPorts: this.#peerPorts,
       peerEndpoints: this.peerEndpoints,
-    };
-    let warning: Problem | null = null;
-    try {
-      ip.syncUnderlayRoutes(netns.host, plan);
-    } catch (error) {
-      warning = createWarning(
-        'underlay-rules-failed',
-        'routes',
-        `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`,
-      );
-    }
-    health.set('underlay routes', warning);
+    });
   }
 
   /**
@@ -183,30 +194,20 @@ export class HostRouteManager {
    * The rules are not installed if the user has run `weave expose`. The host may then be routing
    * traffic for workloads, and the rules would mistake those workloads for external clients.
    */
-  syncReplyRoutes(routesChanged = false): void {
+  #syncReplyRoutes(routesChanged: boolean): void {
     const { ip, netns, exposures } = this.#deps;
-    const { health } = this.#deps.env;
     const all = exposures();
     const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
     // Reply routes are only needed for IPv4, because external clients never have addresses in the
     // overlay's IPv6 prefix.
     const local = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
-    let warning: Problem | null = null;
+    const address = local === undefined ? null : parseCidr(local.cidr);
     try {
-      ip.syncReplyRoutes(
-        netns.host,
-        local === undefined ? null : parseCidr(local.cidr),
-        routesChanged,
-      );
+      ip.syncReplyRoutes(netns.host, address, routesChanged);
     } catch (error) {
-      warning = createWarning(
-        'reply-rules-failed',
-        'routes',
-        `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`,
-      );
+      // A failure to remove unneeded rules is harmless.
+      if (address !== null) throw error;
     }
-    // Only warn if the rules should be installed. A failure to remove unneeded rules is harmless.
-    health.set('reply routes', local === undefined ? null : warning);
   }
 
   /**

@@ -10,8 +10,9 @@ import {
   networkOf,
 } from '../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { OVERLAY_SHADOWED } from '../problems.js';
 
 /** Maximum number of conflicting routes to report for each network. */
 const MAX_SHOWN = 5;
@@ -159,7 +160,7 @@ export function describeRoutesShadowingOverlay(
         const range = formatRouteDestination(destination);
         const how = device === '' ? 'marked as unreachable' : `routed over "${device}"`;
         const text = `${range} is part of the overlay network ${shown} but is ${how}, so this host cannot reach workloads in it`;
-        return createWarning('overlay-shadowed', `routes/${range}`, text);
+        return OVERLAY_SHADOWED.create(`routes/${range}`, text);
       }),
   );
 }
@@ -184,6 +185,6 @@ export function describeIpRulesShadowingOverlay(
     if (device === bridge || device === 'lo' || device === '') return [];
     const range = formatCidr(networkOf(cidr));
     const text = `a policy routing rule (see "ip rule") sends the overlay network ${range} over "${device}", so this host cannot reach workloads in it`;
-    return createWarning('overlay-shadowed', `routes/${range}`, text);
+    return OVERLAY_SHADOWED.create(`routes/${range}`, text);
   });
 }

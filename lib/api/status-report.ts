@@ -625,8 +625,6 @@ export interface ContainerReport {
 export interface InstallationReport {
   /** Whether the router has started a new process that is about to replace it. */
   readonly IsReplacing: boolean;
-  /** The state of `weave.service`, or null if that unit is not responsible for the router. */
-  readonly Service: 'missing' | 'masked' | 'disabled' | 'enabled' | null;
   /** Whether the router runs outside `weave.service`, which would use the same settings. */
   readonly IsAdoptable: boolean;
 }

@@ -10,3 +10,13 @@ export const PROTECTION_FAILED = defineFault('protection-failed', {
   meaning: 'The router failed to install rules that filter or confine traffic, and keeps trying.',
   advice: "the router keeps trying; check that 'nft list tables' works, and see the router's log",
 });
+
+export const CONFIG_INVALID = defineFault('config-invalid', {
+  meaning: 'The settings are invalid, so the next start of the router will fail.',
+  advice: "correct weave.yaml, and test it with 'weaver --check-config'",
+});
+
+export const LISTENER_FAILED = defineWarning('listener-failed', {
+  meaning: 'An optional listener, such as the dashboard, is not reachable at its address.',
+  advice: "stop the conflicting program, if there is one, or change the listener's address",
+});

@@ -5,7 +5,7 @@
 
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import {
   FrameSamplingSocket,
   type FrameSamplingSocketOptions,
@@ -37,7 +37,7 @@ interface SampledDevice {
    */
   intervalsSinceClose: number;
   /** The reason why the device cannot be sampled, or null if sampling works. */
-  problem: Problem | null;
+  error: string | null;
 }
 
 export class FlowSampler {
@@ -57,8 +57,15 @@ export class FlowSampler {
       socket: null,
       framesPerSample: 1,
       intervalsSinceClose: 0,
-      problem: null,
+      error: null,
     }));
+    env.health.watch(() =>
+      this.#devices.flatMap(({ options: { interfaceName: name }, error }) =>
+        error === null || this.#activeSampling === null
+          ? []
+          : OPERATION_FAILED.create(`flows/${name}`, `cannot sample flows on ${name}: ${error}`),
+      ),
+    );
   }
 
   /** The busiest flows of the last few seconds, or null while sampling is disabled. */
@@ -79,7 +86,6 @@ export class FlowSampler {
     clearInterval(this.#activeSampling?.timer);
     this.#activeSampling = null;
     for (const source of this.#devices) this.#closeSocket(source);
-    this.#env.health.set('flows', null);
   }
 
   #readSamples(table: FlowTable): void {
@@ -110,19 +116,10 @@ export class FlowSampler {
     source.framesPerSample = 1;
     try {
       source.socket = new FrameSamplingSocket(source.options);
-      source.problem = null;
+      source.error = null;
     } catch (error) {
-      const { interfaceName } = source.options;
-      source.problem = createWarning(
-        'flow-sampling-failed',
-        `flows/${interfaceName}`,
-        `cannot sample flows on ${interfaceName}: ${errorText(error)}`,
-      );
+      source.error = errorText(error);
     }
-    this.#env.health.set(
-      'flows',
-      this.#devices.flatMap(({ problem }) => problem ?? []),
-    );
   }
 
   #closeSocket(source: SampledDevice): void {

@@ -19,14 +19,15 @@ import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterConfig } from '../options/router-config.js';
+import { DATA_PLANE_DEGRADED } from '../problems.js';
 import type { Linger } from '../upgrade/lingering-router.js';
 import { FlowSampler } from './flow-sampler.js';
-import { updateDataPlaneWarnings } from './health-warnings.js';
+import { findDataPlaneProblems } from './health-warnings.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { KernelSelfTestCache } from './kernel-self-test-cache.js';
 import { registerDataPlaneMetrics } from './metrics.js';
@@ -116,6 +117,8 @@ export async function loadDataPlane(
   await Promise.allSettled(sleeve.lanes.map((lane) => lane.waitUntilLoaded()));
   let kernel: KernelForwarding = { transport: null, reason: 'the router is starting' };
   let sampler = createFlowSampler(kernel, env);
+  let surveyed: readonly Problem[] = [];
+  env.health.watch(() => surveyed);
   return {
     sleeve,
     lanes: lanes?.transports ?? [],
@@ -140,7 +143,9 @@ export async function loadDataPlane(
       return { extendedFields: { Flows: flows && buildFlowReport(flows) } };
     },
     status: singleFlight(() => sleeve.status().catch(() => null)),
-    updateWarnings: (status, mesh) => updateDataPlaneWarnings(env.health, status, mesh),
+    updateWarnings: (status, mesh) => {
+      surveyed = findDataPlaneProblems(status, mesh);
+    },
     reportInput: (status) => collectDataPlaneReportInput(status, sleeve, kernel),
     probeTapDevice: () => probeTapDevice(sleeve),
     startFlowSampling: () => {
@@ -182,14 +187,11 @@ function startThreads(
     steering?.close();
   };
   shutdown.add('data plane', () => (linger.isEnabled ? linger.postpone(close) : close()));
+  // Lanes are not restarted, so their failure lasts as long as the data plane.
+  let failure: string | null = null;
+  health.watch(() => (failure === null ? null : DATA_PLANE_DEGRADED.create('lanes', failure)));
   const onError = (running: number, reason: string): void => {
-    const problem = createWarning(
-      'lanes-failed',
-      'lanes',
-      `only ${running} of ${count} lanes are running, so throughput may be lower: ${reason}`,
-      'fix the cause and restart the router, or reduce --lanes',
-    );
-    health.set('lanes', problem);
+    failure = `only ${running} of ${count} lanes are running, so throughput may be lower: ${reason}`;
   };
   const lanes = steering && startLanes(count, options, { primary: sleeve, steering, log, onError });
   return { sleeve, lanes };

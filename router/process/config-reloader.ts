@@ -10,8 +10,9 @@ import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../lib/core/errors.js';
 import type { HealthTracker } from '../../lib/core/health-tracker.js';
 import type { Logger } from '../../lib/core/log.js';
-import { createWarning } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { LoadedConfig, StartupAction } from '../options/router-config.js';
+import { SETTING_NOT_APPLIED } from '../problems.js';
 
 /** The options that can be applied without a restart. */
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
@@ -55,6 +56,12 @@ export class ConfigReloader {
   /** The values of the options in effect: those at startup, and later changes to live options. */
   readonly options: Record<string, unknown>;
   readonly #deps: ConfigReloaderDeps;
+  /** The overridden settings in the last valid configuration. */
+  #overrides: readonly string[];
+  /** The changed options in the last valid configuration that need a restart. */
+  #optionsAwaitingRestart: readonly string[] = [];
+  /** The reasons why the last reload failed. */
+  #errors: readonly string[] = [];
   #lastReload: Promise<void>;
   #unblockReloads: () => void = () => {};
 
@@ -62,7 +69,8 @@ export class ConfigReloader {
   constructor(started: LoadedConfig, deps: ConfigReloaderDeps) {
     this.options = { ...started.options };
     this.#deps = deps;
-    this.#warnAboutOverrides(started);
+    this.#overrides = started.overrideWarnings;
+    deps.health.watch(() => this.#findProblems());
     this.#lastReload = new Promise((resolve) => {
       this.#unblockReloads = resolve;
     });
@@ -81,71 +89,52 @@ export class ConfigReloader {
    * so the returned promise never rejects.
    */
   reload(): Promise<void> {
-    const { log, router } = this.#deps;
+    const { health, router } = this.#deps;
     this.#lastReload = this.#lastReload.then(async () => {
       router.notifyReloading(false);
-      try {
-        await this.#reload();
-      } catch (error) {
-        log.error('failed to reload the configuration', { error: errorText(error) });
-      }
+      this.#errors = await this.#reload().catch((error: unknown) => [errorText(error)]);
+      // Log the outcome now, because the user is looking for it.
+      health.list();
       router.notifyReloading(true);
     });
     return this.#lastReload;
   }
 
-  async #reload(): Promise<void> {
-    const { readConfig, log, health, startSuccessor, applyLogOptions, router } = this.#deps;
+  /** Returns the errors in the configuration. */
+  async #reload(): Promise<readonly string[]> {
+    const { readConfig, log, startSuccessor, applyLogOptions, router } = this.#deps;
     const request = readConfig();
-    if (request.kind !== 'run') {
-      const errors = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
-      health.set(
-        'reload',
-        errors.map((fault, index) =>
-          createWarning(
-            'reload-failed',
-            `configuration/${index}`,
-            `configuration not reloaded: ${fault}`,
-          ),
-        ),
-      );
-      return;
-    }
+    if (request.kind !== 'run')
+      return request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
     const { loaded } = request;
     applyLogOptions(loaded.config);
-    this.#warnAboutOverrides(loaded);
+    this.#overrides = loaded.overrideWarnings;
     await router.setPeers(loaded.config.peers);
     router.sampleFlows(loaded.config.sampleFlows);
     for (const name of LIVE) this.options[name] = loaded.options[name];
     for (const warning of loaded.warnings) log.warn(warning);
     const waiting = this.#optionsNeedingRestart(loaded);
     if (!router.reloadPassword(loaded)) waiting.push('password');
-    health.set(
-      'reload',
-      waiting.map((option) =>
-        createWarning(
-          'restart-needed',
-          `configuration/${option}`,
-          `${option} was changed`,
-          'restart the router to apply it',
-        ),
-      ),
-    );
+    this.#optionsAwaitingRestart = waiting;
     const options = waiting.join(' ');
     const canHandOver = !waiting.some((option) => NOT_HANDED_OVER.has(option));
     if (waiting.length > 0 && canHandOver && startSuccessor()) {
       log.info('starting a new process to apply the changed settings', { options });
     }
     log.info('configuration reloaded', { options: loaded.optionsForLog });
+    return [];
   }
 
-  #warnAboutOverrides({ overrideWarnings }: LoadedConfig): void {
-    this.#deps.health.set(
-      'configuration',
-      overrideWarnings.map((text, index) =>
-        createWarning('setting-overridden', `configuration/${index}`, text),
+  #findProblems(): Problem[] {
+    const describe = (text: string, advice?: string): Problem =>
+      SETTING_NOT_APPLIED.create(`configuration/${text}`, text, advice);
+    return [
+      ...this.#errors.map((error) => describe(`configuration not reloaded: ${error}`)),
+      ...this.#overrides.map((text) => describe(text, 'remove one of the two settings')),
+      ...this.#optionsAwaitingRestart.map((option) =>
+        describe(`${option} was changed`, 'restart the router to apply it'),
       ),
-    );
+    ];
   }
 
   /** Returns the names of the changed options that require a restart, except for the password. */

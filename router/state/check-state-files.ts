@@ -21,7 +21,8 @@ import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { renameToBackup } from '../../lib/core/io/backup-file.js';
 import { checkStateVersion } from '../../lib/core/io/durable-file.js';
 import type { Logger } from '../../lib/core/log.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { STATE_DAMAGED } from '../problems.js';
 
 /** The maximum size of a state file. It is about ten times the size needed for 10,000 hosts. */
 const MAX_BYTES = 256 * 1024 * 1024;
@@ -94,8 +95,7 @@ export function findDamagedStateFiles(dbPrefix: string): Problem[] {
   const paths = listStateFiles(dbPrefix);
   return Object.entries(LOSSES).flatMap(([name, loss]) =>
     listCopies(paths, name).map((path) =>
-      createWarning(
-        'state-damaged',
+      STATE_DAMAGED.create(
         `router/${path}`,
         `${dbPrefix}${name} was damaged or deleted, so the router started without ${loss}`,
         `set them again, and then run 'rm -r ${path}'`,

@@ -33,6 +33,7 @@ export function createInstallationFeature(
 ): RouterFeature {
   const { runningVersion, successor } = deps;
   const isService = isRunByService();
+  const hasUnit = /weave[^/]*\.service$/m.test(readTextOrNull('/proc/self/cgroup') ?? '');
   let cached: { readonly key: string; readonly check: SettingsCheck } | null = null;
   // Parsing is slow, so repeat it only if a file has changed or may since have been supplied.
   const checkSettings = (): SettingsCheck => {
@@ -51,6 +52,7 @@ export function createInstallationFeature(
         isReplacing: successor.pid !== null,
         unit: readOrNull(readServiceUnit),
         isService,
+        hasUnit,
         isPackaged: process.execPath.startsWith(`${PACKAGE_HOME}/`),
         checkSettings,
       });

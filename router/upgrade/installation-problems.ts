@@ -2,13 +2,9 @@
 import { DEFAULT_CONFIG_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import type { ServiceUnit } from '../../lib/api/io/service-unit.js';
 import type { InstallationReport } from '../../lib/api/status-report.js';
-import {
-  createFault,
-  createWarning,
-  fixByCommand,
-  fixByRunning,
-  type Problem,
-} from '../../lib/core/problem.js';
+import { fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
+import { CONFIG_INVALID } from '../../lib/core/problems.js';
+import { NOT_AT_BOOT, OUTSIDE_SERVICE, UPGRADE_FAILED, VERSION_DIFFERS } from '../problems.js';
 
 export interface InstallationFacts {
   readonly runningVersion: string;
@@ -20,6 +16,8 @@ export interface InstallationFacts {
   readonly unit: ServiceUnit | null;
   /** Whether `weave.service` started this process. */
   readonly isService: boolean;
+  /** Whether a service with `weave` in its name, such as the user's own, started this process. */
+  readonly hasUnit: boolean;
   /** Whether this program belongs to the .deb or .rpm package. */
   readonly isPackaged: boolean;
   /** Checks the configuration with which the service would start. */
@@ -38,12 +36,9 @@ export function assessInstallation(facts: InstallationFacts): {
   readonly problems: readonly Problem[];
 } {
   const { isReplacing, unit, isService, isPackaged, checkSettings } = facts;
-  // Weave Net 2's unit, or whatever else runs the packaged program, may start the router at boot.
-  const state =
-    unit === null || unit.state === 'foreign' || (isPackaged && !isService) ? null : unit.state;
-  const report = { IsReplacing: isReplacing, Service: state, IsAdoptable: false };
-  if (unit === null || state === null || state === 'missing')
-    return { report, problems: findVersionProblem(facts) };
+  const report = { IsReplacing: isReplacing, IsAdoptable: false };
+  if (unit === null || ['foreign', 'missing'].includes(unit.state) || (isPackaged && !isService))
+    return { report, problems: [...findVersionProblem(facts), ...findMissingStart(facts)] };
   const { errors, hasUnsavedSettings } = checkSettings();
   let preparation = errors === null ? null : `correct ${DEFAULT_CONFIG_PATH}`;
   if (hasUnsavedSettings) preparation ??= `add the router's options to ${DEFAULT_CONFIG_PATH}`;
@@ -52,9 +47,28 @@ export function assessInstallation(facts: InstallationFacts): {
     problems: [
       ...(isService ? findVersionProblem(facts) : []),
       ...findUnitProblem(unit, isService, preparation),
-      ...(errors === null ? [] : [explainInvalidSettings(errors)]),
+      ...(errors === null
+        ? []
+        : [
+            CONFIG_INVALID.create(
+              'configuration',
+              `the next start of the router will fail: ${errors}`,
+            ),
+          ]),
     ],
   };
+}
+
+/** Checks the start at boot of a router that `weave.service` is not meant to replace. */
+function findMissingStart({ unit, hasUnit }: InstallationFacts): Problem[] {
+  // Weave Net 2's unit, or the user's own, may start the router at boot.
+  if (unit === null || hasUnit || unit.state === 'foreign' || unit.state === 'enabled') return [];
+  const text = `the router will not start at boot, because weave.service is ${unit.state}`;
+  const advice =
+    unit.state === 'missing'
+      ? "run 'npm run package' in the clone, and install the package from dist-packages/"
+      : `save the router's options in ${DEFAULT_CONFIG_PATH}, and enable weave.service`;
+  return [NOT_AT_BOOT.create('installation', text, advice)];
 }
 
 function findVersionProblem(facts: InstallationFacts): Problem[] {
@@ -63,15 +77,15 @@ function findVersionProblem(facts: InstallationFacts): Problem[] {
   const text = `version ${installedVersion} is installed, but version ${runningVersion} is running`;
   if (!isService) {
     const fix = checkSettings().hasUnsavedSettings
-      ? 'restart the router'
+      ? undefined
       : fixByRunning('weave launch --take-over');
-    return [createWarning('version-differs', 'installation', text, fix)];
+    return [VERSION_DIFFERS.create('installation', text, fix)];
   }
   // The package reloads the service, so the installed version has probably failed to start, and
   // would fail at boot too.
   const command = 'systemctl reload weave';
-  const advice = `run '${command}'; if this fault remains, see 'journalctl -t weave -p err', or reinstall the running version`;
-  return [createFault('version-differs', 'installation', text, fixByCommand(command, advice))];
+  const advice = `run '${command}'; if this fault remains, ${UPGRADE_FAILED.advice}`;
+  return [UPGRADE_FAILED.create('installation', text, fixByCommand(command, advice))];
 }
 
 /** @param preparation What the user must do before the service can replace this router. */
@@ -84,27 +98,18 @@ function findUnitProblem(
     preparation === null ? fixByRunning(command) : `${preparation}, then run '${command}'`;
   if (overridesPackage) {
     const text = `${path} starts another copy of Weave Net instead of the installed package`;
-    const command = `rm ${path} && systemctl daemon-reload && systemctl reenable weave && systemctl restart weave`;
-    return [createWarning('package-overridden', 'installation', text, fixBy(command))];
+    const command = `mv ${path} ${path}.old && systemctl daemon-reload && systemctl reenable weave && systemctl restart weave`;
+    return [NOT_AT_BOOT.create('installation', text, fixBy(command))];
   }
   const unmask = state === 'masked' ? 'systemctl unmask weave && ' : '';
   if (isService) {
     if (state === 'enabled') return [];
     const text = `the router will not start at boot, because weave.service is ${state}`;
     const fix = fixBy(`${unmask}systemctl enable weave`);
-    return [createWarning('not-at-boot', 'installation', text, fix)];
+    return [NOT_AT_BOOT.create('installation', text, fix)];
   }
   const outside = 'the router was started outside weave.service, so it is not the installed one';
   const text = state === 'enabled' ? outside : `${outside}, and it will not start at boot`;
   const fix = fixBy(`${unmask}systemctl enable --now weave`);
-  return [createWarning('outside-service', 'installation', text, fix)];
+  return [OUTSIDE_SERVICE.create('installation', text, fix)];
 }
-
-/** `weave doctor` finds the same problem with the installed program, and shows only its own. */
-const explainInvalidSettings = (errors: string): Problem =>
-  createWarning(
-    'config-invalid',
-    'configuration',
-    `the next start of the router will fail: ${errors}`,
-    `correct ${DEFAULT_CONFIG_PATH}, and test it with 'weaver --check-config'`,
-  );

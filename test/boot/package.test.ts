@@ -62,10 +62,14 @@ test('what is installed is what runs', async (t) => {
     assert.equal(await unitState(), 'active enabled');
     assert.deepEqual(await problems(), []);
   };
-  /** Checks that status and doctor show exactly this problem, and returns its fix. */
-  const expectProblem = async (code: string, machine = p1): Promise<string> => {
+  /** Checks that status and doctor show this problem and only `also`, and returns its fix. */
+  const expectProblem = async (
+    code: string,
+    machine = p1,
+    also: string[] = [],
+  ): Promise<string> => {
     const [problem, ...others] = await problems(machine);
-    assert.deepEqual([problem?.code, others], [code, []]);
+    assert.deepEqual([problem?.code, others.map((other) => other.code)], [code, also]);
     for (const command of ['status', 'doctor']) {
       const { stdout } = await machine.sh(`${CLONE}/weave ${command}`);
       assert.ok(stdout.includes(problem?.message ?? ''), stdout);
@@ -86,19 +90,23 @@ test('what is installed is what runs', async (t) => {
   await reachesPeer();
   const before = await identity();
 
-  await t.test('a clone without a package has no problem, but is not started at boot', async () => {
-    assert.deepEqual(await problems(), []);
-    const { stdout } = await p1.sh(`${CLONE}/weave doctor`);
-    assert.match(stdout, /^ok +installation: the router will not start at boot/m);
-  });
+  await t.test(
+    'a clone without a package gets a warning that it will not start at boot',
+    async () => {
+      await expectProblem('not-at-boot');
+      const { stdout, code } = await p1.sh(`${CLONE}/weave doctor`);
+      assert.match(stdout, /^warning +installation: the router will not start at boot/m);
+      assert.equal(code, 0);
+    },
+  );
 
   await t.test('a rebuilt clone is reported until its router is replaced', async () => {
     await p2.ok(`echo 3.0.1 > /root/version; mount --bind /root/version ${CLONE}/dist/version`);
-    await p2.ok(`${CLONE}/${await expectProblem('version-differs', p2)}`);
+    await p2.ok(`${CLONE}/${await expectProblem('version-differs', p2, ['not-at-boot'])}`);
     assert.equal((await report(p2)).Version, '3.0.1');
     await p2.ok(`echo 3.0.2 > /root/version; ${NPM_START}`);
     assert.equal((await report(p2)).Version, '3.0.2');
-    assert.deepEqual(await problems(p2), []);
+    await expectProblem('not-at-boot', p2);
   });
 
   await t.test(
@@ -161,7 +169,7 @@ test('what is installed is what runs', async (t) => {
     const { code, stderr } = await p1.sh(installNext);
     assert.equal(code, 1);
     assert.match(stderr, /injected fault/);
-    await expectProblem('version-differs');
+    await expectProblem('upgrade-failed');
     assert.equal((await p1.sh('weave doctor')).code, 1);
     assert.equal((await p1.sh('weave launch')).code, 1);
     await p1.ok(install);
@@ -171,7 +179,7 @@ test('what is installed is what runs', async (t) => {
 
   await t.test('the advice completes a failed upgrade once the cause is gone', async () => {
     assert.equal((await p1.sh(installNext)).code, 1);
-    await p1.ok(`rm ${FAULT}; ${await expectProblem('version-differs')}`);
+    await p1.ok(`rm ${FAULT}; ${await expectProblem('upgrade-failed')}`);
     await waitFor('the new version', DEADLINE_MS, () =>
       expectService(`9.${VERSION}`).then(() => true),
     );
@@ -212,7 +220,7 @@ test('what is installed is what runs', async (t) => {
     async () => {
       await p1.ok(`cp ${CLONE}/deploy/weave.service /etc/systemd/system
       systemctl daemon-reload; systemctl reenable weave; systemctl restart weave`);
-      await p1.ok(await expectProblem('package-overridden'));
+      await p1.ok(await expectProblem('not-at-boot'));
       await expectService(VERSION);
     },
   );
@@ -245,7 +253,7 @@ test('what is installed is what runs', async (t) => {
       systemd-run node ${CLONE}/dist/router/main.js --take-over`);
     await waitFor('the take-over', DEADLINE_MS, async () => (await report()).Version === VERSION);
     assert.equal(await unitState(), 'inactive enabled');
-    const [outside, invalid] = await problems();
+    const [invalid, outside] = await problems();
     assert.deepEqual([outside?.code, outside?.fix?.command], ['outside-service', null]);
     assert.match(
       invalid?.message ?? '',

@@ -138,7 +138,7 @@ const REMEDIES: Remedies = {
   'version-differs': 'it needs systemd; boot/package runs this fix',
   'not-at-boot': 'it needs systemd; boot/package runs this fix',
   'outside-service': 'it needs systemd; boot/package runs this fix',
-  'package-overridden': 'it needs systemd; boot/package runs this fix',
+  'upgrade-failed': 'it needs systemd; boot/package runs this fix',
   'not-root': 'the fix is just to use `sudo`',
   'forwarding-off': {
     expectedFinding: /IP forwarding is disabled, so workloads cannot reach other networks/,

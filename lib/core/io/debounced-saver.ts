@@ -6,7 +6,7 @@
 
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health-tracker.js';
-import { createWarning } from '../problem.js';
+import { OPERATION_FAILED } from '../problems.js';
 
 /**
  * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the
@@ -29,7 +29,6 @@ export interface DebouncedSaverDeps {
 }
 
 export class DebouncedSaver {
-  readonly #description: string;
   readonly #deps: DebouncedSaverDeps;
   /** Whether the state has changed since the last write started. */
   #isDirty = false;
@@ -51,8 +50,12 @@ export class DebouncedSaver {
    * @param what A plural noun that describes the state in warnings, such as `names`.
    */
   constructor(what: string, deps: DebouncedSaverDeps) {
-    this.#description = what;
     this.#deps = deps;
+    deps.health.watch(() => {
+      if (this.#saveError === null) return null;
+      const text = `${what} cannot be saved and will be lost on restart: ${this.#saveError}`;
+      return OPERATION_FAILED.create(`storage/${what}`, text);
+    });
   }
 
   /** The error from the last write, or null if it succeeded. */
@@ -106,6 +109,8 @@ export class DebouncedSaver {
 
   /** Allows saving again after `end`. */
   resume(): void {
+    // `end` has discarded the changes that could not be written.
+    if (this.#isEnded) this.#saveError = null;
     this.#isEnded = false;
   }
 
@@ -125,9 +130,11 @@ export class DebouncedSaver {
     const startedMs = performance.now();
     try {
       await this.#deps.save();
-      this.#recordResult(null);
+      this.#saveError = null;
     } catch (error) {
-      this.#recordResult(errorText(error));
+      this.#saveError = errorText(error);
+      // Log the problem now, because this may be the last write before the process exits.
+      this.#deps.health.list();
       if (!this.#isEnded) this.#retryTimer = setTimeout(() => this.#write(), RETRY_MS).unref();
     }
     this.#lastSaveMs = performance.now() - startedMs;
@@ -135,15 +142,6 @@ export class DebouncedSaver {
     this.#resolveWaiters(waiting);
     if (this.#waiters.length > 0) this.#write();
     else if (this.#isDirty) this.#schedule();
-  }
-
-  #recordResult(fault: string | null): void {
-    const text = `${this.#description} cannot be saved and will be lost on restart: ${fault}`;
-    this.#deps.health.set(
-      this.#description,
-      fault === null ? null : createWarning('save-failed', `storage/${this.#description}`, text),
-    );
-    this.#saveError = fault;
   }
 
   #stopTimers(): void {

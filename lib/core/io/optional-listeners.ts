@@ -4,9 +4,8 @@
  * periodically. Only the ports for peer connections (--port) are required at startup.
  */
 
-import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health-tracker.js';
-import { createWarning } from '../problem.js';
+import { LISTENER_FAILED } from '../problems.js';
 import type { Scheduler } from './scheduler.js';
 
 /**
@@ -39,22 +38,14 @@ export async function openOptionalListener(
   { scheduler, health }: { readonly scheduler: Scheduler; readonly health: HealthTracker },
 ): Promise<void> {
   const what = OPTIONAL_LISTENERS[option];
-  let end = (): void => {};
-  const attempt = async (): Promise<void> => {
-    try {
-      await open();
-      end();
-      health.set(what, null);
-    } catch (error) {
-      const warning = createWarning(
-        'listener-failed',
-        `router/${option}`,
-        `failed to start the ${what}: ${errorText(error)}`,
-        `stop the conflicting program, or change --${option}`,
-      );
-      health.set(what, warning);
-    }
-  };
-  end = scheduler.every(RETRY_MS, what, attempt);
+  const opening = health.watchOperation((reason) =>
+    LISTENER_FAILED.create(
+      `router/${option}`,
+      `failed to start the ${what}: ${reason}`,
+      `stop the conflicting program, if there is one, or change --${option}`,
+    ),
+  );
+  const attempt = () => opening.attemptAsync(() => open().then(end));
+  const end = scheduler.every(RETRY_MS, what, attempt);
   await attempt();
 }

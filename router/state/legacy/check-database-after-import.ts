@@ -6,7 +6,8 @@ import { createHash } from 'node:crypto';
 import { createReadStream, statSync } from 'node:fs';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { errorText } from '../../../lib/core/errors.js';
-import { createSkippedCheck, createWarning, type Problem } from '../../../lib/core/problem.js';
+import { createSkippedCheck, type Problem } from '../../../lib/core/problem.js';
+import { LEGACY_DATABASE_NEWER } from '../../problems.js';
 import type { StateStore } from '../state-store.js';
 import { findLegacyDatabase } from './import-database.js';
 
@@ -43,8 +44,7 @@ export async function checkLegacyDatabase(
   if (imported === digest) return null;
   const files = [StateFileName.router, StateFileName.addresses, StateFileName.addressJournal];
   const remove = `rm -f ${files.map((name) => dbPrefix + name).join(' ')}`;
-  return createWarning(
-    'legacy-database-newer',
+  return LEGACY_DATABASE_NEWER.create(
     'migration',
     `Weave Net 2 has changed ${path} since this router's state was created, so the addresses and peers that it added are unknown here`,
     `to import it again, which discards this host's routes and other saved state, run 'weave stop && ${remove} && weave launch'; to ignore it, run 'mv ${path} ${path}.old'`,

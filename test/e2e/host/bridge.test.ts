@@ -83,7 +83,9 @@ test("adding the TAP device to the bridge does not change the bridge's MTU or MA
   await rig.ip('link', 'set', 'vethwe-tap', 'type', 'bridge_slave', 'hairpin', 'on');
   await network.reconcile();
   await network.reconcile();
-  const faults = rig.logged.filter((line) => line.includes('Hairpin mode enabled'));
+  const faults = rig.health
+    .list()
+    .filter(({ message }) => message.startsWith('Hairpin mode enabled'));
   assert.equal(faults.length, 1);
 });
 
@@ -334,7 +336,7 @@ test("a workload's port that is set down is a problem until its fix is run", asy
   });
   const findProblem = async () => {
     await network.reconcile();
-    return rig.health.list().find(({ code }) => code === 'workload-port-down');
+    return rig.health.list().find(({ code }) => code === 'bridge-misconfigured');
   };
   // A port whose attach is still in progress is down too.
   await rig.ip('link', 'add', 'vethwed1', 'master', 'weave', 'type', 'veth');
@@ -343,6 +345,8 @@ test("a workload's port that is set down is a problem until its fix is run", asy
   await rig.ip('link', 'del', 'weave');
   await network.reconcile();
   assert.notEqual(await findProblem(), undefined, 'the repair of the bridge leaves the port down');
-  await rig.inside(rig.host, 'sh', '-c', (await findProblem())?.fix?.command ?? 'false');
+  const { text = '', command } = (await findProblem())?.fix ?? {};
+  assert.equal(command, null, 'the operator may have cut the workload off on purpose');
+  await rig.inside(rig.host, 'sh', '-c', /'(.*)'/.exec(text)?.[1] ?? 'false');
   assert.equal(await findProblem(), undefined);
 });

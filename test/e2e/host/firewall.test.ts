@@ -514,9 +514,9 @@ test('a third-party firewall chain that cannot be modified causes one warning an
   await network.interfaceManager.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await network.reconcile(), false);
-  const warnings = rig.logged.filter((line) => line.includes('inet owned f'));
+  const warnings = problemLines(rig.health).filter((line) => line.includes('inet owned f'));
   assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /^warn .*cannot be modified.*not permitted/);
+  assert.match(warnings.join(), /cannot be modified.*not permitted/);
   await network.tearDown();
 });
 
@@ -527,13 +527,14 @@ for (const [version, dispatch] of [
   test(`the warning about firewalld ${version} clears once the bridge is added to the trusted zone`, async (t) => {
     if (!ready(t)) return;
     const { rig } = await build(t);
+    let reason = 'out of memory';
     const network = rig.network({}, [], (deps) => ({
       ...deps,
       nft: {
         ...deps.nft,
         apply: (netns, script) =>
           script.includes('rule inet firewalld')
-            ? Promise.reject(new Error('nft: Operation not permitted'))
+            ? Promise.reject(new Error(`nft: ${reason}`))
             : deps.nft.apply(netns, script),
       },
     }));
@@ -553,6 +554,10 @@ for (const [version, dispatch] of [
     await network.expose('fd00:5::1/64', { masquerade: false });
     const health = () => problemLines(rig.health).join();
     const command = 'firewall-cmd --permanent --zone=trusted --change-interface=weave';
+    // Only a refusal is evidence that the firewall must be opened by hand.
+    assert.match(health(), /out of memory/);
+    assert.doesNotMatch(health(), /firewall-cmd/);
+    reason = 'Operation not permitted';
     // It is not enough that another interface is trusted and may send to the bridge.
     await nft('add chain inet firewalld filter_FWD_trusted { accept; }');
     for (const hook of ['FORWARD', 'INPUT']) {
@@ -586,7 +591,7 @@ test('an iptables-legacy DROP policy causes a warning and is not modified', asyn
   }
   const before = await legacy('-S');
   const network = await rig.up();
-  assert.match(rig.logged.join('\n'), /warn iptables-legacy drops forwarded packets/);
+  assert.match(problemLines(rig.health).join(), /iptables-legacy drops forwarded packets/);
   assert.equal(await legacy('-S'), before);
   // The warning clears when the user runs the suggested commands, or when the policy becomes
   // ACCEPT.

@@ -180,7 +180,7 @@ e2e(
       WeaveProblem: async () => {
         // Hairpin mode would reflect frames back to other hosts, so the router warns about it.
         lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave hairpin on']);
-        await fires('WeaveProblem', at(h1), ',code="hairpin-mode"');
+        await fires('WeaveProblem', at(h1), ',code="bridge-misconfigured"');
       },
       WeaveAddressInUseTwice: async () => {
         // The hosts were started separately, and allocated the same address.

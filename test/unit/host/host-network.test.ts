@@ -111,6 +111,35 @@ test('the DNS redirect is given up only if the kernel refuses it', async (t) => 
   assert.match(problemLines(health).join(), /rejected the rule that redirects port 53/);
 });
 
+test('the DNS redirect is tried again after the kernel has refused it', async (t) => {
+  if (!requireNetns(t)) return;
+  const { real, deps, health, network } = createHost(t);
+  await network.setUp();
+  deps.nft.apply = (netns, script) =>
+    real.nft.apply(netns, script.replaceAll(/dnat to :\d+/g, 'jump missing'));
+  await network.setDnsRedirect({ addresses: ['10.2.1.100'], port: 5353, clientPort: 53 });
+  assert.match(problemLines(health).join(), /redirects port 53/);
+  deps.nft.apply = real.nft.apply;
+  t.mock.method(real.env.clock, 'nowMs', () => performance.now() + 60_000);
+  await network.reconcile();
+  assert.deepEqual(problemLines(health), []);
+  assert.ok(real.nft.listChains(real.netns.host).some(({ name }) => name === 'names-output'));
+});
+
+test('routing rules that failed to install are retried without a route change', async (t) => {
+  if (!requireNetns(t)) return;
+  const { netns, deps, health, network } = createHost(t);
+  await network.setUp();
+  await network.expose(EXPOSED, { masquerade: false });
+  netns.ip('route', 'add', 'default', 'via', '10.2.1.1');
+  t.mock.method(deps.ip, 'syncUnderlayRoutes', () => assert.fail('busy'), { times: 1 });
+  network.routes.setPeerPorts([443]);
+  assert.match(problemLines(health).join(), /failed to install routing rules/);
+  await network.reconcile();
+  assert.match(netns.ip('rule'), /dport 443 /);
+  assert.doesNotMatch(problemLines(health).join(), /failed to install routing rules/);
+});
+
 test('tables that are started again while they are stopping are still watched', async (t) => {
   if (!requireNetns(t)) return;
   const { deps, network } = createHost(t);

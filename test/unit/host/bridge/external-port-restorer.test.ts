@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.js';
 import type { HostDeps } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
-import type { Problem } from '../../../../lib/core/problem.js';
+import { testEnv } from '../../../support/env.js';
 import { memoryHostStore } from '../../../support/fakes/host-store.js';
 
 const link = (name: string, index: number, master: string | null = null) =>
@@ -19,8 +19,8 @@ const link = (name: string, index: number, master: string | null = null) =>
     addresses: [],
   }) as unknown as LinkState;
 
-test('a port that cannot be reattached is a fault until a later attempt succeeds', () => {
-  let problems: readonly Problem[] = [];
+test('a port that cannot be reattached is reported until a later attempt succeeds', () => {
+  const env = testEnv();
   let isBusy = true;
   const changes: unknown[] = [];
   const deps = {
@@ -31,28 +31,21 @@ test('a port that cannot be reattached is a fault until a later attempt succeeds
         changes.push(...batch);
       },
     },
-    env: {
-      log: { warn: () => undefined },
-      health: {
-        set(_check: string, found: readonly Problem[]) {
-          problems = found;
-        },
-      },
-    },
+    env,
   } as unknown as HostDeps;
   const store = memoryHostStore(null);
   const restorer = new ExternalPortRestorer(store, deps);
   restorer.repair(link('weave', 2), [link('tap1', 5, 'weave')]);
-  assert.equal(problems.length, 0);
+  assert.equal(env.health.list().length, 0);
 
   const repair = () => restorer.repair(link('weave', 9), [link('tap1', 5)]);
   for (let attempt = 0; attempt < 2; attempt++) {
     assert.equal(repair(), false);
     assert.deepEqual(
-      problems.map(({ code, severity, subject }) => [code, severity, subject]),
-      [['bridge-port-detached', 'fault', 'bridge/tap1']],
+      env.health.list().map(({ code, severity, subject }) => [code, severity, subject]),
+      [['operation-failed', 'warning', 'bridge/tap1']],
     );
-    assert.match(problems[0]?.message ?? '', /device is busy/);
+    assert.match(env.health.list()[0]?.message ?? '', /device is busy/);
   }
 
   isBusy = false;
@@ -60,5 +53,5 @@ test('a port that cannot be reattached is a fault until a later attempt succeeds
   assert.deepEqual(changes, [
     { setLink: 'tap1', master: 'weave', hairpin: false, isIsolated: true },
   ]);
-  assert.deepEqual(problems, []);
+  assert.deepEqual(env.health.list(), []);
 });

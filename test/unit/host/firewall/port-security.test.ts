@@ -121,7 +121,7 @@ test('a pod that stays isolated for too long raises a warning that suggests weav
   await security.reconcile(BOTH);
   assert.match(
     problemLines(fixture.health).join(),
-    /^2 pods .* isolated .*"weave status npc" for details/,
+    /^2 pods .* isolated .*'weave status npc' for details/,
   );
   security.openPorts((security.ports() ?? []).slice(0, 1));
   await security.reconcile(BOTH);
@@ -163,7 +163,7 @@ for (const [version, error] of [
   });
 }
 
-test('a pod added while nftables updates are failing gets its rules once updates succeed again', async (t) => {
+test('a pod cannot start without isolation while nftables updates are failing', async (t) => {
   const fixture = createFixture(t);
   if (fixture === null) return;
   let isRefusing = false;
@@ -175,16 +175,21 @@ test('a pod added while nftables updates are failing gets its rules once updates
   });
   isRefusing = true;
   await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
-  await security.add(FIRST);
+  await assert.rejects(security.add(FIRST), /out of memory/);
   assert.equal(security.report().State, 'failed');
+  assert.deepEqual(
+    fixture.health.list().map(({ code }) => code),
+    ['protection-failed'],
+  );
   isRefusing = false;
   const notifications: unknown[] = [];
   security.onPortsChanged = () => void notifications.push(security.ports());
-  await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
+  await security.add(FIRST);
+  assert.deepEqual(fixture.health.list(), []);
   assert.match(await fixture.table(), new RegExp(`"${FIRST.name}"`));
   assert.deepEqual(
     notifications,
-    [[{ ...FIRST, isClosed: false }]],
+    [[{ ...FIRST, isClosed: true }]],
     'the policy listener is notified of the port',
   );
 });

@@ -16,6 +16,14 @@ const EMPTY: KernelTableUsage = {
   maxConnections: 1000,
 };
 
+function createCheck() {
+  const monitor = new KernelTableMonitor();
+  return (usage: KernelTableUsage) => {
+    monitor.check(usage);
+    return monitor.problems();
+  };
+}
+
 test('neighbour table overflows are summed across all CPUs', () => {
   // Output from Linux 6.1, with some columns omitted.
   const text =
@@ -25,25 +33,25 @@ test('neighbour table overflows are summed across all CPUs', () => {
 });
 
 test('a recent overflow of a kernel table raises a warning that names the sysctl to increase', () => {
-  const tables = new KernelTableMonitor();
+  const check = createCheck();
   // Overflows from before the router started are ignored, because they may be old.
-  assert.deepEqual(tables.check(EMPTY), []);
-  assert.deepEqual(tables.check(EMPTY), []);
-  const [neighbours] = tables.check({ ...EMPTY, neighbourOverflows: 8 }).map(formatProblem);
+  assert.deepEqual(check(EMPTY), []);
+  assert.deepEqual(check(EMPTY), []);
+  const [neighbours] = check({ ...EMPTY, neighbourOverflows: 8 }).map(formatProblem);
   assert.match(neighbours ?? '', /neighbour table is full.*gc_thresh3 \(now 1024\)/);
-  const [, connections] = tables
-    .check({ ...EMPTY, neighbourOverflows: 8, connections: 990 })
-    .map(formatProblem);
+  const [, connections] = check({ ...EMPTY, neighbourOverflows: 8, connections: 990 }).map(
+    formatProblem,
+  );
   assert.match(connections ?? '', /conntrack table is full.*nf_conntrack_max \(now 1000\)/);
-  const later = Array.from({ length: 60 }, () => tables.check({ ...EMPTY, neighbourOverflows: 8 }));
+  const later = Array.from({ length: 60 }, () => check({ ...EMPTY, neighbourOverflows: 8 }));
   assert.deepEqual([later[57]?.length, later[59]], [2, []]);
 });
 
 test('no warning about kernel table overflows is raised if the kernel statistics are unavailable', () => {
-  const tables = new KernelTableMonitor();
+  const check = createCheck();
   const nothing = { neighbourOverflows: null, maxNeighbours: null };
   for (let i = 0; i < 3; i++) {
-    assert.deepEqual(tables.check({ ...nothing, connections: null, maxConnections: null }), []);
-    assert.deepEqual(tables.check({ ...nothing, connections: 10, maxConnections: 0 }), []);
+    assert.deepEqual(check({ ...nothing, connections: null, maxConnections: null }), []);
+    assert.deepEqual(check({ ...nothing, connections: 10, maxConnections: 0 }), []);
   }
 });

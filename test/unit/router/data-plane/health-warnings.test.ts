@@ -3,17 +3,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
-import { updateDataPlaneWarnings } from '../../../../router/data-plane/health-warnings.js';
-import { newHealth } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
 
 test('the router warns about an offload that failed but not about one that was disabled', () => {
   const offloads = new OffloadStateTracker(['udp-segment']);
   offloads.markFailed('tap-join', 'a joined frame arrived changed');
-  const board = newHealth();
   const dataPlane = { offloads: offloads.status(), contestedMacs: [] };
-  updateDataPlaneWarnings(board, dataPlane, { peers: [] });
-  assert.deepEqual(problemLines(board), [
-    'the data plane is running without tap-join: a joined frame arrived changed',
-  ]);
+  const problems = findDataPlaneProblems(dataPlane, { peers: [] });
+  assert.deepEqual(
+    problems.map(({ message }) => message),
+    ['the data plane is running without tap-join: a joined frame arrived changed'],
+  );
 });

@@ -6,10 +6,11 @@ import type { LinkStatus } from '../../../../fastdp/status.js';
 import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { createWarning, fixByCommand } from '../../../../lib/core/problem.js';
+import { fixByCommand } from '../../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
 import { stringifyReportJson } from '../../../../lib/core/report-json.js';
 import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
-import { updateDataPlaneWarnings } from '../../../../router/data-plane/health-warnings.js';
+import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
 import { buildReport } from '../../../../router/report/build-report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
@@ -75,7 +76,7 @@ test('warns about a duplicate MAC address and names both hosts', () => {
     { mac: parseMac('02:00:00:00:00:07'), peers: [HOST1_PEER, HOST2_PEER] as const },
   ];
   const tracker = newHealth();
-  updateDataPlaneWarnings(tracker, { contestedMacs, offloads: [] }, mesh());
+  tracker.watch(() => findDataPlaneProblems({ contestedMacs, offloads: [] }, mesh()));
   assert.match(
     problemLines(tracker).join(),
     /^duplicate MAC address 02:00:00:00:00:07 on 82:\S+ and 82:\S+\(host2\): either two /,
@@ -187,9 +188,9 @@ test('the report matches output captured from Weave Net 2 byte for byte', () => 
 });
 
 test('the router metrics count problems by code', async () => {
-  const problems = ['a', 'b'].map((subject) => createWarning('example', subject, subject, 'wait'));
+  const problems = ['a', 'b'].map((subject) => OPERATION_FAILED.create(subject, subject, 'wait'));
   const text = await renderSampleMetrics({ problems });
-  assert.match(text, /^weave_problems\{code="example",severity="warning"\} 2$/m);
+  assert.match(text, /^weave_problems\{code="operation-failed",severity="warning"\} 2$/m);
 });
 
 test('the router metrics include all those that Weave Net 2 exported', async () => {
@@ -257,7 +258,7 @@ test('control characters in peer nicknames are escaped in weave status and weave
   const report = buildReport(
     sampleReportInput({
       mesh: status,
-      problems: [createWarning('evil', evil, evil, fixByCommand(evil))],
+      problems: [OPERATION_FAILED.create(evil, evil, fixByCommand(evil))],
     }),
   );
   const pages = [...statusViewRenderers.values()].map((render) => render(report) ?? '');

@@ -4,7 +4,7 @@ import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { createWarning } from '../../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.js';
 import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
 import { registerPeerMetrics } from '../../../../router/peers/metrics.js';
@@ -76,7 +76,7 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
     targets: ['198.51.100.12'],
     trustedSubnets: [],
     counters: { 'handshake-accepted': 2, 'gossip-sent': 7 },
-    warnings: [createWarning('peer-name-shared', 'membership', 'two hosts share a name')],
+    warnings: [OPERATION_FAILED.create('membership', 'two hosts share a name')],
     ...changed,
   };
 }

@@ -21,22 +21,27 @@ const SERVICE: InstallationFacts = {
   isReplacing: false,
   unit: unit('enabled'),
   isService: true,
+  hasUnit: true,
   isPackaged: true,
   checkSettings: () => ({ errors: null, hasUnsavedSettings: false }),
 };
-const CLONE = { isService: false, isPackaged: false };
+const CLONE = { isService: false, hasUnit: false, isPackaged: false };
 const NEWER = { installedVersion: '3.0.1' };
 const UNSAVED = { checkSettings: () => ({ errors: null, hasUnsavedSettings: true }) };
 
 const CASES: Readonly<Record<string, readonly [Partial<InstallationFacts>, string]>> = {
   'an enabled service': [{}, ''],
   'a container': [{ ...CLONE, unit: null }, ''],
-  'a clone without a package': [{ ...CLONE, unit: unit('missing') }, ''],
+  'a clone without a package': [{ ...CLONE, unit: unit('missing') }, 'warning not-at-boot: null'],
+  'a packaged router that was started by hand, with the service disabled': [
+    { isService: false, hasUnit: false, unit: unit('disabled') },
+    'warning not-at-boot: null',
+  ],
   "a router that Weave Net 2's unit starts": [{ ...CLONE, unit: unit('foreign') }, ''],
   "a router in the user's own unit": [{ isService: false, unit: unit('disabled') }, ''],
   'an upgrade in progress': [{ ...NEWER, isReplacing: true }, ''],
   'a package that is being unpacked': [{ installedVersion: null }, ''],
-  'a failed upgrade': [NEWER, 'fault version-differs: systemctl reload weave'],
+  'a failed upgrade': [NEWER, 'fault upgrade-failed: systemctl reload weave'],
   'a rebuilt clone': [
     { ...CLONE, ...NEWER, unit: null },
     'warning version-differs: weave launch --take-over',
@@ -56,7 +61,7 @@ const CASES: Readonly<Record<string, readonly [Partial<InstallationFacts>, strin
   ],
   'invalid settings': [
     { checkSettings: () => ({ errors: 'bad', hasUnsavedSettings: false }) },
-    'warning config-invalid: null',
+    'fault config-invalid: null',
   ],
 };
 
@@ -67,6 +72,21 @@ for (const [name, [facts, expected]] of Object.entries(CASES)) {
     assert.equal([...found, ...(report.IsAdoptable ? ['adoptable'] : [])].join(', '), expected);
   });
 }
+
+test('a router that no unit will start at boot always has a warning that says so', () => {
+  for (const state of ['missing', 'masked', 'disabled'] as const) {
+    for (const facts of [{}, CLONE, { ...CLONE, isPackaged: true }]) {
+      if (state === 'missing' && !('isService' in facts)) continue;
+      const { problems } = assessInstallation({ ...SERVICE, ...facts, unit: unit(state) });
+      const found = problems.filter(({ message }) => message.includes('will not start at boot'));
+      assert.deepEqual(
+        found.map(({ severity }) => severity),
+        ['warning'],
+        state,
+      );
+    }
+  }
+});
 
 test("the state of the unit is read from systemd's directories", (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-unit-'));

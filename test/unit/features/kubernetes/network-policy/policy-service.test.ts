@@ -168,17 +168,3 @@ test('disabling policies deletes only the tables that exist, because the kernel 
   assert.deepEqual(await deletedTables(1), ['inet']);
   assert.deepEqual(await deletedTables(1, 7), ['inet', 'bridge']);
 });
-
-test('the warnings about the drop log and conntrack end when enforcement ends', () => {
-  const env = testEnv();
-  const deps = { env, onPacket: () => {}, onLost: () => {} };
-  // Only one socket can read a group, so at least the second reader fails.
-  const readers = [1, 2].map(() => new DroppedPacketReader(60_086, 160, deps));
-  for (const reader of readers) reader.poll();
-  const flusher = new ConntrackFlusher(env);
-  flusher.flush(null as unknown as Set<Ip>);
-  const codes = env.health.list().map(({ code }) => code);
-  for (const part of [...readers, flusher]) part.close();
-  assert.deepEqual(codes, ['drop-log-failed', 'conntrack-flush-failed']);
-  assert.deepEqual(env.health.list(), []);
-});

@@ -1,0 +1,25 @@
+/** The kinds of problems with this host's bridge, firewall, routes and kernel. */
+import { defineWarning } from '../lib/core/problem.js';
+
+export const BRIDGE_MISCONFIGURED = defineWarning('bridge-misconfigured', {
+  meaning:
+    'Another program has set a port down, enabled hairpin mode or lowered the MTU of the bridge. The router does not undo that.',
+  advice: "if the change was not intended, find it with 'ip -d link' and undo it",
+});
+
+export const FIREWALL_LOCKED = defineWarning('firewall-locked', {
+  meaning: 'Another firewall drops workload traffic, and the router cannot change its rules.',
+  advice: "run 'weave doctor' to see which traffic is dropped, and allow it in that firewall",
+});
+
+export const KERNEL_TABLE_FULL = defineWarning('kernel-table-full', {
+  meaning: "The kernel's neighbour or conntrack table was full in the last five minutes.",
+  advice: 'raise the sysctl that limits the size of the table',
+});
+
+export const OVERLAY_SHADOWED = defineWarning('overlay-shadowed', {
+  meaning:
+    'Another route or routing rule covers part of the overlay network, so this host cannot reach workloads in it.',
+  advice:
+    "find the route with 'ip route show table all'; narrow it, or use another range for the overlay",
+});

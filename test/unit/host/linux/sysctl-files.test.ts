@@ -1,0 +1,26 @@
+/** Tests failed sysctl writes, in a directory that stands in for /proc. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { createSysctlFiles } from '../../../../host/linux/sysctl-files.js';
+import { testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
+
+test('a sysctl that cannot be set is reported until a retry succeeds', (t) => {
+  const proc = mkdtempSync(join(tmpdir(), 'weave-proc-'));
+  t.after(() => rmSync(proc, { recursive: true }));
+  const path = join(proc, 'sys/net/arp_notify');
+  mkdirSync(path, { recursive: true });
+  const env = testEnv();
+  const host = { path: null, inode: 1, close: () => {} };
+  const sysctl = createSysctlFiles(proc, host, env);
+  sysctl.writeAll(host, [['net/arp_notify', '1']]);
+  sysctl.retryFailedWrites();
+  assert.match(problemLines(env.health).join(), /^failed to set sysctls \(EISDIR\): arp_notify/);
+  rmSync(path, { recursive: true });
+  writeFileSync(path, '0');
+  sysctl.retryFailedWrites();
+  assert.deepEqual([readFileSync(path, 'utf8'), env.health.list()], ['1', []]);
+});
