@@ -106,7 +106,9 @@ export class PeerHostnameResolver {
   async add(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
     for (const text of texts) this.#unresolved.set(text, null);
     const items = await this.#lookUpAll(texts);
-    this.#scheduleLookup(this.#retryDelayMs);
+    // Never postpone the next lookup, or frequent calls would prevent it.
+    if (this.#timer === null || systemClock.wallMs() + this.#retryDelayMs < this.#retryAtMs)
+      this.#scheduleLookup(this.#retryDelayMs);
     return items;
   }
 

@@ -1,0 +1,30 @@
+/** Host dependencies whose nftables calls a test supplies. They do not touch the kernel. */
+import { createHostDeps } from '../../../host/create-host-deps.js';
+import type { HostDeps, NftTool } from '../../../host/linux/host-deps.js';
+import type { Env } from '../../../lib/core/env.js';
+import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+
+/** Returns a host without links or sysctls, on which each nftables call succeeds by default. */
+export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
+  const real = createHostDeps({ engines: createContainerEngines([]) }, env);
+  const ignore = (): void => {};
+  return {
+    ...real,
+    ip: { ...real.ip, links: () => [], link: () => null, change: ignore },
+    netns: { ...real.netns, loadModule: ignore },
+    sysctl: { read: () => null, writeAll: ignore, retryFailedWrites: ignore },
+    nft: {
+      apply: async () => {},
+      changeElements: ignore,
+      fingerprint: () => '',
+      watch: () => async () => {},
+      listChains: () => [],
+      listElements: () => [],
+      describeRule: async () => ({ chain: '', rule: null }),
+      readRules: () => [],
+      guardMulticast: ignore,
+      removeChain: ignore,
+      ...calls,
+    },
+  };
+}

@@ -1,0 +1,57 @@
+/** Tests what a failed read of the nftables tables does to the feature that owns them. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import {
+  type PolicyHostServices,
+  PolicyService,
+} from '../../../../features/kubernetes/network-policy/policy-service.js';
+import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { testEnv } from '../../../support/env.js';
+import { withFakeNftables } from '../../../support/fakes/nftables.js';
+import { MESH_WITHOUT_PEERS } from '../../../support/policies/model/clusters.js';
+import { problemLines } from '../../../support/problems.js';
+
+test('a node stays ready when a read of its policy rules fails, and the next read clears the warning', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
+  const env = testEnv({ clock: { nowMs: () => Date.now(), wallMs: () => Date.now() } });
+  const advance = async (ms: number): Promise<void> => {
+    t.mock.timers.tick(ms);
+    await nextTurn();
+  };
+  let failures = 0;
+  const fingerprint = (): string => {
+    if (failures-- > 0) throw new Error('no buffer space');
+    return 'unchanged';
+  };
+  const hostDeps = withFakeNftables(env, { fingerprint });
+  const service = new PolicyService(
+    {
+      version: '',
+      nodeName: 'a',
+      bridge: 'weave',
+      meshPort: 6783,
+      dnsPort: null,
+      allowMulticast: false,
+      isSecondNetwork: false,
+      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    },
+    { env, mesh: MESH_WITHOUT_PEERS },
+  );
+  const network = { nftTables: new NftTableManager(hostDeps), portSecurity: { ports: () => [] } };
+  await service.start({ network, hostDeps } as unknown as PolicyHostServices, {
+    client: { server: '', requestJson: async () => null },
+    isSynced: () => true,
+  });
+  t.after(() => service.stop());
+  await advance(10);
+  assert.equal(service.fault(), null);
+
+  failures = 1;
+  await advance(30_000);
+  assert.equal(service.fault(), null);
+  assert.match(problemLines(env.health).join(), /^failed to check .* no buffer space[^,]*, see/);
+  await advance(1000);
+  assert.deepEqual([service.fault(), problemLines(env.health)], [null, []]);
+});
