@@ -265,6 +265,7 @@ export class RouterInstance {
     const identities = names && {
       names,
       workloads: workloads.workloads.registry,
+      containers: workloads.containers,
       containerEvents: workloads.workloads,
       vms,
       nickname,

@@ -9,11 +9,6 @@ import {
 } from '../../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
-import {
-  explainMissingName,
-  explainUnmatchedRules,
-  listAbsentHosts,
-} from '../../lib/health/absent-hosts.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
 import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
@@ -139,24 +134,20 @@ export const allow = defineChangeCommand({
       );
     }
     const reply = await router.call(AllowRuleEndpoints.change, request);
-    const { added, removed, target, rules, unknown, deniedConnections } = reply;
+    const { added, removed, target, rules, unmatched, deniedConnections } = reply;
     const changed = added.length + removed.length > 0;
     const report = await fetchReportAfterChange({ ...reply, changed }, context);
-    const { isExternal, untrustedTarget: untrusted } = reply;
-    const outside =
-      listAbsentHosts(report).length === 0
-        ? `${target} is outside the overlay and its routes, so these rules do not protect it:`
-        : `No reachable host has ${target}, so these rules protect it only if it is on an unreachable host:`;
-    const heading = isExternal ? outside : `${target} ${changed ? 'now' : 'already'} accepts only:`;
+    const outside = unmatched.find(
+      ({ Cause, Endpoint }) => Cause === 'unseen' && Endpoint.includes('/'),
+    );
+    const heading = outside
+      ? `${outside.Reason}, so these rules do not protect it:`
+      : `${target} ${changed ? 'now' : 'already'} accepts only:`;
     const lines = [
       rules.length === 0 ? `${target} has no rules${changed ? ' now' : ''}.` : heading,
       ...indented(rules),
-      ...(isExternal && rules.length > 0 ? [NO_EGRESS_RULES] : []),
-      ...(untrusted && rules.length > 0
-        ? [`Warning: these rules protect nothing, because ${untrusted.reason}; ${untrusted.fix}`]
-        : []),
-      ...formatUnknownNames(isNew ? unknown : [], report),
-      ...(isNew && reply.advice !== null ? [`  -> ${reply.advice}`] : []),
+      ...(outside && rules.length > 0 ? [NO_EGRESS_RULES] : []),
+      ...formatUnmatchedEnds(isNew ? unmatched.filter((end) => end !== outside) : []),
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
     ];
@@ -186,10 +177,10 @@ const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] =
 
 const MATCH_NOTHING = 'Rules that currently match nothing:';
 const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['Cause'], string>> = {
-  missing: MATCH_NOTHING,
+  unseen: MATCH_NOTHING,
   untrusted: MATCH_NOTHING,
+  stopped: 'Rules that refer to a stopped workload:',
   unreachable: 'Rules that refer to an unreachable host:',
-  unchecked: 'Rules that could not be checked:',
 };
 
 const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] =>
@@ -202,17 +193,19 @@ const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] =>
     return lines.length === 0 ? [] : [heading, ...indented(lines)];
   });
 
-/** Lists the names in a new rule that match nothing, grouped by the cause. */
-function formatUnknownNames(names: readonly string[], report: RouterStatusReport): string[] {
-  const absent = listAbsentHosts(report);
-  const having = (cause: UnmatchedRule['Cause']): string[] =>
-    names.filter(
-      (name) => (explainMissingName(name, absent, report)?.Cause ?? 'missing') === cause,
-    );
+/** Describes the ends of a new rule that match nothing. */
+function formatUnmatchedEnds(ends: readonly UnmatchedRule[]): string[] {
+  const unseen = ends.filter(({ Cause }) => Cause === 'unseen');
+  const names = new Set(unseen.map(({ Endpoint }) => Endpoint));
   return [
-    ...listed('Names that do not match any workload or host yet', having('missing')),
-    ...listed('Names on unreachable hosts', having('unreachable')),
-    ...listed('Names that could not be checked', having('unchecked')),
+    ...ends.flatMap(({ Cause, Reason, Fix }) => {
+      if (Cause === 'unseen') return [];
+      return Fix
+        ? `Warning: these rules protect nothing, because ${Reason}; ${Fix}`
+        : `Note: ${Reason}.`;
+    }),
+    ...listed('Names that do not match any workload or host yet', [...names]),
+    ...(unseen[0]?.Fix ? [`  -> ${unseen[0].Fix}`] : []),
   ];
 }
 
@@ -226,13 +219,12 @@ async function checkRuleFile(
   const isEqual = difference.length === 0;
   const lines = isEqual ? [`The rules match the file (${countRules(reply.count)}).`] : difference;
   const report = await context.router.report();
-  const unmatched = explainUnmatchedRules(reply.unmatched, report);
   if (!isEqual) setExitCode(EXIT_CODES.failed);
   return {
     changed: false,
     text: joinLines(lines),
-    fields: { ...describeRules(report), ...reply, unmatched },
-    notes: [...formatUnmatched(unmatched), ...enforcementGaps(report)],
+    fields: { ...describeRules(report), ...reply },
+    notes: [...formatUnmatched(reply.unmatched), ...enforcementGaps(report)],
   };
 }
 
@@ -254,15 +246,14 @@ async function applyRuleFile(
   const difference = formatDifference(reply);
   const changed = difference.length > 0;
   const report = await fetchReportAfterChange({ ...reply, changed }, context);
-  const unmatched = explainUnmatchedRules(reply.unmatched, report);
   const lines = [
     ...difference,
     `The rules ${changed ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
-    ...formatUnmatched(unmatched),
+    ...formatUnmatched(reply.unmatched),
     ...listed('Existing connections that are now denied', reply.deniedConnections),
     ...enforcementGaps(report),
   ];
-  const fields = { ...describeRules(report), ...reply, unmatched };
+  const fields = { ...describeRules(report), ...reply };
   return { changed, text: joinLines(lines), fields };
 }
 

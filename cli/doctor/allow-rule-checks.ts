@@ -3,50 +3,26 @@
 import {
   formatDeniedTraffic,
   type RuleTargetProbeResult,
-  type UnmatchedRule,
 } from '../../lib/api/allow-and-route-endpoints.js';
 import { joinLabels } from '../../lib/api/host-labels.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import {
-  createFault,
-  createPassedCheck,
-  createSkippedCheck,
-  type Problem,
-} from '../../lib/core/problem.js';
+import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.js';
+import { RULE_BYPASSED } from '../../lib/health/rules/problems.js';
 import type { DoctorDataSources } from './data-sources.js';
 
 /** Maximum number of entries of one kind. `weave allow` prints the full lists. */
 const MAX_SHOWN = 5;
 
-const explain = ({ Reason, Fix }: UnmatchedRule): string =>
-  Fix === undefined ? Reason : `${Reason}; ${Fix}`;
-
-/** Lists the rules that are idle or could not be checked, and the denied traffic. */
+/** Lists the rules that are idle without being a problem, and the denied traffic. */
 export function describeRules(report: RouterStatusReport): Problem[] {
   const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
-  const unchecked = unmatched
-    .filter(({ Side, Cause }) => Side === 'target' && Cause === 'unchecked')
-    .slice(0, MAX_SHOWN)
-    .map((rule) =>
-      createSkippedCheck(
-        `rules/${rule.Rule}`,
-        `the rule ${rule.Rule} could not be checked, because ${explain(rule)}`,
-      ),
-    );
-  const notes = [
-    ...unmatched
-      .filter(({ Cause }) => Cause === 'unreachable')
-      .slice(0, MAX_SHOWN)
-      .map(({ Rule, Reason }) => `the rule ${Rule} is idle: ${Reason}`),
-    ...unmatched
-      .filter(
-        ({ Side, Cause }) => Side === 'source' && Cause !== 'unreachable' && Cause !== 'unchecked',
-      )
-      .slice(0, MAX_SHOWN)
-      .map((rule) => `the rule ${rule.Rule} allows nothing, because ${explain(rule)}`),
-    ...denied.slice(0, MAX_SHOWN).map((traffic) => `denied ${formatDeniedTraffic(traffic)}`),
-  ];
-  return [...unchecked, ...notes.map((text) => createPassedCheck('rules', text))];
+  const idle = unmatched
+    .filter(({ Side, Cause }) => Side === 'source' || ['stopped', 'unreachable'].includes(Cause))
+    .map(({ Rule, Reason, Fix }) => `the rule ${Rule} is idle: ${Reason}${Fix ? `; ${Fix}` : ''}`);
+  const flows = denied.map((traffic) => `denied ${formatDeniedTraffic(traffic)}`);
+  return [idle, flows]
+    .flatMap((notes) => notes.slice(0, MAX_SHOWN))
+    .map((text) => createPassedCheck('rules', text));
 }
 
 /**
@@ -69,11 +45,9 @@ export async function checkRuleTargets(
     return [createPassedCheck('rules', text)];
   }
   const faults = accepted.map(({ target, from, to, port }) =>
-    createFault(
-      'rule-bypassed',
+    RULE_BYPASSED.create(
       `rules/${target} ${to}`,
       `${target} (${to}) accepts tcp/${port} from ${from}, although no rule allows it; the cause is unknown`,
-      "look for errors in 'weave status', and for tables of other programs in 'nft list ruleset'",
     ),
   );
   const text = `not checked: could not determine whether the kernel dropped the test packets sent to ${listTargets(unknown)}`;

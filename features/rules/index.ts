@@ -40,7 +40,10 @@ export interface AllowRulesConfig {
   readonly kubernetes: object | null;
 }
 
-export interface AllowRulesDeps extends RuleEnforcementDeps, KnownTargetsDeps, EnforcementNetwork {
+export interface AllowRulesDeps
+  extends RuleEnforcementDeps,
+    Omit<KnownTargetsDeps, 'authority'>,
+    EnforcementNetwork {
   /** The network's certificate authority, or null if the network has no password. */
   readonly authority: PolicyAuthority | null;
   /** Returns whether a host is an approved gateway for the LAN that contains an address. */
@@ -102,13 +105,13 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
       onChange: () => enforcement.rebuild(),
     });
   }
+  env.health.watch(() => enforcement.names.problems);
   authority.members.subscribe(() => enforcement.rebuild());
   source.check();
   enforcement.rebuild();
   env.scheduler.every(CHECK_INTERVAL_MS, 'rules', async () => {
     source.check();
-    await enforcement.check();
-    faults.update();
+    await enforcement.check().finally(() => faults.update());
   });
 
   return {

@@ -10,14 +10,12 @@ import type {
 import { RequestError } from '../../lib/core/errors.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import { listIncomingTcpConnections } from './incoming-tcp-connections.js';
 import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
 import {
   type AllowRule,
   formatAllowRule,
   formatCanonicalRule,
-  isNamedEndpoint,
   MAX_RULES,
   parseAndSortRules,
   parseRule,
@@ -29,11 +27,15 @@ import { createRuleFault } from './rule-faults.js';
 import { formatRuleFile, formatRuleFileLine, parseRuleFile } from './rule-file.js';
 import type { RuleChange, RuleSource } from './rule-source.js';
 import type { AllowRulesState } from './state.js';
-import { assertTargetInOverlay, findUnmatchedRules, isTargetMatched } from './unmatched-rules.js';
+import {
+  assertTargetInOverlay,
+  findUnmatchedEnds,
+  findUnmatchedRules,
+  isTargetMatched,
+} from './unmatched-rules.js';
 
 export interface RuleCommandsDeps extends KnownTargetsDeps {
   readonly store: Pick<StoredState<AllowRulesState>, 'flush' | 'saveError'>;
-  readonly authority: PolicyAuthority;
   readonly source: RuleSource;
   readonly faults: Pick<RuleFaultExchange, 'update'>;
   readonly identities: LocalIdentitySources;
@@ -77,25 +79,12 @@ export class RuleCommands {
     if (!isDryRun) await this.#commit(changes);
     const evaluator = this.#createEvaluator();
     const known = createKnownTargets(this.#deps, identities);
-    const isMatched = isTargetMatched(rule.to, evaluator, known);
-    const untrusted = isMatched
-      ? null
-      : this.#deps.enforcement.names.explainUntrustedTarget(rule.to, evaluator);
-    const unknown = [
-      ...(evaluator.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
-      ...(isMatched || untrusted !== null ? [] : [rule.to]),
-    ];
     return {
       ...effect,
       ...this.#describeChanges(changes),
       target: rule.to,
       rules: this.#deps.enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
-      unknown: [...new Set(unknown)].filter(isNamedEndpoint),
-      advice: unknown.some(isNamedEndpoint)
-        ? known.adviseProjectRules(rule, unknown, evaluator.rules)
-        : null,
-      untrustedTarget: untrusted && { reason: untrusted.Reason, fix: untrusted.Fix },
-      isExternal: !isMatched && !isNamedEndpoint(rule.to),
+      unmatched: findUnmatchedEnds(rule, evaluator, known, this.#deps.enforcement.names),
     };
   }
 
@@ -158,7 +147,9 @@ export class RuleCommands {
     const evaluator = this.#createEvaluator();
     const known = createKnownTargets(this.#deps, identities);
     const isKnown = (to: string): boolean =>
-      evaluator.targets.includes(to) || isTargetMatched(to, evaluator, known);
+      evaluator.targets.includes(to) ||
+      isTargetMatched(to, evaluator, known) ||
+      known.findLastHost(to) !== null;
     return (from, to) => {
       const rule = parseRule(from, to, domain);
       assertTargetInOverlay(rule, to, domain, isKnown);
@@ -221,10 +212,18 @@ export class RuleCommands {
         labels: [],
       }),
     );
-    const others = listHostEntries(identities)
-      .filter(({ origin }) => origin !== table.localPeer)
-      .filter(({ data }) => isNarrowed({ addresses: [data as Ip], labels: [] }))
-      .map(({ data }) => ({ name: after.displayName(data as Ip), isThisHost: false }));
+    // An absent host has no DNS entries, but will apply the rules for its name when it returns.
+    const addresses = new Map(
+      listHostEntries(identities).map(({ origin, data }) => [origin, [data as Ip]]),
+    );
+    const others = [...new Set(authority.members.list().map(({ name }) => name))]
+      .filter((peer) => peer !== table.localPeer)
+      .filter((peer) =>
+        isNarrowed({ addresses: addresses.get(peer) ?? [], labels: [authority.nicknameOf(peer)] }),
+      )
+      .map(authority.nicknameOf)
+      .sort()
+      .map((name) => ({ name, isThisHost: false }));
     const thisHost = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
       isSigned: authority.members.isAdmin,

@@ -72,7 +72,6 @@ export class RuleEnforcement {
     this.#deps = deps;
     this.names = new RuleNameTracker({
       store: deps.store,
-      health: deps.env.health,
       ipv6Mapping: () => deps.hostDeps.ipv6Mapping,
     });
   }

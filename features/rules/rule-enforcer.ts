@@ -24,6 +24,7 @@ import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
+import type { ContainerDirectory } from '../../workloads/containers/container-directory.js';
 import type { NameService } from '../../workloads/names/name-service.js';
 import { listBridgePortNames } from '../../workloads/registry/bridge-port-names.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
@@ -75,6 +76,7 @@ export interface LocalIdentitySources {
   readonly names: DnsNameLookup &
     Pick<NameService, 'table' | 'onNamed' | 'onRemove' | 'pinnedVmLabel'>;
   readonly workloads: WorkloadRegistryRunner['registry'];
+  readonly containers: Pick<ContainerDirectory, 'list'>;
   readonly containerEvents: Pick<WorkloadRegistryRunner, 'subscribe'>;
   readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;

@@ -5,7 +5,9 @@
 import * as z from 'zod';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { isSafeWord } from '../../lib/core/untrusted-text.js';
+import { RULE_NAME_IGNORED, RULE_NAME_KEPT } from './problems.js';
 import {
   formerNameSchema,
   ruleNameSchema,
@@ -58,26 +60,50 @@ export function decodeRuleNameNotices(content: Uint8Array): RuleNameNotice[] {
   }
 }
 
-export function formatRuleNameWarning(warning: RuleNameWarning, domain: string): string {
+/** Describes a warning. Its advice never removes a rule, which may protect other targets too. */
+export function describeRuleNameWarning(warning: RuleNameWarning, domain: string): Problem {
   const { name, address } = warning;
-  const advise = (lead: string, verb: 'add' | 'remove', place: string): string =>
-    address === undefined
-      ? ''
-      : `${lead} run '${formatDnsCommand(verb, { name, data: address }, domain)}' on ${place}`;
+  const subject = `rules/${name} ${address ?? ''}`.trim();
+  const advise = (goal: string, verb: 'add' | 'remove', place = 'its host'): string | undefined =>
+    address &&
+    `${goal}, run '${formatDnsCommand(verb, { name, data: address }, domain)}' on ${place}`;
+  const kept = (text: string, fix?: string) => RULE_NAME_KEPT.create(subject, text, fix);
+  const ignored = (text: string, place?: string) =>
+    RULE_NAME_IGNORED.create(subject, text, advise('if you intended that name', 'add', place));
   switch (warning.code) {
     case 'former-host':
-      return `the host ${warning.holder} is still protected under its former name ${name}; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
+      return kept(
+        `the host ${warning.holder} is still protected under its former name ${name}`,
+        advise('once its new name has the rules that it needs', 'remove'),
+      );
     case 'former-workload':
-      return `the workload ${warning.holder} is still protected under its former name ${name}; to give it that name again, run 'weave dns-add ${warning.holder} -h ${name}.${domain.slice(0, -1)}' on its host; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
+      return kept(
+        `the workload ${warning.holder} is still protected under its former name ${name}`,
+        `to give it that name again, run 'weave dns-add ${warning.holder} -h ${name}.${domain.slice(0, -1)}' on its host; otherwise, add rules for its new name`,
+      );
     case 'host-renamed':
-      return `a protected host was renamed to ${name}, but the existing rules for ${name} do not apply to it${advise('; to apply them,', 'add', 'that host')}`;
+      return ignored(
+        `a protected host was renamed to ${name}, but the existing rules for ${name} do not apply to it`,
+      );
     case 'outranked':
-      return `the rules for ${name} do not apply to ${address ?? 'a target'}, because other rules protect it and its own host did not give it that name${advise('; if you intended that name,', 'add', 'its host or gateway')}`;
+      return ignored(
+        `the rules for ${name} do not apply to ${address ?? 'a target'}, because other rules protect it and its own host did not give it that name`,
+        'its host or gateway',
+      );
     case 'vm-name-taken':
-      return `the VM ${warning.holder} asked to be named ${name} and is protected by the rules for ${name}, but that name resolves to another machine; if it replaces a stopped VM, run 'weave detach ${name}' on the stopped VM's host, and otherwise change its hostname`;
+      return kept(
+        `the VM ${warning.holder} asked to be named ${name} and is protected by the rules for ${name}, but that name resolves to another machine`,
+        `if it replaces a stopped VM, run 'weave detach ${name}' on the stopped VM's host, and otherwise change its hostname`,
+      );
     case 'vm-name-free':
-      return `the VM ${warning.holder} is protected by the rules for ${name}, but did not get that name because it was taken, and ${name} no longer resolves${advise('; to give it that name,', 'add', "the VM's host")}`;
+      return kept(
+        `the VM ${warning.holder} is protected by the rules for ${name}, but did not get that name because it was taken, and ${name} no longer resolves`,
+        advise('to give it that name', 'add'),
+      );
     case 'vm-renamed':
-      return `the VM ${warning.holder} asked to be named ${warning.requested}, but keeps the name ${name} because rules protect it${advise('; to accept the new name,', 'remove', "the VM's host")}`;
+      return kept(
+        `the VM ${warning.holder} asked to be named ${warning.requested}, but keeps the name ${name} because rules protect it`,
+        advise(`if you renamed it, and ${warning.requested} has the rules that it needs`, 'remove'),
+      );
   }
 }

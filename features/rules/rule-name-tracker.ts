@@ -21,20 +21,20 @@ import {
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
 } from '../../lib/core/container-types.js';
-import type { HealthTracker } from '../../lib/core/health-tracker.js';
 import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import {
-  createWarning,
   formatProblem,
+  identifyProblem,
   type Problem,
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
 import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
-import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
+import { RULE_NAME_KEPT } from './problems.js';
+import { type AllowRule, isNamedEndpoint, parseEndpointCidr, stripDnsDomain } from './rule.js';
 import {
   type DnsNameLookup,
   type DnsRecordTrustPolicy,
@@ -44,7 +44,7 @@ import {
 } from './rule-evaluator.js';
 import {
   decodeRuleNameNotices,
-  formatRuleNameWarning,
+  describeRuleNameWarning,
   NAME_NOTICES_PER_RECORD,
   type RuleNameNotice,
 } from './rule-name-notices.js';
@@ -78,7 +78,6 @@ const UNSAVED_RANK = Number.MAX_SAFE_INTEGER;
 
 export interface RuleNamesDeps {
   readonly store: Pick<StoredState<Pick<AllowRulesState, 'ruleNames'>>, 'state' | 'update'>;
-  readonly health: Pick<HealthTracker, 'set'>;
   readonly ipv6Mapping: () => Ipv4ToIpv6Mapping;
 }
 
@@ -102,7 +101,7 @@ export class RuleNameTracker {
   #network: RuleNamesNetwork | null = null;
   #loadedState: ReturnType<typeof load> | null = null;
   /** The saved DNS records, deletions and warnings published by each remote host, by peer name. */
-  readonly #notices = new Map<PeerName, readonly RuleNameNotice[]>();
+  #notices = new Map<PeerName, readonly RuleNameNotice[]>();
   #publishedRecords: readonly string[] = [];
   #warnings: readonly Problem[] = [];
 
@@ -123,6 +122,16 @@ export class RuleNameTracker {
     return this.#state.local;
   }
 
+  /** The problems with names that the last call to `update` found. */
+  get problems(): readonly Problem[] {
+    return this.#warnings;
+  }
+
+  /** Returns the host on which a rule's source or target was last seen, even before a restart. */
+  lastHostOf(endpoint: string): PeerName | undefined {
+    return this.#state.lastHosts.get(endpoint);
+  }
+
   /**
    * Subscribes to the saved DNS records, deletions and warnings that other hosts publish. Call this
    * before the mesh starts.
@@ -135,6 +144,7 @@ export class RuleNameTracker {
         if (host === network.publishers.self) return;
         if (lists.length === 0) this.#notices.delete(host);
         else this.#notices.set(host, lists.flat().slice(0, MAX_NOTICES));
+        this.#notices = new Map([...this.#notices].sort(([a], [b]) => a - b));
         network.onChange();
       },
     });
@@ -157,37 +167,23 @@ export class RuleNameTracker {
    */
   update(rules: readonly AllowRule[], subjects: LocalNameHolders): void {
     if (this.#network === null) return;
-    const { names, publishers, nicknameOf } = this.#network;
+    const { names, publishers } = this.#network;
     const { local, sources } = this.#state;
     this.#updateRecords(rules, this.#network);
     const evaluator = this.createEvaluator(rules, 'enforce');
     local.update(subjects, { table: names.table, domain: names.domain, evaluator, publishers });
     sources.update(evaluator, names);
+    this.#updateLastHosts(evaluator, publishers);
     const records = this.#state.records.list();
-    const missing = records.filter((record) => this.#findLive(record).length === 0);
-    this.#setWarnings([
-      ...local.warnings.map((warning) =>
-        createWarning(
-          `rule-name-${warning.code}`,
-          `rules/${warning.name} ${warning.address ?? ''}`.trim(),
-          formatRuleNameWarning(warning, names.domain),
-        ),
-      ),
+    this.#warnings = removeDuplicateProblems([
+      ...local.warnings.map((warning) => describeRuleNameWarning(warning, names.domain)),
       ...sources.warnings,
-      ...missing.map((record) =>
-        createWarning(
-          'rule-name-unpublished',
-          `rules/${record.name} ${record.data}`,
-          `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name`,
-          [
-            ...(record.origin === publishers.self
-              ? [`to restore the name, run '${formatDnsCommand('add', record, names.domain)}'`]
-              : []),
-            `to stop applying them, run '${formatDnsCommand('remove', record, names.domain)}' on an admin host`,
-          ].join('; '),
-        ),
-      ),
-    ]);
+      ...records
+        .toSorted((a, b) => a.origin - b.origin)
+        .flatMap((record) => this.#describeIfUnpublished(record) ?? []),
+    ])
+      .sort((a, b) => (identifyProblem(a) < identifyProblem(b) ? -1 : 1))
+      .slice(0, MAX_WARNINGS);
     // A relayed record is not relayed again, because the next host could not tell when it ends.
     const orphans = records.filter(
       (record) =>
@@ -209,7 +205,7 @@ export class RuleNameTracker {
    */
   clear(): void {
     this.#loadedState = load(EMPTY_RULE_NAMES);
-    this.#setWarnings([]);
+    this.#warnings = [];
     this.#publish([]);
     this.#save();
   }
@@ -253,7 +249,7 @@ export class RuleNameTracker {
         .slice(0, MAX_WARNINGS)
         .map(
           (warning) =>
-            `on ${this.#network?.nicknameOf(host)}, ${formatRuleNameWarning(warning, this.#names.domain)}`,
+            `on ${this.#network?.nicknameOf(host)}, ${formatProblem(describeRuleNameWarning(warning, this.#names.domain))}`,
         ),
     );
     return [...this.#warnings.map(formatProblem), ...remote];
@@ -305,9 +301,9 @@ export class RuleNameTracker {
       .filter(([, owner]) => owner !== null && hosts.has(owner))
       .map(
         ([name]) =>
-          `the source name ${name} will stay reserved, so a workload that takes it gets no access; to release it, remove the rules that use it`,
+          `the source name ${name} will stay reserved, so a workload that takes it gets no access until you confirm it with 'weave dns-add'`,
       );
-    return [...new Set(warnings), ...reserved, ...this.#describePinnedVms(hosts)];
+    return [...new Set(warnings.sort()), ...reserved, ...this.#describePinnedVms(hosts)];
   }
 
   /**
@@ -326,7 +322,7 @@ export class RuleNameTracker {
           .slice(0, MAX_WARNINGS)
           .map(
             (warning) =>
-              `a name that may have come from a removed host will stay: on ${nicknameOf(host)}, ${formatRuleNameWarning(warning, names.domain)}`,
+              `a name that may have come from a removed host will stay: on ${nicknameOf(host)}, ${formatProblem(describeRuleNameWarning(warning, names.domain))}`,
           ),
       );
   }
@@ -407,12 +403,17 @@ export class RuleNameTracker {
     if (this.#network === null) return [];
     const { self, gatewaysOf } = this.#network.publishers;
     if (address === null) return [self];
-    const type = address.includes(':') ? 'AAAA' : 'A';
-    const named = [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data: address }))]
-      .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
-      .map(({ origin }) => origin);
+    const named = this.#findOwners(address);
     const owners = named.length > 0 ? named : gatewaysOf(address);
     return owners.length === 0 || owners.includes(self) ? [self] : owners;
+  }
+
+  /** Returns the hosts that have named an address as their own, or as that of a workload or VM. */
+  #findOwners(address: Ip): PeerName[] {
+    const type = address.includes(':') ? 'AAAA' : 'A';
+    return [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data: address }))]
+      .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
+      .map(({ origin }) => origin);
   }
 
   /** Ranks a DNS record that the target's own host does not currently publish. */
@@ -512,9 +513,44 @@ export class RuleNameTracker {
     state.deletions = state.deletions.filter(isUsed);
   }
 
-  #setWarnings(warnings: readonly Problem[]): void {
-    this.#warnings = removeDuplicateProblems(warnings).slice(0, MAX_WARNINGS);
-    this.#deps.health.set('rule names', this.#warnings);
+  #updateLastHosts(evaluator: RuleEvaluator, { gatewaysOf, isRemoved }: PublisherCheck): void {
+    const findHosts = (endpoint: string): readonly PeerName[] => {
+      const address = parseEndpointCidr(endpoint)?.address;
+      if (address !== undefined) return [...this.#findOwners(address), ...gatewaysOf(address)];
+      // A name from `weave dns-add` does not say which host has its address.
+      const entries = isNamedEndpoint(endpoint) ? evaluator.entriesOf(endpoint) : [];
+      return entries.flatMap((entry) => (isStaticEntry(entry) ? [] : entry.origin));
+    };
+    const lastHosts = new Map<string, PeerName>();
+    for (const endpoint of new Set(evaluator.rules.flatMap(({ from, to }) => [from, to]))) {
+      const [host = this.lastHostOf(endpoint)] = findHosts(endpoint);
+      if (host !== undefined && !isRemoved(host)) lastHosts.set(endpoint, host);
+    }
+    this.#state.lastHosts = lastHosts;
+  }
+
+  #describeIfUnpublished(record: SavedRecord): Problem | null {
+    if (this.#network === null || this.#findLive(record).length > 0) return null;
+    const { names, publishers, nicknameOf } = this.#network;
+    const { name, data, origin } = record;
+    const host = nicknameOf(origin);
+    const [add, remove] = (['add', 'remove'] as const).map((verb) =>
+      formatDnsCommand(verb, record, names.domain),
+    );
+    // The absence of a host is no reason to lift the protection.
+    const [cause, fix] = publishers.isAbsent(origin)
+      ? [
+          `${host}, which published that name, is unreachable`,
+          `the name will resolve again when ${host} returns`,
+        ]
+      : [
+          `${host} no longer publishes that name`,
+          origin === publishers.self
+            ? `to restore the name, run '${add}'`
+            : `if ${data} is no longer in use, run '${remove}' on an admin`,
+        ];
+    const text = `the access rules for ${name} still apply to ${data}, although ${cause}`;
+    return RULE_NAME_KEPT.create(`rules/${name} ${data}`, text, fix);
   }
 
   #publish(all: readonly RuleNameNotice[]): void {
@@ -537,12 +573,13 @@ export class RuleNameTracker {
 
   #save(): void {
     const { store } = this.#deps;
-    const { records, deletions, local, sources } = this.#state;
+    const { records, deletions, local, sources, lastHosts } = this.#state;
     const ruleNames = {
       records: [...records.list()],
       deletions,
       ...local.state,
       sourceOwners: sources.state,
+      lastHosts: [...lastHosts],
     };
     if (!isDeepStrictEqual(ruleNames, store.state.ruleNames)) store.update({ ruleNames });
   }
@@ -561,6 +598,7 @@ const load = (saved: RuleNamesState) => ({
   deletions: saved.deletions,
   local: new LocalNameTracker(saved),
   sources: new SourceNameOwners(saved.sourceOwners),
+  lastHosts: new Map(saved.lastHosts),
 });
 
 /**

@@ -6,7 +6,6 @@
 import type { Env } from '../../lib/core/env.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { createWarning } from '../../lib/core/problem.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import {
   EnforcedPolicies,
@@ -14,6 +13,7 @@ import {
   type PolicyAuthority,
   type PolicyFormat,
 } from '../../mesh/members/enforced-policies.js';
+import { RULE_UNSIGNED } from './problems.js';
 import { type AllowRule, formatAllowRule, parseCanonicalRule } from './rule.js';
 import { formatRuleFileLine } from './rule-file.js';
 import type { AllowRulesState } from './state.js';
@@ -71,15 +71,13 @@ export function createRuleSource(deps: RuleSourceDeps): RuleSource {
       onChange();
     },
   });
+  env.health.watch(() => policies.warnings);
   const find = (text: string) => policies.entries.find((entry) => entry.text === text);
   return {
     get hasUnparsableRules() {
       return policies.hasIgnoredEntries;
     },
-    check: () => {
-      policies.update();
-      env.health.set('unsigned rules', policies.warnings);
-    },
+    check: () => policies.update(),
     isNeeded: ({ text, isActive }) => {
       const status = find(text)?.status;
       // Changing a rule requires an admin host, with one exception: a worker may discard an
@@ -133,12 +131,11 @@ const createRuleFormat = (domain: string): PolicyFormat => ({
       status === 'lost'
         ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`
         : `the rule ${shown} is not signed with the current network password, but this host still enforces it`;
-    return createWarning(
-      'rule-unsigned',
-      `rules/${shown}`,
-      problem,
-      `restore it on an admin with 'weave allow ${args}', or discard it here with 'weave allow --remove ${args}'`,
-    );
+    const restore = `restore it on an admin with 'weave allow ${args}'`;
+    // Discarding a rule that is still enforced could open its target.
+    const discard =
+      status === 'lost' ? `, or discard it here with 'weave allow --remove ${args}'` : '';
+    return RULE_UNSIGNED.create(`rules/${shown}`, problem, restore + discard);
   },
 });
 

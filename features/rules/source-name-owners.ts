@@ -17,7 +17,8 @@ import {
 } from '../../lib/core/container-types.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { RULE_NAME_IGNORED } from './problems.js';
 import { isNamedEndpoint } from './rule.js';
 import {
   type DnsNameLookup,
@@ -82,11 +83,10 @@ export class SourceNameOwners {
       return holdersOf(name, names)
         .filter(({ type, data }) => type === 'A' && !entitled.has(data))
         .map(({ data }) =>
-          createWarning(
-            'rule-name-taken',
+          RULE_NAME_IGNORED.create(
             `rules/${name} ${data}`,
             `${data} has taken the name ${name} from ${previous}, so it does not get the access that rules grant to ${name}`,
-            `to grant it, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
+            `if you intended that name, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
           ),
         );
     });

@@ -64,6 +64,8 @@ const ruleNamesSchema = z.object({
    * name, or null if the name first belonged to a workload.
    */
   sourceOwners: z.array(z.tuple([z.string(), peerName.nullable()])).default([]),
+  /** The host on which each source and target of a rule was last seen. */
+  lastHosts: z.array(z.tuple([z.string(), peerName])).default([]),
 });
 export type RuleNamesState = z.infer<typeof ruleNamesSchema>;
 export const EMPTY_RULE_NAMES: RuleNamesState = ruleNamesSchema.parse({});

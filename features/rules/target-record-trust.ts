@@ -36,10 +36,15 @@ export interface PublisherCheck {
   /** Returns the ID of a member's key, or null if the host has no certificate. */
   readonly keyIdOf: (origin: PeerName) => string | null;
   readonly isRemoved: Mesh['isRemoved'];
+  readonly isAbsent: (host: PeerName) => boolean;
 }
 
+/** Returns whether a host is unreachable, but has not left the network. */
+export const isHostAbsent = (mesh: Pick<Mesh, 'canReach' | 'peerState'>, host: PeerName): boolean =>
+  !mesh.canReach(host) && !['left', 'removed'].includes(mesh.peerState(host));
+
 export function createPublisherCheck(network: {
-  readonly mesh: Pick<Mesh, 'isRemoved' | 'topology'>;
+  readonly mesh: Pick<Mesh, 'isRemoved' | 'topology' | 'canReach' | 'peerState'>;
   readonly authority: Pick<PolicyAuthority, 'members'>;
   readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
   readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
@@ -57,6 +62,7 @@ export function createPublisherCheck(network: {
         .filter((host) => isGatewayFor(host, address)),
     keyIdOf: (origin) => authority.members.store.acceptedKeyOf(origin)?.keyId ?? null,
     isRemoved: (origin, keyId) => mesh.isRemoved(origin, keyId),
+    isAbsent: (host) => isHostAbsent(mesh, host),
   };
 }
 
@@ -111,7 +117,10 @@ export class SavedRecords {
   readonly #all: SavedRecord[] = [];
   readonly #positionsByName = new Map<string, number[]>();
 
-  /** Merges duplicates. A first-hand copy replaces a relayed one, and takes its position. */
+  /**
+   * Merges duplicates, which keep the first one's position. A first-hand copy replaces a relayed
+   * one, and among relayed copies, the relay with the lowest peer name wins.
+   */
   constructor(records: readonly SavedRecord[]) {
     for (const record of records) {
       const known = this.positionOf(record, record.origin, record.scope);
@@ -119,9 +128,11 @@ export class SavedRecords {
         const positions = this.#positionsByName.get(record.name) ?? [];
         this.#positionsByName.set(record.name, [...positions, this.#all.length]);
         this.#all.push(record);
-      } else if (record.relay === null && record.scope === this.#all[known]?.scope) {
-        this.#all[known] = record;
+        continue;
       }
+      const saved = this.#all[known] as SavedRecord;
+      const isPreferred = (record.relay?.origin ?? -1) <= (saved.relay?.origin ?? -1);
+      if (isPreferred && record.scope === saved.scope) this.#all[known] = record;
     }
   }
 

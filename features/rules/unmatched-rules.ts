@@ -1,15 +1,18 @@
 /**
- * Finds the access rules whose source or target currently matches nothing. An unmatched target is
- * often a typo, which leaves the intended workload unprotected, or an attempt to write an egress
- * rule.
+ * Finds the access rules whose source or target currently matches nothing, and explains why. A
+ * target that has never been seen is often a typo, which leaves the intended workload unprotected,
+ * or an attempt to write an egress rule. A stopped or unreachable target still needs its rule.
  */
 import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
+import { joinLabels } from '../../lib/api/host-labels.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, cidrsOverlap } from '../../lib/core/ip.js';
-import { type AllowRule, formatAllowRule, formatRuleArguments, isNamedEndpoint } from './rule.js';
+import { type AllowRule, formatAllowRule, isNamedEndpoint } from './rule.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { isDottedName } from './rule-file.js';
 import type { RuleNameTracker } from './rule-name-tracker.js';
+
+const MAX_NAMED_HOSTS = 3;
 
 /**
  * The names and networks that a rule's target can match, in addition to DNS records. These lists
@@ -23,6 +26,10 @@ export interface KnownTargets {
   readonly names: () => ReadonlySet<string>;
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
   readonly networks: () => readonly Cidr[];
+  /** Returns the host that last had a name or network, or null if it has never been seen. */
+  readonly findLastHost: (endpoint: string) => { name: string; isAbsent: boolean } | null;
+  /** Returns the names of the members that are unreachable. */
+  readonly absentHosts: () => readonly string[];
   /** Returns advice for a rule whose `missing` names exist within a Compose project, or null. */
   readonly adviseProjectRules: (
     rule: AllowRule,
@@ -39,51 +46,78 @@ export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: Kno
     .some((target) => known.networks().some((network) => cidrsOverlap(network, target)));
 }
 
-export function findUnmatchedRules(
+type UntrustedTargets = Pick<RuleNameTracker, 'explainUntrustedTarget'>;
+type Explanation = Pick<UnmatchedRule, 'Cause' | 'Reason' | 'Fix'>;
+
+/** Lists each rule that matches nothing once. If both of its ends are unmatched, the target counts. */
+export const findUnmatchedRules = (
   evaluator: RuleEvaluator,
   known: KnownTargets,
-  tracker: Pick<RuleNameTracker, 'explainUntrustedTarget'>,
+  tracker: UntrustedTargets,
+): UnmatchedRule[] =>
+  evaluator.rules.flatMap((rule) => findUnmatchedEnds(rule, evaluator, known, tracker).slice(-1));
+
+/** Explains the ends of a rule that match nothing, starting with its source. */
+export function findUnmatchedEnds(
+  rule: AllowRule,
+  evaluator: RuleEvaluator,
+  known: KnownTargets,
+  tracker: UntrustedTargets,
 ): UnmatchedRule[] {
-  const unmatched = new Set(
-    evaluator.targets.filter((to) => !isTargetMatched(to, evaluator, known)),
-  );
-  return evaluator.rules.flatMap((rule): UnmatchedRule[] => {
-    const { from, to } = rule;
-    const Arguments = formatRuleArguments(rule).replaceAll("'", '');
-    const names = { Rule: formatAllowRule(rule), Arguments };
-    const isSourceMissing = isNamedEndpoint(from) && evaluator.entriesOf(from).length === 0;
-    const missing = [isSourceMissing ? from : [], unmatched.has(to) ? to : []].flat();
-    const Fix =
-      missing.length === 0 ? null : known.adviseProjectRules(rule, missing, evaluator.rules);
-    const advice = Fix === null ? {} : { Fix };
-    if (unmatched.has(to)) {
-      const untrusted = isNamedEndpoint(to) ? tracker.explainUntrustedTarget(to, evaluator) : null;
-      if (untrusted !== null)
-        return [{ ...names, Side: 'target', Endpoint: to, Cause: 'untrusted', ...untrusted }];
-      const Reason = isNamedEndpoint(to)
-        ? `no workload or host is called ${to}`
-        : `${to} is outside the overlay and its routes`;
-      return [{ ...names, Side: 'target', Endpoint: to, Cause: 'missing', Reason, ...advice }];
-    }
-    if (!isNamedEndpoint(from) || evaluator.trustedAddresses(from).size > 0) return [];
-    const Reason = explainUnmatchedSource(from, evaluator);
-    const Cause = isSourceMissing ? 'missing' : 'untrusted';
-    return [{ ...names, Side: 'source', Endpoint: from, Cause, Reason, ...advice }];
-  });
+  const { from, to } = rule;
+  const Rule = formatAllowRule(rule);
+  const ends: UnmatchedRule[] = [];
+  if (isNamedEndpoint(from) && evaluator.trustedAddresses(from).size === 0) {
+    const explanation = explain(from, explainUntrustedSource(from, evaluator), known);
+    ends.push({ Rule, Side: 'source', Endpoint: from, ...explanation });
+  }
+  if (!isTargetMatched(to, evaluator, known)) {
+    const untrusted = isNamedEndpoint(to) ? tracker.explainUntrustedTarget(to, evaluator) : null;
+    ends.push({ Rule, Side: 'target', Endpoint: to, ...explain(to, untrusted, known) });
+  }
+  const unseen = ends.flatMap(({ Cause, Endpoint }) => (Cause === 'unseen' ? Endpoint : []));
+  const Fix = unseen.length === 0 ? null : known.adviseProjectRules(rule, unseen, evaluator.rules);
+  return ends.map((end) => (end.Cause === 'unseen' && Fix !== null ? { ...end, Fix } : end));
 }
 
-function explainUnmatchedSource(name: string, evaluator: RuleEvaluator): string {
+/** @param untrusted Why a name that is in DNS is ignored, or null if it is not in DNS. */
+function explain(
+  endpoint: string,
+  untrusted: Omit<Explanation, 'Cause'> | null,
+  known: KnownTargets,
+): Explanation {
+  const host = known.findLastHost(endpoint);
+  // Never advise adopting an untrusted record while the name's real owner is absent.
+  if (host?.isAbsent) {
+    const subject =
+      host.name === endpoint ? endpoint : `${endpoint} was last seen on ${host.name}, which`;
+    return { Cause: 'unreachable', Reason: `${subject} is unreachable` };
+  }
+  if (untrusted !== null) return { Cause: 'untrusted', ...untrusted };
+  if (host !== null) return { Cause: 'stopped', Reason: `${endpoint} has stopped on ${host.name}` };
+  const absent = joinLabels(known.absentHosts(), MAX_NAMED_HOSTS);
+  const Reason = isNamedEndpoint(endpoint)
+    ? `a workload or host called ${endpoint} has never been seen`
+    : `${endpoint} is outside the overlay and its routes`;
+  return {
+    Cause: 'unseen',
+    Reason: absent ? `${Reason} (${absent} could not be checked)` : Reason,
+  };
+}
+
+function explainUntrustedSource(name: string, evaluator: RuleEvaluator): { Reason: string } | null {
   const entries = evaluator.entriesOf(name);
-  if (entries.length === 0) return `no workload or host is called ${name}`;
-  return entries.every(isDnsNameChosenByVm)
+  if (entries.length === 0) return null;
+  const Reason = entries.every(isDnsNameChosenByVm)
     ? `${name} is a hostname supplied by a VM, so it is not trusted as the source of a rule`
     : `the name ${name} has moved to a new owner, which an operator has not confirmed`;
+  return { Reason };
 }
 
 /**
  * Refuses a target such as `api.example.com`, which looks like the destination of an egress rule.
  * @param typedTarget The target as the user wrote it. A name in the network's domain is accepted.
- * @param isKnown Returns whether a target already has a rule or matches something.
+ * @param isKnown Returns whether a target already has a rule or has been seen.
  * @throws {RequestError} With code `rule-invalid`.
  */
 export function assertTargetInOverlay(

@@ -52,14 +52,8 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
    * tcp/5432`.
    */
   readonly rules: readonly string[];
-  /** Names in the rule that do not currently resolve to an address. */
-  readonly unknown: readonly string[];
-  /** The rule to write instead if those names exist within a Compose project, or else null. */
-  readonly advice: string | null;
-  /** Why the target's name selects nothing although it is in DNS, or null if that is not so. */
-  readonly untrustedTarget: { readonly reason: string; readonly fix: string } | null;
-  /** Whether the target is a network that lies outside the overlay and all offered routes. */
-  readonly isExternal: boolean;
+  /** The ends of the rule that currently match nothing, starting with its source. */
+  readonly unmatched: readonly UnmatchedRule[];
 }
 
 /** Body of `POST /rules/file`. */
@@ -89,8 +83,6 @@ export interface RuleFileReply extends AllowRuleChangeEffect {
 export interface UnmatchedRule {
   /** The rule, formatted like `web -> db tcp/5432`. */
   readonly Rule: string;
-  /** The rule as the arguments of `weave allow`, without quotes. */
-  readonly Arguments: string;
   /**
    * The side that matches nothing. If it is the target, the rule protects nothing. If it is the
    * source, the rule allows nothing.
@@ -98,8 +90,12 @@ export interface UnmatchedRule {
   readonly Side: 'source' | 'target';
   /** The name or network on that side. */
   readonly Endpoint: string;
-  /** `untrusted` marks a name that exists but is ignored. For the others, see absent-hosts.ts. */
-  readonly Cause: 'missing' | 'unreachable' | 'unchecked' | 'untrusted';
+  /**
+   * A `stopped` endpoint was last seen on a host that no longer has it, and an `unreachable` one on
+   * a host that is absent. An `unseen` one has never been seen on any member. An `untrusted` name
+   * exists but is ignored.
+   */
+  readonly Cause: 'stopped' | 'unreachable' | 'unseen' | 'untrusted';
   readonly Reason: string;
   /** How to make the rule match. Present for an untrusted target or a missing Compose project. */
   readonly Fix?: string;

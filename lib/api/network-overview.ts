@@ -117,9 +117,9 @@ export interface PeerConnectionSummary {
 
 /**
  * `running` is the state of a workload without a health check, `off` that of a VM that is shut
- * down, and `down` that of any workload whose host cannot be reached.
+ * down, and `unreachable` that of any workload whose host cannot be reached.
  */
-export type WorkloadState = Exclude<ContainerHealth, 'none'> | 'running' | 'off' | 'down';
+export type WorkloadState = Exclude<ContainerHealth, 'none'> | 'running' | 'off' | 'unreachable';
 
 export interface WorkloadSummary {
   /** Identifies the workload on its host, for example a full container ID. */

@@ -24,7 +24,7 @@ export const DEFAULT_CONTAINER_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/p
 export type ContainerState = 'running' | 'stopped' | 'gone';
 
 /**
- * The states of a running container, in the order of their codes on the wire. `none` means that it
+ * The states of a container, in the order of their codes on the wire. `none` means that it
  * has no health check, and `stopping` that it has been sent its stop signal.
  */
 export const CONTAINER_HEALTH_STATES = [
@@ -34,6 +34,7 @@ export const CONTAINER_HEALTH_STATES = [
   'unhealthy',
   'paused',
   'stopping',
+  'stopped',
 ] as const;
 export type ContainerHealth = (typeof CONTAINER_HEALTH_STATES)[number];
 

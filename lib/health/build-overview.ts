@@ -55,7 +55,7 @@ export function buildDashboardOverview(
   const workloads = listWorkloads(report, attachments);
   const names = new Map(
     workloads.flatMap(({ name, addresses, state }) =>
-      state === 'down' ? [] : addresses.map((address) => [address, name] as const),
+      state === 'unreachable' ? [] : addresses.map((address) => [address, name] as const),
     ),
   );
   const problems = problemsOf(report);

@@ -246,7 +246,7 @@ const expandName = (name: string, { DNS: dns }: RouterStatusReport): string[] =>
 /** Sorts the workloads that are most likely to answer first. */
 function compareStates(a: { state: WorkloadState }, b: { state: WorkloadState }): number {
   const rank = (state: WorkloadState): number =>
-    state === 'healthy' || state === 'running' ? 0 : state === 'down' ? 2 : 1;
+    state === 'healthy' || state === 'running' ? 0 : state === 'unreachable' ? 2 : 1;
   return rank(a.state) - rank(b.state);
 }
 
@@ -272,7 +272,7 @@ function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
       return workload.attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
     return workload.name === name ? workload.addresses : [];
   });
-  const hasLiveRecord = byDnsName.some(({ state }) => state !== 'down');
+  const hasLiveRecord = byDnsName.some(({ state }) => state !== 'unreachable');
   // As in Docker's commands, a container name means the local container if there is one.
   const [tested, ...others] = (hasLiveRecord || byName.length === 0 ? byDnsName : byName).sort(
     (a, b) => Number(b.isOwn) - Number(a.isOwn) || compareStates(a, b),
@@ -284,7 +284,7 @@ function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
   return {
     address,
     // An IPv4 address is located with a probe, because its record may be out of date.
-    peer: tested.state === 'down' ? tested.peer : null,
+    peer: tested.state === 'unreachable' ? tested.peer : null,
     ...findByAddress(address, network),
     label: `${name} (${address})`,
     ...(otherAddresses.length > 0 && { otherAddresses }),

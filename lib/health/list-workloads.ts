@@ -50,7 +50,7 @@ interface WorkloadSources {
 export const isWorkloadId = (id: string): boolean =>
   ![EXPOSE_PSEUDO_CONTAINER_ID, HOST_DNS_PSEUDO_CONTAINER_ID, EXTERNAL_ADDRESS_ID].includes(id);
 
-/** Returns the workloads, sorted by project and name. Those of absent hosts are `down`. */
+/** Returns the workloads, sorted by project and name. Those of absent hosts are `unreachable`. */
 export function listWorkloads(
   report: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
@@ -134,7 +134,7 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
     name: ownName ?? target ?? dnsLabel ?? shortId,
     project: container?.Project ?? null,
     service: container?.Service ?? null,
-    state: isDown ? 'down' : stateOf(sources),
+    state: isDown ? 'unreachable' : stateOf(sources),
     addresses: [...new Set(ipv4.length > 0 ? ipv4 : all)].sort(compareNames),
     dnsNames,
     peer,

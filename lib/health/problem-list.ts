@@ -16,7 +16,7 @@ import {
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY, PATH_MTU } from './problems.js';
-import { findRulesAcrossSubnets } from './shared-subnets.js';
+import { findRuleProblems } from './rules/find-rule-problems.js';
 
 /** The allocator's problems that are only symptoms if this host reaches no other host. */
 const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
@@ -43,7 +43,6 @@ export function assembleProblems(
     ...reported.filter(({ code }) => !(hidesSymptoms && SYMPTOMS_OF_ISOLATION.has(code))),
     ...findPathMtuProblems(report, hosts),
     ...findRuleProblems(report),
-    ...findRulesAcrossSubnets(report),
     ...findMulticastProblems(report),
   ]).sort((a, b) => compareSeverities(a.severity, b.severity));
 }
@@ -153,41 +152,6 @@ function findPathMtuProblems(
     const text = `${senders} send packets that are larger than the path MTU of ${mtu}. Workloads use the bridge MTU, which is currently ${bridgeMtu}${limit}`;
     return PATH_MTU.create(`${HOST_AREA}/${nickname}`, text, fix);
   });
-}
-
-/** Maximum number of listed rules that protect nothing. `weave allow` lists all of them. */
-const MAX_UNMATCHED_RULES = 5;
-
-/**
- * Reports the hosts that do not enforce the access rules, and the rules whose target is missing or
- * untrusted, because the intended workload may be open. A missing source opens nothing, so it is no
- * problem.
- * A rule whose target may be on an absent host is still needed, so its removal is never advised.
- */
-function findRuleProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
-  const { Unenforced: gaps = [], Unmatched = [] } = extras?.Rules ?? {};
-  const unmatched = Unmatched.filter(
-    ({ Side, Cause }) => Side === 'target' && (Cause === 'missing' || Cause === 'untrusted'),
-  );
-  const total = `${unmatched.length} rules in total match nothing`;
-  return [
-    ...gaps.map((host) =>
-      createWarning('rules-not-enforced', `rules/${host}`, `rules are not enforced on ${host}`),
-    ),
-    ...unmatched
-      .slice(0, MAX_UNMATCHED_RULES)
-      .map(({ Rule, Arguments, Reason, Fix }) =>
-        createWarning(
-          'rule-unmatched',
-          `rules/${Rule}`,
-          `the rule ${Rule} protects nothing, because ${Reason}`,
-          Fix ?? `if the target is wrong, run 'weave allow --remove ${Arguments}'`,
-        ),
-      ),
-    ...(unmatched.length > MAX_UNMATCHED_RULES
-      ? [createWarning('rule-unmatched', 'rules', total, 'weave allow')]
-      : []),
-  ];
 }
 
 /**

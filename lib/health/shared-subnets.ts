@@ -14,16 +14,14 @@ import {
   parseCidr,
   stripPrefixLength,
 } from '../core/ip.js';
-import { createWarning, type Problem } from '../core/problem.js';
+import type { Problem } from '../core/problem.js';
 import { isPod, type ResolvedEndpoint } from './find-endpoint.js';
 import { listWorkloads, type Workload } from './list-workloads.js';
+import { RULE_ACROSS_SUBNETS } from './rules/problems.js';
 
 const MAX_REPORTED_RULES = 5;
 /** Maximum number of replicas at each end of a rule that is checked. All pairs are compared. */
 const MAX_COMPARED_REPLICAS = 32;
-
-const SHARE_A_SUBNET =
-  'put both in one subnet; with Compose, give each a network with the same subnet on every host, and recreate the networks that change';
 
 const listSubnets = (cidrs: readonly Cidr[]): string[] => [
   ...new Set(cidrs.map((cidr) => formatCidr(networkOf(cidr)))),
@@ -68,7 +66,7 @@ export function chooseSharedSubnet(
   attachments: readonly WorkloadAttachmentInfo[],
 ): TracedEnds {
   const workloads = listWorkloads(report, attachments).filter(
-    (workload) => workload.state !== 'down' && !workload.attachments.some(isPod),
+    (workload) => workload.state !== 'unreachable' && !workload.attachments.some(isPod),
   );
   /** Returns the addresses of an end's workload, starting with the one that was resolved. */
   const cidrsOf = ({ address }: ResolvedEndpoint): Cidr[] => {
@@ -92,7 +90,10 @@ export function chooseSharedSubnet(
   const usable = findAddressPair(from, own)?.[1].address;
   const mismatch = {
     message: `${source.label} cannot reach ${destination.label}: ${explainNoSharedSubnet(from, to)}`,
-    fix: usable === undefined ? SHARE_A_SUBNET : `use the destination's address ${usable} instead`,
+    fix:
+      usable === undefined
+        ? RULE_ACROSS_SUBNETS.advice
+        : `use the destination's address ${usable} instead`,
   };
   return { source, destination, mismatch };
 }
@@ -127,6 +128,6 @@ export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
     if (from.length === 0 || to.length === 0) return [];
     if (from.some((a) => to.some((b) => areInSharedSubnet(a, b)))) return [];
     const text = `the rule ${rule} allows nothing, because ${source} cannot reach ${target}: ${explainNoSharedSubnet(from, to)}`;
-    return createWarning('rule-across-subnets', `rules/${rule}`, text, SHARE_A_SUBNET);
+    return RULE_ACROSS_SUBNETS.create(`rules/${rule}`, text);
   }).slice(0, MAX_REPORTED_RULES);
 }

@@ -23,7 +23,7 @@
 import * as z from 'zod';
 import type { Logger } from '../../lib/core/log.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { createWarning, type Problem } from '../../lib/core/problem.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { NetworkMembership } from './network-membership.js';
 import type { PolicyEntry } from './trust-record.js';
 
@@ -31,7 +31,7 @@ import type { PolicyEntry } from './trust-record.js';
 const MAX_LOST_ENTRIES = 2_000;
 /**
  * Maximum number of unsigned policy entries that get an individual health warning. Any further
- * entries share one summary warning, but each is still logged.
+ * entries are counted in the first warning, but each is still logged.
  */
 const MAX_WARNINGS = 20;
 
@@ -140,18 +140,12 @@ export class EnforcedPolicies {
   /** The health warnings for policy entries that are not signed with the current CA key. */
   get warnings(): Problem[] {
     const unsigned = this.entries.filter(({ status }) => status !== 'signed');
-    const warnings = unsigned.slice(0, MAX_WARNINGS).map(this.#format.describeUnsigned);
-    const more = unsigned.length - warnings.length;
-    if (more === 0) return warnings;
-    return [
-      ...warnings,
-      createWarning(
-        'more-unsigned',
-        `${this.#format.type}s`,
-        `${more} more ${this.#format.type}s are affected`,
-        'see the log for the full list',
-      ),
-    ];
+    const more = `; ${unsigned.length - MAX_WARNINGS} more ${this.#format.type}s are affected, which the log lists`;
+    return unsigned.slice(0, MAX_WARNINGS).map((entry, at) => {
+      const warning = this.#format.describeUnsigned(entry);
+      const hasCount = at === 0 && unsigned.length > MAX_WARNINGS;
+      return hasCount ? { ...warning, message: warning.message + more } : warning;
+    });
   }
 
   /** Updates the policy entries from the trust store. Returns early if nothing has changed. */
@@ -165,7 +159,9 @@ export class EnforcedPolicies {
 
     const records = new Map(members.policies(type).map((policy) => [policy.text, policy]));
     const allActive = [...records.values()].filter(({ isActive }) => isActive);
-    const active = allActive.filter(({ text }) => subjectOf(text) !== null);
+    const active = allActive
+      .filter(({ text }) => subjectOf(text) !== null)
+      .sort((a, b) => (a.text < b.text ? -1 : 1));
     this.#hasIgnoredEntries = active.length < allActive.length;
     const isSameKey = this.#state.caKey === members.caKey;
     const isRotated = !isSameKey && this.#isRotatedFrom(this.#state.caKey);

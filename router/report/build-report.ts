@@ -28,7 +28,6 @@ import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer
 import type { Problem } from '../../lib/core/problem.js';
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
-import { explainUnmatchedRules } from '../../lib/health/absent-hosts.js';
 import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
@@ -74,11 +73,6 @@ export function buildReport(input: ReportInput): RouterStatusReport {
     ...merged(input, 'legacySections'),
     WeaveNet: extras,
   };
-  // The rules and the absent hosts come from different sections, so they are combined here.
-  if (extras.Rules !== undefined) {
-    const Unmatched = explainUnmatchedRules(extras.Rules.Unmatched, report);
-    extras.Rules = { ...extras.Rules, Unmatched };
-  }
   const reported = [...input.problems, ...input.sections.flatMap(({ problems = [] }) => problems)];
   const problems = addReadiness(assembleProblems(report, reported), input.readiness).map(
     escapeProblem,

@@ -34,7 +34,6 @@ function start() {
     if (origin) table.merge([toNameEntry({ name: 'db', data: ADDRESS, origin }, domain)], true);
     const names = new RuleNameTracker({
       store,
-      health: { set: () => {} },
       ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
     });
     names.connect({

@@ -1,6 +1,7 @@
 /**
  * Lists the attached containers of all hosts. Each host publishes its own in the record store. The
- * records are persistent, so a dead host's containers stay listed until that host is removed.
+ * records are persistent, so a dead host's containers stay listed until that host is removed. A
+ * stopped container stays listed until it is removed.
  */
 import { equalBytes } from '../../lib/core/bytes.js';
 import type { ComposeReplica } from '../../lib/core/compose-labels.js';
@@ -65,18 +66,21 @@ export class ContainerDirectory {
   }
 
   list(): ListedContainer[] {
-    return [...this.#summariesByHost].flatMap(([origin, summaries]) => {
-      const isDown = !this.#hasRoute(origin);
-      if (isDown && ['left', 'removed'].includes(this.#deps.mesh.peerState(origin))) return [];
-      return [...summaries.values()].map((summary) => ({ ...summary, origin, isDown }));
-    });
+    return [...this.#summariesByHost]
+      .sort(([a], [b]) => a - b)
+      .flatMap(([origin, summaries]) => {
+        const isDown = !this.#hasRoute(origin);
+        if (isDown && ['left', 'removed'].includes(this.#deps.mesh.peerState(origin))) return [];
+        return [...summaries.values()].map((summary) => ({ ...summary, origin, isDown }));
+      });
   }
 
   /** Returns whether another reachable host runs a replica of a Compose service. */
   runsElsewhere({ project, service }: ComposeReplica): boolean {
     for (const [host, summaries] of this.#summariesByHost) {
       if (host === this.#deps.localPeer || !this.#hasRoute(host)) continue;
-      for (const { replica } of summaries.values()) {
+      for (const { replica, health } of summaries.values()) {
+        if (health === 'stopped') continue;
         if (replica?.project === project && replica.service === service && replica.number !== null)
           return true;
       }

@@ -1,6 +1,7 @@
 /**
- * Keeps the summaries of this host's attached containers up to date. An engine event only triggers
- * an inspection, so events and the recovery from missed events share one code path.
+ * Keeps the summaries of this host's containers up to date, from their attachment until they are
+ * detached or removed. An engine event only triggers an inspection, so events and the recovery from
+ * missed events share one code path.
  */
 
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
@@ -53,7 +54,7 @@ type LocalSummary = WorkloadStore['loaded']['containers'][number];
 
 export class LocalContainerTracker implements WorkloadListener {
   readonly #deps: LocalContainerTrackerDeps;
-  /** The summaries by container ID. The size is limited by the number of attached containers. */
+  /** The summaries by container ID. The size is limited by the number of containers. */
   readonly #summaries = new Map<string, LocalSummary>();
   /** The IPv4 addresses by container ID, as of the last scan of the bridge's ports. */
   #cidrs = new Map<string, string[]>();
@@ -82,7 +83,8 @@ export class LocalContainerTracker implements WorkloadListener {
     deps.env.health.watch(() => this.#findSplitServices());
     deps.env.health.watch(() => [...this.#summaries.values()].flatMap(describeAmbiguity));
     for (const summary of workloadStore.loaded.containers) {
-      if (workloads.registry.isAttached(summary.id)) this.#summaries.set(summary.id, summary);
+      const isAttached = workloads.registry.isAttached(summary.id);
+      this.#summaries.set(summary.id, isAttached ? summary : toStopped(summary));
     }
     workloadStore.registerProvider('containers', () => [...this.#summaries.values()]);
     this.#publish();
@@ -94,7 +96,11 @@ export class LocalContainerTracker implements WorkloadListener {
    * @param event The event that prompted the call, if any.
    */
   async refresh(id: string, event?: ContainerEvent): Promise<void> {
-    if (!isContainerId(id)) return;
+    if (isContainerId(id)) await this.#inspect(id, event);
+  }
+
+  /** Returns false if the engine failed. */
+  async #inspect(id: string, event?: ContainerEvent): Promise<boolean> {
     this.#upToDate.add(id);
     this.#nextScanMs = 0;
     try {
@@ -102,12 +108,23 @@ export class LocalContainerTracker implements WorkloadListener {
         if (event?.kind === 'started') this.#stoppingUntilMs.delete(id);
         this.#update(id, await this.#deps.inspect(id), event?.signal);
       });
+      return true;
     } catch (error) {
       this.#upToDate.delete(id);
       const text = 'failed to get the health of a container; retrying';
       const fields = { container: id.slice(0, 12), error: errorText(error) };
       this.#log.warn('inspect', text, fields, this.#deps.env.clock.nowMs());
+      return false;
     }
+  }
+
+  #isAttached(id: string): boolean {
+    // The registry knows only one port, so a container may have left it and kept another.
+    return this.#deps.workloads.registry.isAttached(id) || this.#deps.hasNames(id);
+  }
+
+  #isStopped(id: string): boolean {
+    return this.#summaries.get(id)?.health === 'stopped';
   }
 
   /**
@@ -133,10 +150,12 @@ export class LocalContainerTracker implements WorkloadListener {
 
   /** Adds and removes the containers that were attached or detached. Call this every second. */
   async check(): Promise<void> {
-    const { workloads, hasNames, env } = this.#deps;
+    const { workloads, env } = this.#deps;
     for (const id of new Set([...this.#summaries.keys(), ...this.#upToDate])) {
-      // The registry knows only one port, so a container may have left it and kept another.
-      if (!workloads.registry.isAttached(id) && !hasNames(id)) this.#remove(id);
+      if (this.#isAttached(id) || this.#isStopped(id)) continue;
+      // An exit can remove the port before the engine reports it, so ask the engine which it was.
+      if (this.#summaries.has(id) && !(await this.#inspect(id))) continue;
+      if (!this.#isAttached(id) && !this.#isStopped(id)) this.#remove(id);
     }
     for (const [id, untilMs] of this.#stoppingUntilMs) {
       if (env.clock.nowMs() < untilMs) continue;
@@ -197,16 +216,24 @@ export class LocalContainerTracker implements WorkloadListener {
       // The names are not registered again if an unreadable image becomes readable.
       const ambiguousLabel =
         this.#summaries.get(id)?.ambiguousLabel ?? this.#findAmbiguousLabel(container);
-      const summary = { id, name, replica: parseComposeReplica(labels), health, ambiguousLabel };
-      if (JSON.stringify(summary) === JSON.stringify(this.#summaries.get(id))) return;
-      this.#summaries.set(id, summary);
-      this.#saveAndPublish();
+      this.#set({ id, name, replica: parseComposeReplica(labels), health, ambiguousLabel });
       return;
     }
-    // The names are removed when the engine reports the exit, and the summary must outlast them.
-    const state = this.#deps.workloads.containerState(id);
-    if ((state === 'stopped' || state === 'gone') && this.#summaries.delete(id))
-      this.#saveAndPublish();
+    const known = this.#summaries.get(id);
+    if (this.#deps.workloads.containerState(id) === 'gone') {
+      if (this.#summaries.delete(id)) this.#saveAndPublish();
+      return;
+    }
+    // Without its engine, a container counts as running for as long as it is attached.
+    if (known === undefined || (container === null && this.#isAttached(id))) return;
+    this.#stateful.delete(id);
+    this.#set(toStopped({ ...known, name: container?.name ?? known.name }));
+  }
+
+  #set(summary: LocalSummary): void {
+    if (JSON.stringify(summary) === JSON.stringify(this.#summaries.get(summary.id))) return;
+    this.#summaries.set(summary.id, summary);
+    this.#saveAndPublish();
   }
 
   #findAmbiguousLabel({ labels, claimedLabels }: InspectedContainer): string | undefined {
@@ -229,11 +256,21 @@ export class LocalContainerTracker implements WorkloadListener {
   }
 
   #publish(): void {
+    // The directory drops the summaries beyond its limit, so the running containers come first.
     this.#deps.directory.publish(
-      [...this.#summaries].map(([id, each]) => ({ ...each, cidrs: this.#cidrs.get(id) ?? [] })),
+      [...this.#summaries]
+        .sort(([a], [b]) => Number(this.#isStopped(a)) - Number(this.#isStopped(b)))
+        .map(([id, each]) => ({ ...each, cidrs: this.#cidrs.get(id) ?? [] })),
     );
   }
 }
+
+const toStopped = ({ id, name, replica }: LocalSummary): LocalSummary => ({
+  id,
+  name,
+  replica,
+  health: 'stopped',
+});
 
 function describeAmbiguity({ name, ambiguousLabel }: LocalSummary): Problem | [] {
   if (ambiguousLabel === undefined) return [];

@@ -65,7 +65,7 @@ export interface TableCardProps {
 
 const WORKLOAD_LEVELS: Partial<Record<WorkloadState, HealthLevel>> = {
   unhealthy: 'warning',
-  down: 'fault',
+  unreachable: 'fault',
 };
 
 export function WorkloadTable({ network: { workloads, hosts }, search }: TableCardProps) {

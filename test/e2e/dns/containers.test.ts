@@ -7,6 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
+import type { NetworkOverview } from '../../../lib/api/network-overview.js';
 import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
 import { type FakeContainer, FakeEngine } from '../../support/fakes/engine.js';
 import type { Host } from '../../support/lab/host.js';
@@ -186,6 +187,30 @@ e2e('DNS answers contain the healthy replicas on the reachable hosts', TOOLS, as
   assert.deepEqual(await listed(), ['1 healthy', '2 unhealthy', '3 healthy down']);
   await h1.weaveOk('remove', '--yes', h3.name);
   await waitFor('the removal', DEADLINE_MS, async () => (await listed()).length === 2);
+
+  // A protected container stops. No host may take its rule for a typo, even after a restart.
+  r2.engine.failure = null;
+  await h2.weaveOk('dns-add', '10.40.0.2', r2.container.id, '-h', 'db.weave.local');
+  await h1.weaveOk('allow', 'any', 'db');
+  r2.engine.die(r2.container);
+  const waitForState = (state: string, reason: string) =>
+    waitFor(reason, DEADLINE_MS, async () => {
+      const rules = await h1.weaveOk('allow');
+      const { workloads, problems } = JSON.parse(
+        (await h1.api('GET', '/overview')).body,
+      ) as NetworkOverview;
+      assert.doesNotMatch(rules + JSON.stringify(problems), /--remove|spelling|former name/);
+      return (
+        rules.includes(reason) && workloads.some((it) => it.id[0] === '2' && it.state === state)
+      );
+    });
+  await waitForState('stopped', 'db has stopped on host2');
+  await h2.stopRouter('SIGKILL');
+  await waitForState('unreachable', 'db was last seen on host2, which is unreachable');
+  await h1.stopRouter();
+  await h1.startRouter(r1.options);
+  await h2.startRouter(r2.options);
+  await waitForState('stopped', 'db has stopped on host2');
 });
 
 e2e(

@@ -313,7 +313,7 @@ e2e(
       await step('dead host', async () => {
         await host3.cutPower();
         await shop.waitServedBy(await replicasOn('shop', host1, host2));
-        await waitReplicaStates(host1, ['healthy', 'healthy', 'down']);
+        await waitReplicaStates(host1, ['healthy', 'healthy', 'unreachable']);
         await waitFor('weave doctor to name the dead host', SOON_MS, async () => {
           assert.match(await host1.ok('! weave doctor'), /^FAULT +to host3: unreachable/m);
           return true;

@@ -355,7 +355,7 @@ e2e('VMs keep working through changes to themselves and to the bridge', [], asyn
     truncateSync(join(h1.folder, 'dbworkloads.json'), 100);
     await h1.startRouter({ args, password: PASSWORD, peers: [h2.address] });
     await waitForStatus(new RegExp(`names and options of \\S*${store} are missing`));
-    const [, command = ''] = await waitForStatus(/former name store; .*?'weave (dns-add [^']+)'/);
+    const [, command = ''] = await waitForStatus(/former name store\b[^']*'weave (dns-add [^']+)'/);
     await h1.weaveOk(...command.split(' '));
     await waitFor('the name store', 15_000, async () => {
       return (await resolve(h2, 'store')).split(' ').includes(storeAddress);

@@ -114,7 +114,7 @@ e2e(
       await h2.weaveOk('allow'),
       /\nRules that currently match nothing:\n {2}web -> bd \(.*\)\n {2}backup -> db \(.*\)\n$/,
     );
-    assert.match(doctor, /run 'weave allow --remove web bd'$/m);
+    assert.match(doctor, /check the target's spelling/);
     const overview = JSON.parse((await h1.api('GET', '/overview')).body) as NetworkOverview;
     assert.match(overview.summary.text, /; there are problems with (routes, )?rules$/);
     assert.deepEqual(overview.routes[0]?.gateways, ['host2']);
@@ -149,11 +149,11 @@ e2e(
       return text.includes('db was last seen on host2') ? text : null;
     });
     assert.match(list, /unreachable host:\n( {2}.*\n)* {2}web -> host2 /);
-    assert.match(list, /could not be checked:\n( {2}.*\n)* {2}web -> bd /);
-    // The events still hold the warning about `bd` from the time when host2 was reachable.
-    const current = { ...JSON.parse((await h1.api('GET', '/overview')).body), events: [] };
-    const status = JSON.stringify(current) + (await h1.weave('doctor')).stdout;
-    assert.doesNotMatch(list + status, /--remove|protects? nothing|match nothing/);
+    assert.match(list, /unreachable host:\n( {2}.*\n)* {2}web -> 192\.168\.1\.9\/32 /);
+    const status = (await h1.api('GET', '/overview')).body + (await h1.weave('doctor')).stdout;
+    assert.doesNotMatch(list + status, /--remove|-> (db|host2|192)[^"\n]* protects nothing/);
+    // The absence of a host must not hide a typo.
+    assert.match(status, /web -> bd protects nothing, .* \(host2 could not be checked\)/);
     for (const target of ['db', 'host2', db.ipv4]) {
       const { stdout } = await h1.weave('trace', 'web', target);
       assert.match(stdout, /no route to host2, which is unreachable.*\nPolicies: not checked/s);

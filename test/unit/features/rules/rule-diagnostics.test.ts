@@ -22,7 +22,6 @@ const createStore = () => new MemoryState(allowRulesStateSchema.parse({}));
 test('a named port gets no verdict, because access rules know only port numbers', () => {
   const names = new RuleNameTracker({
     store: createStore(),
-    health: testEnv().health,
     ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
   });
   const diagnostics = new RuleDiagnostics({
@@ -35,7 +34,7 @@ test('a named port gets no verdict, because access rules know only port numbers'
   assert.deepEqual(['80', '81', 'http'].map(verdictFor), [true, false, null]);
 });
 
-test('the advice for an unsigned rule with an IPv6 target quotes whole commands', () => {
+test('the advice for an unsigned rule with an IPv6 target quotes whole commands, and does not remove it', () => {
   const store = createStore();
   const env = testEnv();
   const start = (admin: NetworkMembership) =>
@@ -50,14 +49,12 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands'
   start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
   assert.deepEqual(env.health.list()[0]?.fix?.text.match(/'[^']*'/g), [
     "'weave allow web [fd00::/64]:80'",
-    "'weave allow --remove web [fd00::/64]:80'",
   ]);
 });
 
 test("a protected host's DNS port is explained as open, but a workload's is not", () => {
   const names = new RuleNameTracker({
     store: createStore(),
-    health: testEnv().health,
     ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
   });
   const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;

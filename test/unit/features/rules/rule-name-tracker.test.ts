@@ -22,6 +22,8 @@ import { nameSuffixOf } from '../../../../lib/core/domain-name.js';
 import type { Ip } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
+import { formatProblem } from '../../../../lib/core/problem.js';
+import { findRuleProblems } from '../../../../lib/health/rules/find-rule-problems.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 
@@ -47,6 +49,7 @@ class Router {
   };
   readonly admins = new Set([ADMIN]);
   readonly removed = new Set<PeerName>();
+  absent = new Set<PeerName>();
   gateways: PeerName[] = [];
   readonly self: PeerName;
   readonly table: DnsNameTable;
@@ -61,7 +64,6 @@ class Router {
     this.store = new MemoryState({ ruleNames });
     this.names = new RuleNameTracker({
       store: this.store,
-      health: { set: () => {} },
       ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
     });
     this.names.connect({
@@ -72,6 +74,7 @@ class Router {
         gatewaysOf: () => this.gateways,
         keyIdOf: () => null,
         isRemoved: (origin) => this.removed.has(origin),
+        isAbsent: (host) => this.absent.has(host),
       },
       records: {
         publish: (_type, number, content) => this.#published.set(number, content),
@@ -488,13 +491,7 @@ test('every host predicts the rules of a VM or host whose DNS name has a suffix'
     for (const router of [host, admin]) {
       assert.deepEqual(predictTargets(router, DB), ['db'], name);
       const evaluator = router.names.createEvaluator(router.rules, 'predict');
-      assert.ok(
-        isTargetMatched('db', evaluator, {
-          names: () => new Set(),
-          networks: () => [],
-          adviseProjectRules: () => null,
-        }),
-      );
+      assert.ok(isTargetMatched('db', evaluator, knownTargetsOf(router)));
     }
   }
 });
@@ -514,15 +511,30 @@ test('a protected VM that did not get its name is reported until the name resolv
   assert.equal(warnings(), '');
 });
 
-/** Returns what `weave allow` on a router reports about the target `db`. */
-function findUnmatchedDb(router: Router) {
-  router.evaluator();
-  const evaluator = router.names.createEvaluator(router.rules, 'predict');
-  const known = {
+function knownTargetsOf(router: Router, containers: readonly object[] = []) {
+  const mesh = {
+    canReach: (host: PeerName) => !router.absent.has(host),
+    peerState: () => 'missing',
+  };
+  const members = { list: () => [ADMIN, WORKER].map((name) => ({ name })) };
+  const authority = { members, nicknameOf: (host: PeerName) => `host${host}` };
+  const identities = {
+    names: { table: router.table, domain },
+    containers: { list: () => containers },
+  };
+  const deps = { mesh, authority, enforcement: { names: router.names } };
+  return {
+    ...createKnownTargets(deps as never, identities as never),
     names: () => new Set<string>(),
     networks: () => [],
-    adviseProjectRules: () => null,
   };
+}
+
+/** Returns what `weave allow` on a router reports about the target `db`. */
+function findUnmatchedDb(router: Router, containers: readonly object[] = []) {
+  router.evaluator();
+  const evaluator = router.names.createEvaluator(router.rules, 'predict');
+  const known = knownTargetsOf(router, containers);
   return findUnmatchedRules(evaluator, known, router.names).find(
     ({ Endpoint }) => Endpoint === 'db',
   );
@@ -532,7 +544,7 @@ test('every host, including the publisher, reports a target name that its publis
   for (const self of [SELF, ADMIN, WORKER]) {
     const router = new Router(self);
     router.gateways = [SELF];
-    assert.equal(findUnmatchedDb(router)?.Cause, 'missing');
+    assert.equal(findUnmatchedDb(router)?.Cause, 'unseen');
     router.publish(WORKER, 'db', DB);
     const { Cause, Reason, Fix = '' } = findUnmatchedDb(router) ?? assert.fail(`host${self}`);
     assert.equal(Cause, 'untrusted');
@@ -541,6 +553,59 @@ test('every host, including the publisher, reports a target name that its publis
     router.publish(ADMIN, 'db', DB);
     assert.equal(findUnmatchedDb(router), undefined);
   }
+});
+
+/** Returns the problems in `weave status` if a rule is unmatched, with their advice. */
+const listProblems = (...Unmatched: unknown[]): string[] =>
+  findRuleProblems({ WeaveNet: { Rules: { Rules: [], Unmatched } } } as never).map(formatProblem);
+
+test('a target is stopped, unreachable or never seen, also after a restart', () => {
+  let router = new Router();
+  const assertState = (reason: string): void => {
+    for (const host of [router, Object.assign(router.restart(), { absent: router.absent })]) {
+      const rule = findUnmatchedDb(host);
+      assert.deepEqual([rule?.Reason, rule?.Fix, listProblems(rule)], [reason, undefined, []]);
+    }
+  };
+  router.publish(WORKER, 'db', DB, CONTAINER);
+  assert.equal(findUnmatchedDb(router), undefined);
+  router.publish(WORKER, 'db', DB, CONTAINER, 1);
+  assertState('db has stopped on host3');
+  router.absent.add(WORKER);
+  assertState('db was last seen on host3, which is unreachable');
+  router = router.restart();
+  router.removed.add(WORKER);
+  assert.equal(findUnmatchedDb(router)?.Cause, 'unseen');
+});
+
+test('a container that stopped before its rule was added is not mistaken for a typo', () => {
+  const container = { name: 'DB', replica: null, origin: WORKER, health: 'stopped', isDown: false };
+  assert.equal(findUnmatchedDb(new Router(), [container])?.Reason, 'db has stopped on host3');
+});
+
+test('a mistyped target is a problem even while a host is absent, and its rule is kept', () => {
+  const router = new Router();
+  router.absent.add(WORKER);
+  const [problem = ''] = listProblems(findUnmatchedDb(router));
+  assert.match(
+    problem,
+    /db has never been seen \(host3 could not be checked\); check the .*spelling/,
+  );
+  assert.doesNotMatch(problem, /remove/);
+});
+
+test('no advice lifts the protection of an address because its publisher is unreachable', () => {
+  const router = new Router();
+  router.publish(ADMIN, 'db', DB);
+  router.evaluator();
+  router.table.dropPeer(ADMIN);
+  router.absent.add(ADMIN);
+  router.evaluator();
+  assert.match(
+    router.names.listWarnings().join(),
+    /host2, which published that name, is unreachable/,
+  );
+  assert.doesNotMatch(router.names.listWarnings().join(), /remove/);
 });
 
 test('an untrusted CNAME is reported as the reason why a target matches nothing', () => {
@@ -635,11 +700,7 @@ test('a rule that names a Compose service without its project is reported with t
     router.publish(WORKER, name, `10.32.1.${at}`, containerId(at));
   const commandsFor = (...lines: string[]): string[] => {
     router.rules = lines.map((line) => parseRule(...(line.split(' ') as [string, string])));
-    const identities = { names: { table: router.table, domain } };
-    const known = {
-      ...createKnownTargets({} as never, identities as never),
-      names: () => new Set<string>(),
-    };
+    const known = knownTargetsOf(router);
     const evaluator = router.names.createEvaluator(router.rules, 'predict');
     const [{ Fix = '' } = {}] = findUnmatchedRules(evaluator, known, router.names);
     return [...Fix.matchAll(/'weave allow (.*?)'/g)].map(([, args = '']) =>

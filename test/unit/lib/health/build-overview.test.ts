@@ -86,7 +86,7 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
       [],
     );
   const Reason = 'no workload or host is called bd';
-  const Unmatched = [{ Rule: 'web -> bd', Side: 'target', Cause: 'missing', Reason }];
+  const Unmatched = [{ Rule: 'web -> bd', Side: 'target', Cause: 'unseen', Reason }];
   const Rules = { Rules: ['web -> bd'], Unmatched, Unenforced: [], Denied: [] };
   const { summary, problems, rules } = overviewWith({ Rules });
   assert.deepEqual(summary, {

@@ -6,7 +6,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
-import { explainUnmatchedRules } from '../../../../lib/health/absent-hosts.js';
 import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
 import {
   assessHostHealth,
@@ -367,11 +366,4 @@ test('an IPv6-only workload is found by its name and by any spelling of its addr
     code: 'endpoint-unknown',
     message: /probes only IPv4 addresses; test it with 'ping'/,
   });
-});
-
-test("the advice to add a rule's Compose project is kept while another host is absent", () => {
-  const names = { Rule: 'any -> db', Arguments: 'any db', Endpoint: 'db', Reason: '' };
-  const rule = { ...names, Side: 'target', Cause: 'missing', Fix: 'use db.shop' } as const;
-  const [explained] = explainUnmatchedRules([rule], reportOf([{ nickname: 'two', absent: 60 }]));
-  assert.deepEqual([explained?.Cause, explained?.Fix], ['unchecked', 'use db.shop']);
 });

@@ -95,8 +95,8 @@ test("a dead host's workloads are down, until it returns or leaves the network",
     { entries: [dnsEntry(DEAD, 'blue', 'web', '10.32.0.2')] },
   ];
   const down = [
-    ['web', null, DEAD, 'down', '10.32.0.2', 'web.weave.local'],
-    ['shop-db-1', 'shop', DEAD, 'down', '10.32.0.1', 'db.shop.weave.local'],
+    ['web', null, DEAD, 'unreachable', '10.32.0.2', 'web.weave.local'],
+    ['shop-db-1', 'shop', DEAD, 'unreachable', '10.32.0.1', 'db.shop.weave.local'],
   ];
   assert.deepEqual(rowsOf(withWorkloads(BASE, workloads)), down, 'before its names are dropped');
   assert.deepEqual(rowsOf(withWorkloads(BASE, [], workloads)), down);

@@ -6,7 +6,7 @@ import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { toHex } from '../../../../lib/core/bytes.js';
-import type { ContainerHealth } from '../../../../lib/core/container-types.js';
+import type { ContainerHealth, ContainerState } from '../../../../lib/core/container-types.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
@@ -213,9 +213,15 @@ test('an unreachable host leaves the answers unless its router is restarting', (
   assert.equal(single.watched.size, 0);
 });
 
-function createTracker(directory = createHost(H1).directory) {
+function createTracker(directory = createHost(H1).directory, stored: ContainerSummary[] = []) {
   const id = idOf(1);
-  const host = { nowMs: 0, isAttached: true, hasNames: false, isFailing: false };
+  const host = {
+    nowMs: 0,
+    isAttached: stored.length === 0,
+    hasNames: false,
+    isFailing: false,
+    state: 'running' as ContainerState | null,
+  };
   const container = {
     ...{
       id,
@@ -225,7 +231,7 @@ function createTracker(directory = createHost(H1).directory) {
       labels: {},
       claimedLabels: {},
       pid: 1,
-      isRunning: true,
+      isRunning: true as boolean,
     },
     ...{ health: 'healthy' as ContainerHealth, stopSignal: SIGTERM, stopTimeoutMs: 30_000 },
     hasWritableVolume: false as boolean,
@@ -247,7 +253,7 @@ function createTracker(directory = createHost(H1).directory) {
     },
     host: { attachments: async () => ports },
     workloads: {
-      containerState: () => 'running',
+      containerState: () => host.state,
       registry: {
         ports: () => new Map([['veth', id]]),
         isAttached: () => host.isAttached,
@@ -255,12 +261,16 @@ function createTracker(directory = createHost(H1).directory) {
           host.isAttached ? [{ id, port: 'veth', engine: null, spec: null, routes: [] }] : [],
       },
     },
-    workloadStore: { loaded: { containers: [] }, registerProvider: () => {}, markDirty: () => {} },
+    workloadStore: {
+      loaded: { containers: stored },
+      registerProvider: () => {},
+      markDirty: () => {},
+    },
     nameLabel: null,
     hasNames: () => host.hasNames,
     inspect: async () => {
       if (host.isFailing) throw new Error('no response');
-      return container;
+      return host.state === null || host.state === 'gone' ? null : container;
     },
   });
   const signal = (number: number): Promise<void> => {
@@ -296,6 +306,7 @@ test('a Compose service with a volume gets a warning while another host runs it 
   assert.deepEqual(await problemsWith({}, replica), ['compose-service-split Docker/app.shop']);
   assert.deepEqual(await problemsWith({}, replica, false), []);
   assert.deepEqual(await problemsWith({}, summary(2, 'none', null)), []);
+  assert.deepEqual(await problemsWith({}, summary(2, 'stopped')), []);
   for (const other of [{ project: 'blog' }, { service: 'db' }]) {
     const unrelated = { ...replica, replica: { ...replica.replica, ...other } };
     assert.deepEqual(await problemsWith({}, unrelated), []);
@@ -336,6 +347,29 @@ test('only its stop signal marks a container as stopping, and only for its stop 
   host.nowMs = 35_000;
   await tracker.check();
   assert.deepEqual(published.slice(2), ['stopping', 'healthy']);
+});
+
+test('a container that loses its port before the engine reports its exit is listed as stopped', async () => {
+  const { id, tracker, host, container, published } = createTracker();
+  await tracker.check();
+  host.isAttached = false;
+  container.isRunning = false;
+  await tracker.check();
+  await tracker.check();
+  assert.deepEqual(published, ['absent', 'healthy', 'stopped']);
+  host.state = 'gone';
+  await tracker.refresh(id, { kind: 'destroyed', id });
+  assert.deepEqual(published.slice(3), ['absent']);
+});
+
+test('after a reboot, a container is listed as stopped until it runs again', async () => {
+  const { tracker, host, published } = createTracker(undefined, [summary(1, 'healthy')]);
+  host.state = null;
+  await tracker.check();
+  assert.deepEqual(published, ['stopped']);
+  Object.assign(host, { state: 'running', isAttached: true });
+  await tracker.check();
+  assert.deepEqual(published, ['stopped', 'healthy']);
 });
 
 test('a failed inspection is retried, and a summary outlasts the names', async () => {
