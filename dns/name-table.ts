@@ -9,6 +9,7 @@ import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../lib/core/d
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { HostNameGuard } from './host-name-guard.js';
 import {
+  compareNameEntriesInWireOrder,
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
@@ -154,7 +155,7 @@ export class DnsNameTable {
 
   /** Like `lookUp`, but includes the entries that `guard` hides. */
   lookUpWithHidden(name: string): Iterable<DnsNameEntry> {
-    return this.#byName.get(name)?.values() ?? [];
+    return listSorted(this.#byName.get(name));
   }
 
   /** Like `all`, but omits the entries that `guard` hides. */
@@ -191,7 +192,7 @@ export class DnsNameTable {
    * with `in-addr.arpa.` or `ip6.arpa.`.
    */
   lookUpReverse(name: string): Iterable<DnsNameEntry> {
-    return this.#filterVisible(this.#byReverseName.get(name)?.values() ?? []);
+    return this.#filterVisible(listSorted(this.#byReverseName.get(name)));
   }
 
   /**
@@ -370,6 +371,18 @@ const isSameVersion = (a: DnsNameEntry, b: DnsNameEntry): boolean =>
 
 const isAddress = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
+/** The sorted entries of each index key. They are discarded when the key's entries change. */
+const sortedEntries = new WeakMap<EntriesByKey, readonly DnsNameEntry[]>();
+
+/** Lists entries in a fixed order, so that no choice among them depends on their arrival. */
+function listSorted(entries: EntriesByKey | undefined): readonly DnsNameEntry[] {
+  if (entries === undefined) return [];
+  const sorted =
+    sortedEntries.get(entries) ?? [...entries.values()].sort(compareNameEntriesInWireOrder);
+  sortedEntries.set(entries, sorted);
+  return sorted;
+}
+
 /** Adds an entry to an index under `key`. Returns true if it is the first entry with that key. */
 function addTo(
   index: Map<string, EntriesByKey>,
@@ -380,6 +393,7 @@ function addTo(
   const entries = index.get(key);
   if (entries !== undefined) {
     entries.set(identity, entry);
+    sortedEntries.delete(entries);
     return false;
   }
   index.set(key, new Map([[identity, entry]]));
@@ -389,6 +403,8 @@ function addTo(
 /** Removes an entry from an index. Returns true if it was the last entry stored under `key`. */
 function removeFrom(index: Map<string, EntriesByKey>, key: string, identity: string): boolean {
   const entries = index.get(key);
-  entries?.delete(identity);
-  return entries?.size === 0 && index.delete(key);
+  if (entries === undefined) return false;
+  entries.delete(identity);
+  sortedEntries.delete(entries);
+  return entries.size === 0 && index.delete(key);
 }

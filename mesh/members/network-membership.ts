@@ -95,6 +95,7 @@ const KEPT_EXPIRIES = 32;
 const MAX_EXPIRIES_PER_RECORD = 1_000;
 const MAX_VOID_RANGES = 32_000;
 const MAX_POLICY_VERSION = 2 ** 48 - 1;
+const MAX_REVOCATION_SEQUENCE = 0xffff;
 const MAX_NAME_TIME_MS = 2 ** 48 - 1;
 /** The host name for a nickname that has no letters or digits. */
 const FALLBACK_HOST_NAME = 'host';
@@ -129,8 +130,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #lastSerial: CertificateSerial | null = null;
   /** The cached result of `list`, or null after a change. */
   #cachedMemberSummaries: readonly MemberSummary[] | null = null;
-  /** The cached results of `revocationReasonOf`, or null after a change. */
-  #revokedNames: Map<PeerName, KeyRevocation['reason']> | null = null;
+  /** The latest revocation of each peer name, or null after a change. */
+  #revokedNames: Map<PeerName, Pick<KeyRevocation, 'reason' | 'sequence'>> | null = null;
   #hostNames: CertifiedHostNames | null = null;
 
   /**
@@ -331,13 +332,18 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Returns the reason of the latest revocation for a peer name, or null if there is none. */
   revocationReasonOf(peer: PeerName): KeyRevocation['reason'] | null {
+    return this.#latestRevocationOf(peer)?.reason ?? null;
+  }
+
+  #latestRevocationOf(peer: PeerName) {
     if (this.#revokedNames === null) {
       this.#revokedNames = new Map();
       // An expiry is remembered for a while after its revocation has been discarded.
-      for (const name of this.#store.expiredKeys.values()) this.#revokedNames.set(name, 'expired');
-      for (const { name, reason } of this.revocations()) this.#revokedNames.set(name, reason);
+      for (const name of this.#store.expiredKeys.values())
+        this.#revokedNames.set(name, { reason: 'expired' });
+      for (const entry of this.revocations()) this.#revokedNames.set(entry.name, entry);
     }
-    return this.#revokedNames.get(peer) ?? null;
+    return this.#revokedNames.get(peer);
   }
 
   /**
@@ -367,7 +373,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Returns the revocations that the current CA key has signed. A name's latest one comes last. */
   revocations(): KeyRevocation[] {
     return [...this.#store.revocations.values()]
-      .sort((a, b) => rankRevocation(a) - rankRevocation(b))
+      .sort(compareRevocations)
       .map(({ record: _, ...entry }) => entry);
   }
 
@@ -883,14 +889,18 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     ]);
   }
 
-  #revoke({ name, keyId }: CertifiedHostKey, reason: KeyRevocation['reason']): KeyRevocation {
-    return { type: 'revocation', name, keyId, reason, author: this.name };
+  #revoke(
+    { name, keyId }: Pick<CertifiedHostKey, 'name' | 'keyId'>,
+    reason: KeyRevocation['reason'],
+  ): KeyRevocation {
+    const latest = this.#latestRevocationOf(name);
+    const sequence = latest && Math.min((latest.sequence ?? 0) + 1, MAX_REVOCATION_SEQUENCE);
+    return { type: 'revocation', name, keyId, reason, author: this.name, sequence };
   }
 
   /** Records a change for a Weave Net 2 host, which has no key that could be revoked. */
   #revokeKeyless(name: PeerName, reason: KeyRevocation['reason']): KeyRevocation {
-    const keyId = toHex(this.#deps.random.bytes(KEY_ID_BYTES));
-    return { type: 'revocation', name, keyId, reason, author: this.name };
+    return this.#revoke({ name, keyId: toHex(this.#deps.random.bytes(KEY_ID_BYTES)) }, reason);
   }
 
   #sign(entries: readonly TrustEntry[]): TrustRecord {
@@ -997,10 +1007,14 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 const formatCertificateKey = ({ name, publicKey }: AuthenticatedHost): string =>
   `host ${name} ${Buffer.from(publicKey).toString('base64')}`;
 
-/**
- * Orders revocations as far as their records allow, because records can arrive in any order. A key
- * that made way for a new one is never the last of its name, and a snapshot precedes other records.
- */
+/** Orders revocations. Of two that were signed concurrently, the stricter one comes last. */
+const compareRevocations = (a: StoredKeyRevocation, b: StoredKeyRevocation): number =>
+  rankRevocation(a) - rankRevocation(b) ||
+  (a.sequence ?? 0) - (b.sequence ?? 0) ||
+  STRICTNESS[a.reason] - STRICTNESS[b.reason];
+const STRICTNESS = { replaced: 0, expired: 1, removed: 2 } as const;
+
+/** A key that made way for a new one is never the last of its name, and a snapshot comes first. */
 function rankRevocation({ name, record }: StoredKeyRevocation): number {
   if (record.isSnapshot) return 1;
   const [first] = record.entries;

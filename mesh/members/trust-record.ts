@@ -10,7 +10,7 @@
  *   host name     time 6 ‖ length 1 ‖ text
  *   ephemeral     serial ‖ timeout in seconds 4
  *   serial        series 8 ‖ number 6
- *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6 ‖ [serial]
+ *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6 ‖ [serial] ‖ [sequence 2]
  *   void range    series 8 ‖ first number 6 ‖ last number 6
  *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
  *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
@@ -142,6 +142,11 @@ export interface KeyRevocation {
   readonly author: PeerName;
   /** The serial of the expired certificate. It is present only if the reason is `expired`. */
   readonly serial?: CertificateSerial | undefined;
+  /**
+   * Orders the revocations of one peer name, because records can arrive in any order. It is absent
+   * from the first one.
+   */
+  readonly sequence?: number | undefined;
 }
 
 /**
@@ -351,6 +356,7 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
       writer.u48be(entry.name).bytes(fromHex(entry.keyId));
       writer.u8(REVOCATION_REASONS.indexOf(entry.reason)).u48be(entry.author);
       if (entry.serial !== undefined) writeSerial(writer, entry.serial);
+      if (entry.sequence !== undefined) writer.u16be(entry.sequence);
       break;
     case 'void':
       writer.bytes(fromHex(entry.series)).u48be(entry.first).u48be(entry.last);
@@ -384,7 +390,11 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       const keyId = toHex(reader.bytes(KEY_ID_BYTES));
       const reason = REVOCATION_REASONS[reader.u8()] ?? 'removed';
       const entry = { type: 'revocation', name, keyId, reason, author: readName(reader) } as const;
-      return reason === 'expired' ? { ...entry, serial: readSerial(reader) } : entry;
+      return {
+        ...entry,
+        ...(reason === 'expired' && { serial: readSerial(reader) }),
+        ...(reader.remainingBytes >= 2 && { sequence: reader.u16be() }),
+      };
     }
     case ENTRY_TYPE.void: {
       const { series, number: first } = readSerial(reader);

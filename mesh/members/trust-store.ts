@@ -440,8 +440,7 @@ export class TrustStore {
     const known = this.findCertificate(entry.name, entry.publicKey);
     // An admin host can have both a self-issued certificate and one from the host that admitted it.
     // Prefer the admitting host's certificate, because it records who admitted the member.
-    const isMoreInformative =
-      known === null || (known.author === known.name && !isSelfIssued(entry));
+    const isMoreInformative = known === null || rankIssuer(entry) < rankIssuer(known);
     const records = known?.records ?? [];
     const merged: CertifiedHostKey = {
       ...(isMoreInformative ? entry : known),
@@ -465,9 +464,11 @@ export class TrustStore {
 
   #addRevocation(entry: StoredKeyRevocation): void {
     const known = this.revocations.get(entry.keyId);
-    if (known === undefined || severityOf(entry) > severityOf(known)) {
-      this.revocations.set(entry.keyId, entry);
-    }
+    const wins =
+      known === undefined ||
+      severityOf(entry) > severityOf(known) ||
+      (severityOf(entry) === severityOf(known) && entry.record.id < known.record.id);
+    if (wins) this.revocations.set(entry.keyId, entry);
   }
 
   #addPolicy(entry: PolicyEntry): void {
@@ -475,8 +476,9 @@ export class TrustStore {
     const known = this.policies.get(key);
     const wins =
       known === undefined ||
-      entry.version > known.version ||
-      (entry.version === known.version && !entry.isActive);
+      (entry.version - known.version ||
+        Number(known.isActive) - Number(entry.isActive) ||
+        known.author - entry.author) > 0;
     if (wins) this.policies.set(key, entry);
   }
 }
@@ -523,7 +525,9 @@ function mergeUnknownFields(
   return { flags: a.flags | b.flags, extension };
 }
 
-const isSelfIssued = ({ author, name }: HostCertificate): boolean => author === name;
+/** Returns a string that sorts self-issued certificates last, and others in a fixed order. */
+const rankIssuer = ({ author, name, tokenId }: HostCertificate): string =>
+  `${Number(author === name)} ${author} ${tokenId}`;
 
 /**
  * Returns the priority of a revocation, which decides between several revocations of the same key.

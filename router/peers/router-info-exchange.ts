@@ -72,7 +72,10 @@ export class RouterInfoExchange {
 
   /** The information about every router, including the local one. */
   get all(): ReadonlyMap<PeerName, RouterInfo> {
-    return new Map([...this.#infoByPeer, [this.#localPeer, this.#localInfo]]);
+    return new Map([
+      ...[...this.#infoByPeer].sort(([a], [b]) => a - b),
+      [this.#localPeer, this.#localInfo],
+    ]);
   }
 
   /** Returns the version and uptime of each router, for the status report. */

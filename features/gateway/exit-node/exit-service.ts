@@ -169,8 +169,8 @@ export class ExitNodeService {
 
   report(): ExitNodeReport | null {
     const offers = [...this.#offers.keys()]
-      .filter((peer) => this.#offerOf(peer)?.length)
       .sort((a, b) => a - b)
+      .filter((peer) => this.#offerOf(peer)?.length)
       .map((peer) => ({ Name: formatPeerName(peer), NickName: this.#nicknameOf(peer) ?? '' }));
     const summary = this.#summariseWithLimits();
     return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
@@ -230,7 +230,7 @@ export class ExitNodeService {
     if (decision.via !== null) return null;
     const { exitNode } = this.#deps.store.state;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
-    const usable = [...this.#offers.keys()].filter(
+    const usable = [...this.#offers.keys()].sort((a, b) => a - b).filter(
       (peer) => this.#decide(this.#identifyPeer(peer), new ExitSelector(null, 0)).via !== null,
     );
     const chosen = exitNode && nameOf(parsePeerName(exitNode.peer));
