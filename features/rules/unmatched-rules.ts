@@ -49,7 +49,7 @@ export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: Kno
 type UntrustedTargets = Pick<RuleNameTracker, 'explainUntrustedTarget'>;
 type Explanation = Pick<UnmatchedRule, 'Cause' | 'Reason' | 'Fix'>;
 
-/** Lists each rule that matches nothing once. If both of its ends are unmatched, the target counts. */
+/** Lists each rule that matches nothing once. If both ends are unmatched, the target counts. */
 export const findUnmatchedRules = (
   evaluator: RuleEvaluator,
   known: KnownTargets,

@@ -17,6 +17,7 @@ import { explainLocalMemberStatus, explainNetworkRejection } from './connection-
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY, PATH_MTU } from './problems.js';
 import { findRuleProblems } from './rules/find-rule-problems.js';
+import { findRulesAcrossSubnets } from './shared-subnets.js';
 
 /** The allocator's problems that are only symptoms if this host reaches no other host. */
 const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
@@ -43,6 +44,7 @@ export function assembleProblems(
     ...reported.filter(({ code }) => !(hidesSymptoms && SYMPTOMS_OF_ISOLATION.has(code))),
     ...findPathMtuProblems(report, hosts),
     ...findRuleProblems(report),
+    ...findRulesAcrossSubnets(report),
     ...findMulticastProblems(report),
   ]).sort((a, b) => compareSeverities(a.severity, b.severity));
 }

@@ -14,7 +14,7 @@ export const LIMITS = {
     'docs/guides/rules.md',
     '`weave allow` and `weave status` show each of the following',
   ],
-  targetUnchecked: ['docs/guides/rules.md', 'so the rule is only listed as not checked'],
+  targetUnchecked: ['docs/guides/rules.md', 'the absent hosts that could not be checked'],
   ownRouteWins: ['docs/guides/routes.md', "A host's own routes take precedence,"],
   ownLanUnprotected: [
     'docs/guides/routes.md',

@@ -1,7 +1,6 @@
 /** Derives the problems with access rules from the report. */
 import type { RouterStatusReport } from '../../api/status-report.js';
 import type { Problem } from '../../core/problem.js';
-import { findRulesAcrossSubnets } from '../shared-subnets.js';
 import { RULE_UNMATCHED, RULES_NOT_ENFORCED } from './problems.js';
 
 /** Maximum number of listed rules that protect nothing. `weave allow` lists all of them. */
@@ -28,6 +27,5 @@ export function findRuleProblems(report: RouterStatusReport): Problem[] {
     ...(unmatched.length > MAX_UNMATCHED_RULES
       ? [RULE_UNMATCHED.create('rules', total, 'weave allow')]
       : []),
-    ...findRulesAcrossSubnets(report),
   ];
 }

@@ -1,4 +1,4 @@
-/** The consumers of each type of host record, with generators for records that they contend over. */
+/** The consumers of each type of host record, with generators of conflicting records. */
 import fc, { type Arbitrary } from 'fast-check';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
