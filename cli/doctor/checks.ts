@@ -16,15 +16,14 @@ import {
 } from '../../lib/core/peer-target-address.js';
 import {
   areaOf,
-  createFault,
   createPassedCheck,
   createSkippedCheck,
   fixByCommand,
   type Problem,
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
-import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { CONFIG_INVALID } from '../../lib/core/problems.js';
+import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../lib/health/problem-list.js';
 import { CliCommandError } from '../exit-codes-and-errors.js';

@@ -35,7 +35,6 @@ export class HealthTracker {
   readonly #parent: HealthTracker | null;
   /** Each source, with the problems that were last logged for it. */
   readonly #sources = new Map<ProblemSource, readonly Problem[]>();
-  readonly #transitional = new Map<string, Problem | readonly Problem[] | null>();
 
   constructor(deps: { readonly clock: Clock; readonly log: Logger }, parent?: HealthTracker) {
     this.#deps = deps;
@@ -87,12 +86,6 @@ export class HealthTracker {
         }
       },
     };
-  }
-
-  /** @deprecated Use `watch`. */
-  set(check: string, problems: Problem | readonly Problem[] | null): void {
-    if (!this.#transitional.has(check)) this.watch(() => this.#transitional.get(check) ?? null);
-    this.#transitional.set(check, problems);
   }
 
   /** Returns the current problems, and logs the changes since the previous call. */

@@ -84,9 +84,6 @@ const withSeverity =
     fix: typeof fix === 'string' ? { text: fix, command: null } : fix,
   });
 
-export const createFault = withSeverity('fault');
-export const createWarning = withSeverity('warning');
-
 export const createPassedCheck = (subject: string, message: string, fix?: Fix | string): Problem =>
   withSeverity('ok')('passed', subject, message, fix);
 

@@ -8,7 +8,6 @@ import { IPV6_MIN_MTU } from '../core/limits.js';
 import {
   areaOf,
   compareSeverities,
-  createWarning,
   fixByCommand,
   type Problem,
   removeDuplicateProblems,

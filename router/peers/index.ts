@@ -44,7 +44,7 @@ export interface PeerManagementFeature extends RouterFeature {
    * Returns the status of the mesh. It also lists configured peers whose hostnames have not been
    * resolved yet.
    */
-  checkMesh(): MeshStatus;
+  meshStatus(): MeshStatus;
 }
 
 /**
@@ -116,7 +116,7 @@ export function createPeerManagementFeature(
     routes: [createLivenessRoute(() => liveness.check())],
     registerMetrics: registerPeerMetrics,
     report: () => ({ extendedFields: { Routers: routerInfo.report() } }),
-    checkMesh: () => {
+    meshStatus: () => {
       const status = runner.status();
       return {
         ...status,

@@ -121,7 +121,7 @@ export class Reporter {
   async #updateWarnings() {
     const { dataPlane, peers } = this.#sources;
     const status = await dataPlane.status();
-    const mesh = peers.checkMesh();
+    const mesh = peers.meshStatus();
     dataPlane.updateWarnings(status, mesh);
     return { status, mesh };
   }

@@ -2,7 +2,13 @@
 
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { HealthTracker } from '../../lib/core/health-tracker.js';
-import { formatProblem, type Problem } from '../../lib/core/problem.js';
+import {
+  defineFault,
+  defineWarning,
+  type Fix,
+  formatProblem,
+  type Problem,
+} from '../../lib/core/problem.js';
 import { assembleProblems } from '../../lib/health/problem-list.js';
 
 /** Returns a tracker's problems as `weave status --full` prints them. */
@@ -19,3 +25,14 @@ export function withProblems(
     WeaveNet: { ...report.WeaveNet, Problems: assembleProblems(report, reported) },
   };
 }
+
+/** Returns a function that makes up problems, for tests of the code that shows them. */
+const madeUp =
+  (define: typeof defineFault) =>
+  (code: string, subject: string, message: string, fix?: Fix | string): Problem => {
+    const problem = define(code, { meaning: '', advice: '' }).create(subject, message, fix);
+    return fix === undefined ? { ...problem, fix: null } : problem;
+  };
+
+export const createFault = madeUp(defineFault);
+export const createWarning = madeUp(defineWarning);

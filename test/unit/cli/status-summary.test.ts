@@ -7,14 +7,14 @@ import { ApiPath } from '../../../lib/api/http-paths.js';
 import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { type ApiResponse, RouterUnreachableError } from '../../../lib/api/transport.js';
-import { createFault, createWarning, fixByCommand } from '../../../lib/core/problem.js';
+import { fixByCommand } from '../../../lib/core/problem.js';
 import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
 import { explainNotReady } from '../../../lib/health/problem-list.js';
 import { renderStatus } from '../../../router/report/status-views.js';
 import { findSources } from '../../../scripts/reference/sources.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
-import { withProblems } from '../../support/problems.js';
+import { createFault, createWarning, withProblems } from '../../support/problems.js';
 import { projectRoot } from '../../support/vectors.js';
 import { FakeHost, fixture } from './fixture.js';
 

@@ -12,8 +12,8 @@ import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../../../lib/api/router-address.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { RequestError } from '../../../lib/core/errors.js';
-import { createFault } from '../../../lib/core/problem.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
+import { createFault } from '../../support/problems.js';
 import {
   ADMIN_COMMANDS,
   SECOND_HOST_COMMANDS,

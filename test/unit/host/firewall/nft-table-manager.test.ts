@@ -42,7 +42,9 @@ test('a node stays ready when a read of its policy rules fails, and the next rea
   const network = { nftTables: new NftTableManager(hostDeps), portSecurity: { ports: () => [] } };
   await service.start({ network, hostDeps } as unknown as PolicyHostServices, {
     client: { server: '', requestJson: async () => null },
-    isSynced: () => true,
+    isSynced: true,
+    failures: [],
+    failureCount: 0,
   });
   t.after(() => service.stop());
   await advance(10);

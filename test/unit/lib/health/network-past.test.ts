@@ -261,7 +261,7 @@ test('the event log records lasting changes of a workload, but not its arrival',
 test('the outage of a host causes events only for the workloads that do not return with it', () => {
   const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
   see(3, {}, 2, withServices('running', 'running'));
-  assert.deepEqual(see(3, { stopped: 2 }, 3, withServices('down')), [
+  assert.deepEqual(see(3, { stopped: 2 }, 3, withServices('unreachable')), [
     `${second} has no router running`,
   ]);
   assert.deepEqual(see(3, {}, 3, withServices('stopped', 'running')), [

@@ -11,10 +11,7 @@ import {
   type PolicyHostServices,
   PolicyService,
 } from '../../../../../features/kubernetes/network-policy/policy-service.js';
-import { ConntrackFlusher } from '../../../../../host/filter/conntrack-flusher.js';
-import { DroppedPacketReader } from '../../../../../host/filter/dropped-packet-reader.js';
 import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.js';
-import type { Ip } from '../../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
 import { testEnv } from '../../../../support/env.js';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
