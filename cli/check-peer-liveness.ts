@@ -1,7 +1,8 @@
 /** Brings the router's view of the other hosts up to date before a command reports on them. */
-import { joinLabels } from '../lib/api/host-labels.js';
+
 import { LIVENESS_ENDPOINT } from '../lib/api/peer-liveness-endpoint.js';
 import { ApiResponseError } from '../lib/api/transport.js';
+import { joinLabels } from '../lib/core/truncate-and-escape.js';
 import type { CommandContext } from './command-interface.js';
 
 const MAX_NAMED_HOSTS = 5;

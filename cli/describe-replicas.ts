@@ -1,6 +1,7 @@
 /** Says which workload `weave ping` and `weave trace` test when several have the given name. */
-import { joinLabels } from '../lib/api/host-labels.js';
+
 import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { joinLabels } from '../lib/core/truncate-and-escape.js';
 import {
   formatHostLabel,
   type Replica,

@@ -1,8 +1,9 @@
 /** Formats the list of join tokens, and the advice for replacing a revoked token. */
-import { joinLabels } from '../lib/api/host-labels.js';
+
 import type { ListedJoinToken } from '../lib/api/join/join-endpoints.js';
 import type { RevokedJoinToken } from '../lib/api/membership-endpoints.js';
 import { formatLocalTime } from '../lib/api/overview-format.js';
+import { joinLabels } from '../lib/core/truncate-and-escape.js';
 import { formatTable } from './format-table.js';
 
 const COLUMNS = ['ID', 'ROLE', 'STATE', 'EXPIRES', 'USES', 'MEMBERS'] as const;

@@ -1,5 +1,5 @@
 /** Formats the preview and the result of `weave remove` and `weave password rotate`. */
-import { joinLabels } from '../lib/api/host-labels.js';
+
 import type {
   ListedEntry,
   ListedHost,
@@ -8,6 +8,7 @@ import type {
   RotationSummary,
 } from '../lib/api/membership-endpoints.js';
 import { formatLocalTime } from '../lib/api/overview-format.js';
+import { joinLabels } from '../lib/core/truncate-and-escape.js';
 import { describeTokenReplacement } from './format-join-tokens.js';
 import { formatTable } from './format-table.js';
 

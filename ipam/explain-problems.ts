@@ -1,6 +1,5 @@
 /** Lists every IPAM problem and blocked request, with its cause and a suggested fix. */
 
-import { joinLabels } from '../lib/api/host-labels.js';
 import { formatDuration } from '../lib/core/duration.js';
 import { formatMac } from '../lib/core/mac.js';
 import {
@@ -11,7 +10,7 @@ import {
 } from '../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
-import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
+import { escapeUnprintable, joinLabels } from '../lib/core/truncate-and-escape.js';
 import type { IpamStatus } from './allocator-types.js';
 import { countFreeSpace, type IpamStatusInputs } from './build-ipam-status.js';
 import {

@@ -1,12 +1,12 @@
 /** Implements `weave join-token list` and `weave join-token revoke`. */
 
-import { joinLabels } from '../../lib/api/host-labels.js';
 import {
   LIST_JOIN_TOKENS_ENDPOINT,
   REVOKE_JOIN_TOKEN_ENDPOINT,
 } from '../../lib/api/join/join-endpoints.js';
 import { parseJoinToken, TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
 import { toHex } from '../../lib/core/bytes.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { required } from '../argument-types.js';
 import {
   defineChangeCommand,

@@ -4,9 +4,9 @@ import {
   formatDeniedTraffic,
   type RuleTargetProbeResult,
 } from '../../lib/api/allow-and-route-endpoints.js';
-import { joinLabels } from '../../lib/api/host-labels.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { RULE_BYPASSED } from '../../lib/health/rules/problems.js';
 import type { DoctorDataSources } from './data-sources.js';
 

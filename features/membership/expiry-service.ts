@@ -2,11 +2,12 @@
  * Removes the ephemeral hosts that have left or stayed absent, and discards their records later.
  * This is the runner of `ExpiryTracker`. It does nothing on a worker.
  */
-import { joinLabels } from '../../lib/api/host-labels.js';
+
 import type { LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
 import type { Env } from '../../lib/core/env.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';

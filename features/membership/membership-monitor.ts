@@ -6,10 +6,12 @@
  * repeated after a restart, and changes made while this host was offline are reported when it
  * receives them.
  */
-import { createHostLabeler, joinLabels } from '../../lib/api/host-labels.js';
+
+import { createHostLabeler } from '../../lib/api/host-labels.js';
 import type { NetworkEvent } from '../../lib/api/network-overview.js';
 import type { Env } from '../../lib/core/env.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import type { MemberSummary } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.js';

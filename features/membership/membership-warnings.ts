@@ -1,10 +1,10 @@
 /** Derives warnings about membership from the trust store and from refused connections. */
 
-import { joinLabels } from '../../lib/api/host-labels.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import {
   adviseMergingSides,
   explainLocalMemberStatus,

@@ -4,9 +4,9 @@
  * or an attempt to write an egress rule. A stopped or unreachable target still needs its rule.
  */
 import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
-import { joinLabels } from '../../lib/api/host-labels.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, cidrsOverlap } from '../../lib/core/ip.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { type AllowRule, formatAllowRule, isNamedEndpoint } from './rule.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { isDottedName } from './rule-file.js';

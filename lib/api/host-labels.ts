@@ -72,10 +72,3 @@ export function formatLocalRole(members: MembershipReport): string {
   const admin = createMemberLabeler(members)(members.DemotedBy);
   return `worker since ${admin} changed the password; to make this host an admin again, run 'weave join-token --admin' on an admin and the printed command here`;
 }
-
-/** Joins up to `limit` distinct labels with commas, and appends "and N more" for the rest. */
-export function joinLabels(labels: readonly string[], limit: number): string {
-  const distinct = [...new Set(labels)];
-  const shown = distinct.slice(0, limit).join(', ');
-  return distinct.length > limit ? `${shown} and ${distinct.length - limit} more` : shown;
-}

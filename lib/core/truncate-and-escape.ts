@@ -58,3 +58,10 @@ export function createValidatorFromParser(
     }
   };
 }
+
+/** Joins up to `limit` distinct labels with commas, and appends "and N more" for the rest. */
+export function joinLabels(labels: readonly string[], limit: number): string {
+  const distinct = [...new Set(labels)];
+  const shown = distinct.slice(0, limit).join(', ');
+  return distinct.length > limit ? `${shown} and ${distinct.length - limit} more` : shown;
+}

@@ -1,7 +1,7 @@
 /** Lists the absent hosts, and finds the names that disappeared with them. */
 
-import { joinLabels } from '../api/host-labels.js';
 import type { RouterStatusReport } from '../api/status-report.js';
+import { joinLabels } from '../core/truncate-and-escape.js';
 import { ABSENT_STATES, assessHostHealth } from './host-health.js';
 
 const MAX_NAMED_HOSTS = 3;

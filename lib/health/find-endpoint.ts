@@ -4,7 +4,6 @@
  * Source: docs/weave-net-2/cli.md 5.
  */
 
-import { joinLabels } from '../api/host-labels.js';
 import type { WorkloadState } from '../api/network-overview.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import {
@@ -16,6 +15,7 @@ import { RequestError } from '../core/errors.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
+import { joinLabels } from '../core/truncate-and-escape.js';
 import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './absent-hosts.js';
 import { isWorkloadId, listWorkloads, type Workload } from './list-workloads.js';
 

@@ -1,9 +1,8 @@
 /** Summarises the health of the network in one sentence. */
 
-import { joinLabels } from '../api/host-labels.js';
 import type { NetworkOverview } from '../api/network-overview.js';
 import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
-import { truncateText } from '../core/truncate-and-escape.js';
+import { joinLabels, truncateText } from '../core/truncate-and-escape.js';
 import { HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { isIsolated } from './problem-list.js';
 

@@ -2,10 +2,10 @@
 
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import { joinLabels } from '../../lib/api/host-labels.js';
 import { canonicalizeDomainName, isWithinDomain } from '../../lib/core/domain-name.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import {
   CLOCK_SKEW,
   DNS_LISTEN_FAILED,

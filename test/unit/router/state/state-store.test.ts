@@ -49,6 +49,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
       deletions: [],
       hostNames: [],
       hostLabel: null,
+      lastHosts: [],
       workloads: [],
       vms: [],
       sourceOwners: [],

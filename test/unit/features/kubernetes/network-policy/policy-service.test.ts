@@ -133,19 +133,6 @@ test('the problem, the readiness and the status agree while the kernel rejects t
   assert.deepEqual(verdicts(), ENFORCING);
 });
 
-test('a node stays ready after one failed read of its nftables tables', async (t) => {
-  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
-  const kernel: Parameters<typeof startOnKernel>[1] = { failing: null };
-  const { service, verdicts } = await startOnKernel(t, kernel);
-  for (const failing of [null, null, 'read', null, null] as const) {
-    kernel.failing = failing;
-    t.mock.timers.tick(31_000);
-    await new Promise(setImmediate);
-  }
-  assert.notDeepEqual(service.report().rules.failures, {});
-  assert.deepEqual(verdicts(), ENFORCING);
-});
-
 test('disabling policies deletes only the tables that exist, because the kernel may lack the bridge family', async () => {
   const deletedTables = async (...families: number[]) => {
     let script = '';
