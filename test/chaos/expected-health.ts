@@ -55,8 +55,9 @@ function listProblems(model: Model, host: Host, command: string): string[] {
       .map(({ id }) => `${id} is unreachable`),
     // While a host is absent, only doctor must mention a target that it cannot find.
     ...(command === 'doctor' || reachesAllMembers(model, host) ? host.ruleSet.rules : [])
-      .filter((rule) => !targetExists(model, rule) && !rule.to.includes('/'))
-      .map(({ to }) => `the rule target ${to} does not exist`),
+      // A target that has stopped still needs its rule.
+      .filter(({ to }) => !model.seenNames.has(to) && !to.includes('/'))
+      .map(({ to }) => `the rule target ${to} has never existed`),
     ...LANS.filter((lan) => {
       const routes = model.routes.filter((route) => route.lan === lan && route.isApproved);
       const isNeeded = !host.lans.includes(lan) && !host.declinedLans.includes(lan);

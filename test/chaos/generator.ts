@@ -58,7 +58,10 @@ const TOKEN_JOINS = ['join-with-token', 'join-before-admin'];
 const BUILD_UP_STEPS = 6;
 
 /** Returns the step that a reference means in the model's current state, if it is possible. */
-export function findStep(model: Model, { operation, title }: StepReference): Step | undefined {
+export function findStep(
+  model: Model,
+  { operation, title }: Omit<StepReference, 'isRepeated'>,
+): Step | undefined {
   return OPERATIONS[operation]?.(model).find((step) => step.title === title);
 }
 

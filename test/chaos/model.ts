@@ -97,6 +97,8 @@ export interface Model {
   tokens: Token[];
   /** Pairs of hosts between which the underlay drops everything. */
   cuts: (readonly [string, string])[];
+  /** The names that a workload or a member has had at any time. */
+  readonly seenNames: Set<string>;
   /** Counts the names and MAC addresses generated so far, so that each is new. */
   serial: number;
   /** Whether a VM has been deleted without `weave detach`, so that its address is still reserved. */
@@ -136,7 +138,7 @@ export function createModel(environment: Environment): Model {
     }),
   );
   const empty = { workloads: [], routes: [], cuts: [], serial: 0, hasAbandonedLeases: false };
-  return { environment, hosts, tokens: [], ...empty };
+  return { environment, hosts, tokens: [], seenNames: new Set(), ...empty };
 }
 
 export const hostById = (model: Model, id: string): Host =>
@@ -179,8 +181,10 @@ export function isWhole(model: Model): boolean {
   return all.every((host) => isRunning(host) && reachableFrom(model, host).length === all.length);
 }
 
-/** Spreads the newest rules among the hosts that can reach each other. */
+/** Records the current names, and spreads the newest rules among hosts that reach each other. */
 export function gossip(model: Model): void {
+  for (const { name } of members(model)) model.seenNames.add(name);
+  for (const name of model.workloads.flatMap(({ names }) => names)) model.seenNames.add(name);
   for (const host of model.hosts) {
     for (const { ruleSet } of reachableFrom(model, host)) {
       if (ruleSet.version > host.ruleSet.version) host.ruleSet = ruleSet;

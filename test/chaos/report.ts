@@ -1,14 +1,17 @@
 /** Formats the results of the chaos test. */
-import type { StepReference } from './generator.js';
 import { OPERATIONS } from './operations.js';
 import type { RunResult } from './run-scenario.js';
 
 const MAX_VIOLATIONS_SHOWN = 6;
 
-export function formatFailure(seed: number, { steps, commands, violations }: RunResult): string {
+/** @param seed Null for a scenario that was written by hand. */
+export function formatFailure(
+  seed: number | null,
+  { steps, commands, violations }: RunResult,
+): string {
   const shown = violations.slice(0, MAX_VIOLATIONS_SHOWN);
   return [
-    `Seed ${seed} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
+    `${seed === null ? 'The scenario' : `Seed ${seed}`} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
     '',
     ...commands.map((command) => `    ${command}`),
     '',
@@ -16,19 +19,20 @@ export function formatFailure(seed: number, { steps, commands, violations }: Run
       return `VIOLATION ${kind}: ${subject}: ${detail.replaceAll('\n', '\n    | ')}`;
     }),
     ...(violations.length > shown.length ? [`… and ${violations.length - shown.length} more`] : []),
-    `To run it again: npm run chaos -- --seed ${seed} --scenarios 1`,
+    ...(seed === null ? [] : [`To run it again: npm run chaos -- --seed ${seed} --scenarios 1`]),
     '',
   ].join('\n');
 }
 
 /**
- * Counts the steps, and the pairs of different operations that occurred in the same scenario.
+ * Counts the steps, the pasted fixes, and the pairs of different operations that occurred in the
+ * same scenario.
  * @param elapsedMs The time that all runs took together, including their setup.
  */
-export function formatCoverage(
-  runs: readonly (readonly StepReference[])[],
-  elapsedMs: number,
-): string {
+export function formatCoverage(results: readonly RunResult[], elapsedMs: number): string {
+  const runs = results.map(({ steps }) => steps);
+  const countFixes = (kind: keyof RunResult['fixes']): number =>
+    results.reduce((sum, { fixes }) => sum + fixes[kind], 0);
   const used = runs.map((steps) => [...new Set(steps.map(({ operation }) => operation))]);
   const pairs = new Set(
     used.flatMap((names) => names.flatMap((a) => names.flatMap((b) => (a < b ? `${a} ${b}` : [])))),
@@ -40,6 +44,7 @@ export function formatCoverage(
   return (
     `${runs.length} scenarios, ${steps} steps (${rate} per hour), ` +
     `${new Set(used.flat()).size} of ${count} operations, ` +
-    `${pairs.size} of ${possible} pairs of operations (${Math.round((100 * pairs.size) / possible)}%)`
+    `${pairs.size} of ${possible} pairs of operations (${Math.round((100 * pairs.size) / possible)}%), ` +
+    `${countFixes('pasted')} fixes pasted, ${countFixes('skipped')} skipped`
   );
 }

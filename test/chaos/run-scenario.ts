@@ -5,6 +5,13 @@ import { checkAllocations, checkIdleCpu, checkLeftovers } from './final-checks.j
 import { findStep, type Scenario, type StepReference } from './generator.js';
 import { listMembershipChecks } from './membership-checks.js';
 import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
+import {
+  FixCollector,
+  type FixCounts,
+  isReadOnly,
+  listReturns,
+  type StepName,
+} from './offered-fixes.js';
 import { foundNetwork, listReturnRoutes, repeatCommandOf, type Step } from './operations.js';
 import { createRandom } from './random.js';
 import { recoveryLimitMs, SILENT_LAN_TIMERS, type Timer, timersOf } from './recovery.js';
@@ -22,6 +29,7 @@ import {
 import { type Violation, violation } from './violation.js';
 
 const STACK_TRACE = /^\s+at .*\.js:\d+/m;
+const FIX_TIMERS: readonly Timer[] = ['reconcile', 'redial', 'gossip'];
 
 export interface RunOptions {
   /** The built clone whose router is tested. */
@@ -42,6 +50,7 @@ export interface RunResult {
   /** The shell commands that ran, without the checks. */
   readonly commands: readonly string[];
   readonly violations: readonly Violation[];
+  readonly fixes: FixCounts;
 }
 
 class ViolationsFound extends Error {
@@ -56,6 +65,7 @@ class ViolationsFound extends Error {
 class ScenarioRun {
   readonly steps: StepReference[] = [];
   readonly commands: string[] = [];
+  readonly fixes: FixCollector;
   readonly #sandbox: Sandbox;
   readonly #scenario: Scenario;
   readonly #options: RunOptions;
@@ -67,6 +77,7 @@ class ScenarioRun {
     this.#sandbox = sandbox;
     this.#scenario = scenario;
     this.#model = createModel(scenario.environment);
+    this.fixes = new FixCollector(sandbox, this.#model);
   }
 
   async run(): Promise<void> {
@@ -79,19 +90,54 @@ class ScenarioRun {
     for (const reference of this.#scenario.steps) {
       const startedMs = performance.now();
       if (shouldStop?.()) return;
-      const step = findStep(model, reference);
-      if (step === undefined) continue;
-      const next = structuredClone(model);
-      findStep(next, reference)?.apply?.();
-      gossip(next);
+      if (findStep(model, reference) === undefined) continue;
       this.steps.push(reference);
-      this.commands.push(`# ${reference.operation} ${reference.title}`);
-      const repeat = reference.isRepeated ? repeatCommandOf(step) : null;
-      const timers = timersOf(reference.operation, model.environment);
-      const setback = await this.#runStep(step, next, timers, repeat);
+      const setback = await this.#perform(reference, [], reference.isRepeated);
+      await this.#pasteFixes();
       onStep?.(reference, performance.now() - startedMs, setback);
     }
+    const findPostponed = () => this.fixes.postponed.find(({ step }) => findStep(model, step));
+    for (let next = findPostponed(); next !== undefined; next = findPostponed()) {
+      await this.#perform(next.step);
+      await this.#pasteFixes();
+    }
     if (isWhole(model)) await this.#finish();
+  }
+
+  /**
+   * Runs a step of the model if it is possible, beginning with the fixes that have waited for it.
+   * @param pastes Further commands to begin with.
+   */
+  async #perform(name: StepName, pastes: readonly string[] = [], isRepeated = false) {
+    const { operation, title } = name;
+    const step = findStep(this.#model, name);
+    if (step === undefined) return null;
+    const next = structuredClone(this.#model);
+    findStep(next, name)?.apply?.();
+    gossip(next);
+    this.commands.push(`# ${operation} ${title}`);
+    const postponed = this.fixes.postponed
+      .filter((entry) => entry.step.operation === operation && entry.step.title === title)
+      .map(({ fix }) => this.fixes.paste(fix));
+    const commands = [...pastes, ...postponed, ...step.commands];
+    const timers = timersOf(operation, next.environment);
+    const repeat = isRepeated ? repeatCommandOf(step) : null;
+    return await this.#runStep({ ...step, commands }, next, timers, repeat);
+  }
+
+  /** Pastes the fixes that are on offer. The network must still match the unchanged model. */
+  async #pasteFixes(): Promise<void> {
+    const model = this.#model;
+    const due = await this.fixes.collect(this.steps.length);
+    for (const fix of due.filter(isReadOnly)) await this.#execute(this.fixes.paste(fix));
+    const changes = due.filter((fix) => !isReadOnly(fix));
+    const commands = changes.map((fix) => this.fixes.paste(fix));
+    const returns = listReturns(model, changes).filter(([start]) => findStep(model, start));
+    for (const [start, stop] of returns) {
+      await this.#perform(start, commands.splice(0));
+      await this.#perform(stop);
+    }
+    if (commands.length > 0) await this.#runStep({ title: 'fixes', commands }, model, FIX_TIMERS);
   }
 
   #isReported({ kind, subject, detail }: Violation): boolean {
@@ -226,10 +272,10 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
   const { steps, commands } = run;
   try {
     await run.run();
-    return { steps, commands, violations: [] };
+    return { steps, commands, violations: [], fixes: run.fixes.counts };
   } catch (error) {
     if (!(error instanceof ViolationsFound)) throw error;
-    const failure = { steps, commands, violations: error.violations };
+    const failure = { steps, commands, violations: error.violations, fixes: run.fixes.counts };
     options.onViolation?.(sandbox, failure);
     return failure;
   } finally {

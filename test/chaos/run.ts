@@ -64,7 +64,7 @@ const firstSeed = numberOption('seed');
 const length = numberOption('steps');
 const endSeed = firstSeed + numberOption('scenarios');
 const reduceMs = numberOption('reduce-minutes') * 60_000;
-const runs: (readonly StepReference[])[] = [];
+const runs: RunResult[] = [];
 const failures: { scenario: Scenario; result: RunResult }[] = [];
 let nextSeed = firstSeed;
 let deadlineMs = numberOption('minutes') * 60_000;
@@ -96,7 +96,7 @@ async function runScenarios(): Promise<void> {
         if (values.inspect) sandbox.runInteractiveShell();
       },
     });
-    runs.push(result.steps);
+    runs.push(result);
     if (result.violations.length === 0) continue;
     failures.push({ scenario, result });
     if (!values['keep-going']) deadlineMs = 0;

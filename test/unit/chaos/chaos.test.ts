@@ -5,6 +5,8 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { generateScenario } from '../../chaos/generator.js';
 import { LIMITS } from '../../chaos/limits.js';
+import { createModel, hostById } from '../../chaos/model.js';
+import { readAdvice } from '../../chaos/offered-fixes.js';
 import { OPERATIONS } from '../../chaos/operations.js';
 import { SLOW_OPERATIONS, TIMERS } from '../../chaos/recovery.js';
 import { reduceSteps } from '../../chaos/reduce.js';
@@ -53,6 +55,33 @@ test('every operation makes up at least one step in 250', () => {
   const isRare = (name: string): boolean =>
     steps.filter(({ operation }) => operation === name).length < steps.length / 250;
   assert.deepEqual(Object.keys(OPERATIONS).filter(isRare), []);
+});
+
+test('advice is pasted on the host that it names, unless it is incomplete or does not apply', () => {
+  const model = createModel(generateScenario(1333, 0).environment);
+  for (const host of model.hosts) Object.assign(host, { role: 'worker', router: 'running' });
+  const reader = hostById(model, 'host2');
+  hostById(model, 'host1').role = 'admin';
+  const cases = {
+    "if the target is wrong, run 'weave allow --remove web db'": [
+      'host1 weave allow --remove web db',
+    ],
+    "if that host's link is up, run 'ufw allow 6783/tcp' there": ['host3 ufw allow 6783/tcp'],
+    'run "iptables -I INPUT -p udp -j ACCEPT"': ['host2 iptables -I INPUT -p udp -j ACCEPT'],
+    "run 'weave route add default' on host3": ['host3 weave route add default'],
+    "run 'weave status'; if it is gone, run 'weave rmpeer host3'": ['host2 weave status'],
+    "run 'weave remove host3' on an admin": ['host1 weave remove host3'],
+    "run 'weave route use HOST' or 'modprobe tun'": [],
+  };
+  for (const [text, expected] of Object.entries(cases)) {
+    const problem = { subject: 'hosts/host3', message: 'is down', fix: { text, command: null } };
+    const pasted = readAdvice(model, reader, problem).filter(({ isPasted }) => isPasted);
+    assert.deepEqual(
+      pasted.map(({ host, command }) => `${host.id} ${command}`),
+      expected,
+      text,
+    );
+  }
 });
 
 const failsWhile =
