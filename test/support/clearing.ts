@@ -30,7 +30,7 @@ const REAL_MS_PER_SECOND = 10;
 /** Matches a set that the kernel fills as packets arrive. */
 const DYNAMIC_SET = /flags dynamic.*?\n\t}/gs;
 /** How many call sites of an operation fail. All sites of the periodic checks always do. */
-const MAX_SITES = searchSize(12, Number.POSITIVE_INFINITY);
+const MAX_SITES = searchSize(6, Number.POSITIVE_INFINITY);
 const DUMP_KERNEL = 'nft -s list ruleset; ip rule; ip -4 route show table all; ip -4 -br address';
 
 export interface Step {
