@@ -8,6 +8,7 @@ import {
   type Model,
   publicAddress,
   reachableFrom,
+  runningMembers,
   workloadsOn,
 } from './model.js';
 import { OPERATIONS } from './operations.js';
@@ -23,6 +24,8 @@ export interface ReportedProblem {
 export interface OfferedFix {
   readonly host: Host;
   readonly command: string;
+  /** Whether the advice is to run the command on all hosts, and not only on `host`. */
+  readonly isForAllHosts?: boolean;
 }
 
 export interface FixCounts {
@@ -34,11 +37,14 @@ export interface FixCounts {
 const QUOTED = /(?<!\w)(['"])(\S.*?)\1(?!\w)/g;
 /** The programs that exist on the lab's hosts, and change nothing outside them. */
 const IN_LAB = /^(sudo )?(weaver?|ip|bridge|ss|nft|ip6?tables\S*|ufw|sysctl -w net\S*|rm) /;
-/** A placeholder, or a command that is useless without its arguments or a second command. */
-const INCOMPLETE =
-  /[ =/][A-Z][A-Z\d_]{3,}\b(?<!INPUT|OUTPUT|FORWARD|ACCEPT|DOCKER|ESTABLISHED)|^weave (join-token(?! list)|(remove|rename|connect|attach)$)/;
-const READ_ONLY =
-  /^(weave (status|doctor|ps|report|ping|trace|ipam check|join-token list|(allow|route)$)|ss |nft list|ip (-\S+ )*(route get|\w+$))/;
+/** A word in upper case that is not a keyword of iptables. */
+const PLACEHOLDER = /[ =/][A-Z][A-Z\d_]{3,}\b(?<!INPUT|OUTPUT|FORWARD|ACCEPT|DOCKER|ESTABLISHED)/;
+/** Commands that are useless without their arguments, or without a second command. */
+const INCOMPLETE = /^weave (join-token(?! list)|(remove|rename|connect|attach)$)/;
+const READ_ONLY = [
+  /^weave (status|doctor|ps|report|ping|trace|ipam check|join-token list|(allow|route)$)/,
+  /^(ss |nft list|ip (-\S+ )*(route get|\w+$))/,
+];
 /** Commands that discard something, but let no more traffic through. */
 const DESTRUCTIVE =
   /^(weave (remove|rmpeer|reset|forget|stop|detach|rename|password|route (remove|revoke))|rm )/;
@@ -46,7 +52,8 @@ const DESTRUCTIVE =
 const CONDITION = /\b(if|unless|choose)\b|(^|[;.] )to \w/i;
 const NEEDS_ADMIN = /^weave (allow .|route (approve|revoke)|remove|rmpeer|rename|password)/;
 
-export const isReadOnly = ({ command }: OfferedFix): boolean => READ_ONLY.test(command);
+export const isReadOnly = ({ command }: OfferedFix): boolean =>
+  READ_ONLY.some((pattern) => pattern.test(command));
 
 /** Returns the host on which to run a command, given the clause that quotes it. */
 function chooseHost(model: Model, reader: Host, about: string, clause: string, command: string) {
@@ -85,9 +92,10 @@ export function readAdvice(
         // Launching a host that has left would found another network.
         (isMember(host) || isRunning(host)) &&
         IN_LAB.test(command) &&
+        !PLACEHOLDER.test(command) &&
         !INCOMPLETE.test(command) &&
         !(DESTRUCTIVE.test(command) && CONDITION.test(before));
-      return { host, command, isPasted };
+      return { host, command, isPasted, isForAllHosts: /on (all|every|each) host/.test(clause) };
     }),
   );
 }
@@ -195,10 +203,15 @@ export class FixCollector {
 
   /** Returns the line of shell that pastes a fix, and counts it. The fix may be refused. */
   paste(fix: OfferedFix): string {
-    this.#pasted.add(keyOf(fix));
+    const hosts = fix.isForAllHosts ? runningMembers(this.#model) : [fix.host];
+    for (const host of hosts) {
+      this.#offered.add(keyOf({ ...fix, host }));
+      this.#pasted.add(keyOf({ ...fix, host }));
+    }
     // The operator also confirms whatever the command asks.
     const command = fix.command.replace(/^weave allow (?!--(export|check))/, '$&--yes ');
-    return `on ${fix.host.id} '${command.replaceAll("'", "'\\''")}' || true # advised by doctor`;
+    const quoted = `'${command.replaceAll("'", "'\\''")}'`;
+    return `${hosts.map(({ id }) => `on ${id} ${quoted} || true`).join('; ')} # advised by doctor`;
   }
 
   async #listProblems({ id }: Host, isInTurn: boolean): Promise<ReportedProblem[]> {
