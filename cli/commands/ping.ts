@@ -16,8 +16,8 @@ import {
   type ResolvedEndpoint,
 } from '../../lib/health/find-endpoint.js';
 import {
+  adviseLowerMtu,
   appendHostProblem,
-  formatSetMtuCommand,
   suggestWorkloadMtu,
 } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
@@ -355,9 +355,7 @@ function summariseSweep(
     : `Packets of up to ${most} bytes get through. Larger packets are fragmented, which reduces throughput.`;
   const suggested = suggestWorkloadMtu(most, workloadMtu);
   if (suggested >= workloadMtu) return finding;
-  const action = isPodNetwork
-    ? `set WEAVE_MTU=${suggested} in the weave-net DaemonSet`
-    : `run '${formatSetMtuCommand(suggested)}'`;
+  const action = adviseLowerMtu(suggested, isPodNetwork);
   const limit = suggested > most ? ` IPv6 needs an MTU of at least ${suggested}.` : '';
   return `${finding} To lower the workload MTU, ${action}.${limit}`;
 }

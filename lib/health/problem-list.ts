@@ -8,7 +8,6 @@ import { IPV6_MIN_MTU } from '../core/limits.js';
 import {
   areaOf,
   compareSeverities,
-  fixByCommand,
   type Problem,
   removeDuplicateProblems,
 } from '../core/problem.js';
@@ -120,6 +119,12 @@ function findNetworkRejection(
  */
 export const formatSetMtuCommand = (mtu: number): string => `weave launch --take-over --mtu=${mtu}`;
 
+/** All hosts need the lower MTU, because a bridge silently drops frames that exceed its own. */
+export const adviseLowerMtu = (mtu: number, isPodNetwork: boolean): string =>
+  isPodNetwork
+    ? `set WEAVE_MTU=${mtu} in the weave-net DaemonSet`
+    : `run '${formatSetMtuCommand(mtu)}' on all hosts`;
+
 /** Returns the workload MTU to advise for a path. The advice never disables IPv6. */
 export const suggestWorkloadMtu = (pathMtu: number, bridgeMtu: number): number =>
   Math.max(pathMtu, bridgeMtu >= IPV6_MIN_MTU ? IPV6_MIN_MTU : 0);
@@ -144,10 +149,9 @@ function findPathMtuProblems(
     return mtu > 0 && Math.max(mtu, lowestMtu) < bridgeMtu ? { nickname, mtu } : [];
   });
   const suggested = Math.max(lowestMtu, Math.min(...narrow.map(({ mtu }) => mtu)));
-  const [senders, fix] =
-    extras?.PodNetwork == null
-      ? ['workloads', fixByCommand(formatSetMtuCommand(suggested))]
-      : ['pods', `set WEAVE_MTU=${suggested} in the weave-net DaemonSet`];
+  const isPodNetwork = extras?.PodNetwork != null;
+  const senders = isPodNetwork ? 'pods' : 'workloads';
+  const fix = adviseLowerMtu(suggested, isPodNetwork);
   return narrow.map(({ nickname, mtu }) => {
     const limit = mtu < lowestMtu ? `, and IPv6 needs at least ${lowestMtu}` : '';
     const text = `${senders} send packets that are larger than the path MTU of ${mtu}. Workloads use the bridge MTU, which is currently ${bridgeMtu}${limit}`;

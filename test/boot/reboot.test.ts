@@ -131,7 +131,11 @@ test('an nspawn container, an access rule and a LAN route work after a reboot wi
     async () => {
       for (const machine of machines) {
         await machine.ok('ip netns add old; weave attach old');
-        const advice = await expectOutput(machine, 'weave doctor', /the path MTU.*\n +-> (.*)/);
+        const advice = await expectOutput(
+          machine,
+          'weave doctor',
+          /the path MTU.*\n +-> run '(.*)' on all hosts/,
+        );
         await machine.ok(advice?.[1] ?? 'false');
         await expectOutput(machine, 'ip -n old link show ethwe', /mtu 1280/);
         await expectOutput(machine, 'weave doctor', /^(?![\s\S]*MTU)[\s\S]*1 of 1 other hosts/);

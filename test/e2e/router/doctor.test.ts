@@ -86,7 +86,7 @@ e2e('weave doctor reports a port conflict, a small path MTU and packet loss', []
   await expectFault(
     h2,
     new RegExp(`larger than the path MTU of ${mtu}.* currently 1376`),
-    /^weave launch --take-over --mtu=1280$/,
+    /^run 'weave launch --take-over --mtu=1280' on all hosts$/,
   );
   // boot/reboot.test.ts pastes that command. A lower MTU would disable IPv6, so 1280 is enough.
   lab.ip(h2.netns, ['link set weave mtu 1280']);

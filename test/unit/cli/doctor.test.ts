@@ -251,13 +251,13 @@ test('weave doctor reports packet loss and a path MTU below the bridge MTU', asy
     /12 % packet loss.*weave ping 192\.0\.2\.7 --sweep/,
   );
   assert.equal(
-    (await problemIn(withPath(1312, 0))).fix?.command,
-    'weave launch --take-over --mtu=1312',
+    (await problemIn(withPath(1312, 0))).fix?.text,
+    "run 'weave launch --take-over --mtu=1312' on all hosts",
   );
   // A lower MTU would disable IPv6 on the bridge.
   assert.equal(
-    (await problemIn(withPath(1192, 0))).fix?.command,
-    'weave launch --take-over --mtu=1280',
+    (await problemIn(withPath(1192, 0))).fix?.text,
+    "run 'weave launch --take-over --mtu=1280' on all hosts",
   );
 });
 

@@ -147,8 +147,11 @@ test('weave ping --sweep finds the size above which packets are lost', async (t)
   };
   const narrow = await sweepUpTo(1216);
   assert.match(narrow, / {2}1024 bytes: ok\n {2}1216 bytes: ok\n {2}1280 bytes: lost\n/);
-  assert.match(narrow, /above 1216 bytes are lost: .*'weave launch --take-over --mtu=1280'\. IPv6/);
-  assert.match(await sweepUpTo(1333), /above 1333 bytes are lost: .*--mtu=1333'\.\n/);
+  assert.match(
+    narrow,
+    /above 1216 bytes are lost: .*'weave launch --take-over --mtu=1280' on all hosts\. IPv6/,
+  );
+  assert.match(await sweepUpTo(1333), /above 1333 bytes are lost: .*--mtu=1333' on all hosts\.\n/);
   for (const limit of [1400, 1412])
     assert.match(await sweepUpTo(limit), /All packet sizes up to the workload MTU/);
 });
