@@ -1,30 +1,22 @@
 /** The Prometheus metrics of the bridge ports. */
 
-import { Counter, Gauge, type Registry } from 'prom-client';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
-import type { CollectorFactory } from '../lib/core/metrics.js';
+import type { ReportMetrics } from '../lib/core/metrics.js';
 
-export function registerHostMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<RouterStatusReport>,
-): void {
-  const registers = [registry];
-  new Counter({
+export function registerHostMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
+  metrics.addCounter({
     name: 'weave_port_frames_dropped_total',
     help: 'Workload frames dropped on ingress to the bridge, by port and reason.',
     labelNames: ['port', 'reason'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       (extras?.Ports?.Dropped ?? []).map(({ Port: port, Reason: reason, Frames }) => [
         { port, reason },
         Frames,
       ]),
-    ),
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_pods_closed',
     help: 'Pods isolated until their network policies are applied.',
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) => extras?.Ports?.Isolated ?? 0),
+    read: ({ WeaveNet: extras }) => extras?.Ports?.Isolated ?? 0,
   });
 }

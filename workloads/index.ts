@@ -211,11 +211,11 @@ export async function startWorkloads(
         vms === null ? [] : checkVmPorts(config.bridge, { ...deps, vms, dhcp, arpProber }),
       ),
     ],
-    registerMetrics: (registry, fromReport) => {
-      if (ipam !== null) registerIpamMetrics(registry, fromReport);
-      registerContainerMetrics(registry, fromReport);
-      registerDnsMetrics(registry, fromReport);
-      if (names !== null) registry.registerMetric(names.server.queryDurations);
+    registerMetrics: (metrics) => {
+      if (ipam !== null) registerIpamMetrics(metrics);
+      registerContainerMetrics(metrics);
+      registerDnsMetrics(metrics);
+      if (names !== null) metrics.registry.registerMetric(names.server.queryDurations);
     },
     report: () =>
       buildWorkloadsReport({

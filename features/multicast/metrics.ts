@@ -1,48 +1,36 @@
 /** Prometheus metrics for multicast. */
 
-import { Counter, Gauge, type Registry } from 'prom-client';
 import type { MulticastStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
-import type { CollectorFactory, MetricSample } from '../../lib/core/metrics.js';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
 
-export function registerMulticastMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<RouterStatusReport>,
-): void {
-  const registers = [registry];
-  new Gauge({
+export function registerMulticastMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
+  metrics.addGauge({
     name: 'weave_multicast_groups',
     help: 'Number of multicast groups that have listeners.',
-    registers,
-    collect: fromReport(
-      (report) => groupsOf(report).filter(({ Listeners }) => Listeners.length > 0).length,
-    ),
+    read: (report) => groupsOf(report).filter(({ Listeners }) => Listeners.length > 0).length,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_multicast_flooded_hosts',
     help: 'Number of hosts that receive all multicast groups.',
-    registers,
-    collect: fromReport((report) => report.WeaveNet?.Multicast?.FloodedHosts.length ?? 0),
+    read: (report) => report.WeaveNet?.Multicast?.FloodedHosts.length ?? 0,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_multicast_frames_total',
     help: 'Multicast frames sent by local workloads, by workload and group.',
     labelNames: ['workload', 'group'],
-    registers,
-    collect: fromReport(perStream(({ Frames }) => Frames)),
+    read: perStream(({ Frames }) => Frames),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_multicast_copies_total',
     help: 'Copies of multicast frames sent to other hosts, by workload and group.',
     labelNames: ['workload', 'group'],
-    registers,
-    collect: fromReport(perStream(({ Copies }) => Copies)),
+    read: perStream(({ Copies }) => Copies),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_multicast_copies_dropped_total',
     help: 'Multicast frame copies dropped by the flooding rate limit, by workload and group.',
     labelNames: ['workload', 'group'],
-    registers,
-    collect: fromReport(perStream(({ DroppedCopies }) => DroppedCopies)),
+    read: perStream(({ DroppedCopies }) => DroppedCopies),
   });
 }
 

@@ -125,8 +125,7 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
       const rules = diagnostics.report();
       return rules === null ? {} : { extendedFields: { Rules: rules } };
     },
-    registerMetrics: (registry, fromReport) =>
-      registerRuleMetrics(registry, fromReport, enforcement.denials),
+    registerMetrics: (metrics) => registerRuleMetrics(metrics, enforcement.denials),
     describeRemoval: (hosts) => diagnostics.describeRemoval(hosts),
     blocksPing: (address) => diagnostics.blocksPing(address),
   };

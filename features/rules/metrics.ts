@@ -1,7 +1,6 @@
 /** The Prometheus metrics of the access rules. */
 
-import { Counter, type Registry } from 'prom-client';
-import type { CollectorFactory, MetricSample } from '../../lib/core/metrics.js';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
 
 /** Maximum number of series with a target's name. Series are never removed. */
 const MAX_NAMED_SERIES = 100;
@@ -34,16 +33,14 @@ export class DenialCounter {
   }
 }
 
-export function registerRuleMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<unknown>,
+export function registerRuleMetrics<Report>(
+  metrics: ReportMetrics<Report>,
   denials: DenialCounter,
 ): void {
-  new Counter({
+  metrics.addCounter({
     name: 'weave_rules_denied_connections_total',
     help: 'Connection attempts that access rules denied on this host, by target and reason. Retries count too, and a flood counts as about 50 per second.',
     labelNames: ['target', 'reason'],
-    registers: [registry],
-    collect: fromReport(() => denials.samples),
+    read: () => denials.samples,
   });
 }

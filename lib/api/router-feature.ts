@@ -6,9 +6,8 @@
  * so they know nothing about any particular feature.
  */
 
-import type { Registry } from 'prom-client';
 import type { Route } from '../core/http/io/route-helpers.js';
-import type { CollectorFactory } from '../core/metrics.js';
+import type { ReportMetrics } from '../core/metrics.js';
 import type { Problem } from '../core/problem.js';
 import type { NetworkEvent } from './network-overview.js';
 import type { ExtendedStatusReport, RouterStatusReport } from './status-report.js';
@@ -20,9 +19,9 @@ export interface RouterFeature {
   report?(): ReportSection | Promise<ReportSection>;
   /**
    * Adds the feature's Prometheus metrics to the router's registry. It is called once, before the
-   * first scrape. Each scrape builds one status report for the collectors from `fromReport`.
+   * first scrape. Each scrape builds one status report for all of them.
    */
-  registerMetrics?(registry: Registry, fromReport: CollectorFactory<RouterStatusReport>): void;
+  registerMetrics?(metrics: ReportMetrics<RouterStatusReport>): void;
   /**
    * Returns the feature's new entries for `weave events`, oldest first. It is polled every second.
    * Add every new source of events to test/unit/lib/health/event-sources.test.ts.

@@ -1,50 +1,69 @@
 /**
- * Builds `collect()` functions for prom-client metrics whose values come from a status report.
- * Most totals are counted by other threads or by the kernel, so they are read during a scrape.
+ * Registers prom-client metrics whose values come from a status report. Most totals are counted by
+ * other threads or by the kernel, so they are read during a scrape.
  */
-import type { Counter, Gauge } from 'prom-client';
+import { Counter, Gauge, type Registry } from 'prom-client';
 import { errorText } from './errors.js';
 import type { Logger } from './log.js';
 
 /** The labels and the value of one series. Samples with identical labels are summed. */
 export type MetricSample = readonly [labels: Readonly<Record<string, string>>, value: number];
 
-/**
- * Creates a metric's `collect()` function.
- * @param read Returns the samples, a single unlabelled value, or null or undefined for no series.
- */
-export type CollectorFactory<Report> = (
-  read: (report: Report) => readonly MetricSample[] | number | boolean | null | undefined,
-) => (this: Counter | Gauge) => Promise<void>;
+/** The samples, the values keyed by the metric's only label, or a single unlabelled value. */
+type MetricValues = MetricSample[] | Readonly<Record<string, number>> | number | boolean;
+
+interface MetricDefinition<Report> {
+  readonly name: string;
+  readonly help: string;
+  readonly labelNames?: readonly string[];
+  /** Returns the current values, or null or undefined for no series. */
+  readonly read: (report: Report) => MetricValues | null | undefined;
+}
 
 /**
- * Returns a factory for collectors that share one report per scrape. If `buildReport` fails, the
- * scrape fails. If one collector fails, the error is logged and only its metric has no series.
+ * Adds metrics that share one report per scrape to a registry. If `buildReport` fails, the scrape
+ * fails. If one metric cannot be read, the error is logged and only that metric has no series.
  */
-export function collectFrom<Report>(
-  buildReport: () => Promise<Report>,
-  log: Logger,
-): CollectorFactory<Report> {
-  let pending: Promise<Report> | null = null;
-  return (read) =>
-    async function collect() {
+export class ReportMetrics<Report> {
+  readonly registry: Registry;
+  readonly #buildReport: () => Promise<Report>;
+  readonly #log: Logger;
+  #pendingReport: Promise<Report> | null = null;
+
+  constructor(registry: Registry, buildReport: () => Promise<Report>, log: Logger) {
+    this.registry = registry;
+    this.#buildReport = buildReport;
+    this.#log = log;
+  }
+
+  addCounter(definition: MetricDefinition<Report>): void {
+    this.#add(Counter, definition);
+  }
+
+  addGauge(definition: MetricDefinition<Report>): void {
+    this.#add(Gauge, definition);
+  }
+
+  #add(Metric: typeof Counter | typeof Gauge, definition: MetricDefinition<Report>): void {
+    const { name, help, labelNames = [], read } = definition;
+    const collect = async (): Promise<void> => {
       // The registry starts all collectors before it awaits any, so they all find this promise.
-      pending ??= buildReport().finally(() => {
-        pending = null;
+      this.#pendingReport ??= this.#buildReport().finally(() => {
+        this.#pendingReport = null;
       });
-      const report = await pending;
+      const report = await this.#pendingReport;
       // Replace all series, so that those of departed peers and workloads disappear.
-      removeAllSeries(this);
+      removeAllSeries(metric);
       try {
-        const values = read(report) ?? [];
-        if (typeof values !== 'object') this.inc(Number(values));
-        else for (const [labels, value] of values) this.inc(labels, value);
+        for (const [labels, value] of toSamples(read(report) ?? [], labelNames))
+          metric.inc(labels, value);
       } catch (error) {
-        removeAllSeries(this);
-        const name = 'name' in this ? String(this.name) : undefined;
-        log.error('failed to collect metric', { name, error: errorText(error) });
+        removeAllSeries(metric);
+        this.#log.error('failed to collect metric', { name, error: errorText(error) });
       }
     };
+    const metric = new Metric({ name, help, labelNames, registers: [this.registry], collect });
+  }
 }
 
 function removeAllSeries(metric: Counter | Gauge): void {
@@ -53,10 +72,8 @@ function removeAllSeries(metric: Counter | Gauge): void {
   metric.remove({});
 }
 
-/** Returns one sample per entry of `values`, using the entry's key as the label value. */
-export function buildLabelledSamples(
-  label: string,
-  values: Readonly<Record<string, number>> | null | undefined,
-): readonly MetricSample[] {
-  return Object.entries(values ?? {}).map(([key, value]) => [{ [label]: key }, value]);
+function toSamples(values: MetricValues, [label = '']: readonly string[]): MetricSample[] {
+  if (typeof values !== 'object') return [[{}, Number(values)]];
+  if (Array.isArray(values)) return values;
+  return Object.entries(values).map(([key, value]) => [{ [label]: key }, value]);
 }

@@ -1,13 +1,8 @@
 /** The Prometheus metrics of the mesh. Source: docs/weave-net-2/metrics.md 2, 4. */
 
-import { Counter, Gauge, type Registry } from 'prom-client';
 import { HOST_STATES } from '../../lib/api/host-state.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
-import {
-  buildLabelledSamples,
-  type CollectorFactory,
-  type MetricSample,
-} from '../../lib/core/metrics.js';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
 import { isConnectionOverTcp } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, levelOf } from '../../lib/health/host-health.js';
 
@@ -18,74 +13,57 @@ import { assessHostHealth, levelOf } from '../../lib/health/host-health.js';
 const HANDSHAKE = /^handshakes?-(.+)$/;
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
-export function registerPeerMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<RouterStatusReport>,
-): void {
-  const registers = [registry];
-  new Gauge({
+export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
+  metrics.addGauge({
     name: 'weave_connections',
     help: 'Number of peer connections and connection attempts, by state, transport and encryption.',
     labelNames: ['encryption', 'state', 'type'],
-    registers,
-    collect: fromReport((report) => (report.Router.Connections ?? []).flatMap(connectionSamples)),
+    read: (report) => (report.Router.Connections ?? []).flatMap(connectionSamples),
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_connections_over_tcp',
     help: 'Number of peer connections that have fallen back to TCP because UDP is blocked.',
-    registers,
-    collect: fromReport(
-      ({ WeaveNet: extras }) => extras?.Connections.filter(isConnectionOverTcp).length,
-    ),
+    read: ({ WeaveNet: extras }) => extras?.Connections.filter(isConnectionOverTcp).length,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_connection_terminations_total',
     help: 'Total number of peer connections that were terminated.',
-    registers,
-    collect: fromReport((report) => report.Router.TerminationCount),
+    read: (report) => report.Router.TerminationCount,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_peers',
     help: 'Number of peers in the topology, including the local peer.',
-    registers,
-    collect: fromReport((report) => report.Router.Peers?.length ?? 0),
+    read: (report) => report.Router.Peers?.length ?? 0,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_hosts',
     help: 'Number of hosts by state, as shown by weave top.',
     labelNames: ['state'],
-    registers,
-    collect: fromReport((report) => [
+    read: (report) => [
       ...HOST_STATES.map((state): MetricSample => [{ state }, 0]),
       ...assessHostHealth(report).map(({ state }): MetricSample => [{ state }, 1]),
-    ]),
+    ],
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_unreachable_hosts',
     help: 'Number of hosts that are unexpectedly unreachable, as reported by weave doctor.',
-    registers,
-    collect: fromReport(
-      (report) => assessHostHealth(report).filter((host) => levelOf(host) === 'fault').length,
-    ),
+    read: (report) => assessHostHealth(report).filter((host) => levelOf(host) === 'fault').length,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_peer_round_trip_seconds',
     help: 'Median round-trip time to a neighbour over recent probes.',
     labelNames: ['peer'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         const known = peer !== null && measured?.Milliseconds != null;
         return known ? [[{ peer }, measured.Milliseconds / 1000]] : [];
       }),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_peer_probes_total',
     help: 'Latency probes sent to a neighbour, by result.',
     labelNames: ['peer', 'result'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         if (peer === null || measured === null) return [];
         const { TotalProbes: all, TotalLost: lost } = measured;
@@ -94,14 +72,12 @@ export function registerPeerMetrics(
           [{ peer, result: 'lost' }, lost],
         ];
       }),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_peer_frames_total',
     help: 'Workload frames on the link to a neighbour, by direction and by whether they arrived.',
     labelNames: ['peer', 'direction', 'result'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       (extras?.Connections ?? []).flatMap(({ Peer: peer, FrameLoss: loss }) => {
         if (peer === null || loss === undefined) return [];
         return Object.entries({ sent: loss.Outbound, received: loss.Inbound }).flatMap(
@@ -111,30 +87,25 @@ export function registerPeerMetrics(
           ],
         );
       }),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_handshakes_total',
     help: 'Peer handshakes, by result: ok, or failed- followed by the reason.',
     labelNames: ['result'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       Object.entries(extras?.Counters ?? {}).flatMap(([event, count]): MetricSample[] => {
         const result = HANDSHAKE.exec(event)?.[1];
         return result === undefined ? [] : [[{ result }, count]];
       }),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_mesh_events_total',
     help: 'Number of control plane events, by event name.',
     labelNames: ['event'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
-      buildLabelledSamples('event', extras?.Counters).filter(
-        ([{ event = '' }]) => !HANDSHAKE.test(event),
+    read: ({ WeaveNet: extras }) =>
+      Object.entries(extras?.Counters ?? {}).flatMap(([event, count]): MetricSample[] =>
+        HANDSHAKE.test(event) ? [] : [[{ event }, count]],
       ),
-    ),
   });
 }
 

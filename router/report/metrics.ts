@@ -4,21 +4,16 @@
  * omitted rather than set to 0, which could trigger an alert.
  * Source: docs/weave-net-2/metrics.md 2, 4.
  */
-import { Counter, Gauge, Registry } from 'prom-client';
+import { Registry } from 'prom-client';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { Logger } from '../../lib/core/log.js';
-import {
-  buildLabelledSamples,
-  type CollectorFactory,
-  collectFrom,
-} from '../../lib/core/metrics.js';
+import { ReportMetrics } from '../../lib/core/metrics.js';
 import { registerProcessMetrics, startEventLoopDelayGauge } from './process-metrics.js';
 
 export class RouterMetrics {
-  readonly #registry = new Registry();
   readonly #features: readonly RouterFeature[];
-  readonly #reportCollectors: CollectorFactory<RouterStatusReport>;
+  readonly #metrics: ReportMetrics<RouterStatusReport>;
   readonly #registeredFeatures = new Set<RouterFeature>();
 
   /** @param features The running features. The array may grow during startup. */
@@ -28,8 +23,8 @@ export class RouterMetrics {
     log: Logger,
   ) {
     this.#features = features;
-    this.#reportCollectors = collectFrom(buildReport, log);
-    this.#registry.registerMetric(startEventLoopDelayGauge());
+    this.#metrics = new ReportMetrics(new Registry(), buildReport, log);
+    this.#metrics.registry.registerMetric(startEventLoopDelayGauge());
   }
 
   /**
@@ -40,50 +35,39 @@ export class RouterMetrics {
     for (const feature of [DAEMON, ...this.#features]) {
       if (this.#registeredFeatures.has(feature)) continue;
       this.#registeredFeatures.add(feature);
-      feature.registerMetrics?.(this.#registry, this.#reportCollectors);
+      feature.registerMetrics?.(this.#metrics);
     }
-    return this.#registry.metrics();
+    return this.#metrics.registry.metrics();
   }
 }
 
 const DAEMON: RouterFeature = { registerMetrics: registerDaemonMetrics };
 
 /** @public scripts/reference/metrics.ts finds this function by its name. */
-export function registerDaemonMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<RouterStatusReport>,
-): void {
-  const registers = [registry];
-  registerProcessMetrics(registry);
-  new Gauge({
+export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
+  registerProcessMetrics(metrics);
+  metrics.addGauge({
     name: 'weave_build_info',
     help: 'Build information, with the router version as a label. The value is always 1.',
     labelNames: ['version'],
-    registers,
-    collect: fromReport(({ Version: version }) => [[{ version }, 1]]),
+    read: ({ Version: version }) => [[{ version }, 1]],
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_ready',
     help: 'Whether this host is ready to carry traffic, as reported by /readyz.',
-    registers,
-    collect: fromReport((report) => report.Ready),
+    read: (report) => report.Ready,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_problems',
     help: 'Number of problems shown by weave status, by code and severity.',
     labelNames: ['code', 'severity'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       extras?.Problems?.map(({ code, severity }) => [{ code, severity }, 1]),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_api_rejections_total',
     help: 'Number of rejected API requests, by reason.',
     labelNames: ['reason'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
-      buildLabelledSamples('reason', extras?.ApiRejections),
-    ),
+    read: ({ WeaveNet: extras }) => extras?.ApiRejections,
   });
 }

@@ -12,7 +12,7 @@ const DAY_MS = 86_400_000;
 const UNWANTED = /^nodejs_(active_\w+_total$|eventloop_)/;
 
 /** Registers prom-client's default metrics, which starts an observer of garbage collections. */
-export function registerProcessMetrics(registry: Registry): void {
+export function registerProcessMetrics({ registry }: { readonly registry: Registry }): void {
   // The library's event loop monitor cannot be disabled, and by default wakes the process 100 times
   // per second. With a coarser interval, its values would be wrong, because they include it.
   collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: DAY_MS });

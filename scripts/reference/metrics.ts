@@ -1,5 +1,7 @@
 /** Renders the reference of the metrics by registering them, as the router does. */
 import { type Metric, Registry } from 'prom-client';
+import { silentLogger } from '../../lib/core/log.js';
+import { ReportMetrics } from '../../lib/core/metrics.js';
 import { code, codeList, page, plain, table } from './markdown.js';
 import { findSources, importMatching, type SourceFile } from './sources.js';
 
@@ -8,7 +10,7 @@ const INTRODUCTION = `The router serves these Prometheus metrics at \`/metrics\`
 a disabled feature have no series, except for \`weave_dns_queries_total\`. The router also exports the standard
 \`process_*\` and \`nodejs_*\` metrics of its Prometheus client.`;
 
-const DEFINITION = /\bnew (?:Counter|Gauge|Histogram|Summary)\b/g;
+const DEFINITION = /\bnew (?:Counter|Gauge|Histogram|Summary)\b|\bmetrics\.add(?:Counter|Gauge)\(/g;
 
 /** The heading for the metrics that each directory defines, in the order of the page. */
 const HEADINGS: Readonly<Record<string, string>> = {
@@ -33,11 +35,11 @@ interface MetricDescription {
 
 /** Calls a file's `register…Metrics` functions, and those that return one gauge or histogram. */
 async function listMetrics(root: string, { path, text }: SourceFile): Promise<MetricDescription[]> {
-  type Define = (registry: Registry, fromReport: () => undefined) => Metric | undefined;
+  type Define = (metrics: ReportMetrics<null>) => Metric | undefined;
   const registry = new Registry();
   const names = /^register\w+Metrics$|(Gauge|Histogram)$/;
   for (const define of await importMatching<Define>(root, path, names)) {
-    const metric = define(registry, () => undefined);
+    const metric = define(new ReportMetrics(registry, async () => null, silentLogger));
     if (metric !== undefined) registry.registerMetric(metric);
   }
   const metrics = registry

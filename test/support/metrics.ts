@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { Registry } from 'prom-client';
 import { type Logger, silentLogger } from '../../lib/core/log.js';
-import { type CollectorFactory, collectFrom } from '../../lib/core/metrics.js';
+import { ReportMetrics } from '../../lib/core/metrics.js';
 
 /** A logger that makes a scrape fail if a collector fails. */
 export const failingLogger: Logger = {
@@ -13,10 +13,10 @@ export const failingLogger: Logger = {
 /** Returns the metrics that the given functions register, with the values of `report`. */
 export function scrapeReport<Report>(
   report: Report,
-  ...features: ((registry: Registry, fromReport: CollectorFactory<Report>) => void)[]
+  ...features: ((metrics: ReportMetrics<Report>) => void)[]
 ): Promise<string> {
   const registry = new Registry();
-  const fromReport = collectFrom(async () => report, failingLogger);
-  for (const register of features) register(registry, fromReport);
+  const metrics = new ReportMetrics(registry, async () => report, failingLogger);
+  for (const register of features) register(metrics);
   return registry.metrics();
 }

@@ -1,26 +1,20 @@
 /** The Prometheus metrics of this host's containers. */
 
-import { Gauge, type Registry } from 'prom-client';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import type { CollectorFactory } from '../../lib/core/metrics.js';
+import type { ReportMetrics } from '../../lib/core/metrics.js';
 import { listWorkloads, type Workload } from '../../lib/health/list-workloads.js';
 
-export function registerContainerMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<RouterStatusReport>,
-): void {
+export function registerContainerMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   // Container names are not labels, because Docker invents a new one for every `docker run`.
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_containers',
     help: 'Number of containers on this host, by Compose project and service, and by their state in weave ps, such as unhealthy.',
     labelNames: ['project', 'service', 'state'],
-    registers: [registry],
-    collect: fromReport((report) =>
+    read: (report) =>
       listLocalContainers(report).map(({ project, service, state }) => [
         { project: project ?? '', service: service ?? '', state },
         1,
       ]),
-    ),
   });
 }
 

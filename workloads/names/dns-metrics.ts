@@ -4,85 +4,64 @@
  * Source: docs/weave-net-2/metrics.md 2, 4.
  */
 
-import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
+import { Histogram } from 'prom-client';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { buildLabelledSamples, type CollectorFactory } from '../../lib/core/metrics.js';
+import type { ReportMetrics } from '../../lib/core/metrics.js';
 
 /** A series that makes the query counter exist before the first query. */
 const NO_QUERIES = { Type: 'A', Rcode: 'NOERROR', Count: 0 };
 
-export function registerDnsMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<RouterStatusReport>,
-): void {
-  const registers = [registry];
-  new Gauge({
+export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
+  metrics.addGauge({
     name: 'weave_dns_entries',
     help: 'Number of DNS entries registered by this peer, excluding deleted entries.',
-    registers,
-    collect: fromReport(
-      ({ DNS: dns, Router: router }) =>
-        dns &&
-        (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
-          .length,
-    ),
+    read: ({ DNS: dns, Router: router }) =>
+      dns &&
+      (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
+        .length,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_dns_queries_total',
     help: 'DNS queries answered.',
     labelNames: ['type', 'rcode'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
+    read: ({ WeaveNet: extras }) =>
       [...(extras?.Dns?.Queries ?? []), NO_QUERIES].map(({ Type: type, Rcode: rcode, Count }) => [
         { type, rcode },
         Count,
       ]),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_dns_forwarded_total',
     help: 'DNS queries forwarded to upstream resolvers.',
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) => extras?.Dns?.Forwarded),
+    read: ({ WeaveNet: extras }) => extras?.Dns?.Forwarded,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_dns_drops_total',
     help: 'DNS queries dropped, by reason.',
     labelNames: ['reason'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
-      buildLabelledSamples('reason', extras?.Dns?.Drops),
-    ),
+    read: ({ WeaveNet: extras }) => extras?.Dns?.Drops,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_dns_upstream_failures_total',
     help: 'Failed queries to upstream resolvers, by reason.',
     labelNames: ['reason'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
-      buildLabelledSamples('reason', extras?.Dns?.UpstreamFailures),
-    ),
+    read: ({ WeaveNet: extras }) => extras?.Dns?.UpstreamFailures,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weave_dns_events_total',
     help: 'DNS name table events, by type.',
     labelNames: ['event'],
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) =>
-      buildLabelledSamples('event', extras?.Dns?.Events),
-    ),
+    read: ({ WeaveNet: extras }) => extras?.Dns?.Events,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_dns_known_entries',
     help: 'Number of DNS entries registered by all peers, excluding deleted entries.',
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) => extras?.Dns?.LiveEntries),
+    read: ({ WeaveNet: extras }) => extras?.Dns?.LiveEntries,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weave_dns_tombstones',
     help: 'Number of deleted DNS entries that are still kept as tombstones.',
-    registers,
-    collect: fromReport(({ WeaveNet: extras }) => extras?.Dns?.Tombstones),
+    read: ({ WeaveNet: extras }) => extras?.Dns?.Tombstones,
   });
 }
 

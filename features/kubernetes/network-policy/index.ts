@@ -119,7 +119,7 @@ export async function createNetworkPolicyFeature(
   );
   return {
     routes: createPolicyRoutes(service, findEndpoint),
-    registerMetrics: (registry) => service.registerMetrics(registry),
+    registerMetrics: ({ registry }) => service.registerMetrics(registry),
     watchedResources: service.watchedResources,
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),

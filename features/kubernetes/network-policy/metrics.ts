@@ -4,111 +4,89 @@
  * Source: docs/weave-net-2/metrics.md 3.
  */
 
-import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
-import { buildLabelledSamples, type CollectorFactory } from '../../../lib/core/metrics.js';
+import { Histogram } from 'prom-client';
+import type { ReportMetrics } from '../../../lib/core/metrics.js';
 import type { NetworkPolicyReport } from './status-report.js';
 
 /** Series that make the counter exist before the first connection is blocked. */
 const NOTHING_BLOCKED = ['tcp', 'udp'].map((protocol) => ({ protocol, port: 'other', count: 0 }));
 
-export function registerPolicyMetrics(
-  registry: Registry,
-  fromReport: CollectorFactory<NetworkPolicyReport>,
-): void {
-  const registers = [registry];
-  new Counter({
+export function registerPolicyMetrics(metrics: ReportMetrics<NetworkPolicyReport>): void {
+  metrics.addCounter({
     name: 'weavenpc_blocked_connections_total',
     help: 'Connection attempts blocked by policy controller.',
     labelNames: ['protocol', 'dport'],
-    registers,
-    collect: fromReport(({ blocked }) =>
+    read: ({ blocked }) =>
       [...blocked, ...NOTHING_BLOCKED].map(({ protocol, port, count }) => [
         { protocol, dport: port },
         count,
       ]),
-    ),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_policy_enforcement_errors',
     help: 'Number of invalid Kubernetes objects plus the number of failed nftables transactions.',
-    registers,
-    collect: fromReport(
-      ({ problemsSinceStart, rules }) =>
-        problemsSinceStart + Object.values(rules.failures).reduce((sum, n) => sum + n, 0),
-    ),
+    read: ({ problemsSinceStart, rules }) =>
+      problemsSinceStart + Object.values(rules.failures).reduce((sum, n) => sum + n, 0),
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weavenpc_enforcing',
     help: 'Whether network policies are being enforced (1) or not (0).',
-    registers,
-    collect: fromReport(({ phase, error }) => phase === 'enforcing' && error === null),
+    read: ({ phase, error }) => phase === 'enforcing' && error === null,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weavenpc_pods_awaiting_policy',
     help: 'Number of local pods that are isolated until their network policies are applied.',
-    registers,
-    collect: fromReport(({ closedPorts }) => closedPorts),
+    read: ({ closedPorts }) => closedPorts,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weavenpc_objects',
     help: 'Kubernetes objects known to the policy controller, by kind.',
     labelNames: ['kind'],
-    registers,
-    collect: fromReport(({ objects }) => buildLabelledSamples('kind', objects)),
+    read: ({ objects }) => objects,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weavenpc_invalid_objects',
     help: 'Number of invalid Kubernetes objects that are currently skipped or corrected, by kind and error code.',
     labelNames: ['kind', 'code'],
-    registers,
-    collect: fromReport(({ problems }) => problems.map(({ kind, code }) => [{ kind, code }, 1])),
+    read: ({ problems }) => problems.map(({ kind, code }) => [{ kind, code }, 1]),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_transactions_total',
     help: 'Number of successful nftables transactions, by kind.',
     labelNames: ['kind'],
-    registers,
-    collect: fromReport(({ rules }) =>
-      buildLabelledSamples('kind', { change: rules.changeApplies, full: rules.fullApplies }),
-    ),
+    read: ({ rules }) => ({ change: rules.changeApplies, full: rules.fullApplies }),
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_transaction_failures_total',
     help: 'Number of failed nftables transactions and table reads, by error code.',
     labelNames: ['code'],
-    registers,
-    collect: fromReport(({ rules }) => buildLabelledSamples('code', rules.failures)),
+    read: ({ rules }) => rules.failures,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_repairs_total',
     help: 'Number of times the nftables rules were restored after another program had changed them.',
-    registers,
-    collect: fromReport(({ rules }) => rules.repairs),
+    read: ({ rules }) => rules.repairs,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_api_failures_total',
     help: 'Number of failed list and watch requests to the Kubernetes API server.',
-    registers,
-    collect: fromReport(({ api }) => api.failures),
+    read: ({ api }) => api.failures,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'weavenpc_failing_watches',
     help: 'Number of resource kinds whose list or watch is currently failing.',
-    registers,
-    collect: fromReport(({ api }) => api.failing.length),
+    read: ({ api }) => api.failing.length,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_log_lines_suppressed_total',
     help: 'Blocked connections that were not logged because of rate limiting.',
-    registers,
-    collect: fromReport(({ linesSuppressed }) => linesSuppressed),
+    read: ({ linesSuppressed }) => linesSuppressed,
   });
-  new Counter({
+  metrics.addCounter({
     name: 'weavenpc_nflog_errors_total',
     help: 'Number of NFLOG queue overflows and malformed NFLOG messages.',
     labelNames: ['what'],
-    registers,
-    collect: fromReport(({ lost }) => buildLabelledSamples('what', lost)),
+    read: ({ lost }) => lost,
   });
 }
 

@@ -29,7 +29,7 @@ import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { type Cidr, type Ip, ipFromBytes } from '../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { collectFrom } from '../../../lib/core/metrics.js';
+import { ReportMetrics } from '../../../lib/core/metrics.js';
 import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
 import type { KubernetesApiRequest, KubernetesClient } from '../client/client.js';
 import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.js';
@@ -191,8 +191,7 @@ export class PolicyService {
   }
 
   registerMetrics(registry: Registry): void {
-    const fromReport = collectFrom(async () => this.report(), this.#env.log);
-    registerPolicyMetrics(registry, fromReport);
+    registerPolicyMetrics(new ReportMetrics(registry, async () => this.report(), this.#env.log));
     registry.registerMetric(this.#enforcementDelays);
   }
 

@@ -1,9 +1,9 @@
 /** Tests the collectors that read metrics from a status report. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Counter, Gauge, Registry } from 'prom-client';
+import { Registry } from 'prom-client';
 import { type LogFields, silentLogger } from '../../../../lib/core/log.js';
-import { buildLabelledSamples, collectFrom } from '../../../../lib/core/metrics.js';
+import { ReportMetrics } from '../../../../lib/core/metrics.js';
 
 type Report = { readonly frames: Record<string, number>; readonly mtu?: number };
 
@@ -14,24 +14,23 @@ function createFixture(...reports: (Report | Error)[]) {
     ...silentLogger,
     error: (_: string, fields?: LogFields) => failed.push(fields?.['name']),
   };
-  const fromReport = collectFrom(async () => {
+  const buildReport = async (): Promise<Report> => {
     const report = reports.shift() ?? new Error('too many reports were built');
     if (report instanceof Error) throw report;
     return report;
-  }, log);
+  };
   const registry = new Registry();
-  new Counter({
+  const metrics = new ReportMetrics(registry, buildReport, log);
+  metrics.addCounter({
     name: 'frames_total',
     help: 'Frames.',
     labelNames: ['peer'],
-    registers: [registry],
-    collect: fromReport(({ frames }) => buildLabelledSamples('peer', frames)),
+    read: ({ frames }) => frames,
   });
-  new Gauge({
+  metrics.addGauge({
     name: 'mtu',
     help: 'MTU.',
-    registers: [registry],
-    collect: fromReport(({ mtu }) => mtu),
+    read: ({ mtu }) => mtu,
   });
   return { failed, scrape: async () => (await registry.metrics()).match(/^\w.*/gm) };
 }
