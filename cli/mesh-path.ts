@@ -9,6 +9,7 @@ import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-rep
 import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
 import { formatHostLabel } from '../lib/health/find-endpoint.js';
 import { isUnencryptedConnection } from '../lib/health/host-health.js';
+import { listConnections } from '../lib/health/list-connections.js';
 import { lossPercentOf } from '../lib/health/packet-loss.js';
 
 /** One hop between two adjacent hosts. */
@@ -111,26 +112,22 @@ export function buildPathHops(hops: readonly string[], report: RouterStatusRepor
 }
 
 /** Returns the details of the local link to a neighbour, or null if none is established. */
-export function getLinkDetails(
-  neighbour: string,
-  { Router, WeaveNet }: RouterStatusReport,
-): LinkDetails | null {
-  const index = (WeaveNet?.Connections ?? []).findIndex(
-    ({ Peer }, at) => Peer === neighbour && Router.Connections?.[at]?.State === 'established',
+export function getLinkDetails(neighbour: string, report: RouterStatusReport): LinkDetails | null {
+  const { Router } = report;
+  const connection = listConnections(report).find(
+    ({ Peer, State }) => Peer === neighbour && State === 'established',
   );
-  const attributes = Router.Connections?.[index]?.Attrs;
   const route = Router.UnicastRoutes?.find(({ Dest }) => Dest === neighbour);
-  if (attributes === undefined && route?.Via === neighbour) return THROUGH_NAT;
-  if (attributes === undefined || attributes === null) return null;
-  const { name, mtu } = attributes;
-  const extra = WeaveNet?.Connections[index];
+  if (connection === undefined) return route?.Via === neighbour ? THROUGH_NAT : null;
+  if (connection.Attrs === null) return null;
+  const { name, mtu } = connection.Attrs;
   return {
     overlay: String(name),
-    ...((isConnectionOverTcp(extra) || isTcpForced(extra)) && { isOverTcp: true }),
-    encrypted: !isUnencryptedConnection(attributes, Router.Encryption),
+    ...((isConnectionOverTcp(connection) || isTcpForced(connection)) && { isOverTcp: true }),
+    encrypted: !isUnencryptedConnection(connection.Attrs, Router.Encryption),
     mtu: typeof mtu === 'number' ? mtu : null,
-    milliseconds: extra?.RoundTrip?.Milliseconds ?? null,
-    lossPercent: lossPercentOf(extra),
+    milliseconds: connection.RoundTrip?.Milliseconds ?? null,
+    lossPercent: lossPercentOf(connection),
   };
 }
 

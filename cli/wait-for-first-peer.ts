@@ -4,6 +4,7 @@ import { RouterUnreachableError } from '../lib/api/transport.js';
 import { areaOf } from '../lib/core/problem.js';
 import { isConnectionOverTcp } from '../lib/health/connection-problems.js';
 import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
+import { isEstablished, listConnections } from '../lib/health/list-connections.js';
 import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
 import type { CommandContext } from './command-interface.js';
 
@@ -26,12 +27,10 @@ export async function waitForFirstPeerConnection(
       if (error instanceof RouterUnreachableError && !isLate) return null;
       throw error;
     });
-    const established = report?.Router.Connections?.find(({ State }) => State === 'established');
-    if (report !== null && established !== undefined) {
-      const index = report.Router.Connections?.indexOf(established) ?? -1;
-      const extra = report.WeaveNet?.Connections[index];
-      const name = extra?.NickName || established.Address;
-      const how = isConnectionOverTcp(extra) ? ', over TCP because UDP is blocked' : '';
+    const established = report && listConnections(report).find(isEstablished);
+    if (report && established) {
+      const name = established.NickName || established.Address;
+      const how = isConnectionOverTcp(established) ? ', over TCP because UDP is blocked' : '';
       const plain = isUnencryptedConnection(established.Attrs, report.Router.Encryption);
       printNote(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}${how}.`);
       const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];

@@ -211,10 +211,9 @@ async function probeFirewall(
   });
   const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
   // A blocked connection is no problem if other hosts relay the traffic.
-  const affected = assessHostHealth(report).flatMap(({ problem, connectionIndex }) => {
-    const address = report.Router.Connections?.[connectionIndex ?? -1]?.Address;
-    return problem === null || address === undefined ? [] : `to ${parseTargetHost(address)}`;
-  });
+  const affected = assessHostHealth(report).flatMap(({ problem, connection }) =>
+    problem === null || connection === null ? [] : `to ${parseTargetHost(connection.Address)}`,
+  );
   return diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
     const { subject, message, fix } = problem;
     if (subject.startsWith('to ')) return affected.includes(areaOf(problem)) ? problem : [];
@@ -252,14 +251,12 @@ async function checkPeer(
       ? host.name !== null && host.nickname === address
       : host.name === named.Peer,
   );
-  const atAddress = hosts.find(({ connectionIndex }) => {
-    const connection = report?.Router.Connections?.[connectionIndex ?? -1];
-    return (
-      connection !== undefined &&
+  const atAddress = hosts.find(
+    ({ connection }) =>
+      connection !== null &&
       ips.includes(parseTargetHost(connection.Address)) &&
-      getPeerUdpPort(connection, port) === port
-    );
-  });
+      getPeerUdpPort(connection, port) === port,
+  );
   // Repeat the router's diagnosis if it has one, so that the advice is that of `weave status`.
   const known = member ?? atAddress;
   // The router's list already has the problem, or the rejection that is its cause.

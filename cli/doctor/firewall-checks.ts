@@ -39,6 +39,7 @@ import {
 } from '../../lib/health/connection-problems.js';
 import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
+import { listConnections } from '../../lib/health/list-connections.js';
 import type { HostInspector } from '../host-actions.js';
 import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from './problems.js';
 
@@ -196,17 +197,14 @@ function findUnusedAddress(cidr: string, inUse: readonly string[]): string | nul
   return null;
 }
 
-function underlayProbes({
-  Router: { Connections, Port },
-  WeaveNet: local,
-}: RouterStatusReport): FirewallProbe[] {
+function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
+  const { Port } = report.Router;
+  const connections = listConnections(report);
   const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
-    const ends = (Connections ?? [])
-      .filter((connection, index) => isAffected(connection, local?.Connections[index]))
-      .flatMap((connection) => {
-        const ip = parseEndpoint(connection.Address)?.ip;
-        return ip === undefined ? [] : { ip, port: getPeerUdpPort(connection, Port) };
-      });
+    const ends = connections.filter(isAffected).flatMap((connection) => {
+      const ip = parseEndpoint(connection.Address)?.ip;
+      return ip === undefined ? [] : { ip, port: getPeerUdpPort(connection, Port) };
+    });
     return [...new Map(ends.map((end) => [end.ip, end])).values()].slice(0, MAX_HOSTS);
   };
   return [
@@ -219,7 +217,7 @@ function underlayProbes({
         ];
       }),
     ),
-    ...hostsWhere((_connection, extra) => isConnectionOverTcp(extra))
+    ...hostsWhere(isConnectionOverTcp)
       .flatMap(({ ip: host, port }) => [
         outboundProbe({ protocol: 'udp', from: null, fromPort: Port, to: host, toPort: port }),
         inboundProbe({ protocol: 'udp', from: host, fromPort: port, to: null, toPort: Port }),
@@ -241,9 +239,7 @@ function underlayProbes({
         },
       );
     }),
-    ...(Connections ?? [])
-      .flatMap((connection) => blockedLanes(connection, Port))
-      .slice(0, MAX_HOSTS),
+    ...connections.flatMap((connection) => blockedLanes(connection, Port)).slice(0, MAX_HOSTS),
   ];
 }
 

@@ -14,7 +14,11 @@ import {
   OverviewLinkState,
   type PeerConnectionSummary,
 } from '../api/network-overview.js';
-import type { PeerStatusReport, RouterStatusReport } from '../api/status-report.js';
+import type {
+  ExtendedStatusReport,
+  PeerStatusReport,
+  RouterStatusReport,
+} from '../api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
@@ -29,6 +33,7 @@ import {
   levelOf,
   listRemovals,
 } from './host-health.js';
+import type { Connection } from './list-connections.js';
 import { listWorkloads, type Workload } from './list-workloads.js';
 import { lossPercentOf } from './packet-loss.js';
 import { problemsOf } from './problem-list.js';
@@ -131,7 +136,7 @@ export interface HostRun {
 export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapshot {
   const classified = assessHostHealth(report);
   const failed = classified.filter(
-    ({ state, connectionIndex }) => state === 'relayed' && connectionIndex !== null,
+    ({ state, connection }) => state === 'relayed' && connection !== null,
   );
   const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
   const bootIds = new Map(report.WeaveNet?.Routers?.map(({ Peer, BootId }) => [Peer, BootId]));
@@ -170,7 +175,7 @@ function hostsOf(
   const traffic = new Map(
     (extras?.DataPlane?.Traffic ?? []).map((totals) => [totals.Peer, totals]),
   );
-  return classified.map(({ name, nickname, state, problem, connectionIndex }, index) => {
+  return classified.map(({ name, nickname, state, problem, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
@@ -192,8 +197,7 @@ function hostsOf(
       uptimeSeconds: router?.UptimeSeconds ?? null,
       addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
       linkCount: linkCounts[index] ?? 0,
-      path:
-        connectionIndex === null ? null : pathOf(report, connectionIndex, traffic.get(name ?? '')),
+      path: connection && pathOf(connection, report.Router.Encryption, traffic.get(name ?? '')),
     };
   });
 }
@@ -224,26 +228,23 @@ function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
   return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
 }
 
-type Traffic = NonNullable<
-  NonNullable<RouterStatusReport['WeaveNet']>['DataPlane']
->['Traffic'][number];
+type Traffic = NonNullable<ExtendedStatusReport['DataPlane']>['Traffic'][number];
 
 function pathOf(
-  { Router: router, WeaveNet: extras }: RouterStatusReport,
-  index: number,
+  connection: Connection,
+  hasPassword: boolean,
   traffic: Traffic | undefined,
 ): PeerConnectionSummary | null {
-  const { Address: underlay = '', State, Attrs = null } = router.Connections?.[index] ?? {};
+  const { Address: underlay, State, Attrs = null, Overlay = null, RoundTrip } = connection;
   if (State !== 'established') return null;
-  const { Overlay = null, RoundTrip = null } = extras?.Connections[index] ?? {};
   const mtu = Attrs?.['mtu'];
   return {
     underlay,
     overlay: Overlay,
-    encrypted: !isUnencryptedConnection(Attrs, router.Encryption),
+    encrypted: !isUnencryptedConnection(Attrs, hasPassword),
     mtu: typeof mtu === 'number' ? mtu : null,
     milliseconds: RoundTrip?.Milliseconds ?? null,
-    lossPercent: lossPercentOf(extras?.Connections[index]),
+    lossPercent: lossPercentOf(connection),
     bytesSent: traffic?.BytesSent ?? 0,
     bytesReceived: traffic?.BytesReceived ?? 0,
   };

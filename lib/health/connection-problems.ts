@@ -1,14 +1,11 @@
 /** Explains why a connection to another host does not work, and suggests a fix. */
 
-import type {
-  ConnectionStatusReport,
-  ExtendedStatusReport,
-  MembershipReport,
-} from '../api/status-report.js';
+import type { MembershipReport } from '../api/status-report.js';
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem, ProblemKind } from '../core/problem.js';
+import type { Connection, ConnectionDetails } from './list-connections.js';
 import {
   CONNECTION_FAILED,
   HOST_NOT_FOUND,
@@ -356,33 +353,27 @@ const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<ConnectionError
   'data-path-lost',
 ]);
 
-/**
- * Describes why a connection is not working, and suggests a fix.
- * @param extra The connection's entry in `WeaveNet.Connections`. Undefined if the report comes from
- *   a Weave Net 2 router.
- */
+/** Describes why a connection is not working, and suggests a fix. */
 export function explainConnectionFault(
-  connection: ConnectionStatusReport,
-  extra: ExtendedStatusReport['Connections'][number] | undefined,
+  connection: Connection,
   subject: string,
   membership: MembershipState,
   localPort: number,
 ): Problem {
-  const { Address, State, Info, Outbound } = connection;
-  const error = extra?.ErrorCode ?? null;
+  const { Address, State, Info, Outbound, Peer, ErrorCode: error = null } = connection;
   const code =
     State === 'pending' && !PENDING_REASON_CODES.has(error)
       ? 'no-datagrams'
       : toConnectionError(error);
   if (code === null) return CONNECTION_FAILED.create(subject, Info.trim() || State);
-  const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
+  const reason = code === 'no-datagrams' ? (connection.OverlayReason ?? null) : null;
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
   const host =
     code === 'unresolvable' || code === 'lookup-failed' ? Address : parseTargetHost(Address);
   const port = getPeerUdpPort(connection, localPort);
   // If no router has ever responded at this address, the address may just be an outdated entry in
   // the user's peer list. In that case, also suggest `weave forget`.
-  const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
+  const isUnknown = Outbound && Peer === null && /^tcp-/.test(code);
   const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
   const { fix, ...problem } = explainConnectionError(code, subject, { host, port, membership });
   return {
@@ -395,41 +386,29 @@ export function explainConnectionFault(
 /**
  * Reports whether the remote host is silent, so that this host's firewall is worth probing.
  */
-export function isPeerUnresponsive(
-  { State }: ConnectionStatusReport,
-  extra: ExtendedStatusReport['Connections'][number] | undefined,
-): boolean {
-  const error = extra?.ErrorCode ?? '';
-  const isUnanswered = /^$|-(timeout|etimedout|unacknowledged)$/.test(error);
+export function isPeerUnresponsive({ State, ErrorCode }: Connection): boolean {
+  const isUnanswered = /^$|-(timeout|etimedout|unacknowledged)$/.test(ErrorCode ?? '');
   return State !== 'established' && (State === 'pending' || isUnanswered);
 }
 
 /** Reports whether a connection carries its datagrams over TCP because it has no UDP path. */
-export const isConnectionOverTcp = (
-  extra: ExtendedStatusReport['Connections'][number] | undefined,
-): boolean => extra?.ErrorCode === 'over-tcp';
+export const isConnectionOverTcp = ({ ErrorCode }: ConnectionDetails): boolean =>
+  ErrorCode === 'over-tcp';
 
 /** Reports whether a connection carries its datagrams over TCP because of `--force-tcp`. */
-export const isTcpForced = (
-  extra: ExtendedStatusReport['Connections'][number] | undefined,
-): boolean => extra?.ErrorCode === 'forced-tcp';
+export const isTcpForced = ({ ErrorCode }: ConnectionDetails): boolean =>
+  ErrorCode === 'forced-tcp';
 
 /**
  * Returns the UDP port of a connection's peer. An inbound connection comes from an ephemeral port,
  * so the peer is then assumed to use the same port as this host.
  */
-export const getPeerUdpPort = (
-  { Address, Outbound }: ConnectionStatusReport,
-  localPort: number,
-): number => (Outbound && parseEndpoint(Address)?.port) || localPort;
+export const getPeerUdpPort = ({ Address, Outbound }: Connection, localPort: number): number =>
+  (Outbound && parseEndpoint(Address)?.port) || localPort;
 
 /**
  * Reports whether a connection is established but receives no heartbeats over fastdp (the kernel
  * fast path).
  */
-export function isFastdpHeartbeatMissing(
-  { State }: ConnectionStatusReport,
-  extra: ExtendedStatusReport['Connections'][number] | undefined,
-): boolean {
-  return State === 'established' && extra?.IsFastdpSilent === true;
-}
+export const isFastdpHeartbeatMissing = ({ State, IsFastdpSilent }: Connection): boolean =>
+  State === 'established' && IsFastdpSilent === true;

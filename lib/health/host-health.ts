@@ -6,7 +6,6 @@
 import type { HealthLevel, HostState } from '../api/host-state.js';
 import type {
   ConnectionStatusReport,
-  ExtendedStatusReport,
   MembershipReport,
   RouterStatusReport,
 } from '../api/status-report.js';
@@ -21,6 +20,7 @@ import {
   isConnectionOverTcp,
   type MembershipState,
 } from './connection-problems.js';
+import { type Connection, isEstablished, listConnections } from './list-connections.js';
 import {
   adviseForcingTcp,
   describeThrottling,
@@ -52,14 +52,16 @@ export interface HostHealth extends HostAssessment {
   readonly name: string | null;
   /** The host's nickname, or its address if the nickname is unknown. */
   readonly nickname: string;
-  /**
-   * The index of this host's connection in the report's `Router.Connections` and
-   * `WeaveNet.Connections` arrays. Null if there is no connection to the host.
-   */
-  readonly connectionIndex: number | null;
+  /** The connection to the host, preferably an established one. Null if there is none. */
+  readonly connection: Connection | null;
 }
 
-type Extra = ExtendedStatusReport['Connections'][number];
+/** The state of the local router, against which each connection is assessed. */
+interface LocalState {
+  readonly report: RouterStatusReport;
+  readonly connections: readonly Connection[];
+  readonly membership: MembershipState;
+}
 
 /**
  * Minimum number of lost probes for a connection to be reported as lossy. Fewer losses could be
@@ -101,31 +103,34 @@ const adviseMeasuringLoss = (host: string): string =>
  */
 export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const { Router: router, WeaveNet: weaveNet } = report;
-  const connections = new ConnectionAssessor(report);
+  const connections = listConnections(report);
+  const local = { report, connections, membership: getMembershipState(report) };
+  const byPeer = new Map<string, Connection>();
+  for (const connection of connections) {
+    const { Peer } = connection;
+    // Prefer the established connection. A peer may also have failed attempts at other addresses.
+    if (Peer && (!byPeer.has(Peer) || isEstablished(connection))) byPeer.set(Peer, connection);
+  }
   // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
   // their nicknames from the saved members.
   const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
   const avoided = new Map(weaveNet?.AvoidedLinks?.map(({ Peer, Reason }) => [Peer, Reason]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
-    const connection = connections.findIndexByPeer(name);
-    const address = () => (connection === null ? '' : connections.addressOf(connection));
-    const host = {
-      name,
-      nickname: nickname || known.get(name) || address() || name,
-      connectionIndex: connection,
-    };
+    const connection = byPeer.get(name) ?? null;
+    const address = () => (connection === null ? '' : parseTargetHost(connection.Address));
+    const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
     const subject = `${HOST_AREA}/${host.nickname}`;
     // A connection over TCP has its own diagnosis, which names the port to open.
-    const isOverTcp = connection !== null && isConnectionOverTcp(weaveNet?.Connections[connection]);
+    const isOverTcp = connection !== null && isConnectionOverTcp(connection);
     if (avoided.has(name) && !isOverTcp) {
       const text = `the direct link is avoided because of ${avoided.get(name)}`;
       const fix = adviseMeasuringLoss(address() || name);
       return { ...host, state: 'relayed', problem: POOR_LINK.create(subject, text, fix) };
     }
-    const direct = connection === null ? null : connections.assess(connection, subject);
-    if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
+    const direct = connection && assessConnection(connection, subject, local);
+    if (direct !== null && connection?.State === 'established') return { ...host, ...direct };
     // The route to this peer is direct although there is no TCP connection. This means that the
     // link was set up by NAT traversal.
     if (routes.get(name) === name) return { ...host, ...ok('connected') };
@@ -147,12 +152,12 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
         // If the host announced a clean shutdown, report it as stopped. If it has responded to a
         // connection attempt since then, its router must be running again, so keep the state that
         // was determined above. A rejected connection also counts as a response.
-        const isStopped = Stopped && (host.connectionIndex === null || host.state === 'stopped');
+        const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
   ]
     // Skip hosts that were removed on purpose. They may still be trying to connect.
-    .filter(({ connectionIndex }) => !connections.isRemoved(connectionIndex))
+    .filter(({ connection }) => connection?.ErrorCode !== 'peer-removed')
     .sort(
       (a, b) =>
         Number(b.state === 'self') - Number(a.state === 'self') ||
@@ -182,7 +187,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     ephemeral.has(name) && ABSENT_STATES.includes(state) && !routes.has(name ?? '');
   return [
     ...hosts.map(withSuggestedFix),
-    ...connections.assessUnknownTargets(new Set(hosts.map(({ name }) => name))),
+    ...assessUnknownTargets(new Set(hosts.map(({ name }) => name)), local),
   ].map((host) => (isAbsentEphemeral(host) ? { ...host, ...ok('absent') } : host));
 }
 
@@ -222,157 +227,93 @@ export function getMembershipState({
   Router: router,
   WeaveNet: weaveNet,
 }: RouterStatusReport): MembershipState {
-  if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
+  if (router.Connections?.some(isEstablished)) return 'connected';
   const members = weaveNet?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
   return (members ?? weaveNet?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
 }
 
-/** Indexes and classifies the connections in a report. */
-class ConnectionAssessor {
-  readonly #report: RouterStatusReport;
-  readonly #connections: readonly ConnectionStatusReport[];
-  readonly #extendedReports: readonly Extra[];
-  readonly #hasPassword: boolean;
-  readonly #port: number;
-  readonly #membership: MembershipState;
-  readonly #reachesLegacyPeer: boolean;
-  readonly #indexByPeer = new Map<string, number>();
-
-  constructor(report: RouterStatusReport) {
-    const { Router: router, WeaveNet: weaveNet } = report;
-    this.#report = report;
-    this.#connections = router.Connections ?? [];
-    this.#hasPassword = router.Encryption;
-    this.#port = router.Port;
-    // `WeaveNet.Connections` has the same order as `Router.Connections`.
-    this.#extendedReports = weaveNet?.Connections ?? [];
-    this.#membership = getMembershipState(report);
-    this.#reachesLegacyPeer =
-      weaveNet?.Members?.LegacyPeers?.some((peer) => peer.Reachable) ?? false;
-    for (const [index, { Peer }] of this.#extendedReports.entries()) {
-      if (Peer === null || Peer === undefined) continue;
-      // Prefer the established connection. A peer may also have failed attempts at other addresses.
-      if (!this.#indexByPeer.has(Peer) || this.isEstablished(index))
-        this.#indexByPeer.set(Peer, index);
-    }
+function assessConnection(
+  connection: Connection,
+  subject: string,
+  local: LocalState,
+): HostAssessment {
+  const { Port: localPort, Encryption: hasPassword } = local.report.Router;
+  if (isConnectionOverTcp(connection)) {
+    const port = getPeerUdpPort(connection, localPort);
+    const text = 'connected over TCP, because UDP is blocked';
+    const fix = `for more speed, ${adviseOnBlockedUdp({ port })}`;
+    return {
+      state: isUnencryptedConnection(connection.Attrs, hasPassword) ? 'unencrypted' : 'connected',
+      problem: OVER_TCP.create(subject, text, fix),
+    };
   }
-
-  findIndexByPeer(peer: string): number | null {
-    return this.#indexByPeer.get(peer) ?? null;
-  }
-
-  addressOf(index: number): string {
-    return parseTargetHost(this.#connections[index]?.Address ?? '');
-  }
-
-  isEstablished(index: number | null): boolean {
-    return index !== null && this.#connections[index]?.State === 'established';
-  }
-
-  /** Reports whether the remote host was removed with `weave remove`. */
-  isRemoved(index: number | null): boolean {
-    return index !== null && this.#extendedReports[index]?.ErrorCode === 'peer-removed';
-  }
-
-  assess(index: number, subject: string): HostAssessment {
-    const connection = this.#connections[index] as ConnectionStatusReport;
-    const extra = this.#extendedReports[index];
-    if (isConnectionOverTcp(extra)) {
-      const port = getPeerUdpPort(connection, this.#port);
-      const text = 'connected over TCP, because UDP is blocked';
-      const fix = `for more speed, ${adviseOnBlockedUdp({ port })}`;
-      const isPlain = isUnencryptedConnection(connection.Attrs, this.#hasPassword);
-      return {
-        state: isPlain ? 'unencrypted' : 'connected',
-        problem: OVER_TCP.create(subject, text, fix),
-      };
-    }
-    if (connection.State === 'established')
-      return assessEstablished(subject, connection, extra, this.#report);
-    if (connection.State === 'stopped') {
-      // An inbound connection attempt from the host, even a failed one, shows that its router is
-      // running again. An attempt by another host behind the same NAT does not.
-      const inboundIndex = this.#connections.findIndex(
-        ({ Outbound, Address }, other) =>
-          !Outbound &&
-          [null, extra?.Peer].includes(this.#extendedReports[other]?.Peer ?? null) &&
-          parseTargetHost(Address) === parseTargetHost(connection.Address),
-      );
-      return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex, subject);
-    }
-    if (connection.State === 'connecting' || connection.State === 'waiting') {
-      return { state: 'connecting', problem: CONNECTING.create(subject, 'not connected yet') };
-    }
-    const problem = explainConnectionFault(
-      connection,
-      extra,
-      subject,
-      this.#membership,
-      this.#port,
+  if (isEstablished(connection)) return assessEstablished(subject, connection, local.report);
+  if (connection.State === 'stopped') {
+    // An inbound connection attempt from the host, even a failed one, shows that its router is
+    // running again. An attempt by another host behind the same NAT does not.
+    const inbound = local.connections.find(
+      ({ Outbound, Address, Peer = null }) =>
+        !Outbound &&
+        [null, connection.Peer].includes(Peer) &&
+        parseTargetHost(Address) === parseTargetHost(connection.Address),
     );
-    const isStopped = extra?.ErrorCode === 'tcp-econnrefused';
-    return { state: isStopped ? 'stopped' : 'unreachable', problem };
+    return inbound === undefined ? ok('stopped') : assessConnection(inbound, subject, local);
   }
+  if (connection.State === 'connecting' || connection.State === 'waiting') {
+    return { state: 'connecting', problem: CONNECTING.create(subject, 'not connected yet') };
+  }
+  return {
+    state: connection.ErrorCode === 'tcp-econnrefused' ? 'stopped' : 'unreachable',
+    problem: explainConnectionFault(connection, subject, local.membership, localPort),
+  };
+}
 
-  /**
-   * Returns the health of dial targets that do not match any peer in `hosts`. Typically such a
-   * target has never responded. Inbound connection attempts are ignored, because any host can make
-   * them, even one that was removed from the network.
-   */
-  assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
-    return this.#connections.flatMap(({ Outbound, Address }, connection) => {
-      const {
-        Peer: name = null,
-        NickName = '',
-        ErrorCode,
-      } = this.#extendedReports[connection] ?? {};
-      // Ignore a target that is this host itself. Administrators often give all hosts the same peer
-      // list.
-      if (name === null && ErrorCode === 'connected-to-self') return [];
-      // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is
-      // expected as long as an admin relays the traffic.
-      if (name === null && ErrorCode === 'legacy-needs-admin' && this.#reachesLegacyPeer) return [];
-      // A configured peer is still dialled after `weave reset`, but is no longer part of the network.
-      if (ErrorCode === 'peer-left') return [];
-      if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
-      const nickname = NickName || Address;
-      return [
-        {
-          name,
-          nickname,
-          connectionIndex: connection,
-          ...this.assess(connection, `${HOST_AREA}/${nickname}`),
-        },
-      ];
-    });
-  }
+/**
+ * Returns the health of dial targets that do not match any peer in `hosts`. Typically such a
+ * target has never responded. Inbound connection attempts are ignored, because any host can make
+ * them, even one that was removed from the network.
+ */
+function assessUnknownTargets(hosts: ReadonlySet<string | null>, local: LocalState): HostHealth[] {
+  const legacyPeers = local.report.WeaveNet?.Members?.LegacyPeers ?? [];
+  const reachesLegacyPeer = legacyPeers.some(({ Reachable }) => Reachable);
+  return local.connections.flatMap((connection) => {
+    const { Outbound, Address, Peer: name = null, NickName, ErrorCode } = connection;
+    // Ignore a target that is this host itself. Administrators often give all hosts the same peer
+    // list.
+    if (name === null && ErrorCode === 'connected-to-self') return [];
+    // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is
+    // expected as long as an admin relays the traffic.
+    if (name === null && ErrorCode === 'legacy-needs-admin' && reachesLegacyPeer) return [];
+    // A configured peer is still dialled after it has left the network or has been removed.
+    if (ErrorCode === 'peer-left' || ErrorCode === 'peer-removed') return [];
+    if (!Outbound || (name !== null && hosts.has(name))) return [];
+    const nickname = NickName || Address;
+    const assessment = assessConnection(connection, `${HOST_AREA}/${nickname}`, local);
+    return { name, nickname, connection, ...assessment };
+  });
 }
 
 /** Classifies an established connection by its loss, latency and encryption. */
 function assessEstablished(
   subject: string,
-  { Address, Attrs }: ConnectionStatusReport,
-  extra: Extra | undefined,
+  connection: Connection,
   report: RouterStatusReport,
 ): HostAssessment {
-  const {
-    Milliseconds: ms = null,
-    LossPercent: loss = 0,
-    Probes: probes = 0,
-  } = extra?.RoundTrip ?? {};
+  const { Address, Attrs, RoundTrip } = connection;
+  const { Milliseconds: ms = null, LossPercent: loss = 0, Probes: probes = 0 } = RoundTrip ?? {};
   const host = parseTargetHost(Address);
   const lossy = (text: string, fix: string): HostAssessment => ({
     state: 'lossy',
     problem: POOR_LINK.create(subject, text, fix),
   });
-  const throttling = extra === undefined ? null : describeThrottling(extra);
-  if (extra !== undefined && throttling !== null) {
-    const fix = `${adviseForcingTcp(extra, report)}; otherwise, ${adviseMeasuringLoss(host)}`;
+  const throttling = describeThrottling(connection);
+  if (throttling !== null) {
+    const fix = `${adviseForcingTcp(connection, report)}; otherwise, ${adviseMeasuringLoss(host)}`;
     return lossy(throttling, fix);
   }
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
-  if ((isCertain && loss >= LOSSY_PERCENT) || (extra !== undefined && losesFramesAtLowRate(extra)))
-    return lossy(`${lossPercentOf(extra)} % packet loss`, adviseMeasuringLoss(host));
+  if ((isCertain && loss >= LOSSY_PERCENT) || losesFramesAtLowRate(connection))
+    return lossy(`${lossPercentOf(connection)} % packet loss`, adviseMeasuringLoss(host));
   if (ms !== null && ms >= SLOW_MS) {
     const text = `${Math.round(ms)} ms round-trip time`;
     return { state: 'slow', problem: POOR_LINK.create(subject, text, `weave ping ${host}`) };

@@ -1,9 +1,8 @@
 /** Interprets the loss measurements of a connection, and detects that UDP may be throttled. */
 
-import type { ExtendedStatusReport, RouterStatusReport } from '../api/status-report.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import { isTcpForced } from './connection-problems.js';
-
-type Extra = ExtendedStatusReport['Connections'][number];
+import type { ConnectionDetails } from './list-connections.js';
 
 /** Minimum loss at which a connection is reported as lossy. */
 export const LOSSY_PERCENT = 5;
@@ -19,7 +18,7 @@ const MIN_FRAMES = 100;
 /** Number of probes that may have escaped random loss by chance, which matters in small samples. */
 const CHANCE_MARGIN_PROBES = 2;
 
-function frameLossPercentOf({ FrameLoss: loss }: Extra): number {
+function frameLossPercentOf({ FrameLoss: loss }: ConnectionDetails): number {
   const directions = loss === undefined ? [] : [loss.Outbound, loss.Inbound];
   const measured = directions.filter(({ Frames }) => Frames >= MIN_FRAMES);
   return Math.max(0, ...measured.map(({ LossPercent }) => LossPercent));
@@ -29,41 +28,42 @@ function frameLossPercentOf({ FrameLoss: loss }: Extra): number {
  * Returns the loss to show for a connection, or null if it has not been measured. This is the
  * highest of three values: the loss of probes, of outbound frames, and of inbound frames.
  */
-export const lossPercentOf = (extra: Extra | undefined): number | null =>
-  extra?.RoundTrip == null
+export const lossPercentOf = (connection: ConnectionDetails): number | null =>
+  connection.RoundTrip == null
     ? null
-    : Math.max(extra.RoundTrip.LossPercent, frameLossPercentOf(extra));
+    : Math.max(connection.RoundTrip.LossPercent, frameLossPercentOf(connection));
 
 /** Reports whether frames are lost persistently over UDP, at a rate too low for congestion. */
-export function losesFramesAtLowRate(extra: Extra): boolean {
-  const { LossyIntervals: intervals = 0, LossyBitsPerSecond: rate = 0 } = extra.FrameLoss ?? {};
+export function losesFramesAtLowRate(connection: ConnectionDetails): boolean {
+  const { LossyIntervals: intervals = 0, LossyBitsPerSecond: rate = 0 } =
+    connection.FrameLoss ?? {};
   const { min, max } = THROTTLED_BITS_PER_SECOND;
   const isPersistent =
-    intervals >= MIN_LOSSY_INTERVALS && frameLossPercentOf(extra) >= LOSSY_PERCENT;
-  return isPersistent && rate >= min && rate <= max && !isTcpForced(extra);
+    intervals >= MIN_LOSSY_INTERVALS && frameLossPercentOf(connection) >= LOSSY_PERCENT;
+  return isPersistent && rate >= min && rate <= max && !isTcpForced(connection);
 }
 
 /**
  * Reports whether probes are lost less than half as often as frames. A policer lets small probes
  * pass, whereas random loss, for example on Wi-Fi, affects probes and frames alike.
  */
-function sparesProbes(extra: Extra): boolean {
-  const { Probes: probes = 0, LossPercent: probeLossPercent = 0 } = extra.RoundTrip ?? {};
+function sparesProbes(connection: ConnectionDetails): boolean {
+  const { Probes: probes = 0, LossPercent: probeLossPercent = 0 } = connection.RoundTrip ?? {};
   const lost = (probes * probeLossPercent) / 100;
-  const expectedLost = (probes * frameLossPercentOf(extra)) / 100;
+  const expectedLost = (probes * frameLossPercentOf(connection)) / 100;
   return lost + CHANCE_MARGIN_PROBES < expectedLost / 2;
 }
 
 /** Describes loss that suggests throttled UDP. Returns null if there is none. */
-export function describeThrottling(extra: Extra): string | null {
-  if (!losesFramesAtLowRate(extra) || !sparesProbes(extra)) return null;
-  const megabits = (extra.FrameLoss?.LossyBitsPerSecond ?? 0) / 1e6;
-  return `${lossPercentOf(extra)} % packet loss at only ${megabits.toFixed(1)} Mbit/s`;
+export function describeThrottling(connection: ConnectionDetails): string | null {
+  if (!losesFramesAtLowRate(connection) || !sparesProbes(connection)) return null;
+  const megabits = (connection.FrameLoss?.LossyBitsPerSecond ?? 0) / 1e6;
+  return `${lossPercentOf(connection)} % packet loss at only ${megabits.toFixed(1)} Mbit/s`;
 }
 
 /** Returns advice that adds a peer to `--force-tcp` and keeps the hosts that are already listed. */
 export function adviseForcingTcp(
-  { Peer, NickName }: Extra,
+  { Peer, NickName = '' }: ConnectionDetails,
   { WeaveNet: extras }: RouterStatusReport,
 ): string {
   // The option does not accept every nickname: `all` is reserved, and IP addresses are refused.

@@ -13,6 +13,7 @@ import {
 } from '../core/problem.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
+import { listConnections } from './list-connections.js';
 import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY, PATH_MTU } from './problems.js';
 import { findRuleProblems } from './rules/find-rule-problems.js';
 import { findRulesAcrossSubnets } from './shared-subnets.js';
@@ -93,12 +94,13 @@ export const isCutOff = (report: RouterStatusReport, hosts = assessHostHealth(re
   isIsolated(hosts) || findNetworkRejection(report) !== null;
 
 function findNetworkRejection(
-  { Router: router, WeaveNet: extras }: RouterStatusReport,
+  report: RouterStatusReport,
   reported: readonly Problem[] = [],
 ): Problem | null {
-  const connections = (router.Connections ?? []).map(({ State: state }, index) => ({
+  const { Router: router, WeaveNet: extras } = report;
+  const connections = listConnections(report).map(({ State: state, ErrorCode: code = null }) => ({
     state,
-    code: extras?.Connections?.[index]?.ErrorCode ?? null,
+    code,
   }));
   // A clone that has switched to a new peer name has no member to replace.
   const hasNewName = reported.some(({ code }) => code === 'peer-name-changed');
@@ -138,13 +140,13 @@ export const suggestWorkloadMtu = (pathMtu: number, bridgeMtu: number): number =
  * bridge MTU of 1280 is not a problem.
  */
 function findPathMtuProblems(
-  { Router: router, WeaveNet: extras }: RouterStatusReport,
+  { WeaveNet: extras }: RouterStatusReport,
   hosts: readonly HostHealth[],
 ): Problem[] {
   const bridgeMtu = extras?.BridgeMtu ?? 0;
   const lowestMtu = suggestWorkloadMtu(0, bridgeMtu);
-  const narrow = hosts.flatMap(({ nickname, connectionIndex }) => {
-    const { State, Attrs } = router.Connections?.[connectionIndex ?? -1] ?? {};
+  const narrow = hosts.flatMap(({ nickname, connection }) => {
+    const { State, Attrs } = connection ?? {};
     const mtu = State === 'established' ? Number(Attrs?.['mtu'] ?? 0) : 0;
     return mtu > 0 && Math.max(mtu, lowestMtu) < bridgeMtu ? { nickname, mtu } : [];
   });

@@ -16,7 +16,6 @@ import { formatLocalTime, formatOpenSubnet, formatVerdict } from '../../lib/api/
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
-  ExtendedStatusReport,
   IpamStatusReport,
   MemberKeyStatus,
   NullableList,
@@ -26,6 +25,11 @@ import type {
 import { formatDuration } from '../../lib/core/duration.js';
 import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
+import {
+  type Connection,
+  isEstablished,
+  listConnections,
+} from '../../lib/health/list-connections.js';
 import { lossPercentOf } from '../../lib/health/packet-loss.js';
 import { labelProblem } from '../../lib/health/problem-list.js';
 import { summarizeHealth } from '../../lib/health/summarize-health.js';
@@ -253,9 +257,9 @@ const addressColumnWidth = (connections: readonly { readonly Address: string }[]
   connections.reduce((width, { Address }) => Math.max(width, Address.length), 21);
 
 function renderConnections(report: RouterStatusReport): string {
-  const connections = listOf(report.Router.Connections);
+  const connections = listConnections(report);
   const width = addressColumnWidth(connections);
-  const rows = connections.map((connection, index) => {
+  const rows = connections.map((connection) => {
     const attributes = Object.entries(connection.Attrs ?? {})
       .filter(([key]) => key !== 'name')
       .sort(([a], [b]) => (a < b ? -1 : 1))
@@ -263,26 +267,23 @@ function renderConnections(report: RouterStatusReport): string {
       .join(' ');
     const { Address: address, State: state, Info: info } = connection;
     const start = `${arrow(connection.Outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
-    // `WeaveNet.Connections` holds additional details for each entry of `Router.Connections`, at
-    // the same index.
-    const extra = report.WeaveNet?.Connections[index];
-    const fastdpReason = extra?.FastdpError ?? null;
-    const measured = roundTripText(extra);
+    const fastdpReason = connection.FastdpError ?? null;
+    const measured = roundTripText(connection);
     const end = `${measured}${fastdpReason === null ? '' : ` (no fastdp: ${fastdpReason})`}`;
     return `${start} ${info} ${attributes}${end}`;
   });
-  return lines([...rows, ...relayedRows(report)]);
+  return lines([...rows, ...relayedRows(report, connections)]);
 }
 
 /**
  * Returns the rows of `weave status connections` for peers that are reachable but have no TCP
  * connection to this host. Their traffic is relayed by another peer or uses NAT traversal.
  */
-function relayedRows({ Router: router, WeaveNet: own }: RouterStatusReport): string[] {
-  const isEstablished = (index: number): boolean =>
-    router.Connections?.[index]?.State === 'established';
-  const connected =
-    own && new Set(own.Connections.flatMap(({ Peer }, at) => (isEstablished(at) ? Peer : [])));
+function relayedRows(
+  { Router: router, WeaveNet: own }: RouterStatusReport,
+  connections: readonly Connection[],
+): string[] {
+  const connected = own && new Set(connections.filter(isEstablished).map(({ Peer }) => Peer));
   const relayed = listOf(router.UnicastRoutes).filter(
     ({ Dest, Via }) => Dest !== router.Name && (Dest !== Via || connected?.has(Dest) === false),
   );
@@ -306,11 +307,11 @@ function relayedRows({ Router: router, WeaveNet: own }: RouterStatusReport): str
  * Formats a measurement as ` rtt=0.31ms loss=0%`, or returns an empty string if there is none. The
  * label is `probe-loss` where the loss of workload frames cannot be measured and may be higher.
  */
-function roundTripText(extra: ExtendedStatusReport['Connections'][number] | undefined): string {
-  if (extra?.RoundTrip == null) return '';
-  const { Milliseconds: ms, ReplyPath } = extra.RoundTrip;
-  const label = extra.Overlay === 'fastdp' || ReplyPath === 'control' ? 'probe-loss' : 'loss';
-  return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} ${label}=${lossPercentOf(extra)}%`;
+function roundTripText(connection: Connection): string {
+  if (connection.RoundTrip == null) return '';
+  const { Milliseconds: ms, ReplyPath } = connection.RoundTrip;
+  const label = connection.Overlay === 'fastdp' || ReplyPath === 'control' ? 'probe-loss' : 'loss';
+  return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} ${label}=${lossPercentOf(connection)}%`;
 }
 
 function renderPeers(report: RouterStatusReport): string {

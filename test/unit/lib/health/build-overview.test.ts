@@ -35,7 +35,7 @@ const hostsOf = (kinds: string): HostHealth[] =>
   kinds.split(' ').map((kind, index) => ({
     name: `${index}`,
     nickname: `host${index}`,
-    connectionIndex: null,
+    connection: null,
     state: 'connected',
     problem: null,
     ...HOSTS[kind],
