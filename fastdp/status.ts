@@ -82,14 +82,8 @@ export interface MulticastStreamStats {
   /** Frame rate over the last second. */
   readonly framesPerSecond: number;
   readonly frames: number;
-  readonly bytes: number;
   /** Number of copies sent to neighbours. */
   readonly copies: number;
-  /**
-   * Number of frame copies sent to hosts that receive all multicast groups but have not joined this
-   * group. This number is included in `copies`.
-   */
-  readonly unaskedCopies: number;
   /**
    * Number of frame copies that were not sent because the workload exceeded its flooding rate
    * limit. The limit applies only to copies for hosts that have not joined the group.

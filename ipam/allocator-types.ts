@@ -407,8 +407,6 @@ export interface RangeOwnerStatus {
 /** A range that two peers both claim to own. No addresses are allocated from it. */
 export interface RangeConflictStatus {
   readonly start: Ipv4;
-  readonly end: number;
-  readonly ours: PeerName;
   readonly theirs: PeerName;
   readonly sinceMs: number;
   /** One-sentence description of the conflict. */

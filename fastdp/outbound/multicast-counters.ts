@@ -22,9 +22,7 @@ const SILENCE_MS = 5_000;
 
 class MulticastStream {
   frames = 0;
-  bytes = 0;
   copies = 0;
-  unaskedCopies = 0;
   droppedCopies = 0;
   framesPerSecond = 0;
   windowFrames = 0;
@@ -68,12 +66,9 @@ export class MulticastCounters {
     const stream = this.#findOrAddStream(frame, nowMs);
     if (stream === null) return 0;
     stream.frames += 1;
-    stream.bytes += frame.bytes;
     stream.copies += copies.asked;
-    if (copies.floods) {
-      stream.copies += copies.unasked;
-      stream.unaskedCopies += copies.unasked;
-    } else stream.droppedCopies += copies.unasked;
+    if (copies.floods) stream.copies += copies.unasked;
+    else stream.droppedCopies += copies.unasked;
     stream.lastFrameMs = nowMs;
     const windowMs = nowMs - stream.windowStartMs;
     const isMeasured = windowMs >= WINDOW_MS;
@@ -88,18 +83,14 @@ export class MulticastCounters {
 
   status(nowMs: number): MulticastStreamStats[] {
     const all = [...this.#streams.values()].flatMap((streams) => [...streams.values()]);
-    return all.map(
-      ({ mac, group, frames, bytes, copies, unaskedCopies, droppedCopies, ...rest }) => ({
-        mac: mac as Mac,
-        group,
-        frames,
-        bytes,
-        copies,
-        unaskedCopies,
-        droppedCopies,
-        framesPerSecond: nowMs - rest.lastFrameMs > SILENCE_MS ? 0 : rest.framesPerSecond,
-      }),
-    );
+    return all.map(({ mac, group, frames, copies, droppedCopies, ...rest }) => ({
+      mac: mac as Mac,
+      group,
+      frames,
+      copies,
+      droppedCopies,
+      framesPerSecond: nowMs - rest.lastFrameMs > SILENCE_MS ? 0 : rest.framesPerSecond,
+    }));
   }
 
   /** Returns the frame's stream, creating it if necessary. Returns null if the table is full. */

@@ -9,15 +9,12 @@ export interface DockerStatus {
   readonly plugin: DockerConfig | null;
   /** The names of the running containers on the plugin's networks. */
   readonly containers: readonly string[];
-  /** The number of addresses that are reserved for stopped containers. */
-  readonly reservedAddresses: number;
 }
 
-export function buildDockerReport(status: DockerStatus): ReportSection {
-  const { plugin, containers, reservedAddresses } = status;
+export function buildDockerReport({ plugin, containers }: DockerStatus): ReportSection {
   return {
     legacySections: { Plugin: plugin === null ? undefined : pluginReport(plugin) },
-    extendedFields: { Docker: { Containers: containers, Reserved: reservedAddresses } },
+    extendedFields: { Docker: { Containers: containers } },
   };
 }
 

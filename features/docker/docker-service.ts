@@ -341,7 +341,6 @@ export class DockerService implements WorkloadListener {
     return {
       plugin: this.#isServing ? config : null,
       containers: [...new Set(used.flatMap(({ container }) => container?.name ?? []))].sort(),
-      reservedAddresses: this.#leases.list().length - used.length,
     };
   }
 

@@ -8,11 +8,7 @@ import {
   readMemberDirectory,
 } from './member-directory.js';
 
-/** @param passwordFile The file that holds the current password, or null if there is none. */
-export function buildMembersReport(
-  deps: MemberDirectoryDeps,
-  passwordFile: string | null,
-): MembershipReport {
+export function buildMembersReport(deps: MemberDirectoryDeps): MembershipReport {
   const { members, mesh, store } = deps;
   const { certifiedKeys, legacyPeers, nicknameOf } = readMemberDirectory(deps);
   const identify = (name: PeerName) => ({
@@ -27,7 +23,6 @@ export function buildMembersReport(
     Status: members.status,
     IsEphemeral: members.isEphemeral,
     DemotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
-    PasswordFile: passwordFile,
     Hosts: certifiedKeys.map((key) => ({
       ...identify(key.name),
       Fingerprint: fingerprintOf(key),

@@ -124,8 +124,6 @@ export function startMembership(
       membersStore.saveSync();
       return reply;
     }),
-    report: () => ({
-      extendedFields: { Members: buildMembersReport(deps, membersStore.passwordFile) },
-    }),
+    report: () => ({ extendedFields: { Members: buildMembersReport(deps) } }),
   };
 }

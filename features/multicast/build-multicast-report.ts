@@ -59,9 +59,7 @@ export function buildMulticastReport(
       Workload: nameOf(mac),
       FramesPerSecond: stream.framesPerSecond,
       Frames: stream.frames,
-      Bytes: stream.bytes,
       Copies: stream.copies,
-      FloodedCopies: stream.unaskedCopies,
       DroppedCopies: stream.droppedCopies,
       DroppedFrames: dropped.get(known.get(formatMac(mac))?.portName ?? '') ?? 0,
     };

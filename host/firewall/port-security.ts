@@ -336,9 +336,7 @@ export class PortSecurity {
           Frames: frames,
         }),
       );
-    const state = this.#isInstalled ? 'on' : 'starting';
     return {
-      State: this.#managedTables.lastError === null ? state : 'failed',
       Pods: this.#ports.size,
       Isolated: [...this.#ports.values()].filter(({ isClosed }) => isClosed).length,
       Dropped: [

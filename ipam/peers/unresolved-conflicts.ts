@@ -16,7 +16,6 @@ const MAX_REFUSALS = 64;
 
 interface DisputedRange {
   readonly range: AddressRange;
-  readonly ours: PeerName;
   readonly theirs: PeerName;
   readonly sinceMs: number;
   lastSeenMs: number;
@@ -75,7 +74,6 @@ export class UnresolvedRingConflicts {
     if (this.#conflicts.size >= MAX_CONFLICTS) return false;
     this.#conflicts.set(key, {
       range: { start: conflict.start, end: conflict.end },
-      ours: conflict.ours.peer,
       theirs: conflict.theirs.peer,
       sinceMs: nowMs,
       lastSeenMs: nowMs,
@@ -134,8 +132,6 @@ export class UnresolvedRingConflicts {
   status(nowMs: number): RangeConflictStatus[] {
     return [...this.#conflicts.values()].map((conflict) => ({
       start: conflict.range.start as Ipv4,
-      end: conflict.range.end,
-      ours: conflict.ours,
       theirs: conflict.theirs,
       sinceMs: nowMs - conflict.sinceMs,
       reason: conflict.reason,

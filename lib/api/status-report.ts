@@ -170,29 +170,12 @@ export interface ExtendedIpamReport {
      */
     readonly Stopped: boolean;
   }[];
-  /** Ranges whose ownership is disputed between peers. */
-  readonly Conflicts: readonly {
-    readonly Start: string;
-    readonly Size: number;
-    readonly Local: string;
-    readonly Remote: string;
-    readonly Seconds: number;
-    readonly Reason: string;
-  }[];
-  /** Addresses that are in use on this host but belong to another peer's range. */
-  readonly Stranded: readonly {
-    readonly Ident: string;
-    readonly Cidr: string;
-    readonly Owner: string;
-  }[];
-  /** Addresses that are in use both on this host and on another peer. */
-  readonly Duplicates: readonly {
-    readonly Cidr: string;
-    readonly Ident: string;
-    readonly Peer: string;
-    /** ID of the workload that uses the address on the other peer, or empty if unknown. */
-    readonly PeerIdent: string;
-  }[];
+  /** Number of ranges whose ownership is disputed between peers. */
+  readonly Conflicts: number;
+  /** Number of addresses that are in use on this host but belong to another peer's range. */
+  readonly Stranded: number;
+  /** Number of addresses that are in use both on this host and on another peer. */
+  readonly Duplicates: number;
   /**
    * The workloads that were given a new IP address in the last few minutes because of an address
    * conflict. Each entry has the form `NAME: OLD_ADDRESS -> NEW_ADDRESS`.
@@ -203,7 +186,6 @@ export interface ExtendedIpamReport {
    * allocation is not paused.
    */
   readonly PausedReason: string | null;
-  readonly RingEntries: number;
   readonly Saves: number;
   readonly SaveFailures: number;
   /** IPAM event counters, keyed by a stable name. */
@@ -214,8 +196,6 @@ export interface ExtendedIpamReport {
  * State of port security, which restricts what workloads may send. See docs/concepts/security.md.
  */
 export interface PortSecurityReport {
-  /** `on` if the port security rules are in force, or `failed` if the kernel rejected them. */
-  readonly State: string;
   /**
    * The number of Kubernetes pods that have anti-spoofing rules. These pods may only send packets
    * from their own addresses.
@@ -254,8 +234,6 @@ export interface PodNetworkReport {
 interface DockerStatusReport {
   /** Names of the running containers. */
   readonly Containers: readonly string[];
-  /** Number of addresses reserved for stopped containers. */
-  readonly Reserved: number;
 }
 
 /** RTT and packet loss to a neighbour, as measured by this router. */
@@ -337,8 +315,6 @@ export interface MembershipReport {
   readonly DemotedBy: string | null;
   /** Whether this host's certificate is ephemeral, even if it has been revoked. */
   readonly IsEphemeral: boolean;
-  /** Path of the file that holds the current password, or null if it is not stored in a file. */
-  readonly PasswordFile: string | null;
   /** Every key that has a certificate and no revocation, including those of offline hosts. */
   readonly Hosts: readonly {
     readonly Peer: string;
@@ -403,14 +379,8 @@ export interface MulticastStatusReport {
       readonly Workload: string;
       readonly FramesPerSecond: number;
       readonly Frames: number;
-      readonly Bytes: number;
       /** Number of copies of the workload's multicast frames that were sent to other hosts. */
       readonly Copies: number;
-      /**
-       * Number of frame copies that were flooded to hosts with no listener for this group. These
-       * are the hosts that receive all multicast traffic (see `FloodedHosts`).
-       */
-      readonly FloodedCopies: number;
       /**
        * Number of frame copies that were dropped by the rate limit on flooding. That limit applies
        * to traffic for the hosts in `FloodedHosts`.

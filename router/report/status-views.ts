@@ -57,7 +57,7 @@ const row = (label: string, value: string | number): string => `${label.padStart
 const joined = (list: NullableList<string>): string => listOf(list).join(', ') || 'none';
 
 export function renderStatus(report: RouterStatusReport): string {
-  const blocks = [[row('Version', `${report.Version} (${versionCheckText(report)})`)]];
+  const blocks = [[row('Version', `${report.Version} (version check update disabled)`)]];
   blocks.push(routerBlock(report));
   if (report.IPAM != null) blocks.push(ipamBlock(report.IPAM, report));
   if (report.DNS != null) blocks.push(dnsBlock(report.DNS));
@@ -128,15 +128,6 @@ function hostRows({ Router: router, WeaveNet: extras }: RouterStatusReport): str
   );
 }
 
-function versionCheckText(report: RouterStatusReport): string {
-  const check = report.VersionCheck;
-  const next = check.NextCheckAt.replace(/^(\d+)-(\d+)-(\d+)T([\d:]+).*$/, '$1/$2/$3 $4');
-  if (!check.Enabled) return 'version check update disabled';
-  if (!check.Success) return `failed to check latest version - see logs; next check at ${next}`;
-  if (check.NewVersion !== '') return `version ${check.NewVersion} available - please upgrade!`;
-  return `up to date; next check at ${next}`;
-}
-
 function routerBlock(report: RouterStatusReport): string[] {
   const router = report.Router;
   const { ProtocolMinVersion: min, ProtocolMaxVersion: max } = router;
@@ -187,38 +178,14 @@ function peerCounts(report: RouterStatusReport): string {
 }
 
 function ipamBlock(ipam: IpamStatusReport, report: RouterStatusReport): string[] {
-  const ipv6Range = report.WeaveNet?.Ipam?.Ipv6Range ?? null;
+  const { Summary: summary = 'unknown', Ipv6Range: ipv6Range = null } = report.WeaveNet?.Ipam ?? {};
   return [
     row('Service', 'ipam'),
-    row('Status', ipamStatus(ipam, report)),
+    row('Status', summary),
     row('Range', ipam.Range),
     row('DefaultSubnet', ipam.DefaultSubnet),
     ...(ipv6Range === null ? [] : [row('IPv6Range', ipv6Range)]),
   ];
-}
-
-/**
- * Returns the IPAM status line for `weave status`. The line normally comes from the IPAM summary in
- * the report. If there is no summary, the line is computed as in Weave Net 2, which treats every
- * peer in the topology as reachable.
- */
-function ipamStatus(ipam: IpamStatusReport, report: RouterStatusReport): string {
-  const own = report.WeaveNet?.Ipam?.Summary;
-  if (own !== undefined) return own;
-  const entries = listOf(ipam.Entries);
-  const pending = listOf(ipam.PendingAllocates).length + listOf(ipam.PendingClaims).length;
-  if (entries.length > 0) {
-    const known = new Set(listOf(report.Router.Peers).map((peer) => peer.Name));
-    const reachable = (entry: (typeof entries)[number]): boolean =>
-      entry.Size > 0 && (entry.IsKnownPeer || known.has(entry.Peer));
-    if (!entries.some(reachable)) {
-      return "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead";
-    }
-    return pending > 0 ? 'waiting for IP(s) to become available' : 'ready';
-  }
-  if (ipam.Paxos === null) return 'idle';
-  if (!ipam.Paxos.Elector) return 'priming';
-  return `awaiting consensus (quorum: ${ipam.Paxos.Quorum}, known: ${ipam.Paxos.KnownNodes})`;
 }
 
 const liveEntries = (dns: DnsStatusReport) => listOf(dns.Entries).filter((e) => e.Tombstone === 0);

@@ -54,17 +54,17 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_ipam_conflicts',
     help: 'Number of IP ranges that are claimed by more than one peer.',
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Conflicts.length,
+    read: ({ WeaveNet: extras }) => extras?.Ipam?.Conflicts,
   });
   metrics.addGauge({
     name: 'weave_ipam_stranded',
     help: "Number of locally used IP addresses that belong to another peer's range.",
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Stranded.length,
+    read: ({ WeaveNet: extras }) => extras?.Ipam?.Stranded,
   });
   metrics.addGauge({
     name: 'weave_ipam_duplicates',
     help: 'Number of IP addresses in use on both this peer and another peer.',
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Duplicates.length,
+    read: ({ WeaveNet: extras }) => extras?.Ipam?.Duplicates,
   });
   metrics.addGauge({
     name: 'weave_ipam_held',
@@ -80,7 +80,7 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_ipam_ring_entries',
     help: 'Number of entries in the IPAM ring, which records the owner of each IP range.',
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.RingEntries,
+    read: ({ IPAM: ipam }) => ipam && (ipam.Entries?.length ?? 0),
   });
   metrics.addCounter({
     name: 'weave_ipam_events_total',

@@ -142,8 +142,6 @@ const ipamStatus: IpamStatus = {
   conflicts: [
     {
       start: parseIpv4('10.32.0.128'),
-      end: parseIpv4('10.32.0.160'),
-      ours: HOST1_PEER,
       theirs: HOST1_PEER,
       sinceMs: 5_000,
       reason: 'two peers own it',
@@ -189,7 +187,6 @@ test('allocator status appears in the report and the metrics', async () => {
     PendingAllocates: ['c1 10.32.0.0/25'],
   });
   assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
-  assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
   const lines = (await metrics({ ipam })).split('\n');
   for (const expected of [
     'weave_ipam_pending_claims 1',

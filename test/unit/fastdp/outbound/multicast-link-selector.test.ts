@@ -151,9 +151,7 @@ test('the data plane counts multicast traffic per workload and group', () => {
     group: '239.1.2.3',
     framesPerSecond: 200,
     frames: 300,
-    bytes: 300 * 54,
     copies: 600,
-    unaskedCopies: 300,
     droppedCopies: 0,
   });
   // Multicast traffic marks the subscriber as active, which keeps its direct connection open.
@@ -185,5 +183,5 @@ test('heavy multicast traffic is rate-limited only towards hosts that have not s
   assert.equal(copies(0), 1);
   assert.equal(copies(1), 3);
   const [counted] = groups.counters.status(1);
-  assert.deepEqual([counted?.unaskedCopies, counted?.droppedCopies], [200_002, 2]);
+  assert.deepEqual([counted?.copies, counted?.droppedCopies], [100_002 + 200_002, 2]);
 });

@@ -128,7 +128,7 @@ test('an ephemeral host that was removed is advised to get an ephemeral token', 
   );
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const status = (): string => {
-    const Members = buildMembersReport({ ...rig.deps, members }, null);
+    const Members = buildMembersReport({ ...rig.deps, members });
     const sections = [{ extendedFields: { Members } }];
     return renderStatus(
       buildReport(sampleReportInput({ sections, mesh: mesh({ connections: [refused] }) })),

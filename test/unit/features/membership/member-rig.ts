@@ -130,7 +130,7 @@ export class MemberRig {
   }
 
   report() {
-    const Members = buildMembersReport(this.deps, this.passwordFile);
+    const Members = buildMembersReport(this.deps);
     const problems = this.env.health.list();
     return buildReport(
       sampleReportInput({ sections: [{ extendedFields: { Members } }], problems }),

@@ -29,9 +29,7 @@ const stream = (changed: Partial<MulticastStreamStats> = {}): MulticastStreamSta
   group: GROUP,
   framesPerSecond: 25_000,
   frames: 100,
-  bytes: 130_000,
   copies: 200,
-  unaskedCopies: 50,
   droppedCopies: 0,
   ...changed,
 });
@@ -53,7 +51,7 @@ function reportInput(
   streams: readonly MulticastStreamStats[],
   dropped: PortSecurityReport['Dropped'] = [],
 ) {
-  const ports: PortSecurityReport = { State: 'on', Pods: 0, Isolated: 0, Dropped: dropped };
+  const ports: PortSecurityReport = { Pods: 0, Isolated: 0, Dropped: dropped };
   const nicknameOf = (peer: PeerName) => (peer === HOST1_PEER ? 'host1' : 'host2');
   const section = buildMulticastReport(
     { status: STATUS, workloads: WORKLOADS },

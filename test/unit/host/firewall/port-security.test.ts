@@ -158,7 +158,7 @@ for (const [version, error] of [
     const fixture = createFixture(t);
     if (fixture === null) return;
     const security = await fixture.start(new Set(), refusing(/typeof|@th|vlan id/, error));
-    assert.equal(security.report().State, 'on');
+    assert.notEqual(security.ports(), null);
     assert.deepEqual(problemLines(fixture.health), []);
   });
 }
@@ -176,7 +176,6 @@ test('a pod cannot start without isolation while nftables updates are failing', 
   isRefusing = true;
   await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
   await assert.rejects(security.add(FIRST), /out of memory/);
-  assert.equal(security.report().State, 'failed');
   assert.deepEqual(
     fixture.health.list().map(({ code }) => code),
     ['protection-failed'],
@@ -199,7 +198,6 @@ test('an unexpected nftables error is reported instead of causing a fallback to 
   const fixture = createFixture(t);
   if (fixture === null) return;
   const security = await fixture.start(new Set(), refusing(/./, error));
-  assert.equal(security.report().State, 'failed');
   assert.equal(problemLines(fixture.health).length, 1);
   assert.equal(security.ports(), null);
 });

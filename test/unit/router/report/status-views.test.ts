@@ -36,9 +36,12 @@ const normal = (page: string): string =>
 for (const { title, report, pages } of cases) {
   test(`status output matches output captured from Weave Net 2: ${title}`, () => {
     const data = JSON.parse(report) as RouterStatusReport;
+    // The allocator supplies this line, which Weave Net 2's report lacks.
+    const Summary = /Status: (.*)/.exec(pages['/status']?.body ?? '')?.[1];
+    const withSummary = { ...data, WeaveNet: { Ipam: { Summary } } } as RouterStatusReport;
     for (const [path, expected] of Object.entries(pages)) {
       const render = path === '/status' ? renderStatus : statusViewRenderers.get(path.slice(8));
-      const page = render?.(data);
+      const page = render?.(path === '/status' ? withSummary : data);
       if (expected.status === 500) {
         assert.equal(page, null, path);
         continue;
@@ -64,20 +67,10 @@ for (const { title, report, pages } of cases) {
   });
 }
 
-test('weave status formats its version check and plugin sections', () => {
+test('weave status formats a single protocol version and the plugin section', () => {
   const report = emptyReport();
-  const check = { ...report.VersionCheck, Enabled: true, NextCheckAt: '2022-04-06T12:30:00.5Z' };
   const page = (changed: Partial<RouterStatusReport>): string =>
     renderStatus({ ...report, ...changed });
-  assert.match(
-    page({ VersionCheck: { ...check, Success: true } }),
-    /Version: unreleased \(up to date; next check at 2022\/04\/06 12:30:00\)/,
-  );
-  assert.match(
-    page({ VersionCheck: { ...check, Success: true, NewVersion: '9.1' } }),
-    /\(version 9.1 available - please upgrade!\)/,
-  );
-  assert.match(page({ VersionCheck: check }), /\(failed to check latest version - see logs; next/);
   const singleVersion = { ...report.Router, ProtocolMinVersion: 2 };
   assert.match(page({ Router: singleVersion }), /Protocol: weave 2\n/);
   const plugin = page({ Plugin: { Config: {}, DriverName: 'weave' } });
