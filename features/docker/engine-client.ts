@@ -8,8 +8,11 @@ import * as z from 'zod';
 import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { parseJsonOrNull } from '../../lib/core/parse-json.js';
 import { sendContainerEngineRequest } from '../../workloads/registry/container-engine-api.js';
 import {
+  containerList,
+  findListedName,
   hasComposeProof,
   inspectContainer,
   readOwnLabels,
@@ -55,18 +58,7 @@ const network = z.object({
     .record(z.string(), z.object({ Name: z.string(), EndpointID: z.string() }))
     .nullish(),
 });
-const commands = z.array(z.object({ Id: z.string(), Command: z.string().default('') }));
 const strings = z.array(z.string()).nullish();
-const listing = z.array(
-  z.object({
-    Id: z.string(),
-    Names: strings,
-    ImageID: z.string().default(''),
-    State: z.string().default(''),
-    Labels: z.record(z.string(), z.string()).nullish(),
-    HostConfig: z.object({ NetworkMode: z.string().default('') }).nullish(),
-  }),
-);
 const creation = z.object({
   Id: z.string(),
   Name: z.string().default(''),
@@ -211,7 +203,7 @@ export class DockerEngineClient {
         },
       );
       if (reply?.status !== 200) continue;
-      const { Components } = version.safeParse(parse(reply.body)).data ?? {};
+      const { Components } = version.safeParse(parseJsonOrNull(reply.body)).data ?? {};
       const isDocker = Components?.some(({ Name }) => Name.includes('Podman')) !== true;
       this.#isDockerBySocket.set(socket, isDocker);
       if (isDocker) responsive.push(socket);
@@ -300,9 +292,7 @@ export class DockerEngineClient {
   /** Returns whether any container, running or stopped, is connected to a network. */
   async hasContainers(socket: string, network: string): Promise<boolean> {
     const filters = encodeURIComponent(JSON.stringify({ network: [network] }));
-    return (
-      commands.parse(await get(socket, `/containers/json?all=true&filters=${filters}`)).length > 0
-    );
+    return (await listAll(socket, `&filters=${filters}`)).length > 0;
   }
 
   /** Starts a container. It is not an error if the container is already running. */
@@ -331,9 +321,7 @@ export class DockerEngineClient {
   async findByEntryPoint(programs: readonly string[]): Promise<readonly DockerContainerConfig[]> {
     const found: DockerContainerConfig[] = [];
     for (const socket of await this.runningSockets()) {
-      for (const { Id, Command } of commands.parse(
-        await get(socket, '/containers/json?all=true'),
-      )) {
+      for (const { Id, Command } of await listAll(socket)) {
         if (!programs.some((path) => Command.startsWith(`${path} `))) continue;
         const container = await this.container(socket, Id);
         if (container !== null) found.push(container);
@@ -359,15 +347,13 @@ export class DockerEngineClient {
 
   /** Lists all containers, newest first. The engine answers even if some of them are locked. */
   async listContainers(socket: string): Promise<ListedContainer[]> {
-    const all = listing.parse(await get(socket, '/containers/json?all=true'));
-    const listed = all.map(async ({ Id, Names, ImageID, State, Labels, HostConfig }) => ({
-      id: Id,
-      // The other names, such as /web/db, belong to links.
-      name: Names?.find((name) => name.lastIndexOf('/') === 0)?.slice(1) ?? '',
+    const listed = (await listAll(socket)).map(async (container) => ({
+      id: container.Id,
+      name: findListedName(container) ?? '',
       engine: socket,
-      state: State,
-      networkMode: HostConfig?.NetworkMode ?? '',
-      replica: (await readReplica(socket, ImageID, Labels ?? {})) ?? undefined,
+      state: container.State,
+      networkMode: container.HostConfig?.NetworkMode ?? '',
+      replica: (await readReplica(socket, container.ImageID, container.Labels ?? {})) ?? undefined,
     }));
     return await Promise.all(listed);
   }
@@ -406,19 +392,15 @@ async function readReplica(socket: string, imageId: string, labels: Record<strin
   return parseComposeReplica(await readOwnLabels(socket, imageId, labels));
 }
 
-function parse(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return null;
-  }
-}
+/** Lists the running and the stopped containers. */
+const listAll = async (socket: string, parameters = '') =>
+  containerList.parse(await get(socket, `/containers/json?all=true${parameters}`));
 
 async function get(socket: string, path: string): Promise<unknown> {
   const { status, body } = await sendContainerEngineRequest(socket, { path });
   if (status === 404) return null;
   if (status !== 200) throw failed(body);
-  return parse(body);
+  return parseJsonOrNull(body);
 }
 
 async function change(
@@ -434,6 +416,6 @@ async function change(
 }
 
 function failed(body: string): WeaveError {
-  const message = Object(parse(body)).message ?? body;
+  const message = Object(parseJsonOrNull(body)).message ?? body;
   return new WeaveError('container-engine-failed', `Docker: ${String(message).slice(0, 500)}`);
 }

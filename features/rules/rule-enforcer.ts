@@ -137,7 +137,6 @@ export class AllowRuleEnforcer {
       tables: ALLOW_RULE_NFT_TABLE_REFS,
       debounceMs: DEBOUNCE_MS,
       rules: {
-        start: compile,
         compile,
         ...NFT_TABLE_RENDERER,
         adaptToError: (error) => this.#disableLabels(error),

@@ -4,6 +4,7 @@
  */
 import { type ClientRequest, type IncomingMessage, request } from 'node:http';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { parseJsonOrNull } from '../../lib/core/parse-json.js';
 
 const TIMEOUT_MS = 5000;
 /**
@@ -65,9 +66,11 @@ export interface ContainerEventHandlers {
  * @throws {WeaveError} `container-engine-failed` on any other failure.
  */
 export async function getContainerEngineJson(socketPath: string, path: string): Promise<unknown> {
-  const text = await get(socketPath, path);
+  const { status, body } = await sendContainerEngineRequest(socketPath, { path });
+  if (status === 404 || status === 400) return null;
+  if (status !== 200) throw failed(`HTTP ${status} from ${socketPath}`);
   try {
-    return text === null ? null : JSON.parse(text);
+    return JSON.parse(body);
   } catch (error) {
     throw failed(errorText(error));
   }
@@ -116,19 +119,14 @@ export function watchContainerEvents(
 
 /** Parses one line of the event stream. Returns null for irrelevant events and malformed lines. */
 function parseEvent(line: string): ContainerEvent | null {
-  let event: {
+  const event: {
     readonly Action?: unknown;
     readonly status?: unknown;
     readonly Actor?: {
       readonly ID?: unknown;
       readonly Attributes?: { readonly oldName?: unknown; readonly signal?: unknown };
     };
-  };
-  try {
-    event = JSON.parse(line) ?? {};
-  } catch {
-    return null;
-  }
+  } = parseJsonOrNull(line) ?? {};
   // Docker appends details to some actions, as in `health_status: healthy`.
   const [action = ''] = String(event.Action ?? event.status).split(':', 1);
   const kind = EVENTS.get(action);
@@ -138,13 +136,6 @@ function parseEvent(line: string): ContainerEvent | null {
   const formerName = event.Actor?.Attributes?.oldName;
   if (kind !== 'renamed' || typeof formerName !== 'string') return { kind, id };
   return { kind, id, formerName: formerName.replace(/^\//, '') };
-}
-
-async function get(socketPath: string, path: string): Promise<string | null> {
-  const { status, body } = await sendContainerEngineRequest(socketPath, { path });
-  if (status === 200) return body;
-  if (status === 404 || status === 400) return null;
-  throw failed(`HTTP ${status} from ${socketPath}`);
 }
 
 /**

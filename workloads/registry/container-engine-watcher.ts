@@ -4,7 +4,6 @@
  * Source: docs/weave-net-2/docker.md, docs/weave-net-2/ipam.md 13.
  */
 import { existsSync } from 'node:fs';
-import * as z from 'zod';
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import type { ContainerState } from '../../lib/core/container-types.js';
 import { errorText } from '../../lib/core/errors.js';
@@ -14,6 +13,7 @@ import {
   getContainerEngineJson,
   watchContainerEvents,
 } from './container-engine-api.js';
+import { containerList } from './container-inspector.js';
 import { isContainerEngineReady } from './engine-availability.js';
 
 /** The backoff between attempts to connect to an engine. */
@@ -30,7 +30,6 @@ const MAX_STOPPED_MS = 5_000;
 const SOCKET_POLL_MS = 1000;
 
 const STOPPED = new Set(['created', 'exited', 'dead', 'stopped']);
-const containers = z.array(z.object({ Id: z.string(), State: z.string().default('running') }));
 
 export interface ContainerWatchHandlers {
   readonly onEvent: (event: ContainerEvent) => void;
@@ -197,7 +196,7 @@ class WatchedEngine {
     try {
       const response = await getContainerEngineJson(this.socketPath, '/containers/json?all=true');
       if (this.#endStream !== stream || stream === null) return;
-      const list = containers.parse(response);
+      const list = containerList.parse(response);
       this.isRunningByContainer = new Map(list.map(({ Id, State }) => [Id, !STOPPED.has(State)]));
       this.#wasConnected = true;
       for (const event of this.#bufferedEvents.splice(0)) this.#applyEvent(event);

@@ -7,7 +7,7 @@ import type {
 import { RequestError } from '../../lib/core/errors.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { getContainerEngineJson } from './container-engine-api.js';
-import { inspectContainer } from './container-inspector.js';
+import { containerList, findListedName, inspectContainer } from './container-inspector.js';
 import { isContainerEngineAvailable } from './engine-availability.js';
 
 /**
@@ -29,46 +29,28 @@ export function createContainerEngines(
     },
     async listNames(): Promise<ReadonlyMap<string, string>> {
       const pods = await podNames().catch(() => []);
-      return new Map([...pods, ...namesOf(await listContainers(sockets))]);
+      const containers = await listContainers(sockets);
+      return new Map([...pods, ...containers.map(({ id, name }) => [id, name] as const)]);
     },
     async listSidecars(): Promise<readonly SidecarContainer[]> {
-      return (await listContainers(sockets)).flatMap((container) => {
-        const [, ownerId] =
-          /^container:(.+)$/.exec(String(container.HostConfig?.NetworkMode)) ?? [];
-        if (ownerId === undefined) return [];
-        return namesOf([container]).map(([id, name]) => ({ id, name, ownerId }));
+      return (await listContainers(sockets)).flatMap(({ id, name, networkMode }) => {
+        const [, ownerId] = /^container:(.+)$/.exec(networkMode) ?? [];
+        return ownerId === undefined ? [] : { id, name, ownerId };
       });
     },
   };
 }
 
-/** An entry in the response to the Docker API's `GET /containers/json`. */
-interface ListedContainer {
-  readonly Id?: unknown;
-  readonly Names?: unknown;
-  readonly HostConfig?: { readonly NetworkMode?: unknown };
-}
-
-async function listContainers(sockets: readonly string[]): Promise<ListedContainer[]> {
-  const containers: ListedContainer[] = [];
+/** Lists the running containers that have a name. Engines that fail are skipped. */
+async function listContainers(sockets: readonly string[]) {
+  const containers = [];
   for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
-    const list = await getContainerEngineJson(socketPath, '/containers/json').catch(() => null);
-    if (Array.isArray(list)) containers.push(...list);
+    const reply = await getContainerEngineJson(socketPath, '/containers/json').catch(() => null);
+    containers.push(...(containerList.safeParse(reply).data ?? []));
   }
-  return containers;
-}
-
-/**
- * Returns the ID and name of each container in a Docker API container list. Docker also lists link
- * aliases such as `/web/db` among a container's names, and those are ignored.
- */
-function namesOf(list: readonly ListedContainer[]): [string, string][] {
-  return list.flatMap(({ Id: id, Names: names }) => {
-    const containerName = Array.isArray(names)
-      ? names.find((name) => /^\/?[^/]+$/.test(String(name)))
-      : null;
-    return typeof id === 'string' && containerName != null
-      ? [[id, toSafeWord(String(containerName).replace(/^\//, ''), 255)]]
-      : [];
+  return containers.flatMap((container) => {
+    const name = findListedName(container);
+    const networkMode = container.HostConfig?.NetworkMode ?? '';
+    return name === undefined ? [] : { id: container.Id, name: toSafeWord(name, 255), networkMode };
   });
 }

@@ -1,6 +1,6 @@
 /**
  * Queries container engines for the properties that determine a container's DNS names and health.
- * Source: Docker Engine API, "Inspect a container", "Inspect an image".
+ * Source: Docker Engine API, "Inspect a container", "Inspect an image", "List containers".
  */
 import { constants } from 'node:os';
 import * as z from 'zod';
@@ -51,6 +51,22 @@ const inspection = z.object({
     .catch([]),
 });
 const image = z.object({ Config: inspection.shape.Config.pick({ Labels: true }) });
+const listedContainer = z.object({
+  Id: z.string(),
+  Names: z.array(z.string()).nullish(),
+  Command: z.string().catch(''),
+  ImageID: z.string().catch(''),
+  State: z.string().catch(''),
+  Labels: inspection.shape.Config.shape.Labels,
+  HostConfig: z.object({ NetworkMode: z.string().catch('') }).nullish(),
+});
+
+/** The reply to `GET /containers/json`. */
+export const containerList = z.array(listedContainer);
+
+/** Returns a listed container's name. Its other names, such as `/web/db`, belong to links. */
+export const findListedName = ({ Names }: z.infer<typeof listedContainer>): string | undefined =>
+  Names?.find((name) => /^\/?[^/]+$/.test(name))?.replace(/^\//, '');
 
 export interface InspectedContainer extends ContainerInfo {
   /** All labels, including those that may come from the image and so are not in `labels`. */

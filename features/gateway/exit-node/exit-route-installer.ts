@@ -54,11 +54,7 @@ export class ExitNodeRouteInstaller {
     this.#tables = host.nftTables.manage({
       tables: EXIT_TABLES,
       debounceMs: 0,
-      rules: {
-        start: () => this.#desiredTables,
-        compile: () => this.#desiredTables,
-        ...NFT_TABLE_RENDERER,
-      },
+      rules: { compile: () => this.#desiredTables, ...NFT_TABLE_RENDERER },
     });
   }
 
