@@ -90,7 +90,7 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
 
 /**
  * Returns the settings of the running router.
- * @throws {CliCommandError} If the router is too old to report them.
+ * @throws {CliCommandError} If it is a Weave Net 2 router, which does not report them.
  */
 export async function fetchRunningSettings({ router }: CommandContext): Promise<RunningSettings> {
   try {
@@ -98,11 +98,7 @@ export async function fetchRunningSettings({ router }: CommandContext): Promise<
   } catch (error) {
     if (!(error instanceof ApiResponseError) || error.status !== ApiErrorStatus.absent) throw error;
     const version = await router.renderReport('{{.Version}}');
-    const advice =
-      Number.parseInt(version, 10) < 3
-        ? "stop it with 'docker stop weave'"
-        : "replace it with 'weave launch --take-over'";
-    const text = `Weave Net is already running, in version ${version}; ${advice}`;
+    const text = `Weave Net is already running, in version ${version}; stop it with 'docker stop weave'`;
     throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
   }
 }

@@ -2,6 +2,7 @@
 import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import type { RouterClient } from '../../lib/api/router-client.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { listConnections } from '../../lib/health/list-connections.js';
 import { flag } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';
@@ -114,15 +115,7 @@ async function fetchViewAsJson(view: string | null, router: RouterClient): Promi
   // The JSON response alone is ambiguous: it is `null` both for a disabled feature and for an empty
   // list.
   await router.statusView(view);
+  if (view === 'connections') return JSON.stringify(listConnections(await router.report()));
   const text = await part(REPORT_FIELD_BY_STATUS_VIEW.get(view) as string);
-  if (text === 'null') return '[]';
-  if (view !== 'connections') return text;
-  const connections = JSON.parse(text) as { readonly Address: string }[];
-  const extras = JSON.parse(await part('.WeaveNet.Connections')) as { readonly Address: string }[];
-  return JSON.stringify(
-    connections.map((connection) => ({
-      ...extras.find((extra) => extra.Address === connection.Address),
-      ...connection,
-    })),
-  );
+  return text === 'null' ? '[]' : text;
 }

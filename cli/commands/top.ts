@@ -2,7 +2,6 @@
  * `weave top` shows a live view of each host's latency, loss and throughput, and of dropped frames.
  */
 
-import { HEALTH_LEVELS } from '../../lib/api/host-state.js';
 import {
   type HostStatusSummary,
   type NetworkOverview,
@@ -16,6 +15,7 @@ import {
   HOST_STATE_LABELS,
   type ThroughputRates,
 } from '../../lib/api/overview-format.js';
+import { compareSeverities } from '../../lib/core/problem.js';
 import { numberValue } from '../argument-types.js';
 import { defineCommand } from '../command-interface.js';
 import { formatTable } from '../format-table.js';
@@ -93,7 +93,6 @@ const IDLE: ThroughputRates = { sent: 0, received: 0 };
  */
 function compare(before: NetworkOverview, now: NetworkOverview, seconds: number): TopView {
   const rates = computeThroughput(before, now, seconds);
-  const weight = ({ level }: TopHost): number => -HEALTH_LEVELS.indexOf(level);
   const load = ({ rates: { sent, received } }: TopHost): number => sent + received;
   const dropped = new Map(before.drops.map(({ text, count }) => [text, count]));
   return {
@@ -103,7 +102,7 @@ function compare(before: NetworkOverview, now: NetworkOverview, seconds: number)
     hosts: now.hosts
       .slice(1)
       .map((host) => ({ ...host, rates: rates.get(host.name) ?? IDLE }))
-      .sort((a, b) => weight(a) - weight(b) || load(b) - load(a)),
+      .sort((a, b) => compareSeverities(a.level, b.level) || load(b) - load(a)),
     drops: now.drops.flatMap(({ text, count, isNormal }) => {
       const more = count - (dropped.get(text) ?? 0);
       return more > 0 && !isNormal ? [{ text, count: more }] : [];

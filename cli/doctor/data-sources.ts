@@ -15,25 +15,17 @@ import { checkLiveness } from '../check-peer-liveness.js';
 import type { CommandContext } from '../command-interface.js';
 import { checkRoutes } from './route-checks.js';
 
-function once<T>(load: () => Promise<T>): () => Promise<T> {
-  let result: Promise<T> | null = null;
-  return () => {
-    result ??= load();
-    return result;
-  };
-}
-
 export function createDoctorDataSources({ host, router, printNote }: CommandContext) {
   return {
     ...host.inspector,
     /** Returns the router's report, or null if no router is running. */
-    report: once(async () => {
+    report: async () => {
       if (!(await router.isRunning())) return null;
       await checkLiveness({ router, printNote });
       return await router.report();
-    }),
+    },
     /** Returns the reason why the router is not ready, or null if it is ready. */
-    notReadyReason: once(() => router.notReadyReason()),
+    notReadyReason: () => router.notReadyReason(),
     vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).checks,
     routes: (report: RouterStatusReport) => checkRoutes(router, report),
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,

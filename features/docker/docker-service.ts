@@ -8,6 +8,7 @@
 
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import type { ReportSection } from '../../lib/api/router-feature.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
@@ -26,7 +27,7 @@ import type { WorkloadStore } from '../../workloads/registry/workload-store.js';
 import { ContainerNetworkConfigurator } from './container-network-configurator.js';
 import { ContainerReconnector } from './container-reconnector.js';
 import { DeferredStarts } from './deferred-starts.js';
-import type { DockerStatus } from './docker-report.js';
+import { buildPluginReport } from './docker-report.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
 import { type DockerContainerConfig, DockerEngineClient } from './engine-client.js';
 import { EngineOutageMonitor } from './engine-outage-monitor.js';
@@ -335,12 +336,14 @@ export class DockerService implements WorkloadListener {
     return null;
   }
 
-  status(): DockerStatus {
+  report(): ReportSection {
     const { config } = this.#options;
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
+    const names = new Set(used.flatMap(({ container }) => container?.name ?? []));
     return {
-      plugin: this.#isServing ? config : null,
-      containers: [...new Set(used.flatMap(({ container }) => container?.name ?? []))].sort(),
+      legacySections: { Plugin: this.#isServing ? buildPluginReport(config) : undefined },
+      extendedFields: { Docker: { Containers: [...names].sort() } },
+      counters: this.counters,
     };
   }
 

@@ -7,7 +7,6 @@ import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/container-types.js';
 import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.js';
-import { buildDockerReport } from './docker-report.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
 import type { DockerConfig } from './options.js';
 
@@ -48,7 +47,7 @@ export async function createDockerFeature(
   const { DockerService } = await import('./docker-service.js');
   const service = new DockerService({ config, bridge, engineSockets }, deps);
   return {
-    report: () => ({ ...buildDockerReport(service.status()), counters: service.counters }),
+    report: () => service.report(),
     startResolvers: () => service.startResolvers(),
     start: () => service.start(),
     prepareHandOver: () => service.prepareHandOver(),

@@ -463,15 +463,7 @@ export interface ExtendedStatusReport {
    * The busiest traffic flows to and from this host, estimated by sampling. Null unless the router
    * was started with `--sample-flows`.
    */
-  readonly Flows?:
-    | readonly {
-        readonly Source: string;
-        readonly Destination: string;
-        /** Protocol and port, such as `tcp/80` or `icmp`. */
-        readonly Service: string;
-        readonly BytesPerSecond: number;
-      }[]
-    | null;
+  readonly Flows?: readonly FlowReport[] | null;
   /**
    * The state of the rules that restrict what workloads may send through their bridge ports. Null
    * until the host network has been set up.
@@ -572,6 +564,18 @@ export interface ExtendedStatusReport {
   readonly Process: { readonly Pid: number };
   /** How the router is installed. It is absent on Kubernetes. */
   readonly Installation?: InstallationReport;
+}
+
+/** The traffic from one IP address to another for a single protocol and port. */
+export interface FlowReport {
+  readonly Source: string;
+  readonly Destination: string;
+  /**
+   * The protocol and port, such as `tcp/80` or `icmp`. The port is the lower of the source and
+   * destination ports, because that is usually the server's port.
+   */
+  readonly Service: string;
+  readonly BytesPerSecond: number;
 }
 
 export interface ContainerReport {

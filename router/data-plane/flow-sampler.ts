@@ -3,6 +3,7 @@
  * adapts to keep the cost low: every frame under light load, and one in thousands at full speed.
  */
 
+import type { FlowReport } from '../../lib/api/status-report.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
@@ -10,7 +11,7 @@ import {
   FrameSamplingSocket,
   type FrameSamplingSocketOptions,
 } from '../../lib/sys/frame-sampling-socket.js';
-import { type Flow, FlowTable } from './flow-table.js';
+import { FlowTable } from './flow-table.js';
 
 const READ_INTERVAL_MS = 100;
 /**
@@ -69,7 +70,7 @@ export class FlowSampler {
   }
 
   /** The busiest flows of the last few seconds, or null while sampling is disabled. */
-  get flows(): readonly Flow[] | null {
+  get flows(): readonly FlowReport[] | null {
     return this.#activeSampling?.table.busiestFlows(SHOWN_FLOWS) ?? null;
   }
 

@@ -1,4 +1,5 @@
 /** Aggregates sampled frames into flows, and estimates the byte rate of each flow. */
+import type { FlowReport } from '../../lib/api/status-report.js';
 import { ipFromBytes } from '../../lib/core/ip.js';
 
 /**
@@ -22,18 +23,6 @@ const PROTOCOLS: ReadonlyMap<number, string> = new Map([
   [132, 'sctp'],
 ]);
 
-/** The traffic from one IP address to another for a single protocol and port. */
-export interface Flow {
-  readonly source: string;
-  readonly destination: string;
-  /**
-   * The protocol and port, such as `tcp/80`. The port is the lower of the source and destination
-   * ports, because that is usually the server's port.
-   */
-  readonly service: string;
-  readonly bytesPerSecond: number;
-}
-
 interface FlowByteCount {
   readonly source: string;
   readonly destination: string;
@@ -45,7 +34,7 @@ export class FlowTable {
   /** The flows seen in the current measurement period. The map holds at most MAX_FLOWS entries. */
   #byteCounts = new Map<string, FlowByteCount>();
   #startedMs: number;
-  #lastPeriodFlows: readonly Flow[] = [];
+  #lastPeriodFlows: readonly FlowReport[] = [];
 
   constructor(nowMs: number) {
     this.#startedMs = nowMs;
@@ -73,16 +62,18 @@ export class FlowTable {
     if (elapsedMs < FLOW_MEASUREMENT_PERIOD_MS) return;
     this.#lastPeriodFlows = [...this.#byteCounts.values()]
       .sort((a, b) => b.bytes - a.bytes)
-      .map(({ bytes, ...flow }) => ({
-        ...flow,
-        bytesPerSecond: Math.round((1000 * bytes) / elapsedMs),
+      .map(({ source, destination, service, bytes }) => ({
+        Source: source,
+        Destination: destination,
+        Service: service,
+        BytesPerSecond: Math.round((1000 * bytes) / elapsedMs),
       }));
     this.#byteCounts = new Map();
     this.#startedMs = nowMs;
   }
 
   /** Returns the busiest flows of the last complete period, in descending order. */
-  busiestFlows(count: number): readonly Flow[] {
+  busiestFlows(count: number): readonly FlowReport[] {
     return this.#lastPeriodFlows.slice(0, count);
   }
 }

@@ -34,7 +34,6 @@ import { registerDataPlaneMetrics } from './metrics.js';
 import { probeTapDevice } from './probe-tap-device.js';
 import type { DataPlaneState } from './state.js';
 import {
-  buildFlowReport,
   collectDataPlaneReportInput,
   type DataPlaneReportInput,
   type UserspaceDataPlaneStatus,
@@ -138,10 +137,7 @@ export async function loadDataPlane(
       sampler = createFlowSampler(kernel, env);
     },
     registerMetrics: registerDataPlaneMetrics,
-    report: () => {
-      const { flows } = sampler;
-      return { extendedFields: { Flows: flows && buildFlowReport(flows) } };
-    },
+    report: () => ({ extendedFields: { Flows: sampler.flows } }),
     status: singleFlight(() => sleeve.status().catch(() => null)),
     updateWarnings: (status, mesh) => {
       surveyed = findDataPlaneProblems(status, mesh);

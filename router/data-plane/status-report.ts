@@ -1,6 +1,6 @@
 /**
- * Builds the data plane's section of the router's status report (`weave report`): frame counters,
- * the state of kernel forwarding, and sampled flows.
+ * Builds the data plane's section of the router's status report (`weave report`): frame counters
+ * and the state of kernel forwarding.
  */
 
 import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
@@ -12,7 +12,6 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
-import type { Flow } from './flow-table.js';
 import type { KernelForwarding } from './kernel-forwarding.js';
 
 export interface KernelForwardingReportInput {
@@ -96,17 +95,6 @@ export function buildDataPlaneReport(
       DatagramsReceived: traffic.datagramsReceived,
     })),
   };
-}
-
-export function buildFlowReport(
-  flows: readonly Flow[],
-): NonNullable<ExtendedStatusReport['Flows']> {
-  return flows.map((flow) => ({
-    Source: flow.source,
-    Destination: flow.destination,
-    Service: flow.service,
-    BytesPerSecond: flow.bytesPerSecond,
-  }));
 }
 
 export function buildKernelForwardingReport(

@@ -12,6 +12,7 @@
  * retried with a backoff that grows from one second to one minute.
  */
 
+import { joinLabels } from '../../../lib/api/host-labels.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
@@ -285,7 +286,10 @@ export class ClusterMembershipController {
     let due = deletedNodes.peersToRemove(view, clock.nowMs());
     if (due.length === 0) return null;
     const warn = (reason: string, fix?: string): Problem => {
-      const nodes = formatNodeNames(due.map(({ node }) => node));
+      const nodes = joinLabels(
+        due.map(({ node }) => node),
+        MAX_NAMED_NODES,
+      );
       const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
       return DELETED_NODES_ADMITTED.create('membership', text, fix);
     };
@@ -296,7 +300,7 @@ export class ClusterMembershipController {
       const uncertified = listUncertifiedNodes(view);
       if (due.length > 0 && uncertified.length > 0) {
         return warn(
-          `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)})`,
+          `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${joinLabels(uncertified, MAX_NAMED_NODES)})`,
           'upgrade or repair those nodes, or delete them if they no longer exist',
         );
       }
@@ -429,9 +433,4 @@ export class ClusterMembershipController {
     this.#listedInClusterUid = listedInClusterUid;
     onListed(self.peer, listedInClusterUid);
   }
-}
-
-function formatNodeNames(nodes: readonly string[]): string {
-  const more = nodes.length > MAX_NAMED_NODES ? ` and ${nodes.length - MAX_NAMED_NODES} more` : '';
-  return `${nodes.slice(0, MAX_NAMED_NODES).join(', ')}${more}`;
 }
