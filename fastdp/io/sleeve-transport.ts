@@ -175,7 +175,7 @@ export class SleeveTransport implements OverlayTransport {
     return (this.#readyReport?.offloads ?? []).flatMap(({ name, failed }) => (failed ? name : []));
   }
 
-  /** Names of the crypto libraries in use, such as `libsodium.so.23`. */
+  /** Names of the crypto libraries in use, such as `sodium-native`. */
   get cryptoLibrary(): string {
     return this.#readyReport?.cryptoLibrary ?? '';
   }

@@ -90,7 +90,6 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   iperf: large({ iperf: 'iperf' }),
   iperf3: large({ iperf3: 'iperf3' }),
   kubectl: large({ kubectl: 'kubernetes-client' }),
-  libsodium: large({ '/usr/share/doc/libsodium23': 'libsodium23' }),
   lintian: large({ lintian: 'lintian' }),
   logrotate: large({ logrotate: 'logrotate' }),
   python3: large({ python3: 'python3', '/usr/bin/python3': 'python3' }),

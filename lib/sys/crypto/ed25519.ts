@@ -3,15 +3,8 @@
  * member. On x86-64, one check takes 60 µs with native libsodium, and 145 µs with either
  * node:crypto or libsodium's WebAssembly build.
  */
-import koffi from 'koffi';
 import { encodeUtf8, fromHex } from '../../core/bytes.js';
-import {
-  type Ed25519Backend,
-  SIGNATURE_BYTES,
-  SIGNING_KEY_BYTES,
-  verifyEd25519WithOpenSsl,
-} from '../../core/crypto/host-key.js';
-import { LIBSODIUM_SONAMES } from './secretbox.js';
+import { type Ed25519Backend, verifyEd25519WithOpenSsl } from '../../core/crypto/host-key.js';
 
 /**
  * Test vectors for checking an Ed25519 library. Each is a signature of the message "test", made
@@ -36,21 +29,13 @@ const SELF_TEST = {
 } as const;
 
 /**
- * Returns the first Ed25519 library that is installed and passes the self-test, and falls back to
+ * Returns the native library if it is available and passes the self-test, and falls back to
  * node:crypto. The self-test is needed because RFC 8032 lets libraries treat some specially crafted
  * signatures differently. Hosts could then disagree about whether a signature is valid.
  */
-export async function loadEd25519Backend(
-  loaders: readonly (() => Promise<Ed25519Backend | null> | Ed25519Backend | null)[] = [
-    loadSystemEd25519,
-    loadSodiumNativeEd25519,
-  ],
-): Promise<Ed25519Backend> {
-  for (const load of loaders) {
-    const backend = await load();
-    if (backend !== null && passesSelfTest(backend)) return backend;
-  }
-  return verifyEd25519WithOpenSsl;
+export async function loadEd25519Backend(load = loadSodiumNativeEd25519): Promise<Ed25519Backend> {
+  const backend = await load();
+  return backend !== null && passesSelfTest(backend) ? backend : verifyEd25519WithOpenSsl;
 }
 
 function passesSelfTest(backend: Ed25519Backend): boolean {
@@ -58,26 +43,6 @@ function passesSelfTest(backend: Ed25519Backend): boolean {
   const accepts = (signature: string): boolean =>
     backend(fromHex(signature), encodeUtf8('test'), fromHex(publicKey));
   return accepts(valid) && !accepts(unreduced) && !accepts(cofactored);
-}
-
-/** Loads the system's libsodium, or returns null if no supported version is installed. */
-export function loadSystemEd25519(): Ed25519Backend | null {
-  for (const soname of LIBSODIUM_SONAMES) {
-    try {
-      const library = koffi.load(soname);
-      if (library.func('int sodium_init()')() < 0) continue;
-      const verify = library.func(
-        'int crypto_sign_verify_detached(void *, void *, uint64_t, void *)',
-      );
-      return (signature, message, publicKey) =>
-        signature.length === SIGNATURE_BYTES &&
-        publicKey.length === SIGNING_KEY_BYTES &&
-        verify(signature, message, message.length, publicKey) === 0;
-    } catch {
-      // This soname is not installed, so try the next one.
-    }
-  }
-  return null;
 }
 
 /** Loads sodium-native, or returns null if it has no build for this platform. */

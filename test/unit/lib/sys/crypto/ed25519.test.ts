@@ -1,8 +1,4 @@
-/**
- * Tests that every Ed25519 backend accepts exactly the same signatures.
- *
- * @tools libsodium
- */
+/** Tests that every Ed25519 backend accepts exactly the same signatures. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../../lib/core/bytes.js';
@@ -15,7 +11,6 @@ import {
 import {
   loadEd25519Backend,
   loadSodiumNativeEd25519,
-  loadSystemEd25519,
 } from '../../../../../lib/sys/crypto/ed25519.js';
 
 const KEY = 'b862409fb5c4c4123df2abf7462b88f041ad36dd6864ce872fd5472be363c5b1';
@@ -51,7 +46,6 @@ const CASES = {
 
 const BACKENDS = {
   'node:crypto': verifyEd25519WithOpenSsl,
-  'the system libsodium': loadSystemEd25519(),
   'sodium-native': await loadSodiumNativeEd25519(),
 };
 
@@ -60,7 +54,7 @@ for (const [name, backend] of Object.entries(BACKENDS)) {
   test(`Ed25519 verification with ${name} accepts only the edge-case signatures that the protocol allows`, {
     skip,
   }, async () => {
-    setEd25519Backend(await loadEd25519Backend([() => backend]));
+    setEd25519Backend(await loadEd25519Backend(async () => backend));
     const acceptedFor = (message: string): string[] =>
       Object.entries(CASES).flatMap(([title, [key, r, s]]) =>
         isSignedBy(fromHex(key), fromHex(r + s), message) ? title : [],
@@ -81,7 +75,8 @@ test('an Ed25519 library is used only if it passes the self-test', async () => {
     () => false,
     alsoAccepting(CASES.unreduced),
     alsoAccepting(CASES.mixedOrderR),
-    correct,
   ];
-  assert.equal(await loadEd25519Backend(candidates.map((backend) => () => backend)), correct);
+  for (const backend of candidates)
+    assert.equal(await loadEd25519Backend(async () => backend), verifyEd25519WithOpenSsl);
+  assert.equal(await loadEd25519Backend(async () => correct), correct);
 });

@@ -7,14 +7,13 @@ import { secretboxSeal } from '../../../../../lib/core/crypto/nacl.js';
 import {
   loadSecretbox,
   loadSodiumNativeSecretbox,
-  loadSystemSecretbox,
   loadWasmSecretbox,
 } from '../../../../../lib/sys/crypto/secretbox.js';
 
 const OFFSET = 37;
 
 async function available(): Promise<Secretbox[]> {
-  const all = [loadSystemSecretbox(), await loadSodiumNativeSecretbox(), await loadWasmSecretbox()];
+  const all = [await loadSodiumNativeSecretbox(), await loadWasmSecretbox()];
   return all.filter((box) => box !== null);
 }
 
@@ -61,19 +60,6 @@ test('secretbox decryption fails if the message is modified or truncated, or if 
     const wrongKey = new Uint8Array(32).fill(4);
     assert.equal(box.open(sealed.slice(), 0, sealed.length, nonce, wrongKey), false);
   }
-});
-
-test('the secretbox wrapper rejects offsets and lengths that are out of bounds', () => {
-  const box = loadSystemSecretbox();
-  if (box === null) return;
-  const nonce = new Uint8Array(24);
-  const key = new Uint8Array(32);
-  const buffer = new Uint8Array(64);
-  assert.throws(() => box.seal(buffer, 0, 49, nonce, key), RangeError);
-  assert.throws(() => box.seal(buffer, -1, 10, nonce, key), RangeError);
-  assert.throws(() => box.open(buffer, 40, 25, nonce, key), RangeError);
-  assert.throws(() => box.seal(buffer, 0, 10, nonce.subarray(1), key), RangeError);
-  assert.throws(() => box.seal(buffer, 0, 10, nonce, key.subarray(1)), RangeError);
 });
 
 test('a libsodium implementation of secretbox is always available', async () => {
