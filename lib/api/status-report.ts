@@ -515,7 +515,6 @@ export interface ExtendedStatusReport {
     readonly Drops: Readonly<Record<string, number>>;
     readonly Traffic: readonly {
       readonly Peer: string;
-      readonly NickName: string;
       readonly FramesSent: number;
       readonly BytesSent: number;
       readonly FramesReceived: number;

@@ -8,7 +8,7 @@ import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { FastPathCounters } from '../../fastdp/kernel/io/vxlan-transport.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
 import type { ExtendedStatusReport } from '../../lib/api/status-report.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { formatPeerName } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
@@ -54,18 +54,13 @@ export function collectDataPlaneReportInput(
     dataPlane: status && addKernelTrafficCounters(status, kernelStatus),
     offloads: status?.offloads ?? [],
     kernel: { reason: kernel.reason, status: kernelStatus },
-    diagnostics: {
-      CryptoLibrary: sleeve.cryptoLibrary,
-      Offloads: status?.offloads ?? null,
-      Io: status?.io ?? null,
-    },
+    diagnostics: { CryptoLibrary: sleeve.cryptoLibrary, Io: status?.io ?? null },
   };
 }
 
 export function buildDataPlaneReport(
   dataPlane: DataPlaneStatus,
   offloads: readonly OffloadState[],
-  names: ReadonlyMap<PeerName, string>,
 ): ExtendedStatusReport['DataPlane'] {
   return {
     FramesCaptured: dataPlane.framesCaptured,
@@ -86,7 +81,6 @@ export function buildDataPlaneReport(
     Drops: toSortedDictionary(dataPlane.drops),
     Traffic: dataPlane.traffic.map((traffic) => ({
       Peer: formatPeerName(traffic.peer),
-      NickName: names.get(traffic.peer) ?? '',
       FramesSent: traffic.framesSent,
       BytesSent: traffic.bytesSent,
       FramesReceived: traffic.framesReceived,

@@ -377,7 +377,7 @@ function buildExtras(input: ReportInput): ExtendedStatusReport {
     Dhcp: null,
     Multicast: undefined,
     ApiRejections: toSortedDictionary(input.apiRejections),
-    DataPlane: dataPlane && buildDataPlaneReport(dataPlane, input.offloads ?? [], names),
+    DataPlane: dataPlane && buildDataPlaneReport(dataPlane, input.offloads ?? []),
     Fastdp: input.kernel == null ? null : buildKernelForwardingReport(input.kernel),
     Dns: null,
     Ipam: null,

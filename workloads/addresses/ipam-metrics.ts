@@ -70,12 +70,9 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_ipam_held',
     help: 'Whether address allocation is paused, by reason; see weave ipam check.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => {
-      const ipam = extras?.Ipam;
-      return ipam == null
-        ? []
-        : HELD_REASONS.map((reason) => [{ reason }, ipam.PausedReason === reason ? 1 : 0]);
-    },
+    read: ({ WeaveNet: extras }) =>
+      extras?.Ipam &&
+      HELD_REASONS.map((reason) => [{ reason }, Number(extras.Ipam?.PausedReason === reason)]),
   });
   metrics.addGauge({
     name: 'weave_ipam_ring_entries',
@@ -92,10 +89,8 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_ipam_saves_total',
     help: 'Writes of the allocator state to disk, by result.',
     labelNames: ['result'],
-    read: ({ WeaveNet: extras }) => {
-      const ipam = extras?.Ipam;
-      return ipam && { ok: ipam.Saves, failed: ipam.SaveFailures };
-    },
+    read: ({ WeaveNet: extras }) =>
+      extras?.Ipam && { ok: extras.Ipam.Saves, failed: extras.Ipam.SaveFailures },
   });
 }
 

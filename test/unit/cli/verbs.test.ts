@@ -33,10 +33,12 @@ test('weave status surrounds its output with blank lines, but its subcommands do
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
-  control.reporter.base = JSON.parse(seen.report) as RouterStatusReport;
+  const WeaveNet = { Ipam: { Summary: 'ready' } };
+  control.reporter.base = { ...JSON.parse(seen.report), WeaveNet } as RouterStatusReport;
   control.peers.targets = ['198.51.100.11'];
   const page = (path: string) => seen.pages[path]?.body ?? '';
   assert.deepEqual(await weave(['status']), ok(`\n${page('/status')}\n`));
+  control.reporter.base = JSON.parse(seen.report) as RouterStatusReport;
   // Peers may be listed in any order.
   const lines = (text: string) => text.split('\n').sort();
   const peers = await weave(['--local', 'status', 'peers']);
