@@ -12,12 +12,12 @@
  * retried with a backoff that grows from one second to one minute.
  */
 
-import { joinLabels } from '../../../lib/api/host-labels.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { joinLabels } from '../../../lib/core/truncate-and-escape.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
