@@ -18,7 +18,10 @@ export function describeRules(report: RouterStatusReport): Problem[] {
   const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
   const idle = unmatched
     .filter(({ Side, Cause }) => Side === 'source' || ['stopped', 'unreachable'].includes(Cause))
-    .map(({ Rule, Reason, Fix }) => `the rule ${Rule} is idle: ${Reason}${Fix ? `; ${Fix}` : ''}`);
+    .map(({ Rule, Side, Reason, Fix }) => {
+      const effect = Side === 'source' ? 'restricts its target, but allows nothing' : 'is idle';
+      return `the rule ${Rule} ${effect}: ${Reason}${Fix ? `; ${Fix}` : ''}`;
+    });
   const flows = denied.map((traffic) => `denied ${formatDeniedTraffic(traffic)}`);
   return [idle, flows]
     .flatMap((notes) => notes.slice(0, MAX_SHOWN))

@@ -5,6 +5,7 @@
 
 import { formatOpenSubnet } from '../../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { RouterUnreachableError } from '../../lib/api/transport.js';
 import { errorText } from '../../lib/core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
@@ -52,6 +53,13 @@ function checkConfigFile(sources: DoctorDataSources): Problem[] {
     CONFIG_INVALID.create('configuration', `the next start of the router will fail: ${errors}`),
   ];
 }
+
+const explainHungRouter = ({ message }: RouterUnreachableError): Problem =>
+  SELF_TEST_FAILED.create(
+    'router',
+    `the router is running, but does not respond: ${message}`,
+    "if this persists, find its process with 'ss -lntup sport = :6783', kill it, and run 'weave launch' unless systemd restarts it",
+  );
 
 /** Explains why no router is running. */
 function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boolean): Problem {
@@ -320,7 +328,12 @@ export async function runDoctorChecks(
   );
   await run('configuration', async () => checkConfigFile(sources));
   await run('router', async () => {
-    report = await sources.report();
+    try {
+      report = await sources.report();
+    } catch (error) {
+      if (!(error instanceof RouterUnreachableError) || error.reason !== 'timeout') throw error;
+      return [explainHungRouter(error)];
+    }
     if (report !== null) return [];
     if (isRoot) await run('leftovers', async () => checkLeftovers(sources));
     const isConfigInvalid = results.some(({ code }) => code === 'config-invalid');

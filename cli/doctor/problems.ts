@@ -3,11 +3,11 @@ import { defineFault, defineWarning } from '../../lib/core/problem.js';
 
 export const NO_ROUTER = defineFault('no-router', {
   meaning: 'No router is running on this host, or none can start.',
-  advice: "run 'weave launch' once the cause is gone",
+  advice: "remove the cause, if there is one, and run 'weave launch'",
 });
 
 export const SELF_TEST_FAILED = defineFault('self-test-failed', {
-  meaning: 'The router is running, but its bridge or DNS server does not work.',
+  meaning: 'The router is running, but its API, bridge or DNS server does not work.',
   advice: "if this persists, see the router's log",
 });
 

@@ -44,6 +44,7 @@ export function createKnownTargets(
   const absentHosts = () => (absent ??= listAbsentMembers(deps));
   return {
     absentHosts: () => [...absentHosts().keys()].sort(),
+    isLocalNamespace: (name) => identities.workloads.isAttached(name),
     findLastHost: (endpoint) => {
       idle ??= listIdleNames(identities);
       const host =

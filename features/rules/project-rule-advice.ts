@@ -62,5 +62,5 @@ export function adviseProjectRules(
     .slice(0, MAX_SUGGESTED_RULES)
     .map((meant) => `'weave allow ${formatRuleFileLine(meant, domain)}'`);
   if (commands.length === 0) return null;
-  return `a Compose service is named with its project, so use ${commands.join(' or ')} instead`;
+  return `a Compose service is named with its project, so use ${commands.join(' or ')} instead, and then delete this rule`;
 }

@@ -28,6 +28,8 @@ export interface KnownTargets {
   readonly networks: () => readonly Cidr[];
   /** Returns the host that last had a name or network, or null if it has never been seen. */
   readonly findLastHost: (endpoint: string) => { name: string; isAbsent: boolean } | null;
+  /** Returns whether a namespace of this name is attached on this host. */
+  readonly isLocalNamespace: (name: string) => boolean;
   /** Returns the names of the members that are unreachable. */
   readonly absentHosts: () => readonly string[];
   /** Returns advice for a rule whose `missing` names exist within a Compose project, or null. */
@@ -72,7 +74,9 @@ export function findUnmatchedEnds(
     ends.push({ Rule, Side: 'source', Endpoint: from, ...explanation });
   }
   if (!isTargetMatched(to, evaluator, known)) {
-    const untrusted = isNamedEndpoint(to) ? tracker.explainUntrustedTarget(to, evaluator) : null;
+    const untrusted = isNamedEndpoint(to)
+      ? (tracker.explainUntrustedTarget(to, evaluator) ?? explainUnnamedNamespace(to, known))
+      : null;
     ends.push({ Rule, Side: 'target', Endpoint: to, ...explain(to, untrusted, known) });
   }
   const unseen = ends.flatMap(({ Cause, Endpoint }) => (Cause === 'unseen' ? Endpoint : []));
@@ -102,6 +106,15 @@ function explain(
   return {
     Cause: 'unseen',
     Reason: absent ? `${Reason} (${absent} could not be checked)` : Reason,
+  };
+}
+
+/** After a reboot, it is easy to attach a namespace again and forget `--name`. */
+function explainUnnamedNamespace(name: string, known: KnownTargets) {
+  if (!known.isLocalNamespace(name)) return null;
+  return {
+    Reason: `the namespace ${name} is attached on this host, but does not have that DNS name`,
+    Fix: `if the rule is meant for it, run 'weave attach --name ${name} ${name}'`,
   };
 }
 

@@ -122,7 +122,7 @@ interface Network extends Omit<EndpointLookupState, 'podAddresses'> {
  * Resolves a name, trying hosts, overlay addresses, pods and other workloads in that order.
  * @param project A Compose project whose short names, such as `db`, are tried first.
  * @throws {RequestError} `endpoint-unknown` if nothing matches, or if several hosts match.
- *   `endpoint-unchecked` if nothing matches, but an absent host may have the name.
+ *   `endpoint-unchecked` if the workload has stopped, or an absent host may have the name.
  */
 export function findEndpoint(
   nameOrId: string,
@@ -145,6 +145,11 @@ export function findEndpoint(
   const last = findOnAbsentHost(nameOrId, absent, report);
   if (last !== null) {
     return { label: `${nameOrId} (${last.address})`, address: last.address, peer: last.host.peer };
+  }
+  const stopped = findStoppedContainer(nameOrId, network);
+  if (stopped !== undefined) {
+    const text = `${nameOrId} has stopped on ${formatHostLabel(stopped.peer, report)}`;
+    throw new RequestError('endpoint-unchecked', text, 409);
   }
   const suggestions = suggestProjectNames(nameOrId, network);
   if (suggestions.length > 0) {
@@ -293,6 +298,15 @@ function findWorkload(name: string, network: Network): ResolvedEndpoint | null {
       replicas: { name, tested: toReplica(tested), others: others.map(toReplica) },
     }),
   };
+}
+
+/** Finds a stopped container, which has no DNS records, by its own name or that of its service. */
+function findStoppedContainer(typed: string, { report, workloads }: Network): Workload | undefined {
+  const names = expandName(typed, report);
+  return workloads.find(({ state, name, service, project }) => {
+    const known = [name, `${service}.${project}`].flatMap((own) => expandName(own, report));
+    return state === 'stopped' && known.some((own) => names.includes(own));
+  });
 }
 
 /** Resolves `weave:expose`, a host's DNS name, or a DNS name that was added without a workload. */

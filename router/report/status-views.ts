@@ -84,14 +84,16 @@ export function renderStatus(report: RouterStatusReport): string {
   const problems = report.WeaveNet?.Problems;
   if (problems !== undefined) {
     const verdict = formatVerdict(summarizeHealth(assessHostHealth(report), problems));
-    blocks.unshift([verdict, ...problems.map((problem) => row('Warning', formatWarning(problem)))]);
+    blocks.unshift([verdict, ...problems.map(problemRow)]);
   }
   return blocks.map(lines).join('\n');
 }
 
 /** Formats a problem as one line. Only a message about another host does not name its subject. */
-const formatWarning = (problem: Problem): string =>
-  `${areaOf(problem) === HOST_AREA ? `${labelProblem(problem)}: ` : ''}${formatProblem(problem)}`;
+function problemRow(problem: Problem) {
+  const label = areaOf(problem) === HOST_AREA ? `${labelProblem(problem)}: ` : '';
+  return row(problem.severity === 'fault' ? 'Fault' : 'Warning', label + formatProblem(problem));
+}
 
 function podsBlock({
   Role: role,

@@ -11,6 +11,7 @@ import type { Logger } from '../../lib/core/log.js';
 import {
   type ContainerEvent,
   getContainerEngineJson,
+  sendContainerEngineRequest,
   watchContainerEvents,
 } from './container-engine-api.js';
 import { containerList } from './container-inspector.js';
@@ -28,6 +29,9 @@ const MAX_STOPPED_MS = 5_000;
  * and some containers stay stopped until the router has connected to it.
  */
 const SOCKET_POLL_MS = 1000;
+
+/** The interval between pings. A hung engine keeps its event stream open, and sends nothing. */
+const PING_INTERVAL_MS = 30_000;
 
 const STOPPED = new Set(['created', 'exited', 'dead', 'stopped']);
 
@@ -122,6 +126,7 @@ class WatchedEngine {
   #timer: NodeJS.Timeout | null = null;
   #timerDelayMs = 0;
   #endStream: (() => void) | null = null;
+  #pingTimer: NodeJS.Timeout | undefined;
   #wasConnected = false;
 
   constructor(
@@ -182,6 +187,7 @@ class WatchedEngine {
     this.#connectionGeneration++;
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
+    clearInterval(this.#pingTimer);
     this.#endStream?.();
     this.#endStream = null;
     this.isRunningByContainer = null;
@@ -209,6 +215,12 @@ class WatchedEngine {
       socket: this.socketPath,
       containers: this.isRunningByContainer.size,
     });
+    const ping = (): void => {
+      sendContainerEngineRequest(this.socketPath, { path: '/_ping' }).catch((error: unknown) => {
+        if (this.#endStream === stream) this.#handleEnd(errorText(error));
+      });
+    };
+    this.#pingTimer = setInterval(ping, PING_INTERVAL_MS).unref();
     this.#handlers.onListed();
   }
 
@@ -225,6 +237,7 @@ class WatchedEngine {
   }
 
   #handleEnd(reason: string): void {
+    clearInterval(this.#pingTimer);
     this.#endStream?.();
     this.#endStream = null;
     if (this.isRunningByContainer !== null) {

@@ -62,7 +62,7 @@ e2e(
     const key = hostKeyOf(h2);
     await h1.weaveOk('remove', '--yes', name);
     await waitConnections(h1, 0);
-    await waitStatus(h2, /Warning: this host was removed from the network/);
+    await waitStatus(h2, /Fault: this host was removed from the network/);
     const advice = /this host was removed from the network.*'weave join-token'/s;
     assert.match((await h2.api('POST', '/ip/late')).body, advice);
     assert.match((await h2.weave('ipam', 'check')).stdout, advice);

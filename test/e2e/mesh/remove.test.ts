@@ -132,7 +132,7 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   const status = await h2.weaveOk('status');
   assert.match(status, /Role: worker since host1 changed the password/);
   // The only warning is about the former password, which is still in the password file.
-  assert.doesNotMatch(status, /Warning: (?!the password in \S+ is not the current)/);
+  assert.doesNotMatch(status, /(Fault|Warning): (?!the password in \S+ is not the current)/);
   await waitForOutput(
     h2,
     'events',
@@ -145,7 +145,7 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   await stolen.stopRouter();
   restore();
   await start(stolen, [h1, h2, off]);
-  await waitForOutput(stolen, 'status', /Warning: .*this host was removed from the network/);
+  await waitForOutput(stolen, 'status', /Fault: .*this host was removed from the network/);
   // An admin that was offline during the removal dials the removed host as well as the others.
   await start(off, [h1, h2, stolen]);
   for (const host of [h1, h2, off]) await waitNeighbours(host, [h1, h2, off]);
@@ -185,7 +185,7 @@ e2e('removing a worker keeps the password, and only an admin can do it', [], asy
   assert.match(await admin.weaveOk('join-token', 'revoke', id), /already revoked/);
   assert.equal(passwordOf(admin), PASSWORD);
   for (const host of [admin, worker]) await waitNeighbours(host, [admin, worker], DROP_DEADLINE_MS);
-  await waitForOutput(stolen, 'status', /Warning: this host was removed from the network/);
+  await waitForOutput(stolen, 'status', /Fault: this host was removed from the network/);
   await waitForOutput(worker, 'events', /host3 was removed by host1/);
   // `weave reset` sends this request, which needs no admin.
   assert.equal((await worker.api('DELETE', '/peer')).status, 204);

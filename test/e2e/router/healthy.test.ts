@@ -155,7 +155,7 @@ async function reportedProblems(host: Host): Promise<string> {
   return [
     doctor.code === 0 && doctor.stdout.endsWith('\nNo faults found.\n') ? '' : doctor.stdout,
     doctor.stdout.match(/^warning.*$/gm)?.join('\n') ?? '',
-    status.match(/^ *Warning:.*$/gm)?.join('\n') ?? '',
+    status.match(/^ *(Fault|Warning):.*$/gm)?.join('\n') ?? '',
     overview.summary.level === 'ok' ? '' : overview.summary.text,
     JSON.stringify(overview.problems).slice(1, -1),
     // The metrics that the shipped Prometheus alerts use.

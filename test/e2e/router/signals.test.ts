@@ -79,6 +79,6 @@ e2e(
 
     await reload('peers: []\n', /configuration reloaded/);
     assert.equal(await h1.weaveOk('status', 'targets'), '');
-    assert.doesNotMatch(await h1.weaveOk('status'), /Warning/);
+    assert.doesNotMatch(await h1.weaveOk('status'), /Fault|Warning/);
   },
 );

@@ -119,6 +119,19 @@ e2e(
     assert.match(overview.summary.text, /; there are problems with (routes, )?rules$/);
     assert.deepEqual(overview.routes[0]?.gateways, ['host2']);
 
+    // A namespace that is attached without its name is open, until the advice is followed.
+    const { netns } = await Member.attach(h2, []);
+    await h1.weaveOk('allow', 'web', netns);
+    const naming = await waitFor(
+      'the advice',
+      20_000,
+      async () =>
+        /protects nothing.*'weave (attach --name .*)'/.exec(await h2.weaveOk('status'))?.[1],
+    );
+    await h2.weaveOk(...naming.split(' '));
+    assert.doesNotMatch(await h2.weaveOk('status'), /attach --name/);
+    await h1.weaveOk('allow', '--remove', '--yes', 'web', netns);
+
     // Another program's table gives every frame the priority that marks replies, which bypass
     // rules.
     lab.nft(

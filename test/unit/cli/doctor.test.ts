@@ -6,6 +6,7 @@ import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
 import { CliCommandError } from '../../../cli/exit-codes-and-errors.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import {
   defineFault,
   defineWarning,
@@ -492,4 +493,12 @@ test('weave doctor HOST recognises a dual-stack host that is connected over IPv6
   const resolve = async () => ['192.0.2.7', '2001:db8::7'];
   const findings = await runDoctorChecks({ ...HEALTHY, report, resolve }, 'both.example', true);
   assert.equal(findings.find(({ subject }) => subject === 'host both.example')?.fix, null);
+});
+
+test('a router that does not respond is a fault with advice, not a skipped check', async () => {
+  const { code, fix } = await problemIn({
+    report: () => Promise.reject(new RouterUnreachableError('timeout', ['/run/weave/weave.sock'])),
+  });
+  assert.equal(code, 'self-test-failed');
+  assert.match(fix?.text ?? '', /^if this persists, find its process/);
 });

@@ -221,13 +221,13 @@ test('a piped weave status begins with the verdict and the problems, and keeps t
   const [head = '', ...rest] = (await weave(['status'])).stdout.split('\n\n');
   const [first, ...problems] = head.split('\n');
   assert.deepEqual([first, first?.split(':')[0], problems.length], [verdict, 'FAULT', 1]);
-  assert.match(problems[0] ?? '', new RegExp(`^ +Warning: to ${nicknameOf(2)}: `));
+  assert.match(problems[0] ?? '', new RegExp(`^ +Fault: to ${nicknameOf(2)}: `));
   const original = renderStatus({
     ...report,
     WeaveNet: undefined,
   } as unknown as RouterStatusReport);
   assert.ok(rest.join('\n\n').startsWith(original));
-  assert.doesNotMatch(rest.join(), /Warning/);
+  assert.doesNotMatch(rest.join(), /Fault|Warning/);
 });
 
 test('weave status runs the readiness probe in a pipe as on a terminal', async (t) => {

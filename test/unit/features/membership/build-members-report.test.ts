@@ -100,7 +100,7 @@ test('weave status tells a former admin how to become one again, without a warni
     status,
     /Role: worker since host2 changed the password; .*'weave join-token --admin'/,
   );
-  assert.doesNotMatch(status, /Warning/);
+  assert.doesNotMatch(status, /Fault|Warning/);
 });
 
 test('a removed host shows one warning, even while it still has a connection', () => {
@@ -110,12 +110,9 @@ test('a removed host shows one warning, even while it still has a connection', (
   admin.removeWorkers([nameOf(1)]);
   replicate(admin, rig.members);
   rig.monitor.poll();
-  const warnings = renderStatus(rig.report()).match(/Warning: .*/g) ?? [];
+  const warnings = renderStatus(rig.report()).match(/(Fault|Warning): .*/g) ?? [];
   assert.equal(warnings.length, 1);
-  assert.match(
-    warnings.join(),
-    /^Warning: this host was removed from the network; run 'weave join/,
-  );
+  assert.match(warnings.join(), /^Fault: this host was removed from the network; run 'weave join/);
 });
 
 test('an ephemeral host that was removed is advised to get an ephemeral token', () => {
@@ -134,17 +131,17 @@ test('an ephemeral host that was removed is advised to get an ephemeral token', 
       buildReport(sampleReportInput({ sections, mesh: mesh({ connections: [refused] }) })),
     );
   };
-  assert.match(status(), /Warning: a peer says .* removed .*'weave join-token --ephemeral'/);
+  assert.match(status(), /Fault: a peer says .* removed .*'weave join-token --ephemeral'/);
   rig.members.removeWorkers([host.name]);
   replicate(rig.members, members);
-  assert.match(status(), /Warning: this host was removed .*'weave join-token --ephemeral'/);
+  assert.match(status(), /Fault: this host was removed .*'weave join-token --ephemeral'/);
 });
 
 test("a peer's claim that this host was removed is shown only while there is no connection", () => {
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const statusOf = (...connections: ReturnType<typeof connection>[]): string =>
     renderStatus(buildReport(sampleReportInput({ mesh: mesh({ connections }) })));
-  assert.match(statusOf(refused), /Warning: a peer says that this host was removed .*'weave join/);
+  assert.match(statusOf(refused), /Fault: a peer says that this host was removed .*'weave join/);
   assert.doesNotMatch(statusOf(refused, connection({})), /removed/);
 });
 

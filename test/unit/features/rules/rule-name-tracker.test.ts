@@ -521,6 +521,7 @@ function knownTargetsOf(router: Router, containers: readonly object[] = []) {
   const identities = {
     names: { table: router.table, domain },
     containers: { list: () => containers },
+    workloads: { isAttached: () => false },
   };
   const deps = { mesh, authority, enforcement: { names: router.names } };
   return {

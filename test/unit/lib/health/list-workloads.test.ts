@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import type { WorkloadAttachmentInfo } from '../../../../lib/api/workload-endpoints.js';
+import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
 import { listWorkloads } from '../../../../lib/health/list-workloads.js';
 import { nameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
 import {
@@ -102,4 +103,12 @@ test("a dead host's workloads are down, until it returns or leaves the network",
   assert.deepEqual(rowsOf(withWorkloads(BASE, [], workloads)), down);
   for (const hosts of [2, 3])
     assert.deepEqual(rowsOf(withWorkloads(syntheticReport(hosts), [], workloads)), []);
+});
+
+test('a lookup of a stopped container says that it has stopped, not that it does not exist', () => {
+  const db = composeContainer(REMOTE, 'shop', 'db', [], 'stopped');
+  const state = { report: withWorkloads(BASE, [db]), attachments: [], podAddresses: () => [] };
+  for (const name of ['db.shop', 'db.shop.weave.local', 'shop-db-1'])
+    assert.throws(() => findEndpoint(name, state), { message: RegExp(`^${name} has stopped on `) });
+  assert.throws(() => findEndpoint('db.blog', state), { message: /^(?!.*has stopped)/ });
 });

@@ -33,6 +33,8 @@ class FakeEngine {
         this.streams.push(response);
         return;
       }
+      // This engine hangs, as far as pings can tell.
+      if (request.url === '/_ping') return;
       assert.equal(request.url, '/containers/json?all=true');
       response.end(JSON.stringify(this.containers));
     });
@@ -218,4 +220,16 @@ test('resetting the backoff brings the next attempt forward, however often it is
     t.mock.timers.tick(250);
   }
   assert.equal(polls, 7);
+});
+
+test('an engine that keeps its event stream open but does not answer is no longer trusted', async (t) => {
+  t.mock.timers.enable({ apis: ['setInterval'] });
+  const { engine, watch, seen } = rig(t);
+  engine.containers = [{ Id: A, State: 'running' }];
+  await engine.start();
+  watch.start();
+  await waitFor('the list', 30_000, () => seen.includes('listed'));
+  assert.equal(watch.stateOf(A), 'running');
+  t.mock.timers.tick(30_000);
+  await waitFor('the ping to time out', 30_000, () => watch.stateOf(A) === null);
 });
