@@ -73,7 +73,7 @@ e2e(
     // it.
     await waitForText(page, 'h1', /^host3 can't be reached/);
     await waitForText(page, '#problems', /^host3: .*no router is running on that host/);
-    await waitForText(page, '#workloads tr', /^cachehost3down/);
+    await waitForText(page, '#workloads tr', /^cachehost3unreachable/);
     await waitForText(page, '#events', /host3 has no router running/);
     assert.match(await h1.weaveOk('events'), /host3 has joined\n.* host3 has no router running\n/s);
     assert.match(

@@ -152,7 +152,7 @@ e2e(
       await waitFor(`/etc/hosts as a ${kind}`, DEADLINE_MS, async () =>
         kind === 'link'
           ? readFileSync(join(root, 'etc/real'), 'utf8').includes('host1.weave.local')
-          : (await h1.weaveOk('status')).includes('/etc/hosts cannot be written'),
+          : /\/etc\/hosts .* cannot be written/.test(await h1.weaveOk('status')),
       );
       await h1.stopRouter();
     }
