@@ -219,7 +219,10 @@ const rules: Consumer = {
     const deps = {
       ...{ authority, mesh: replica.mesh, env: replica.env, allocationRange: null },
       enforcement: { names: tracker, rules: RULES, enforcer: null, options: { exemption: null } },
-      identities: { names, containers, nickname: () => 'host1' },
+      identities: {
+        ...{ names, containers, nickname: () => 'host1' },
+        workloads: { isAttached: () => false },
+      },
       source: { describeOrigins: () => ({}), check: () => {}, diff: () => [] },
       faults: { listUnenforcingHosts: () => [] },
       host: { exposures: () => [], attachments: async () => [] },
