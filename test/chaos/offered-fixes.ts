@@ -48,7 +48,7 @@ const READ_ONLY = [
 /** Commands that discard something, but let no more traffic through. */
 const DESTRUCTIVE =
   /^(weave (remove|rmpeer|reset|forget|stop|detach|rename|password|route (remove|revoke))|rm )/;
-/** The operator of the model never loses a host for good, mistypes an address or changes plans. */
+/** The modelled operator never loses a host permanently, mistypes an address or changes plans. */
 const CONDITION = /\b(if|unless|choose)\b|(^|[;.] )to \w/i;
 const NEEDS_ADMIN = /^weave (allow .|route (approve|revoke)|remove|rmpeer|rename|password)/;
 

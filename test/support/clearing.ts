@@ -193,7 +193,7 @@ export class FailingRouter {
     assert.ok(listed !== undefined && dump.code === 0, dump.stderr);
     const problems = new Map(listed.map((problem) => [identifyProblem(problem), problem.message]));
     if (ready.status !== 200) problems.set('/readyz', ready.body.trim());
-    // Ports and addresses are generated anew in each cycle, and sets have no fixed order.
+    // Ports and addresses are generated again in each cycle, and sets have no fixed order.
     const lines = dump.stdout
       .replace(DYNAMIC_SET, '')
       .split(/[\n,{}]/)
