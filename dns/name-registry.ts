@@ -63,7 +63,7 @@ export interface DnsNameRegistryOptions {
 export interface DnsNameRegistryDeps {
   readonly clock: Clock;
   readonly guard?: HostNameGuard | null;
-  /** Returns whether the peer is in the topology. */
+  /** Returns whether the peer is reachable. */
   readonly isKnownPeer: (name: PeerName) => boolean;
   /**
    * Logs a warning. The implementation must be rate-limited, because remote peers can trigger these
@@ -311,7 +311,7 @@ export class DnsNameRegistry {
     this.#storeEntries([...removals, ...changes], true);
   }
 
-  /** Returns whether the peer is in the topology. */
+  /** Returns whether the peer is reachable. */
   isKnownPeer(peer: PeerName): boolean {
     return this.#deps.isKnownPeer(peer);
   }

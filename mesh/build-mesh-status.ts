@@ -31,6 +31,7 @@ import type { TransportSelector } from './transport-selector.js';
  */
 export interface MeshStatusSources {
   readonly topology: Topology;
+  readonly peers: readonly PeerEntry[];
   readonly sessions: SessionManager;
   readonly dialer: Dialer;
   readonly peerStates: PeerPresenceTracker;
@@ -81,9 +82,7 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     protocolMaxVersion: versions.max,
     encryption: options.members !== null,
     discovery: options.discovery,
-    peers: [...topology.table.peers.values()].map(
-      (entry) => new LazyPeerStatus(entry, topology.table),
-    ),
+    peers: source.peers.map((entry) => new LazyPeerStatus(entry, topology.table)),
     connections: connectionStatuses(source).map((status) => withCertifiedName(status, options)),
     routes: routeStatus(options, source),
     avoidedLinks: [...source.avoidedLinks].map(([peer, reason]) => ({ peer, reason })),

@@ -69,7 +69,7 @@ import {
   LinkSelector,
   listPoorlyConnectedNeighbours,
 } from './topology/link-selector.js';
-import type { PeerTable } from './topology/peer-table.js';
+import type { PeerEntry, PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology, type TopologyEvent } from './topology/topology.js';
 import {
@@ -100,8 +100,7 @@ type MeshEvent =
   | { readonly type: 'avoided-links-changed' }
   /** A neighbour has reported the source address of this host's datagrams. */
   | { readonly type: 'address-observed' }
-  /** A direct link has closed after its peer left the topology. */
-  | { readonly type: 'direct-link-closed'; readonly peer: PeerName }
+  | { readonly type: 'direct-link-changed'; readonly peer: PeerName }
   | { readonly type: 'peer-states-changed' };
 
 /** Adds the handshake features that the mesh announces, and drops the ciphers it cannot use. */
@@ -208,7 +207,7 @@ export class Mesh {
       keys,
       verifySignature: deps.verifySignature,
       roles: members,
-      isPresent: (peer) => this.topology.peers.has(peer),
+      isPresent: (peer) => this.findPeer(peer) !== undefined,
       nowMs: () => clock?.nowMs() ?? this.#nowMs,
       wallMs: () => clock?.wallMs() ?? 0,
     });
@@ -293,13 +292,15 @@ export class Mesh {
       forcedTcp,
       nowMs,
       countEvent,
-      onDirectLinkClosed: (peer) => onEvent({ type: 'direct-link-closed', peer }),
+      topologyPeers: peerTable.peers,
+      canGossipWith: (peer) => this.canGossipWith(peer),
+      onDirectLinkChanged: (peer) => onEvent({ type: 'direct-link-changed', peer }),
     });
     this.#peerStates = new PeerPresenceTracker({
       localPeer: name,
       nowMs,
       records,
-      uidOf: (peer) => peerTable.peers.get(peer)?.uid ?? 0n,
+      uidOf: (peer) => this.findPeer(peer)?.uid ?? 0n,
       isRevoked: (peer) => members?.isRevoked(peer) === true,
       onChange: () => onEvent({ type: 'peer-states-changed' }),
     });
@@ -311,7 +312,7 @@ export class Mesh {
       peerStates: this.#peerStates,
       nowMs,
       countEvent,
-      canReach: (peer) => this.canReach(peer),
+      canGossipWith: (peer) => this.canGossipWith(peer),
       onTargetsChanged: onAction,
     });
 
@@ -347,7 +348,10 @@ export class Mesh {
     }
   }
 
-  /** The names, nicknames and links of all known peers. Callers must not modify the table. */
+  /**
+   * The names, nicknames and links of the peers that gossip reaches. Callers must not modify the
+   * table, and should use `canReach` or `findPeer` to ask whether a peer is present.
+   */
   get topology(): PeerTable {
     return this.#topology.table;
   }
@@ -357,10 +361,45 @@ export class Mesh {
     return this.#options.members?.hostNames.displayName(peer, nickname) ?? nickname;
   }
 
-  /** Returns true if unicast gossip currently has a route to the peer. */
+  /**
+   * Returns true if the topology or an open direct link leads to the peer. This is the definition
+   * of reachable (README.md, "Reachable peers").
+   */
   canReach(peer: PeerName): boolean {
+    return this.canGossipWith(peer) || this.#relayedPeers.findLinkedPeer(peer) !== undefined;
+  }
+
+  /**
+   * Returns true if unicast gossip has a route to the peer. Direct links carry no gossip, so use
+   * this instead of `canReach` where the peer has to receive or answer a message.
+   */
+  canGossipWith(peer: PeerName): boolean {
     const routes = this.#topology.routes.routesForGossip(this.#nowMs);
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
+  }
+
+  /**
+   * Returns the entry of a reachable peer, without waiting for the next route calculation. A peer
+   * that only a direct link reaches has its last entry, without connections.
+   */
+  findPeer(peer: PeerName): PeerEntry | undefined {
+    const entry = this.topology.peers.get(peer);
+    // A returning peer is a placeholder without a UID until its own entry arrives.
+    const last = entry?.uid ? undefined : this.#relayedPeers.findLinkedPeer(peer);
+    if (last === undefined) return entry;
+    return { ...last, nickname: this.displayName(peer, last.nickname), connections: new Map() };
+  }
+
+  /** Returns the entries of all reachable peers, including this one. */
+  listPeers(): PeerEntry[] {
+    const linked = this.#relayedPeers.holePuncher?.peersWithOpenLink ?? [];
+    const names = new Set([...this.topology.peers.keys(), ...linked]);
+    return [...names].flatMap((name) => this.findPeer(name) ?? []);
+  }
+
+  /** The next hop for frames to each reachable peer whose links currently carry them. */
+  get nextHops(): ReadonlyMap<PeerName, PeerName> {
+    return this.#relayedPeers.nextHops;
   }
 
   /** Returns the time since this router learned that the peer's router has started or stopped. */
@@ -368,7 +407,7 @@ export class Mesh {
     return this.#peerStates.msSinceAnnouncement(peer);
   }
 
-  /** Returns whether the peer is in the topology and, if not, why it is absent. */
+  /** Returns whether the peer is reachable and, if not, why it is absent. */
   peerState(peer: PeerName): PeerPresence {
     return this.#peerStates.presenceOf(peer);
   }
@@ -497,7 +536,7 @@ export class Mesh {
     this.#peersChangedListeners.push(listener);
   }
 
-  /** Registers a listener that is called when a peer is removed from the topology. */
+  /** Registers a listener that is called when a peer has neither a route nor a direct link. */
   onPeerGone(listener: (name: PeerName) => void): void {
     this.#peerGoneListeners.push(listener);
   }
@@ -709,6 +748,7 @@ export class Mesh {
    */
   probeLink(peer: PeerName, nowMs: number): void {
     this.#nowMs = nowMs;
+    this.#relayedPeers.holePuncher?.probe(peer);
     const connId = this.#sessionTable.byPeer(peer)?.connId;
     if (connId === undefined) return;
     this.#transports.testPath(connId);
@@ -753,6 +793,7 @@ export class Mesh {
   status(nowMs: number, wallMs: number): MeshStatus {
     return buildMeshStatus(this.#options, {
       topology: this.#topology,
+      peers: this.listPeers(),
       sessions: this.#sessions,
       dialer: this.#neighbours.dialer,
       peerStates: this.#peerStates,
@@ -818,11 +859,9 @@ export class Mesh {
         this.#topology.scheduleDigestSync(nowMs);
         break;
       case 'peer-removed':
+      case 'direct-link-changed':
         this.records.scheduleRecheck();
-        if (!this.#relayedPeers.retainIfDirectlyLinked(event.peer)) this.#forgetPeer(event.peer);
-        break;
-      case 'direct-link-closed':
-        if (!this.topology.peers.has(event.peer)) this.#forgetPeer(event.peer);
+        this.#forgetPeerIfGone(event.peer);
         break;
       case 'peer-states-changed':
         this.#handlePeerStatesChanged();
@@ -851,7 +890,9 @@ export class Mesh {
     }
   }
 
-  #forgetPeer(peer: PeerName): void {
+  #forgetPeerIfGone(peer: PeerName): void {
+    if (this.topology.peers.has(peer) || this.#relayedPeers.holePuncher?.isEstablished(peer))
+      return;
     this.#transports.forgetPeer(peer);
     this.#neighbours.handlePeerGone(peer, this.#nowMs);
     this.#relayedPeers.keyExchange?.forget(peer);
@@ -874,7 +915,9 @@ export class Mesh {
 
   /** Stops dialling the hosts that have left or were removed. */
   #handlePeerStatesChanged(): void {
-    this.#relayedPeers.holePuncher?.retainPeers((peer) => !this.isExpectedAbsent(peer));
+    this.#relayedPeers.holePuncher?.retainPeers((peer) =>
+      ['here', 'missing'].includes(this.peerState(peer)),
+    );
     this.#neighbours.dialer.scheduleTargetRefresh(this.#nowMs);
   }
 

@@ -36,7 +36,7 @@ export interface NeighbourManagerDeps {
   readonly topology: PeerTable;
   readonly peerStates: PeerPresenceTracker;
   readonly nowMs: () => number;
-  readonly canReach: (peer: PeerName) => boolean;
+  readonly canGossipWith: (peer: PeerName) => boolean;
   /** Increments the counter for an event. */
   readonly countEvent: (event: string) => void;
   readonly onTargetsChanged: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
@@ -183,11 +183,11 @@ export class NeighbourManager {
    * it has few links or no route to this router.
    */
   needsLink(name: PeerName, uid: bigint): boolean {
-    const { topology, canReach, linkSelector } = this.#deps;
+    const { topology, canGossipWith, linkSelector } = this.#deps;
     const entry = topology.peers.get(name);
     // Accept a peer that is unknown, unreachable or has restarted. A different UID indicates a
     // restart, which means that the peer's connections in the topology are out of date.
-    if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
+    if (entry === undefined || entry.uid !== uid || !canGossipWith(name)) return true;
     const others = entry.connections.size - (entry.connections.has(this.#localPeer) ? 1 : 0);
     return linkSelector.needsLink(name, others, topology.peers);
   }

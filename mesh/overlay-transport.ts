@@ -86,8 +86,8 @@ export interface ForwardingTables {
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
   /**
    * Peers to which unicast frames are sent directly, regardless of the next hop in `unicast`. An
-   * example is a peer reached by NAT hole punching. Broadcast and multicast frames do not use these
-   * links, because they are not in the topology.
+   * example is a peer reached by NAT hole punching. Broadcast and multicast frames use these links
+   * only if `broadcast` lists them.
    */
   readonly direct?: ReadonlySet<PeerName>;
   /** Peers whose link works but must not carry frames, because the relayed path is better. */

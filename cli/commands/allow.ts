@@ -11,6 +11,7 @@ import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
+import { DIRECT_LINK_ONLY } from '../../lib/health/problems.js';
 import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
 import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
@@ -287,8 +288,10 @@ async function warnIfUnconfirmed(
 }
 
 function enforcementGaps(report: RouterStatusReport): string[] {
-  const absent = assessHostHealth(report).filter(({ state }) =>
-    ['stopped', 'absent', 'unreachable'].includes(state),
+  const absent = assessHostHealth(report).filter(
+    ({ state, problem }) =>
+      ['stopped', 'absent', 'unreachable'].includes(state) ||
+      problem?.code === DIRECT_LINK_ONLY.code,
   );
   return [
     ...findRulesAcrossSubnets(report).flatMap((problem) => formatProblemLines(problem, 'Warning')),

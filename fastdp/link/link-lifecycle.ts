@@ -380,8 +380,8 @@ export class LinkLifecycle {
     if (this.#options.isV3Peer) this.#failAtMs = null;
     this.#downReason = '';
     this.#tcpFallback?.handleUdpUp();
-    if (this.#options.lacksTcpConnection !== true && !this.#isTcpInUse)
-      this.#actions.push({ type: 'established' });
+    const awaitsMtu = this.#options.lacksTcpConnection === true && this.#reportedMtu === 0;
+    if (!awaitsMtu && !this.#isTcpInUse) this.#actions.push({ type: 'established' });
     if (!this.#options.isV3Peer) this.#sendFragmentationTest(nowMs);
     this.#pmtu.start(nowMs);
     // The path may have changed during an outage, so verify its MTU.

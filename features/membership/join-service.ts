@@ -97,6 +97,7 @@ export interface JoinServiceDeps {
   readonly isNameWithheld: (label: string, peer: PeerName) => boolean;
   /** Returns whether a running host with this peer name is connected to the mesh. */
   readonly isReachable: (name: PeerName) => boolean;
+  readonly canGossipWith: (name: PeerName) => boolean;
   /** Returns whether the router's peers have had time to send their records since it started. */
   readonly isSynced: () => boolean;
 }
@@ -268,7 +269,7 @@ export class JoinService {
    * @throws {RequestError} If the token is unknown, or if the network has no password.
    */
   revokeToken(id: string): RevokeJoinTokenReply {
-    const { members, saveMembers, isReachable } = this.#deps;
+    const { members, saveMembers, canGossipWith } = this.#deps;
     if (members === null) {
       const text =
         'a token cannot be revoked, because any host can connect to a network without a password';
@@ -293,7 +294,7 @@ export class JoinService {
       throw new RequestError('state-unwritable', text, 500);
     }
     const issuer = used?.issuer ?? members.name;
-    const isInformed = issuer === members.name || isReachable(issuer);
+    const isInformed = issuer === members.name || canGossipWith(issuer);
     return {
       id,
       changed: !isRevoked,

@@ -251,10 +251,10 @@ function describeRenames(
 /** Lists the hosts that will miss a change. The route to a stopped router briefly outlasts it. */
 export const listUnreachable = (
   hosts: MemberChangePlan['remainingHosts'],
-  mesh: Pick<MemberChangePlanDeps['mesh'], 'canReach' | 'isExpectedAbsent'>,
+  mesh: Pick<MemberChangePlanDeps['mesh'], 'canGossipWith' | 'isExpectedAbsent'>,
 ): ListedHost[] =>
   [...hosts].flatMap(([name, host]) =>
-    mesh.canReach(name) && !mesh.isExpectedAbsent(name) ? [] : host,
+    mesh.canGossipWith(name) && !mesh.isExpectedAbsent(name) ? [] : host,
   );
 
 function describeEntry(entry: MemberOrPolicy, directory: MemberDirectory): ListedEntry {

@@ -26,7 +26,7 @@ export interface MemberDirectoryDeps {
   readonly members: NetworkMembership;
   readonly mesh: Pick<
     MeshRunner,
-    'status' | 'canReach' | 'isExpectedAbsent' | 'hasLeftPermanently'
+    'status' | 'canReach' | 'canGossipWith' | 'isExpectedAbsent' | 'hasLeftPermanently'
   >;
   readonly store: Pick<StoredState<StoredMembershipState>, 'state' | 'update'>;
 }

@@ -303,7 +303,9 @@ export class RemovalAndRotationService {
       .filter((name) => remaining.has(name));
     for (const untilMs = env.clock.nowMs() + CONFIRMATION_TIMEOUT_MS; ; await sleep(POLL_MS)) {
       const confirmed = new Set(confirmations().filter((name) => remaining.has(name)));
-      const isComplete = neighbours.every((name) => confirmed.has(name) || !mesh.canReach(name));
+      const isComplete = neighbours.every(
+        (name) => confirmed.has(name) || !mesh.canGossipWith(name),
+      );
       if (isComplete || env.clock.nowMs() >= untilMs) return confirmed.size;
     }
   }

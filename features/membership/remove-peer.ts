@@ -4,6 +4,7 @@
  */
 
 import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
+import { RequestError } from '../../lib/core/errors.js';
 import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
@@ -26,7 +27,7 @@ export interface PeerRemovalResult {
 export interface RemovePeerDeps {
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: { readonly client: Pick<AddressService['client'], 'status' | 'takeOver'> } | null;
-  readonly mesh: Pick<MeshRunner, 'removePeer' | 'canReach'>;
+  readonly mesh: Pick<MeshRunner, 'removePeer' | 'canReach' | 'canGossipWith'>;
   readonly store: Pick<StoredState<StoredMembershipState>, 'state' | 'update' | 'flush'>;
 }
 
@@ -54,6 +55,11 @@ export async function removePeer(
   const member = members.length === 1 ? members[0] : undefined;
   const known = owner ?? member ?? store.state.removedPeers.findLast(isNamed);
   const peer = given ?? known?.peer ?? null;
+  // The allocator sees only the peers that gossip reaches, and would take this one for dead.
+  if (peer !== null && mesh.canReach(peer) && !mesh.canGossipWith(peer)) {
+    const text = `${nameOrNickname} is still running, and is reachable over a direct link; nothing was changed`;
+    throw new RequestError('ipam-take-over-refused', text, 409);
+  }
   const addresses = (await ipam?.client.takeOver(nameOrNickname, options)) ?? 0;
   const wasTarget = peer !== null && mesh.removePeer(peer);
   const isAbsent = known !== undefined && !mesh.canReach(known.peer);

@@ -93,7 +93,7 @@ function listIdleNames({ names, containers }: LocalIdentitySources): Map<string,
 
 function listKnownNames(deps: KnownTargetsDeps, identities: LocalIdentitySources): Set<string> {
   const { mesh, enforcement } = deps;
-  const hosts = [...mesh.topology.peers.values()].map(({ nickname }) => toDnsLabel(nickname));
+  const hosts = mesh.listPeers().map(({ nickname }) => toDnsLabel(nickname));
   const local = enforcement.enforcer?.describePorts();
   const self = getLocalHostIdentityForRules(deps, identities);
   const selected = [self, ...(local?.ports ?? [])].flatMap(

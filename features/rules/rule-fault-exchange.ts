@@ -12,7 +12,7 @@ import { createRuleFault, decodeRuleFault, type RuleFault } from './rule-faults.
 import type { RuleSource } from './rule-source.js';
 
 export interface RuleFaultExchangeDeps {
-  readonly mesh: Pick<Mesh, 'records' | 'topology'>;
+  readonly mesh: Pick<Mesh, 'records' | 'topology' | 'listPeers'>;
   readonly enforcement: Pick<RuleEnforcement, 'options' | 'rules' | 'enforcer'>;
   readonly source: Pick<RuleSource, 'hasUnparsableRules'>;
 }
@@ -52,7 +52,7 @@ export class RuleFaultExchange {
   /** Lists the hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   listUnenforcingHosts(): string[] {
     const { records, topology } = this.#deps.mesh;
-    const hosts = [...topology.peers].flatMap(([name, { nickname }]) => {
+    const hosts = this.#deps.mesh.listPeers().flatMap(({ name, nickname }) => {
       const published =
         name === topology.self.name ? this.#localFault : this.#remoteFaults.get(name);
       const fault = records.publishesRecords(name) ? published?.text : 'Weave Net 2';

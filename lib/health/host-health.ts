@@ -31,6 +31,7 @@ import {
 import {
   CONNECTING,
   CONNECTION_FAILED,
+  DIRECT_LINK_ONLY,
   HOST_UNREACHABLE,
   OVER_TCP,
   POOR_LINK,
@@ -74,6 +75,9 @@ const MIN_PROBES = 10;
  * ms. Source: ITU-T G.114.
  */
 const SLOW_MS = 300;
+
+const DIRECT_LINK_ONLY_TEXT =
+  'only a direct path through NAT is left, so both hosts use their last known names and rules; changes and new paths need a public host';
 
 /** Creating a collator loads Unicode data, so it waits until the first comparison. */
 let collator: Intl.Collator | undefined;
@@ -133,10 +137,15 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     if (direct !== null && connection?.State === 'established') return { ...host, ...direct };
     // The route to this peer is direct although there is no TCP connection. This means that the
     // link was set up by NAT traversal.
-    if (routes.get(name) === name) return { ...host, ...ok('connected') };
+    if (routes.get(name) === name) {
+      // A peer that has left the topology is listed without any connections.
+      const hasGossip = peers.find(({ Name }) => Name === name)?.Connections?.length !== 0;
+      const problem = hasGossip ? null : DIRECT_LINK_ONLY.create(subject, DIRECT_LINK_ONLY_TEXT);
+      return { ...host, state: 'connected', problem };
+    }
     // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
     if (routes.has(name)) return Object.assign(host, ok('relayed'));
-    return { ...host, ...assessUnreachable(subject, direct, absentSeconds) };
+    return { ...host, ...assessUnreachable(subject, direct, absentSeconds, local) };
   };
   const peers = router.Peers ?? [];
   const present = new Set(peers.map(({ Name }) => Name));
@@ -199,12 +208,16 @@ function assessUnreachable(
   subject: string,
   direct: HostAssessment | null,
   seconds: number | null,
+  { membership, connections }: LocalState,
 ): HostAssessment {
   if (direct !== null && seconds === null) return direct;
   if (direct?.state === 'stopped' && direct.problem === null) return direct;
   const text = `unreachable${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
+  // A host that is not being dialled was reached through others, and may well be running.
+  const needsRelay = direct === null && membership === 'cut off' && connections.length > 0;
+  const note = needsRelay ? '; if it is behind NAT, a new path to it needs a public host' : '';
   if (direct?.problem?.severity !== 'fault')
-    return { state: 'unreachable', problem: HOST_UNREACHABLE.create(subject, text) };
+    return { state: 'unreachable', problem: HOST_UNREACHABLE.create(subject, text + note) };
   return {
     ...direct,
     problem: { ...direct.problem, message: `${text}: ${direct.problem.message}` },

@@ -58,6 +58,13 @@ export const POOR_LINK = defineWarning('poor-link', {
   advice: "measure the link with 'weave ping HOST --sweep'",
 });
 
+export const DIRECT_LINK_ONLY = defineWarning('direct-link-only', {
+  meaning:
+    'Only a direct path through NAT leads to a host. It carries traffic, but no changes to names, rules or addresses.',
+  advice:
+    'bring back a public host that both hosts can connect to, or check their connections to it',
+});
+
 export const PATH_MTU = defineWarning('path-mtu', {
   meaning: 'Workloads send packets that are larger than the path MTU.',
   advice: "find the path MTU with 'weave ping HOST --sweep', and lower --mtu to it",

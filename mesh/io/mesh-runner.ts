@@ -196,6 +196,10 @@ export class MeshRunner {
     return this.#deps.mesh.canReach(peer);
   }
 
+  canGossipWith(peer: PeerName): boolean {
+    return this.#deps.mesh.canGossipWith(peer);
+  }
+
   hasLeftPermanently(peer: PeerName): boolean {
     return this.#deps.mesh.hasLeftPermanently(peer);
   }

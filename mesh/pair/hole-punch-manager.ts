@@ -16,8 +16,10 @@
  *   2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         ready to decrypt with that key
  *   3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      close the link
  *
- * Direct links are not part of the topology, so they affect neither other peers nor broadcast
- * routes.
+ * Direct links are not part of the topology, so they do not affect other peers.
+ *
+ * Without a gossip route to the peer, a closed link could not be opened again. An idle link then
+ * stays open and keeps its key, and a lost link is `silent` for a while, in case its path returns.
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
 import {
@@ -70,6 +72,11 @@ const BACKOFF_MS = 3600_000;
 const RENEW_MS = 3 * 60_000;
 /** Idle timeout, after which the link is closed and its NAT mapping is allowed to expire. */
 const UNUSED_MS = 5 * 60_000;
+/**
+ * How long a lost link is probed if it cannot be replaced. The record store can restore the peer's
+ * records for slightly longer.
+ */
+const SILENT_MS = 30_000;
 /** Interval between repeated key requests. */
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 const MAX_PAIRS = 200;
@@ -97,10 +104,10 @@ interface HolePunchedLink {
   readonly macKey: Uint8Array;
   /** Whether the attempt probed only one IP address. */
   readonly isSingleAddress: boolean;
-  state: 'waiting' | 'trying' | 'open';
+  state: 'waiting' | 'trying' | 'open' | 'silent';
   /**
    * The time of the link's next timer. Depending on `state`, the timer starts hole punching
-   * (`waiting`), abandons the attempt (`trying`) or renews the key (`open`).
+   * (`waiting`), renews the key (`open`) or abandons the link (`trying` and `silent`).
    */
   dueAtMs: number;
   /** Sequence numbers of the last control messages sent and received. */
@@ -153,7 +160,7 @@ export interface DirectLinkStatus {
 export interface HolePunchManagerDeps {
   readonly transports: Pick<
     TransportSelector,
-    'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
+    'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey' | 'testPath'
   >;
   /**
    * Starts a new end-to-end key exchange with the peer. Its completion triggers a hole punching
@@ -167,6 +174,7 @@ export interface HolePunchManagerDeps {
    * unnecessary.
    */
   readonly hasSession: (peer: PeerName) => boolean;
+  readonly canGossipWith: (peer: PeerName) => boolean;
   /**
    * Returns whether an IP address is in the overlay network. Such addresses are never probed,
    * because the overlay must not be tunnelled through itself.
@@ -174,7 +182,7 @@ export interface HolePunchManagerDeps {
   readonly isOverlayAddress: (ip: Ip) => boolean;
   /** Called when the cost of a link changes. The cost is null if the link is good or closed. */
   readonly onLinkCostChanged: (peer: PeerName, cost: LinkCost | null) => void;
-  /** Called when the set of open links changes. */
+  /** Called when the set of open links changes, and when a silent link is abandoned. */
   readonly onOpenLinksChanged: () => void;
   readonly countEvent: (event: string) => void;
 }
@@ -211,6 +219,21 @@ export class HolePunchManager implements PartialGossipChannel {
     return new Set(links.filter(({ state }) => state === 'open').map(({ peer }) => peer));
   }
 
+  isOpen(peer: PeerName): boolean {
+    return this.#stateByPeer.get(peer)?.link?.state === 'open';
+  }
+
+  /** Returns whether the link to the peer is open, or is silent and may work again. */
+  isEstablished(peer: PeerName): boolean {
+    return this.isOpen(peer) || this.#stateByPeer.get(peer)?.link?.state === 'silent';
+  }
+
+  /** Tests the open link to a peer, if there is one, and takes it down if it does not respond. */
+  probe(peer: PeerName): void {
+    const link = this.#stateByPeer.get(peer)?.link;
+    if (link?.state === 'open') this.#deps.transports.testPath(link.connId);
+  }
+
   status(): readonly DirectLinkStatus[] {
     return [...this.#stateByPeer].map(([peer, { link, lastFailure, failureCount }]) => {
       return {
@@ -234,6 +257,7 @@ export class HolePunchManager implements PartialGossipChannel {
     const { peer, epoch, localCandidates, remoteCandidates, roundTripMs } = paired;
     if (this.#deps.hasSession(peer)) return;
     const pair = this.#stateOf(peer, nowMs);
+    if (pair.link?.state === 'silent') this.#failAttempt(pair.link, nowMs);
     pair.requestAtMs = null;
     if (pair.link?.state === 'open') {
       this.#renewKey(pair.link, paired, nowMs);
@@ -287,8 +311,8 @@ export class HolePunchManager implements PartialGossipChannel {
   forget(peer: PeerName): void {
     const pair = this.#stateByPeer.get(peer);
     if (pair === undefined) return;
+    const wasOpen = this.isEstablished(peer);
     this.#stateByPeer.delete(peer);
-    const wasOpen = pair.link?.state === 'open';
     this.#closeLink(pair);
     if (wasOpen) this.#deps.onOpenLinksChanged();
   }
@@ -343,7 +367,8 @@ export class HolePunchManager implements PartialGossipChannel {
       this.#send(link, KIND.control, CONTROL_TAG.overlayControl, action.payload);
     else if (action.type === 'cost') this.#deps.onLinkCostChanged(link.peer, action.cost);
     else if (action.type === 'established') this.#markOpen(link, nowMs);
-    else if (action.type === 'held' || action.type === 'exhausted') this.#failAttempt(link, nowMs);
+    else if (action.type === 'held') this.#handlePathLost(link, nowMs);
+    else if (action.type === 'exhausted') this.#failAttempt(link, nowMs);
     return true;
   }
 
@@ -360,12 +385,15 @@ export class HolePunchManager implements PartialGossipChannel {
     for (const [peer, pair] of [...this.#stateByPeer]) {
       const { link } = pair;
       if (nowMs - pair.lastTrafficAtMs >= UNUSED_MS) {
-        this.forget(peer);
-        continue;
+        if (!this.#isIrreplaceable(peer)) {
+          this.forget(peer);
+          continue;
+        }
+        pair.lastTrafficAtMs = nowMs;
       }
       if (link !== null && nowMs >= link.dueAtMs) {
         if (link.state === 'waiting') this.#startPunching(link, nowMs);
-        else if (link.state === 'trying') this.#failAttempt(link, nowMs);
+        else if (link.state !== 'open') this.#failAttempt(link, nowMs);
         else {
           link.dueAtMs = nowMs + RENEW_MS;
           pair.requestAtMs = nowMs;
@@ -432,21 +460,35 @@ export class HolePunchManager implements PartialGossipChannel {
   #markOpen(link: HolePunchedLink, nowMs: number): void {
     const pair = this.#stateByPeer.get(link.peer);
     if (pair === undefined || link.state === 'open') return;
+    const isRefunded = link.isSingleAddress && link.state !== 'silent';
     link.state = 'open';
     link.dueAtMs = nowMs + RENEW_MS;
     pair.failureCount = 0;
     // Refund the rate limit token only if the attempt probed a single address. Otherwise a peer
     // could list a third party's address along with its real one and trigger unlimited probes.
-    if (link.isSingleAddress)
+    if (isRefunded)
       for (const bucket of [pair.attemptLimiter, this.#attemptLimiter]) bucket.refund();
     this.#deps.countEvent('direct-links-opened');
     this.#deps.onOpenLinksChanged();
   }
 
+  #isIrreplaceable(peer: PeerName): boolean {
+    return this.isEstablished(peer) && !this.#deps.canGossipWith(peer);
+  }
+
+  #handlePathLost(link: HolePunchedLink, nowMs: number): void {
+    if (!this.#isIrreplaceable(link.peer)) this.#failAttempt(link, nowMs);
+    else if (link.state === 'open') {
+      link.state = 'silent';
+      link.dueAtMs = nowMs + SILENT_MS;
+      this.#deps.onOpenLinksChanged();
+    }
+  }
+
   #failAttempt(link: HolePunchedLink, nowMs: number): void {
     const pair = this.#stateByPeer.get(link.peer);
     if (pair === undefined) return;
-    const wasOpen = link.state === 'open';
+    const wasOpen = this.isEstablished(link.peer);
     this.#closeLink(pair);
     if (wasOpen) {
       // Retry immediately, because a NAT may have restarted and assigned a different port.

@@ -13,6 +13,7 @@ import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
 import type { SessionTable } from '../peer/session-table.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
+import type { PeerEntry } from '../topology/peer-entry.js';
 import type { TransportSelector } from '../transport-selector.js';
 import { HolePunchManager } from './hole-punch-manager.js';
 import {
@@ -28,11 +29,13 @@ export interface RelayedPeerManagerDeps {
   readonly sessions: SessionTable;
   readonly linkAvoidance: LinkAvoidance;
   readonly forcedTcp: ForcedTcpList;
+  readonly topologyPeers: ReadonlyMap<PeerName, PeerEntry>;
+  readonly canGossipWith: (peer: PeerName) => boolean;
   readonly nowMs: () => number;
   /** Increments the counter for an event. */
   readonly countEvent: (event: string) => void;
-  /** Called when a direct link closes and its peer has already left the topology. */
-  readonly onDirectLinkClosed: (peer: PeerName) => void;
+  /** Called when the direct link to a peer may have stopped or started working, or has closed. */
+  readonly onDirectLinkChanged: (peer: PeerName) => void;
 }
 
 export class RelayedPeerManager {
@@ -47,11 +50,9 @@ export class RelayedPeerManager {
   readonly #deps: RelayedPeerManagerDeps;
   /** The forwarding tables from the topology, before direct links are added. */
   #forwardingTables: ForwardingTables | null = null;
-  /**
-   * Peers that have left the topology but still have a direct link. The size of the set is limited
-   * by the number of direct links.
-   */
-  readonly #departedPeersWithLink = new Set<PeerName>();
+  #nextHops: ReadonlyMap<PeerName, PeerName> = new Map();
+  /** The topology entry of each peer with a direct link, kept if the peer leaves the topology. */
+  readonly #linkedPeers = new Map<PeerName, PeerEntry>();
 
   constructor(options: MeshOptions, deps: RelayedPeerManagerDeps) {
     this.#options = options;
@@ -76,6 +77,9 @@ export class RelayedPeerManager {
     this.#forwardingTables = tables;
     this.#setForwarding();
     this.keyExchange?.handleRoutes(before.unicast, tables.unicast, nowMs);
+    // Either the relay or the peer has failed, and an idle link would take a minute to tell which.
+    for (const peer of this.#linkedPeers.keys())
+      if (before.unicast.has(peer) && !tables.unicast.has(peer)) this.holePuncher?.probe(peer);
   }
 
   /** Updates forwarding after the set of avoided links has changed. */
@@ -109,15 +113,14 @@ export class RelayedPeerManager {
     this.holePuncher?.handleAddressObserved(nowMs);
   }
 
-  /**
-   * Checks whether a peer that has left the topology still has a hole-punched link. That can happen
-   * when only the relay between the two hosts has failed. If so, this method returns true, and
-   * `onDirectLinkClosed` is called later when the link closes.
-   */
-  retainIfDirectlyLinked(peer: PeerName): boolean {
-    const isLinked = this.holePuncher?.peersWithOpenLink.has(peer) === true;
-    if (isLinked) this.#departedPeersWithLink.add(peer);
-    return isLinked;
+  /** The topology's routes for frames, and a direct route to each linked peer that has none. */
+  get nextHops(): ReadonlyMap<PeerName, PeerName> {
+    return this.#nextHops;
+  }
+
+  /** Returns the last topology entry of a peer if the direct link to it is open. */
+  findLinkedPeer(peer: PeerName): PeerEntry | undefined {
+    return this.holePuncher?.isOpen(peer) ? this.#linkedPeers.get(peer) : undefined;
   }
 
   #createKeyExchange(): PairKeyExchange | null {
@@ -147,18 +150,19 @@ export class RelayedPeerManager {
 
   #createHolePuncher(): HolePunchManager {
     const { name, isOverlayAddress = () => false } = this.#options;
-    const { transports, sessions, countEvent, linkAvoidance, nowMs } = this.#deps;
+    const { transports, sessions, countEvent, linkAvoidance, canGossipWith, nowMs } = this.#deps;
     return new HolePunchManager(name, {
       transports,
       requestPairKey: (peer, nowMs) => this.keyExchange?.requestKey(peer, nowMs),
       localCandidates: () => this.#localCandidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
+      canGossipWith,
       isOverlayAddress,
       onLinkCostChanged: (peer, cost) => linkAvoidance.setDirectCost(peer, cost, nowMs()),
       onOpenLinksChanged: () => {
         linkAvoidance.reviewLinks(nowMs());
         this.#setForwarding();
-        this.#endLingering();
+        this.#updateLinkedPeers();
       },
       countEvent,
     });
@@ -197,11 +201,16 @@ export class RelayedPeerManager {
       [...unicast.keys()].filter((peer) => seals(peer) && isRelayed(peer) && !direct.has(peer)),
     );
     const { name } = this.#options;
-    const own = [...(broadcast.get(name) ?? []), ...lost];
-    const tables = { ...this.#forwardingTables, peers, direct, sealed, sealingPolicy, avoided };
-    this.#deps.transports.setForwarding(
-      lost.length === 0 ? tables : { ...tables, broadcast: new Map([...broadcast, [name, own]]) },
-    );
+    // No broadcast tree leads to a peer without a route, so its link must carry ARP requests too.
+    const unrouted = punched.filter((peer) => !unicast.has(peer));
+    const own = [...(broadcast.get(name) ?? []), ...lost, ...unrouted];
+    const added = unrouted.map((peer) => [peer, peer] as const);
+    this.#nextHops = added.length === 0 ? unicast : new Map([...unicast, ...added]);
+    this.#deps.transports.setForwarding({
+      ...this.#forwardingTables,
+      ...{ peers, direct, sealed, sealingPolicy, avoided, unicast: this.#nextHops },
+      ...(lost.length + added.length > 0 && { broadcast: new Map([...broadcast, [name, own]]) }),
+    });
   }
 
   /**
@@ -231,12 +240,14 @@ export class RelayedPeerManager {
       .map(({ introduction }) => introduction.name);
   }
 
-  #endLingering(): void {
-    const open = this.holePuncher?.peersWithOpenLink ?? new Set();
-    for (const peer of this.#departedPeersWithLink) {
-      if (open.has(peer)) continue;
-      this.#departedPeersWithLink.delete(peer);
-      this.#deps.onDirectLinkClosed(peer);
+  #updateLinkedPeers(): void {
+    for (const peer of this.holePuncher?.peersWithOpenLink ?? []) {
+      const entry = this.#deps.topologyPeers.get(peer);
+      if (entry !== undefined) this.#linkedPeers.set(peer, entry);
+    }
+    for (const peer of this.#linkedPeers.keys()) {
+      if (!this.holePuncher?.isEstablished(peer)) this.#linkedPeers.delete(peer);
+      this.#deps.onDirectLinkChanged(peer);
     }
   }
 }

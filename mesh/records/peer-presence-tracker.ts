@@ -18,7 +18,7 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
 /**
  * The presence of a peer:
  *
- *   here      The peer is in the topology.
+ *   here      The peer is reachable.
  *   stopped   Its router shut down cleanly and will probably start again.
  *   left      It ran `weave reset`, or another host ran `weave forget` for it. Its former
  *             neighbours stop dialling it.
@@ -61,7 +61,7 @@ interface PeerDismissal {
 export interface PeerPresenceTrackerDeps {
   readonly localPeer: PeerName;
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
-  /** Returns the host's UID in the topology, or 0 if the host is absent. */
+  /** Returns the host's UID, or 0 if the host is unreachable. */
   readonly uidOf: (host: PeerName) => bigint;
   /** Returns whether an admin has removed the host with `weave remove`. */
   readonly isRevoked: (host: PeerName) => boolean;

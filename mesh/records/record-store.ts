@@ -4,7 +4,7 @@
  *
  *   publish ──> signed record ──> broadcast; 1 s later, neighbours compare digests to repair losses
  *   received record ──> newer? key known? signature valid? ──> notify subscriber and relay
- *                         └─ origin not in the topology, or key unknown: queued for up to 30 s
+ *                         └─ origin unreachable, or key unknown: queued for up to 30 s
  *
  * After a restart, peers send back our old records, and we republish them with a higher version.
  */
@@ -42,12 +42,12 @@ import {
 } from './signed-record.js';
 
 /**
- * How long a host's records are kept after the host leaves the topology. The delay prevents a brief
+ * How long a host's records are kept after it becomes unreachable. The delay prevents a brief
  * outage from deleting them.
  */
 const GRACE_MS = 5_000;
 /**
- * A received record is queued if the host that published it is not in the topology, or if that
+ * A received record is queued if the host that published it is unreachable, or if that
  * host's key is unknown. The record is dropped after waiting this long.
  */
 const WAITING_MS = 30_000;
@@ -119,7 +119,7 @@ export interface RecordStoreDeps {
   readonly verifySignature?: SignatureVerifier | undefined;
   /** The members' roles. Null or absent if the network has no password. */
   readonly roles?: { hasAdminCertificate(host: PeerName): boolean } | null;
-  /** Whether the host is in the topology. */
+  /** Whether the host is reachable. */
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
@@ -404,7 +404,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   /**
    * Returns true if the record should be kept. Most records are only kept while the host that
-   * published them is in the topology. Persistent record types are also kept while that host is
+   * published them is reachable. Persistent record types are also kept while that host is
    * absent.
    */
   #isRetainable({ origin, recordType, version }: SignedRecord): boolean {
@@ -523,7 +523,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   /**
    * Drops the records that are no longer valid. If a host's key has changed, all its records are
-   * dropped immediately. If it has left the topology, only its persistent records are kept.
+   * dropped immediately. If it is unreachable, only its persistent records are kept.
    */
   #dropInvalidRecords(nowMs: number): void {
     const { localPeer, isPresent } = this.#deps;

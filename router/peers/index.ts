@@ -90,6 +90,7 @@ export function createPeerManagementFeature(
       isNameWithheld: (label, peer) => hostNaming?.isNameWithheld(label, peer) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
+      canGossipWith: (peer) => mesh.canGossipWith(peer),
       isSynced: () => connectionService.isInitialSyncDone(),
     },
   );

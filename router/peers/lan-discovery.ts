@@ -28,7 +28,7 @@ export interface LanDiscoveryOptions {
 export interface LanDiscoveryDeps {
   readonly env: Env;
   readonly mesh: {
-    canReach(peer: PeerName): boolean;
+    canGossipWith(peer: PeerName): boolean;
     connect(items: readonly ResolvedTarget[], replace: boolean): void;
     forget(texts: readonly string[]): void;
   };
@@ -47,7 +47,7 @@ export class LanDiscovery {
     const { clock, random, log } = deps.env;
     this.#discovery = new MulticastDiscovery(
       { name: localPeer, port, hmacKey: deriveLanAnnouncementKey(psk) },
-      { random, isKnown: (peer) => mesh.canReach(peer) },
+      { random, isKnown: (peer) => mesh.canGossipWith(peer) },
       clock.nowMs(),
     );
     this.#sockets = new LanDiscoverySockets({

@@ -47,7 +47,10 @@ interface RunningCheck {
 }
 
 export interface PeerLivenessCheckerDeps {
-  readonly mesh: Pick<Mesh, 'registerChannel' | 'routes' | 'topology' | 'records' | 'probeLink'>;
+  readonly mesh: Pick<
+    Mesh,
+    'registerChannel' | 'nextHops' | 'topology' | 'records' | 'probeLink' | 'findPeer'
+  >;
   readonly sleeve: Pick<SleeveTransport, 'ping'>;
   readonly clock: Clock;
 }
@@ -62,7 +65,7 @@ export class PeerLivenessChecker {
   readonly #watchedUntilMs = new Map<PeerName, number>();
   #nextWatchCheckAtMs = 0;
   /** Resolves once every host has replied or lost its route, or after a few seconds. */
-  readonly check = singleFlight(() => this.#check([...this.#deps.mesh.routes.unicast.keys()]));
+  readonly check = singleFlight(() => this.#check([...this.#deps.mesh.nextHops.keys()]));
 
   /** Registers the gossip channel, so the mesh must not have started yet. */
   constructor(deps: PeerLivenessCheckerDeps) {
@@ -99,9 +102,9 @@ export class PeerLivenessChecker {
       if (nowMs >= untilMs) this.#watchedUntilMs.delete(peer);
     }
     if (this.#watchedUntilMs.size === 0 || nowMs < this.#nextWatchCheckAtMs) return;
-    const { unicast } = mesh.routes;
-    this.#nextWatchCheckAtMs = nowMs + unicast.size * WATCH_INTERVAL_PER_HOST_MS;
-    await this.#check([...this.#watchedUntilMs.keys()].filter((peer) => unicast.has(peer)));
+    const { nextHops } = mesh;
+    this.#nextWatchCheckAtMs = nowMs + nextHops.size * WATCH_INTERVAL_PER_HOST_MS;
+    await this.#check([...this.#watchedUntilMs.keys()].filter((peer) => nextHops.has(peer)));
   }
 
   async #check(peers: readonly PeerName[]): Promise<LivenessReply> {
@@ -109,7 +112,7 @@ export class PeerLivenessChecker {
     // Weave Net 2 does not answer echo requests, so it can be probed only as a neighbour.
     const canProbe = (peer: PeerName): boolean =>
       peer !== mesh.topology.self.name &&
-      (mesh.routes.unicast.get(peer) === peer || mesh.records.publishesRecords(peer));
+      (mesh.nextHops.get(peer) === peer || mesh.records.publishesRecords(peer));
     const silentPeers = new Set(peers.filter(canProbe));
     let onAllReplied = (): void => {};
     const allReplied = new Promise<void>((resolve) => {
@@ -118,7 +121,7 @@ export class PeerLivenessChecker {
     const check = { silentPeers, onAllReplied };
     this.#runningChecks.add(check);
     const listPending = (): PeerName[] =>
-      [...silentPeers].filter((peer) => mesh.routes.unicast.has(peer));
+      [...silentPeers].filter((peer) => mesh.nextHops.has(peer));
     for (let round = 0; round < MAX_ROUNDS && listPending().length > 0; round++) {
       const pending = listPending();
       for (const peer of pending) this.#probe(peer, check);
@@ -132,14 +135,14 @@ export class PeerLivenessChecker {
     this.#runningChecks.delete(check);
     const silent = listPending()
       .filter(canProbe)
-      .map((peer) => mesh.topology.peers.get(peer)?.nickname || formatPeerName(peer));
+      .map((peer) => mesh.findPeer(peer)?.nickname || formatPeerName(peer));
     if (silentPeers.size > 0) await delay(FALLBACK_MS);
     return { silent };
   }
 
   #probe(peer: PeerName, check: RunningCheck): void {
     const { mesh, sleeve } = this.#deps;
-    if (mesh.routes.unicast.get(peer) !== peer) {
+    if (mesh.nextHops.get(peer) !== peer) {
       this.#sender.unicast(peer, Uint8Array.of(ECHO_REQUEST));
       return;
     }

@@ -124,7 +124,8 @@ export class AddressService implements IpamOperations {
       peers: () => mesh.topology.peers.values(),
       displayName: (peer, announced) => mesh.displayName(peer, announced),
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
-      isReachable: (peer) => mesh.canReach(peer),
+      // A peer that only a direct link reaches can neither confirm nor donate a range.
+      isReachable: (peer) => mesh.canGossipWith(peer),
       targetCount: deps.dialTargetCount,
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),

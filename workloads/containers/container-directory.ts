@@ -32,9 +32,7 @@ export interface ListedContainer extends ContainerSummary {
 export interface ContainerDirectoryDeps {
   readonly localPeer: PeerName;
   readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
-  readonly mesh: Pick<Mesh, 'peerState' | 'msSinceStateChange'> & {
-    readonly routes: Pick<Mesh['routes'], 'unicast'>;
-  };
+  readonly mesh: Pick<Mesh, 'peerState' | 'msSinceStateChange' | 'nextHops'>;
   /** Has a host probed for a while, so that it loses its route within seconds if it dies. */
   readonly watchHost: (host: PeerName) => void;
 }
@@ -110,7 +108,7 @@ export class ContainerDirectory {
   }
 
   #hasRoute(host: PeerName): boolean {
-    return host === this.#deps.localPeer || this.#deps.mesh.routes.unicast.has(host);
+    return host === this.#deps.localPeer || this.#deps.mesh.nextHops.has(host);
   }
 
   #publishChangedRecords(): void {

@@ -114,7 +114,7 @@ export class NameService implements DnsNameOperations {
         guard: members && new HostNameGuard(config.domain, () => members.hostNames),
         // A refused member must not pass for a Weave Net 2 host, whose names are unsigned.
         isKnownPeer: (name) =>
-          mesh.topology.peers.has(name) &&
+          mesh.findPeer(name) !== undefined &&
           members?.store.holderOf(name) === members?.store.acceptedKeyOf(name),
         warn: (kind, text, fields) => limited.warn(kind, text, fields, clock.nowMs()),
       },

@@ -55,8 +55,7 @@ export function startLanGateway(
   service.start();
   const events = new OfferEventTracker({
     listOffers: () => (isSynced() ? directory.listOffers() : null),
-    nicknameOf: (name) =>
-      (mesh.canReach(name) ? mesh.topology.peers.get(name)?.nickname : null) ?? null,
+    nicknameOf: (name) => (mesh.canReach(name) ? mesh.findPeer(name)?.nickname : null) ?? null,
     hasLeft: (name) => mesh.hasLeftPermanently(name),
     wallMs: () => env.clock.wallMs(),
   });

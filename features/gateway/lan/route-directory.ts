@@ -141,11 +141,11 @@ export class RouteDirectory {
 
   /** Returns a message for each host that cannot fully use the route to a network. */
   #describeExceptions(network: string): string[] {
-    const { records: recordStore, topology } = this.#deps.mesh;
+    const { mesh } = this.#deps;
     const accept = `run 'weave route accept ${network}' on that host`;
-    return [...topology.peers].flatMap(([name, { nickname }]) => {
+    return mesh.listPeers().flatMap(({ name, nickname }) => {
       const record = this.#records.get(name) ?? EMPTY_RECORD;
-      if (!recordStore.publishesRecords(name))
+      if (!mesh.records.publishesRecords(name))
         return `${nickname} runs Weave Net 2, which does not support this route`;
       if (record.locallyRouted.includes(network))
         return `${nickname} uses its own route to ${network} instead`;

@@ -38,7 +38,7 @@ export interface NetworkPolicyFeatureDeps {
   readonly host: PolicyHostServices['network'];
   readonly hostDeps: HostDeps;
   readonly findEndpoint: EndpointResolver;
-  readonly mesh: Pick<Mesh, 'records' | 'topology'>;
+  readonly mesh: Pick<Mesh, 'records' | 'topology' | 'findPeer'>;
   /** Null if IPAM is disabled. */
   readonly ranges: AllocationRanges | null;
 }
@@ -99,7 +99,7 @@ export async function createNetworkPolicyFeature(
   const podAddressMesh: PodAddressMesh = {
     localPeer: mesh.topology.self.name,
     records: mesh.records,
-    findPeer: (name) => mesh.topology.peers.get(name),
+    findPeer: (name) => mesh.findPeer(name),
     ranges,
   };
   const service = new PolicyService(

@@ -34,7 +34,7 @@ export interface AllocationRanges {
 export interface PodAddressMesh {
   readonly localPeer: PeerName;
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
-  /** Returns a peer's entry in the topology, or undefined if the peer is absent. */
+  /** Returns a peer's entry, or undefined if the peer is unreachable. */
   findPeer(name: PeerName): { readonly uid: bigint; readonly nickname: string } | undefined;
   /** Null if IPAM is disabled. */
   readonly ranges: AllocationRanges | null;

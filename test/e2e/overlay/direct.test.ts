@@ -16,9 +16,10 @@ import {
 } from '../../support/lab/homes.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
+import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { generousTimeoutMs, waitFor } from '../../support/wait.js';
+import { generousTimeoutMs, holdFor, waitFor } from '../../support/wait.js';
 
 interface Fixture {
   readonly open: readonly [Host, Host];
@@ -112,6 +113,52 @@ e2e(
       stream.longestPauseMs() < generousTimeoutMs(2_000),
       `silent for ${stream.longestPauseMs()} ms`,
     );
+  },
+);
+
+e2e(
+  'NATed hosts with a direct link keep their names and rules while the only public host is off',
+  [],
+  async (lab) => {
+    const { open, homes } = hostsBehindNat(lab, ['strict', 'strict']);
+    const [server] = open;
+    lab.hasDns = true;
+    const [a, b] = homes.map(({ host }) => host) as [Host, Host];
+    const options = { password: PASSWORD, args: NAMED_ARGS };
+    await server.startRouter(options);
+    for (const host of [a, b]) {
+      await host.startRouter({ ...options, peers: [server.address] });
+      await host.waitEstablished(server);
+    }
+    const [web, other] = [await Member.attach(a, ['web']), await Member.attach(a, ['other'])];
+    const db = await Member.attach(b, ['db'], [5432]);
+    await changeRule(server, 'web db:5432');
+    const isEnforced = async (): Promise<boolean> =>
+      (await web.reaches(db.ipv4, 5432)) && !(await other.reaches(db.ipv4, 5432));
+    const resolves = async (name: string): Promise<boolean> =>
+      (await a.weaveOk('status', 'dns')).split('\n').some((line) => line.startsWith(`${name} `));
+    const isWarning = async (host: Host): Promise<boolean> =>
+      (await host.weave('status')).stdout.includes('only a direct path through NAT is left');
+    await waitFor('the rule', 20_000, isEnforced);
+    await waitFor('direct link', 30_000, async () => (await lineAbout(a, b)).includes('direct'));
+
+    lab.ip(server.netns, ['link set eth0 down']);
+    await server.stopRouter('SIGKILL');
+    for (const host of [a, b]) await waitFor('the warning', 70_000, () => isWarning(host));
+    // Outlast the five seconds for which an unreachable host's names are kept.
+    await holdFor(7_000);
+    for (const { netns } of [web, db]) lab.ip(netns, ['neigh flush all']);
+    assert.ok(await resolves('db'));
+    await waitFor('the rule without the public host', 3_000, isEnforced);
+    assert.match(await lineAbout(a, b), /direct through NAT/);
+    assert.match((await a.weave('rmpeer', b.name)).stderr, /reachable over a direct link/);
+    await b.weaveOk('dns-add', '10.36.0.250', '-h', 'later.weave.local');
+
+    lab.ip(server.netns, ['link set eth0 up']);
+    await server.startRouter(options);
+    await waitFor('the new name', 40_000, () => resolves('later'));
+    await waitFor('the end of the warning', 10_000, async () => !(await isWarning(a)));
+    assert.ok(await isEnforced());
   },
 );
 

@@ -23,7 +23,7 @@ export function addNames(node: SimNode): DnsNameRegistry {
   const { mesh, clock } = node;
   const names = new DnsNameRegistry(
     { localPeer: node.name, domain: 'weave.local.' },
-    { clock, isKnownPeer: (peer) => mesh.topology.peers.has(peer), warn: () => {} },
+    { clock, isKnownPeer: (peer) => mesh.findPeer(peer) !== undefined, warn: () => {} },
   );
   registerDnsReplication(mesh, { names, clock });
   mesh.onPeerGone((gone) => names.handlePeerGone(gone, clock.nowMs()));
@@ -124,7 +124,7 @@ function meshViewOf({ mesh, members, clock }: SimNode): IpamMeshView {
   return {
     peers: () => mesh.topology.peers.values(),
     uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
-    isReachable: (peer) => mesh.canReach(peer),
+    isReachable: (peer) => mesh.canGossipWith(peer),
     targetCount: () => mesh.targetCount(),
     isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
     isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),

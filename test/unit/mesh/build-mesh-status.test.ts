@@ -19,6 +19,7 @@ function statesAfter(code: string, direct: boolean): string[] {
     topology: { table: { self: {}, peers: new Map() }, routes: { routes: {} } },
     sessions: { table: { admitted: () => [] }, refusals: () => [], warnings: () => [] },
     dialer: { targets: () => [target], configuredTargets: () => [] },
+    peers: [],
     gossip: {},
     transports: {},
     directLinks: [],

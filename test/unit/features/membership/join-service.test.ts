@@ -68,6 +68,7 @@ function serve(t: TestContext, name = ISSUER) {
           saved.state = known.state();
         },
         isReachable: (name) => reachable.has(name),
+        canGossipWith: (name) => reachable.has(name),
         isSynced: () => time.isSynced,
       },
     );

@@ -184,6 +184,7 @@ export class MemberRig {
               .map((peer) => connection({ peer })),
           }),
         canReach: (name) => this.online.has(name),
+        canGossipWith: (name) => this.online.has(name),
         isExpectedAbsent: (name) => this.stopping.has(name),
         hasLeftPermanently: (name) => this.departed.has(name),
       },

@@ -98,6 +98,30 @@ function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
   return other as HostHealth;
 }
 
+test('a host with only a direct link is a warning, and one without says that it needs a public host', () => {
+  const report = reportOf([
+    { nickname: 'linked' },
+    { nickname: 'public', absent: 60, state: 'failed', code: 'tcp-etimedout' },
+    { nickname: 'unlinked', absent: 60 },
+  ]);
+  const linked = report.Router.Peers?.[0] ?? assert.fail();
+  const UnicastRoutes = [{ Dest: linked.Name, Via: linked.Name }];
+  const Peers = [{ ...linked, Connections: [] }];
+  const hosts = assessHostHealth({ ...report, Router: { ...report.Router, Peers, UnicastRoutes } });
+  assert.deepEqual(
+    hosts.map(({ state, problem }) => [
+      state,
+      problem?.code,
+      /public host/.test(`${problem?.message}`),
+    ]),
+    [
+      ['connected', 'direct-link-only', true],
+      ['unreachable', 'host-unreachable', false],
+      ['unreachable', 'host-unreachable', true],
+    ],
+  );
+});
+
 test('the host health report derives a state, a severity and a reason from each connection state', () => {
   const cases: readonly [Omit<Neighbour, 'nickname'>, state: string, level: string, RegExp][] = [
     [established, 'connected', 'ok', /^$/],

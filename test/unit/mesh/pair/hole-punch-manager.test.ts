@@ -50,10 +50,12 @@ class Host {
         handleControl: (_, data) => this.log.push(`control ${data.join()}`),
         renewKey: (_, epoch, key) => this.log.push(`key ${epoch} ${key[0]}`),
         useNewKey: () => this.log.push('use'),
+        testPath: () => {},
       },
       requestPairKey: () => this.log.push('want'),
       localCandidates: () => this.candidates,
       hasSession: () => false,
+      canGossipWith: () => true,
       isOverlayAddress: (ip) => ip.startsWith('10.32.'),
       onLinkCostChanged: () => {},
       onOpenLinksChanged: () => {

@@ -68,11 +68,10 @@ export class Replica {
           return peers();
         },
       },
-      routes: {
-        get unicast() {
-          return unicast();
-        },
+      get nextHops() {
+        return unicast();
       },
+      listPeers: () => [...peers()].map(([name, entry]) => ({ name, ...entry })),
       canReach: this.isPresent,
       peerState: (host: PeerName) => (this.isPresent(host) ? 'here' : 'missing'),
       msSinceStateChange: () => STEP_MS,

@@ -83,6 +83,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
       isNameWithheld: () => false,
       saveMembers: () => {},
       isReachable: () => false,
+      canGossipWith: () => false,
       isSynced: () => true,
     },
   ).issueToken({

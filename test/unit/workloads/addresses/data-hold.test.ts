@@ -19,7 +19,7 @@ test('workload traffic stays blocked until conflicting addresses have been repla
     dataHoldReason: () => null,
     onPending: () => {},
     topology: { peers: new Map() },
-    canReach: () => false,
+    canGossipWith: () => false,
     mayHaveNameConflict: () => false,
     isAbsenceExpected: () => false,
   } as unknown as Mesh;

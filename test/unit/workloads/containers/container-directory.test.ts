@@ -55,7 +55,7 @@ function createHost(localPeer: PeerName, wallMs = 1) {
     localPeer,
     records,
     mesh: {
-      routes: { unicast },
+      nextHops: unicast,
       peerState: () => view.state,
       msSinceStateChange: () => view.sinceRestartMs,
     },
