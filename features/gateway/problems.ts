@@ -6,6 +6,12 @@ export const EXIT_NODE_BLOCKED = defineFault('exit-node-blocked', {
   advice: "repair the exit node, or choose one that you trust with 'weave route use HOST'",
 });
 
+export const PUBLISHED_PORTS_FILTERED = defineWarning('published-ports-filtered', {
+  meaning:
+    'Strict reverse path filtering closes published ports to the Internet while an exit node is in use.',
+  advice: 'set the sysctl src_valid_mark to 1 on the uplink, which keeps the filter strict',
+});
+
 export const ROUTE_BLOCKED = defineFault('route-blocked', {
   meaning: 'A network is blocked, because none of its gateways is available.',
   advice: "check that a gateway that 'weave route' lists is running, and run 'weave doctor' there",

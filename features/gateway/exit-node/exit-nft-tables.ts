@@ -123,17 +123,27 @@ function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
  * Returns a chain that marks inbound TCP connections and replies from published container ports, so
  * that replies can leave through the host's own uplink instead of the exit node. The chain also
  * marks IPv6 packets addressed to this host, because firewalld's reverse path filter would drop
- * them if there were no route to their source.
+ * them if there were no route to their source. The kernel's strict filter would likewise drop IPv4
+ * packets for published ports (see strict-uplinks.ts). These are marked only if their destination
+ * bypasses the exit node anyway, so that the mark does not change their route.
  */
-function inboundChain(family: Family, { bridge }: ExitPlan): NftChains {
+function inboundChain(family: Family, { bridge, internalNetworks }: ExitPlan): NftChains {
   const mark = `meta mark set meta mark | ${INBOUND_MARK}`;
+  const markPublished = `ct status dnat iifname != "${bridge.name}" ${mark}`;
   return {
     inbound: {
       hook: 'type filter hook prerouting priority -90; policy accept;',
       rules: [
         `tcp flags & (syn | ack) == syn ct state new ct mark set ct mark | ${INBOUND_MARK}`,
         `ct direction reply ct status dnat ${mark}`,
-        ...(family === 6 ? [`iifname != "${bridge.name}" fib daddr type local ${mark}`] : []),
+        ...(family === 6
+          ? [`iifname != "${bridge.name}" fib daddr type local ${mark}`]
+          : perNetwork(
+              4,
+              'daddr',
+              [...internalNetworks, ...EXIT_NODE_BYPASS_NETWORKS],
+              markPublished,
+            )),
       ],
     },
   };

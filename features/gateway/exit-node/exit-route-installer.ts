@@ -9,6 +9,7 @@ import type {
 } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
+import { isDefaultRoute } from '../../../host/linux/link-state.js';
 import { removePolicyRouting } from '../../../host/linux/policy-routing.js';
 import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
 import type { HostRouteManager } from '../../../host/routes/host-route-manager.js';
@@ -34,6 +35,8 @@ export interface ExitHost {
 }
 
 export class ExitNodeRouteInstaller {
+  /** The interfaces that have a default route. Empty unless an exit node has been chosen. */
+  uplinks: readonly string[] = [];
   readonly #config: ExitNodeRouteInstallerConfig;
   readonly #host: ExitHost;
   readonly #deps: HostDeps;
@@ -68,7 +71,7 @@ export class ExitNodeRouteInstaller {
    * @param exitAddresses The IPv4 addresses that the exit node has published as its own.
    */
   async install(via: Ip | null, exitAddresses: readonly Ip[]): Promise<void> {
-    const { netns, sysctl } = this.#deps;
+    const { ip, netns, sysctl } = this.#deps;
     const { routes } = this.#host;
     const { peerEndpoints } = routes;
     this.#routeChangeMonitor ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
@@ -99,6 +102,8 @@ export class ExitNodeRouteInstaller {
     } finally {
       await this.#tables.settle();
     }
+    const defaultRoutes = ip.routes(netns.host).filter(isDefaultRoute);
+    this.uplinks = [...new Set(defaultRoutes.flatMap(({ device }) => device || []))];
     this.#installedPlanKey = inputs;
   }
 
@@ -106,6 +111,7 @@ export class ExitNodeRouteInstaller {
   async remove(): Promise<void> {
     this.#installedPlanKey = '';
     this.#listeningPorts = null;
+    this.uplinks = [];
     removePolicyRouting(this.#deps.netns.host, ['exit']);
     this.#host.routes.check();
     const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || this.#deps.hasIpv6);

@@ -34,6 +34,7 @@ import {
 import { readExitNextHop } from './exit-routes.js';
 import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
+import { findStrictUplinks } from './strict-uplinks.js';
 import { lookUpOverUplink } from './uplink-dns-lookup.js';
 
 export interface ExitNodeConfig extends ExitNodeRouteInstallerConfig {
@@ -104,6 +105,7 @@ export class ExitNodeService {
       if (this.#decision !== null && !this.#isStopped) host.routes.check();
     };
     env.health.watch(() => this.#findProblem());
+    env.health.watch(() => findStrictUplinks(this.#installer.uplinks, hostDeps));
     this.#stopChecks = env.scheduler.every(500, 'exit node check', () => this.check());
   }
 

@@ -17,6 +17,7 @@ import { waitFor } from '../../support/wait.js';
 const SERVER = '203.0.113.80';
 const SSH = 22;
 const HTTPS = 443;
+const PUBLISHED = 8080;
 /** Server ports above the first ephemeral port. */
 const HIGH_PORT = 62_022;
 const LATER_HIGH_PORT = 62_023;
@@ -146,6 +147,47 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
       );
     }
     for (const from of [client, web]) await expectConnection(from, SERVER);
+  },
+
+  'status reports that strict filtering closes published ports, and its fix opens them': async (
+    { h1, server, client, web },
+    lab,
+  ) => {
+    const warning = /published ports.*?'(sysctl [^|]*)/s;
+    assert.doesNotMatch((await h1.weave('status')).stdout, warning);
+    const netns = lab.addNetns('container');
+    lab.addVethPair({ netns: h1.netns, device: 'ctr' }, { netns, device: 'eth0' }, 1500);
+    lab.ip(h1.netns, [
+      'link add docker0 up type bridge',
+      'link set ctr master docker0',
+      'addr add 172.17.0.1/24 dev docker0',
+    ]);
+    lab.ip(netns, ['addr add 172.17.0.2/24 dev eth0', 'route add default via 172.17.0.1']);
+    const container = new NamespaceSockets(lab, netns, [HTTPS], 'eth0');
+    lab.nft(
+      h1.netns,
+      `insert rule ip filter FORWARD ct status dnat accept
+      table ip published {
+        chain ports {
+          type nat hook prerouting priority -100;
+          iif eth0 tcp dport ${PUBLISHED} dnat to 172.17.0.2:${HTTPS}
+        }
+      }`,
+    );
+    const fix = await waitFor('the warning', WAIT_MS, async () => {
+      return warning.exec((await h1.weave('status')).stdout)?.[1];
+    });
+    assert.equal(await server.reaches(h1.address, PUBLISHED), false);
+    await lab.exec(h1.netns, ['sh', '-c', fix]);
+    await expectConnection(server, h1.address, PUBLISHED);
+    assert.equal(container.callers[0], SERVER);
+    await waitFor('the warning to clear', WAIT_MS, async () => {
+      return !warning.test((await h1.weave('status')).stdout);
+    });
+    server.callers.length = 0;
+    for (const from of [client, web]) await expectConnection(from, SERVER);
+    assert.ok(!server.callers.includes(h1.address));
+    lab.ip(h1.netns, ['link del docker0']);
   },
 
   '"weave reset" unblocks a host whose router was killed': async ({ h1, client }, lab) => {
