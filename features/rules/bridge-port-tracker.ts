@@ -28,6 +28,8 @@ export interface BridgePortIdentitySources {
   readonly workloadIds: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
   readonly hasLostNames: (id: string, port: string) => boolean;
+  /** The interface indexes of the ports of VMs whose names were lost. */
+  readonly lostVmPorts: readonly number[];
   readonly vms: readonly WorkloadAttachmentInfo[];
   readonly portOf: (mac: string) => number | null;
   readonly isLocal: (origin: number) => boolean;
@@ -112,7 +114,8 @@ export class BridgePortTracker {
       const addresses = portVms.flatMap((vm) => vm.addresses);
       const labels = portVms.flatMap((vm) => vm.labels);
       const isShared = portVms.length > 1;
-      return { index, kind: 'foreign', addresses, labels, isVm: true, isShared };
+      const hasLostNames = sources.lostVmPorts.includes(index);
+      return { index, kind: 'foreign', addresses, labels, isVm: true, isShared, hasLostNames };
     });
     return { ports: [...workloads, ...others], vms };
   }

@@ -7,6 +7,7 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import { createAllowRuleRoutes } from './http-routes.js';
 import type { KnownTargetsDeps } from './known-targets.js';
+import { describeLostVmName } from './lost-vm-names.js';
 import { registerRuleMetrics } from './metrics.js';
 import { RuleCommands } from './rule-commands.js';
 import { RuleDiagnostics } from './rule-diagnostics.js';
@@ -106,6 +107,7 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
     });
   }
   env.health.watch(() => enforcement.names.problems);
+  env.health.watch(() => enforcement.enforcer && enforcement.lostVmPorts.map(describeLostVmName));
   authority.members.subscribe(() => enforcement.rebuild());
   source.check();
   enforcement.rebuild();

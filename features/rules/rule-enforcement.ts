@@ -4,10 +4,12 @@
  */
 
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
+import type { LinkState } from '../../host/linux/link-state.js';
 import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { truncateText } from '../../lib/core/truncate-and-escape.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
+import { recordLostVmNames, updateLostVmNames } from './lost-vm-names.js';
 import { DenialCounter } from './metrics.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
 import {
@@ -52,6 +54,8 @@ export class RuleEnforcement {
   readonly options: RuleEnforcementOptions;
   readonly names: RuleNameTracker;
   readonly denials = new DenialCounter();
+  /** The ports of the VMs whose names were lost, as of the last `check`. */
+  lostVmPorts: readonly LinkState[] = [];
   readonly #deps: RuleEnforcementDeps;
   #rules: readonly AllowRule[] = [];
   /** Until `connect` is called, no names are known. */
@@ -104,6 +108,8 @@ export class RuleEnforcement {
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
     this.#rules = parseAndSortRules(listSavedRules(store.state));
+    // Tables without saved rules show that `state.json` was lost.
+    if (!isFresh && this.#rules.length === 0) recordLostVmNames(this.options.bridge, this.#deps);
     await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
@@ -140,6 +146,7 @@ export class RuleEnforcement {
     if (this.#enforcer === null) await this.#syncEnforcer();
     if (this.#network.hasRemoteNames()) this.#enforcer?.enforce();
     this.#enforcer?.check();
+    this.lostVmPorts = updateLostVmNames(this.#network.identities?.vms ?? null, this.#deps);
   }
 
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */

@@ -24,6 +24,7 @@ import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import type { ContainerDirectory } from '../../workloads/containers/container-directory.js';
 import type { NameService } from '../../workloads/names/name-service.js';
 import { listBridgePortNames } from '../../workloads/registry/bridge-port-names.js';
@@ -43,6 +44,7 @@ import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
 import type { RuleNameTracker } from './rule-name-tracker.js';
+import type { AllowRulesState } from './state.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -67,7 +69,8 @@ export interface EnforcerDeps {
   readonly env: Env;
 }
 
-interface RoutedNetworkSource {
+interface EnforcerSources {
+  readonly store: StoredState<AllowRulesState>;
   readonly listRoutedNetworks: () => readonly RoutedNetwork[];
 }
 
@@ -78,7 +81,7 @@ export interface LocalIdentitySources {
   readonly workloads: WorkloadRegistryRunner['registry'];
   readonly containers: Pick<ContainerDirectory, 'list'>;
   readonly containerEvents: Pick<WorkloadRegistryRunner, 'subscribe'>;
-  readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
+  readonly vms: Pick<VmService, 'list' | 'portOf' | 'hasLeasesOn'> | null;
   readonly nickname: () => string;
   /** Returns whether the names of the workload on a bridge port were lost or refused. */
   readonly hasLostNames: (id: string, port: string) => boolean;
@@ -87,7 +90,7 @@ export interface LocalIdentitySources {
 export class AllowRuleEnforcer {
   readonly blockedFlows: BlockedFlowHistory;
   readonly #options: EnforcerOptions;
-  readonly #deps: EnforcerDeps & RoutedNetworkSource;
+  readonly #deps: EnforcerDeps & EnforcerSources;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #portTracker: BridgePortTracker;
@@ -109,7 +112,7 @@ export class AllowRuleEnforcer {
 
   constructor(
     options: EnforcerOptions,
-    deps: EnforcerDeps & RoutedNetworkSource,
+    deps: EnforcerDeps & EnforcerSources,
     rules: readonly AllowRule[],
     ruleNames: RuleNameTracker,
     denials: DenialCounter,
@@ -329,6 +332,7 @@ export class AllowRuleEnforcer {
           ]),
         ],
         hasLostNames: identities?.hasLostNames ?? (() => false),
+        lostVmPorts: this.#deps.store.state.lostVmPorts,
         vms: identities?.vms?.list() ?? [],
         portOf: (mac) => identities?.vms?.portOf(parseMac(mac)) ?? null,
         workloadLabelsOf: (port) => localNames.formerNamesOf(port),

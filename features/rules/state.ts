@@ -74,6 +74,8 @@ export const allowRulesStateSchema = z.object({
   /** The access rules. They are enforced even if `members.json` is lost. */
   signedRules: savedPoliciesSchema,
   ruleNames: ruleNamesSchema.default(EMPTY_RULE_NAMES),
+  /** The interface indexes of the bridge ports of VMs whose names were lost. */
+  lostVmPorts: z.array(z.int()).default([]),
 });
 
 export type AllowRulesState = z.infer<typeof allowRulesStateSchema>;

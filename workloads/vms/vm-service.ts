@@ -198,6 +198,13 @@ export class VmService {
     return this.#registry.runningVmsOnPort(port).map(macFromVmId);
   }
 
+  /** Returns whether a bridge port has running VMs, and each of them has had a DHCP lease. */
+  hasLeasesOn(port: number): boolean {
+    const ids = this.#registry.runningVmsOnPort(port);
+    const vms = this.#registry.list().filter(({ id }) => ids.includes(id));
+    return vms.length > 0 && vms.every(({ usesDhcp }) => usesDhcp);
+  }
+
   /**
    * Returns whether a DHCP message on a bridge port is accepted as coming from this MAC address.
    * @param port The interface index of the message's ingress port.

@@ -175,7 +175,7 @@ e2e(
   },
 );
 
-e2e('a target stays closed if its host loses every record of its name', [], async (lab) => {
+e2e('a target stays closed if its host loses every record of its name', ['udhcpc'], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   await startNamed(hosts, { password: PASSWORD });
@@ -185,7 +185,14 @@ e2e('a target stays closed if its host loses every record of its name', [], asyn
   const unnamed = await Member.attach(h2, [], [PORT]);
   await changeRule(h2, 'web db');
   await waitForDelivery(web, db, db.ipv4, 'before');
-  const stopFlood = startFlood([attacker], [db.ipv4]);
+  const machine = new VirtualMachine(h2, 'vm', 1);
+  const store = new NamespaceSockets(lab, machine.netns, [PORT], 'eth0');
+  assert.ok(await machine.requestLease('udhcpc', 'store'));
+  const vmAddress = (await machine.address()) ?? '';
+  await changeRule(h2, 'web store');
+  await waitFor('the rule', 10_000, async () => !(await attacker.reaches(vmAddress, PORT)));
+  await waitForDelivery(web, store, vmAddress, 'before');
+  const stopFlood = startFlood([attacker], [db.ipv4, vmAddress]);
   // The second start finds intact files, from which the names are still missing.
   for (const lostFiles of [['dbstate.json', 'dbworkloads.json'], []]) {
     await h2.stopRouter();
@@ -194,12 +201,21 @@ e2e('a target stays closed if its host loses every record of its name', [], asyn
     await h2.weaveOk('attach', unnamed.netns);
     await waitFor('the reattached workload', 10_000, () => attacker.reaches(unnamed.ipv4, PORT));
     await waitFor('the port to close', 10_000, async () => !(await web.reaches(db.ipv4, PORT)));
-    assert.match((await h2.weave('status')).stdout, /access rules may block it/);
+    assert.equal(await web.reaches(vmAddress, PORT), false);
+    const { stdout } = await h2.weave('status');
+    assert.match(stdout, /names and options of .* access rules may block it/);
+    assert.match(stdout, /VM on port tap1 .* access rules may block it/);
   }
+  lab.ip(machine.netns, ['address flush dev eth0']);
+  assert.ok(await machine.requestLease('udhcpc', 'store'));
+  await waitForDelivery(web, store, vmAddress, 'after');
+  await waitFor('the warning to clear', 10_000, async () => {
+    return !(await h2.weave('status')).stdout.includes('VM on port tap1');
+  });
   await h2.weaveOk('attach', '--name', 'db', db.netns);
   await waitForDelivery(web, db, db.ipv4, 'after');
   stopFlood();
-  assert.equal(db.heard.has('fire'), false);
+  assert.deepEqual([db.heard.has('fire'), store.heard.has('fire')], [false, false]);
 });
 
 e2e('allow rules apply to a VM that starts while the router is down', [], async (lab) => {

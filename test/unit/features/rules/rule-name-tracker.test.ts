@@ -278,7 +278,8 @@ test('the preview of a removal says that a host that enforces no rules cannot li
 test("a router that starts without saved rules keeps the previous router's tables", async () => {
   const scripts: string[] = [];
   const listChains = () => [{ table: ALLOW_RULE_NFT_TABLE_REFS[0].name }];
-  const hostDeps = { nft: { watch: () => null, listChains }, ip: { change: () => {} }, netns: {} };
+  const ip = { change: () => {}, links: () => [] };
+  const hostDeps = { nft: { watch: () => null, listChains }, ip, netns: {} };
   const host = { filter: { apply: (script: string) => scripts.push(script) } };
   const store = new MemoryState(allowRulesStateSchema.parse({}));
   const options = { bridge: 'weave', dnsPort: null, exemption: null };

@@ -54,6 +54,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
       vms: [],
       sourceOwners: [],
     },
+    lostVmPorts: [],
     isExitNode: false,
     exitNode: null,
     hasEnabledForwarding: false,
