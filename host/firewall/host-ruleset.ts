@@ -21,6 +21,7 @@ import { buildPortInputChain } from './port-input-rules.js';
 import {
   buildLocalTransitChains,
   buildNoMasqueradeChain,
+  LAN_SENDERS_SETS,
   matchServedLans,
   type UnmasqueradedLan,
 } from './unmasqueraded-lan-rules.js';
@@ -261,6 +262,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   };
   const sets = {
     ...(isTracking && bridgedPairsSet(names)),
+    ...('lan-to-overlay' in chains && LAN_SENDERS_SETS),
     ...(dnsPort !== null && buildDnsRateLimitSets(names.type)),
   };
   return { family: ip, name: NFT_TABLE, sets, chains };

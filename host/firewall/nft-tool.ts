@@ -186,7 +186,8 @@ export const nftTool: NftTool = {
   changeElements: (netns, { removed, added, hooks }) =>
     elementSocket(netns).changeElements(removed, added, hooks),
 
-  listElements: (netns, table, set) => elementSocket(netns).listElements(set, table),
+  listElements: (netns, table, set, family = 'bridge') =>
+    elementSocket(netns).listElements(set, table, FAMILIES[family]),
 
   async apply(netns, script): Promise<void> {
     const result = await run(netns, ['-f', '-'], script);

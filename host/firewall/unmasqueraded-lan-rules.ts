@@ -5,7 +5,7 @@
  * features/rules/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
  */
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import type { NftChains } from './nft-table-spec.js';
+import type { NftChains, NftSets } from './nft-table-spec.js';
 
 export interface UnmasqueradedLan {
   readonly network: Cidr;
@@ -25,6 +25,17 @@ export interface UnmasqueradedLan {
  */
 const LOCAL_TRANSIT_MARK = 0x10;
 
+/**
+ * The set of the LAN addresses that have just sent a packet into the overlay through this host. It
+ * shows which of a LAN's gateways the return route leads to.
+ */
+export const LAN_SENDERS_SET = 'lan-senders';
+export const LAN_SENDERS_SETS: NftSets = {
+  [LAN_SENDERS_SET]: {
+    declaration: 'type ipv4_addr; flags dynamic, timeout; timeout 3s; size 1024;',
+  },
+};
+
 /** Returns the nftables expressions that match the packets from and to each served LAN. */
 export const matchServedLans = (
   lans: readonly UnmasqueradedLan[] = [],
@@ -38,7 +49,7 @@ export const matchServedLans = (
 
 /**
  * Returns an IPv4 chain that marks the LANs' connections to this host's other destinations, and the
- * replies.
+ * replies. It also fills `LAN_SENDERS_SET`.
  * @param destinations nftables expressions that match the offered LANs and, on an exit node, the
  *   Internet.
  */
@@ -58,9 +69,14 @@ export function buildLocalTransitChains(
           // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.
           `${from} ${to} return`,
           `${from} oifname != "${bridge}" goto from-lan`,
+          `${from} goto lan-to-overlay`,
           `${to} iifname != "${bridge}" ct direction reply ${mark}`,
         ]),
       ],
+    },
+    // A translated packet was sent to this host's own address, and not along the return route.
+    'lan-to-overlay': {
+      rules: ['ct status snat,dnat return', `update @${LAN_SENDERS_SET} { ip saddr }`],
     },
     'from-lan': { rules: [...destinations.map((destination) => `${destination} ${mark}`)] },
   };

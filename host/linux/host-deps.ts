@@ -234,10 +234,15 @@ export interface NftTool {
     onTouched: () => void,
   ): () => Promise<void>;
   /**
-   * Returns the elements of a set in a `bridge` family table.
+   * Returns the elements of a set. The table's family is `bridge` by default.
    * @throws {SysError} `ENOENT` if the set does not exist.
    */
-  listElements(netns: NetnsHandle, table: string, set: string): readonly NftSetElementInfo[];
+  listElements(
+    netns: NetnsHandle,
+    table: string,
+    set: string,
+    family?: NftTableName['family'],
+  ): readonly NftSetElementInfo[];
   /**
    * Adds and deletes set elements over netlink, without running `nft`.
    * @throws {SysError} If the kernel rejects the update.

@@ -8,6 +8,10 @@
  * initially picks the gateway that advertised the subnet first. It keeps that gateway for as long
  * as possible, because switching gateways resets masqueraded connections.
  *
+ * Without masquerading, the LAN chooses a gateway too, for example with VRRP. Hosts follow that
+ * choice, because a gateway lets a reply through to a protected machine only if it has tracked the
+ * request.
+ *
  * Advertisements are saved on disk until they are withdrawn or the gateway leaves the overlay.
  * During a gateway outage, traffic to the subnet is therefore blocked instead of being sent to
  * another site or along the default route.
@@ -143,7 +147,9 @@ export class GatewaySelector {
       // Use a gateway that is cut off only as a last resort. Its LAN may just be empty.
       const present = [...site].filter(({ isAvailable }) => isAvailable);
       const connected = present.filter(({ offer }) => !offer.isCutOff);
-      const available = connected.length > 0 ? connected : present;
+      const available = (connected.length > 0 ? connected : present).sort(
+        (a, b) => Number(b.offer.isReturnPath) - Number(a.offer.isReturnPath),
+      );
       selections.set(network, {
         available,
         unavailable: [...site].filter((gateway) => !available.includes(gateway)),
@@ -177,7 +183,7 @@ export class GatewaySelector {
  * Returns whether two gateways are at the same site. If both have a `--site` name, the names must
  * match. Otherwise, each gateway must have detected the other on its LAN.
  */
-function isSameSite(a: Gateway, b: Gateway): boolean {
+export function isSameSite(a: Gateway, b: Gateway): boolean {
   if (a.offer.site !== null && b.offer.site !== null) return a.offer.site === b.offer.site;
   const hasFound = ({ offer }: Gateway, { name }: Gateway): boolean =>
     offer.sameLan.includes(formatPeerName(name));

@@ -1,14 +1,20 @@
 /**
  * Probes the LANs that this host offers, to find out which other gateways are on them
- * (lan-monitor.ts) and which machines reply (lan-survey.ts).
+ * (lan-monitor.ts), which machines reply (lan-survey.ts), and whether their return routes lead to
+ * this host.
  */
 
+import { LAN_SENDERS_SET } from '../../../host/firewall/unmasqueraded-lan-rules.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import type { LanProber } from '../../../host/linux/lan-prober.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
+import { NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import type { Env } from '../../../lib/core/env.js';
+import { cidrContains, ipFromBytes } from '../../../lib/core/ip.js';
 import type { StoredState } from '../../../lib/core/stored-state.js';
-import type { Gateway } from './gateway-selector.js';
+import { Errno } from '../../../lib/sys/libc.js';
+import { hasErrno } from '../../../lib/sys/netlink/netlink.js';
+import { type Gateway, isSameSite } from './gateway-selector.js';
 import { listLanDevices } from './host-snapshot.js';
 import { LanMonitor } from './lan-monitor.js';
 import { LanSurvey } from './lan-survey.js';
@@ -20,7 +26,7 @@ import type { LanGatewayState } from './state.js';
 export interface OfferProberDeps {
   readonly directory: RouteDirectory;
   readonly prober: LanProber;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns' | 'nft'>;
   readonly store: StoredState<LanGatewayState>;
   readonly env: Pick<Env, 'clock'>;
 }
@@ -31,6 +37,8 @@ export class OfferProber {
   readonly #survey: LanSurvey;
   /** The ARP monitor of each offered network. */
   readonly #monitors = new Map<string, LanMonitor>();
+  /** The networks whose traffic for the overlay last arrived at this gateway. */
+  #returnPaths: readonly string[] = [];
 
   constructor(bridge: string, deps: OfferProberDeps) {
     this.#bridge = bridge;
@@ -46,8 +54,9 @@ export class OfferProber {
       const { isCutOff = false, neighbours = [] } = this.#monitors.get(network)?.status ?? {};
       const isSilent = this.#survey.isSilent(network);
       const probeTargets = this.#survey.probeTargets(network);
+      const isReturnPath = this.#returnPaths.includes(network);
       return {
-        offer: { ...saved, isCutOff, isSilent, neighbours, probeTargets },
+        offer: { ...saved, isCutOff, isSilent, isReturnPath, neighbours, probeTargets },
         isApproved: directory.isApproved(network, directory.self),
         hasOtherGateway: this.#otherGateways(network).some(({ isAvailable }) => isAvailable),
       };
@@ -57,6 +66,9 @@ export class OfferProber {
   /** Runs one round of probes, and saves the gateways found on each LAN. Call it every second. */
   async poll(): Promise<void> {
     const { store, prober } = this.#deps;
+    this.#returnPaths = store.state.routes.flatMap(({ network, masquerade }) =>
+      !masquerade && this.#isReturnPath(network) ? network : [],
+    );
     for (const [network, monitor] of this.#monitors) {
       if (store.state.routes.some((offer) => offer.network === network)) continue;
       monitor.close();
@@ -84,6 +96,28 @@ export class OfferProber {
 
   close(): void {
     for (const monitor of this.#monitors.values()) monitor.close();
+  }
+
+  /**
+   * Returns whether a LAN sends through this gateway rather than another one at its site. An idle
+   * gateway keeps the role until another takes it, so that a pause in the traffic changes nothing.
+   */
+  #isReturnPath(network: string): boolean {
+    const { directory, hostDeps } = this.#deps;
+    const own = directory.gatewaysOf(network).find(({ name }) => name === directory.self);
+    const others = this.#otherGateways(network).filter((other) => own && isSameSite(own, other));
+    if (own?.isAvailable !== true || others.length === 0) return false;
+    const isTaken = others.some(({ isAvailable, offer }) => isAvailable && offer.isReturnPath);
+    if (own.offer.isReturnPath && !isTaken) return true;
+    try {
+      return hostDeps.nft
+        .listElements(hostDeps.netns.host, NFT_TABLE, LAN_SENDERS_SET, 'ip')
+        .some(({ key }) => cidrContains(parseRoutedNetwork(network), ipFromBytes(key)));
+    } catch (error) {
+      // The set exists only while this host is an approved gateway.
+      if (hasErrno(error, Errno.ENOENT)) return false;
+      throw error;
+    }
   }
 
   #otherGateways(network: string): Gateway[] {

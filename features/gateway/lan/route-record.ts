@@ -54,6 +54,8 @@ const offerSchema = savedOfferSchema.extend({
   isCutOff: z.boolean().default(false),
   /** Whether every ARP request that the gateway's kernel sends on the LAN goes unanswered. */
   isSilent: z.boolean().default(false),
+  /** Whether the LAN's traffic for the overlay last arrived at this gateway of its site. */
+  isReturnPath: z.boolean().default(false),
   /** Addresses from the gateway's ARP cache, listed while a gateway of its site does not answer. */
   neighbours: z.array(addressSchema).max(MAX_NEIGHBOURS).default([]),
 });

@@ -102,10 +102,10 @@ export class NftablesSetClient {
    * Returns the elements of a set.
    * @throws {SysError} `ENOENT` if the set does not exist.
    */
-  listElements(set: string, table: string): NftSetElementInfo[] {
+  listElements(set: string, table: string, family = this.#family): NftSetElementInfo[] {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
-        .u8(this.#family, 0, 0, 0)
+        .u8(family, 0, 0, 0)
         .attributeText(ATTRIBUTE.table, table)
         .attributeText(ATTRIBUTE.set, set);
     return this.#dumpSocket

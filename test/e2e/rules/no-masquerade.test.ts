@@ -22,6 +22,7 @@ import { waitFor } from '../../support/wait.js';
 
 const OVERLAY = '10.36.0.0/24';
 const NEIGHBOUR = '192.168.1.10';
+const VIRTUAL_ROUTER = '192.168.1.1';
 const PHONE = '10.99.0.2';
 const PHONES = '10.99.0.0/24';
 const TILL = '192.168.7.2';
@@ -350,5 +351,22 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     lab.ip(laptop.netns, ['link set h3 master lan']);
     await shows(h1, 'route', /routed through host2, falling back to host3/);
     assert.doesNotMatch((await h3.weave('status')).stdout, /cut off from/);
+  },
+
+  'a protected LAN machine gets replies, whichever gateway holds the VRRP address': async (
+    { h1, h2, h3, laptop, db },
+    lab,
+  ) => {
+    await h1.weaveOk('allow', 'db', `${LAPTOP}:${IPP}`, '--yes');
+    lab.ip(laptop.netns, [`route replace ${OVERLAY} via ${VIRTUAL_ROUTER}`]);
+    // The first gateway preempts the second.
+    for (const { netns } of [h3, h2]) {
+      lab.ip(netns, [`addr add ${VIRTUAL_ROUTER}/32 dev lan`]);
+      lab.ip(laptop.netns, ['neigh flush dev lan']);
+      await expectSource(laptop, db, db.ipv4, LAPTOP);
+      await expectSource(db, laptop, LAPTOP, db.ipv4);
+      assert.equal(await Member.of(h1).reaches(LAPTOP, IPP), false);
+      lab.ip(netns, [`addr del ${VIRTUAL_ROUTER}/32 dev lan`]);
+    }
   },
 });

@@ -48,6 +48,7 @@ class Client {
       probeTargets: [],
       isCutOff: false,
       isSilent: false,
+      isReturnPath: false,
       neighbours: [],
     };
     const offers = [{ network: LAN, isActive: true, ...defaults, ...details }];
@@ -113,6 +114,21 @@ test('a host uses a gateway that is cut off from its LAN only if it has no other
   assert.equal(client.gatewayAfter(), 1);
   client.offer(2, { site: 'office' });
   assert.equal(client.gatewayAfter(), 2);
+});
+
+test("a host follows a LAN's return route, but only to a usable gateway at the same site", () => {
+  const client = new Client();
+  for (const host of [1, 2]) client.offer(host, { site: 'office' });
+  client.offer(3, { site: 'branch', isReturnPath: true });
+  assert.equal(client.gatewayAfter(), 1);
+  client.offer(2, { site: 'office', isReturnPath: true });
+  assert.equal(client.gatewayAfter(), 2);
+  client.offer(1, { site: 'office', isReturnPath: true });
+  assert.equal(client.gatewayAfter(), 2);
+  client.offer(2, { site: 'office' });
+  assert.equal(client.gatewayAfter(), 1);
+  client.down.add(1);
+  assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), 2);
 });
 
 test('a host keeps its gateway when a gateway at another site later advertises the same subnet', () => {

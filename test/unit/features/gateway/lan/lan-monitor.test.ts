@@ -51,6 +51,7 @@ class TestGateway {
       nic,
       isActive: true,
       isSilent: false,
+      isReturnPath: false,
       probeTargets,
       ...monitor.status,
     };

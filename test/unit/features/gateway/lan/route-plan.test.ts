@@ -25,6 +25,7 @@ const offerOf = (network: string, masquerade = true): LocalOffer['offer'] => ({
   probeTargets: [],
   isCutOff: false,
   isSilent: false,
+  isReturnPath: false,
   neighbours: [],
 });
 const gatewayOf = (network: string, address = '10.32.0.2', masquerade = true): Gateway => ({
