@@ -171,8 +171,9 @@ export class PeerHandshake {
     this.#hasTimedOut = false;
   }
 
-  /** Records whether a v3 peer's latest message confirms the local ranges. */
-  setConfirmed(isConfirmed: boolean): void {
+  /** Records whether a v3 peer's latest message confirms. A withdrawal starts a new wait. */
+  setConfirmed(isConfirmed: boolean, nowMs: number): void {
+    if (!isConfirmed && this.#isConfirmed) this.#waitingSinceMs = nowMs;
     if (isConfirmed && !this.#isConfirmed) this.#resetBackoff();
     this.#isConfirmed = isConfirmed;
   }

@@ -301,7 +301,7 @@ export class RangeHandshakeManager {
 
     // Decide whether allocation must still wait for the peer.
     const isConfirmed = this.#epoch.isConfirmedBy(message.confirms) && isConsistent(evidence, from);
-    handshake.setConfirmed(isConfirmed);
+    handshake.setConfirmed(isConfirmed, nowMs);
     if (isConfirmed) {
       this.#stopAwaiting(from);
       this.#acceptDonation(from, message, nowMs);

@@ -385,6 +385,20 @@ simulate(
   },
 );
 
+simulate('a host waits for a peer that restarts long after confirming', 135_000, (random) => {
+  const init = (): IpamInitMode => seedsOf(1, 2, 3);
+  const world = makeWorld(random, { init, apart: false, loss: 0, maxDelayMs: 50 });
+  const [host, peer] = world.hosts as [IpamHost, IpamHost];
+  world.run(2 * MINUTE, MINUTE);
+  world.restart(peer);
+  for (let i = 0; i < 25; i++) {
+    host.allocate();
+    world.run(10);
+  }
+  world.run(5 * SECOND);
+  assert.equal(host.workloads.size, 25);
+});
+
 test('the IPAM simulation detects duplicate addresses when range ownership checks are disabled', () => {
   const silent = { ...DEFAULT_IPAM_TUNING, handshakeEnabled: false };
   forSeeds(130_000, 5, (random) => {

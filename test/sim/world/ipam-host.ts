@@ -39,6 +39,8 @@ export interface IpamHostDeps extends IpamSignaturesDeps {
   readonly nowMs: () => number;
   readonly onUnicast: (to: PeerName, payload: Uint8Array) => void;
   readonly onBroadcast: (payload: Uint8Array) => void;
+  /** Called after each of the allocator's actions has been performed. */
+  readonly onAction: (action: IpamAction) => void;
   /** Called when a workload is granted an address. */
   readonly onGranted: (address: Ipv4) => void;
   /** Logs an event, for golden transcripts and for debugging a failed seed. */
@@ -205,6 +207,7 @@ export class IpamHost {
       }
       if (this.crashAfter !== null) this.crashAfter--;
       this.#perform(action);
+      this.#deps.onAction(action);
     }
   }
 

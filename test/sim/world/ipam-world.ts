@@ -1,7 +1,7 @@
 /**
  * Simulates a network of allocators with message delay and loss, periodic gossip, partitions and
  * crashes. As in the real mesh, peers exchange their full state when they connect. Invariants are
- * checked after each step.
+ * checked after each step, and the safety proof (ipam-proof.ts) after each action.
  */
 import assert from 'node:assert/strict';
 import type { IpamInitMode, IpamStatus } from '../../../ipam/allocator-types.js';
@@ -20,6 +20,7 @@ import type { HostKeys } from './host-keys.js';
 import { IpamInvariantChecker } from './ipam-contacts.js';
 import { IpamHost } from './ipam-host.js';
 import { toLegacyIpamMessage } from './ipam-legacy.js';
+import { IpamProofChecker } from './ipam-proof.js';
 import type { SeededRandom } from './seeded-random.js';
 
 export interface IpamWorldOptions {
@@ -76,6 +77,8 @@ export class IpamWorld {
   readonly #random: SeededRandom;
   readonly #names: readonly PeerName[];
   readonly #contacts = new IpamInvariantChecker((name) => this.#isLegacy(name));
+  /** The checker of the current run of each v3 host. */
+  readonly #proofs = new Map<IpamHost, IpamProofChecker>();
   readonly #queue = new EventQueue();
   /** The partition that each host is in. */
   readonly #parts = new Map<PeerName, number>();
@@ -133,6 +136,10 @@ export class IpamWorld {
   start(host: IpamHost): void {
     this.#trace(`host${host.name} starts`);
     this.#contacts.forget(host);
+    if (this.#tuningOf(host.name).handshakeEnabled) {
+      const deps = { nowMs: () => this.nowMs, listPeers: () => this.#listV3Peers(host) };
+      this.#proofs.set(host, new IpamProofChecker(host, deps));
+    }
     host.start();
     this.#peersChanged();
     this.#connect(host);
@@ -167,6 +174,7 @@ export class IpamWorld {
   wake(host: IpamHost): void {
     this.#trace(`host${host.name} goes on`);
     host.isSuspended = false;
+    this.#proofs.get(host)?.discardConfirmations('a stall');
     host.allocator?.handleStall(this.nowMs, true);
     host.drain();
     this.#contacts.forget(host);
@@ -292,9 +300,7 @@ export class IpamWorld {
     const init = this.options.init(this.#names, name);
     const { reclaimAfterMs } = this.options;
     const universe = this.options.universeOf?.(name) ?? this.options.universe;
-    const tuning = this.#isLegacy(name)
-      ? LEGACY_IPAM_TUNING
-      : (this.options.tuning ?? DEFAULT_IPAM_TUNING);
+    const tuning = this.#tuningOf(name);
     const keyring = (!this.#isLegacy(name) && this.options.keys?.of(name)) || null;
     const host: IpamHost = new IpamHost(
       { name, universe, init, reclaimAfterMs, tuning },
@@ -329,7 +335,13 @@ export class IpamWorld {
           if (host.isMute) return;
           const seen = this.#asSent(name, to, payload, true);
           this.#send(name, to, (other) => {
-            other.allocator?.onGossipUnicast(seen, name, this.nowMs);
+            const deliver = (): void => {
+              other.allocator?.onGossipUnicast(seen, name, this.nowMs);
+              other.drain();
+            };
+            const proof = this.#proofs.get(other);
+            if (proof === undefined) deliver();
+            else proof.receive(name, seen, deliver);
           });
         },
         onBroadcast: (payload) => {
@@ -342,6 +354,7 @@ export class IpamWorld {
             });
           }
         },
+        onAction: (action) => this.#proofs.get(host)?.checkAction(action),
         onGranted: (address) => this.#checkGrant(host, address),
         trace: (text) => this.#trace(text),
       },
@@ -352,6 +365,21 @@ export class IpamWorld {
 
   #isLegacy(name: PeerName): boolean {
     return (this.options.legacyPeers ?? []).includes(name);
+  }
+
+  #tuningOf(name: PeerName): IpamTuning {
+    return this.#isLegacy(name) ? LEGACY_IPAM_TUNING : (this.options.tuning ?? DEFAULT_IPAM_TUNING);
+  }
+
+  /** Lists the v3 hosts that a host can reach, except for clones, whose messages get mixed up. */
+  #listV3Peers(host: IpamHost): IpamHost[] {
+    return this.up.filter(
+      ({ name }) =>
+        name !== host.name &&
+        this.#connected(name, host.name) &&
+        !this.#isLegacy(name) &&
+        !this.#cloneSeenMs.has(name),
+    );
   }
 
   #asSent(from: PeerName, to: PeerName, payload: Uint8Array, isUnicast: boolean): Uint8Array {
@@ -376,6 +404,7 @@ export class IpamWorld {
   /** Checks the invariants at the moment when an address is allocated. */
   #checkGrant(host: IpamHost, address: Ipv4): void {
     this.#contacts.checkGrant(host, address, this.nowMs);
+    this.#proofs.get(host)?.checkGrant(address);
     if (this.options.checksOwners === true) this.#checkOwner(host, address);
     assert.ok(
       !host.workloads.has(address),
@@ -420,6 +449,7 @@ export class IpamWorld {
       // Messages in flight are lost when the connection breaks.
       if (host.allocator !== instance || !host.isUp || !this.#connected(from, to)) return;
       if (host.isSuspended) return;
+      this.#proofs.get(host)?.noteHeard(from);
       deliver(host);
       host.drain();
     });
@@ -457,6 +487,7 @@ export class IpamWorld {
     for (const host of this.up) {
       if (host.isSuspended) continue;
       this.#spreadRevocations(host);
+      this.#proofs.get(host)?.noteTopology();
       host.allocator?.handlePeersChanged(this.nowMs);
       host.drain();
     }

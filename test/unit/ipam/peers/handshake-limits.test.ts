@@ -105,6 +105,24 @@ test('a forged IPAM handshake with the maximum sequence number does not lock out
   assert.match(rig.allocate(1, 'after') ?? '', /^10\./);
 });
 
+test('allocation pauses for up to a minute when a peer withdraws an old confirmation', () => {
+  const rig = new IpamRig([1, 2]);
+  rig.pass(120_000);
+  const { name } = rig.get(2);
+  const { allocator } = rig.get(1);
+  rig.get(2).allocator.handleStall(rig.nowMs, false);
+  rig.drain(rig.get(2));
+  const sent = decodeIpamUnicast(rig.sent[0]?.payload ?? assert.fail());
+  assert.equal(sent?.type, 'handshake');
+  const handshake = { ...sent.handshake, confirms: 0n };
+  allocator.onGossipUnicast(encodeIpamUnicast({ type: 'handshake', handshake }), name, rig.nowMs);
+  assert.equal(rig.allocate(1, 'waiting'), null);
+  rig.pass(55_000, false);
+  assert.deepEqual(rig.addressesOf(1), []);
+  rig.pass(10_000, false);
+  assert.deepEqual(rig.addressesOf(1), ['10.0.0.1']);
+});
+
 test('a delayed IPAM handshake from an earlier epoch is ignored', () => {
   const rig = new IpamRig([1, 2]);
   const ours = rig.get(1);
