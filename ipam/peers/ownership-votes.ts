@@ -30,8 +30,8 @@ export function tallySupport(evidence: RangeEvidence, nowMs: number): OwnershipS
   for (const peer of peers.votingOwners(localRanges.ring.owners())) {
     if (peer === localRanges.localPeer) continue;
     const handshake = handshakes.get(peer);
-    const isPresent =
-      handshake !== undefined && claims.knownPeers.has(peer) && !handshake.hasTimedOut;
+    const isSilent = handshake?.state.kind === 'expired' && handshake.state.isSilent;
+    const isPresent = handshake !== undefined && claims.knownPeers.has(peer) && !isSilent;
     if (!isPresent && !isGathering) continue;
     // Legacy peers do not count as voters, because they never answer handshakes. A peer with a
     // host key is not a legacy peer, even if this host has not heard from it yet.

@@ -3,7 +3,7 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import { isSameRange } from '../space/address-range.js';
 import { subtractRanges } from '../space/local-address-space.js';
 import { RangeSet } from '../space/range-set.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './range-handshake-state.js';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS, waitedMs } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**
@@ -76,7 +76,7 @@ export function createTransferCheck(
   const { localRanges, claims, handshakes, transfers, departures } = evidence;
   const hasNeverResponded = (peer: PeerName): boolean =>
     claims.reportOf(peer).ringId === null &&
-    nowMs - (handshakes.get(peer)?.waitingSinceMs ?? nowMs) >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
+    waitedMs(handshakes.get(peer)?.state, nowMs) >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
   let allClaims: RangeSet | undefined;
   return ({ owner, recipient, address }) => {
     if (isClaimedBy(evidence, owner, address)) {

@@ -4,9 +4,8 @@
  * owns and uses, and confirms the other's claim. A confirmation is a promise not to allocate from
  * those ranges. Allocation pauses while any confirmation is outstanding.
  *
- *    connected ── send range claim ──> peer confirms ──> settled
- *        ^                                                  │
- *        └──────────────────── new epoch ───────────────────┘
+ * Each handshake is in one state. `decideNextState` in range-handshake-state.ts chooses the next
+ * one, and `#advance` acts on it.
  *
  * A new epoch begins whenever ownership may have changed without the owner's knowledge: after a
  * start, a stall, a ring replacement, a conflict or a takeover.
@@ -20,7 +19,7 @@
  * Legacy peers do not support the handshake. Any gossip state from a legacy peer counts as its
  * confirmation.
  *
- * This file decides when to send, reply and wait. It is the only writer of `ClaimTable`,
+ * This file decides when to send and reply. It is the only writer of `ClaimTable`,
  * `PeerHandshake` and `TransferLedger`, which other code reads through `RangeEvidence`.
  */
 
@@ -48,8 +47,9 @@ import type { RingMergePlan } from './plan-ring-merge.js';
 import { isConfirmable, isConsistent, matchesRing } from './range-claim-checks.js';
 import type { ClaimTable } from './range-claim-table.js';
 import {
-  FIRST_IPAM_MESSAGE_TIMEOUT_MS,
+  decideNextState,
   HANDSHAKE_BACKOFF,
+  type HandshakeEvent,
   PeerHandshake,
 } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
@@ -60,11 +60,6 @@ import {
 } from './remote-address-usage-tracker.js';
 import { countsForRingChoice, needsRingOf, preferredRing } from './ring-preference.js';
 
-/**
- * How long to wait for a v3 peer to confirm that the local peer owns its address ranges. A dead
- * peer is removed from the topology well before this timeout expires.
- */
-const CONFIRM_TIMEOUT_MS = 60_000;
 /**
  * How long to keep the handshake state of a peer that has sent a message but is not in the topology
  * yet.
@@ -123,8 +118,9 @@ export class RangeHandshakeManager {
    * message recently. The other collections only hold peers that have an entry here.
    */
   readonly #handshakes = new Map<PeerName, PeerHandshake>();
+  /** The peers in the states `unasked` and `waiting`. `#advance` derives this set and the next. */
   readonly #unconfirmedPeers = new Set<PeerName>();
-  /** The awaited peers whose timers are running. The timers stop while a peer waits in #queue. */
+  /** The unconfirmed peers that are not in #queue. */
   readonly #peersWithRunningTimer = new Set<PeerName>();
   readonly #queue: HandshakeQueue;
   readonly #epoch: HandshakeEpoch;
@@ -136,7 +132,10 @@ export class RangeHandshakeManager {
    * handshake messages from peers that are not in the topology. They are used to limit how long
    * such peers can pause allocation.
    */
-  #unknownPeerBurst = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
+  readonly #unknownPeerBurst = {
+    sinceMs: Number.NEGATIVE_INFINITY,
+    lastMs: Number.NEGATIVE_INFINITY,
+  };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
   #hasUpdates = false;
 
@@ -178,16 +177,16 @@ export class RangeHandshakeManager {
     if (this.#queue.size === 0) return false;
     let isRejected = false;
     let isIncomplete = false;
-    for (const { vote, wasAsked } of this.#handshakes.values()) {
+    for (const { vote, firstSequenceOfEpoch } of this.#handshakes.values()) {
       isRejected ||= vote === 'rejects';
-      isIncomplete ||= !wasAsked;
+      isIncomplete ||= firstSequenceOfEpoch === null;
       if (isRejected && isIncomplete) return true;
     }
     return false;
   }
 
   hasConfirmed(peer: PeerName): boolean {
-    return this.#handshakes.get(peer)?.isConfirmed ?? false;
+    return this.#handshakes.get(peer)?.state.kind === 'confirmed';
   }
 
   /**
@@ -221,15 +220,15 @@ export class RangeHandshakeManager {
       if (peer === this.#localRanges.localPeer || before.has(peer)) continue;
       const handshake = this.#handshakes.get(peer);
       if (handshake === undefined) {
-        this.#addPeer(peer, nowMs).beginEpoch();
+        this.#addPeer(peer, nowMs);
         this.#sendPaced(peer, nowMs, true);
         continue;
       }
       // The peer sent a message before it appeared in the topology. Make sure that allocation now
       // waits for its confirmation.
       this.#claims.noteConnect(nowMs);
-      handshake.noteConnect(nowMs);
-      if (!handshake.isConfirmed) this.#startAwaiting(peer);
+      handshake.vote = 'none';
+      if (!this.hasConfirmed(peer)) this.#advance(peer, 'reset', nowMs);
     }
     // All hosts notice a new peer at the same time. A random delay spreads their messages out.
     if (wasIdle && this.#queue.size > 0) {
@@ -244,12 +243,11 @@ export class RangeHandshakeManager {
   restartAllHandshakes(nowMs: number): void {
     if (!this.isEnabled) return;
     this.#donation.clear();
+    const isRenewed = this.#epoch.tryRenew(nowMs);
     for (const [peer, handshake] of this.#handshakes) {
-      handshake.discardAnswer(nowMs);
-      this.#requireConfirmationFrom(peer, nowMs);
-    }
-    if (!this.#epoch.tryRenew(nowMs)) return;
-    for (const [peer, handshake] of this.#handshakes) {
+      handshake.vote = 'none';
+      this.#requireConfirmation(peer, 'reset', nowMs);
+      if (!isRenewed) continue;
       handshake.beginEpoch();
       this.#sendPaced(peer, nowMs, true);
     }
@@ -264,7 +262,7 @@ export class RangeHandshakeManager {
       const { ringId } = this.#claims.reportOf(peer);
       const isOtherRing = ringId !== null && ringId !== 0n && ringId !== this.#localRanges.ringId;
       if (isOtherRing && !isConsistent(this.evidence, peer))
-        this.#requireConfirmationFrom(peer, nowMs);
+        this.#requireConfirmation(peer, 'unconfirmed', nowMs);
     }
     for (const [peer, { lastSent }] of this.#handshakes) {
       if (!lastSent.isRefusal && !this.#unconfirmedPeers.has(peer)) continue;
@@ -301,11 +299,11 @@ export class RangeHandshakeManager {
 
     // Decide whether allocation must still wait for the peer.
     const isConfirmed = this.#epoch.isConfirmedBy(message.confirms) && isConsistent(evidence, from);
-    handshake.setConfirmed(isConfirmed, nowMs);
     if (isConfirmed) {
-      this.#stopAwaiting(from);
+      if (!this.hasConfirmed(from)) handshake.resetBackoff();
+      this.#advance(from, 'confirmed', nowMs);
       this.#acceptDonation(from, message, nowMs);
-    } else this.#requireConfirmationFrom(from, nowMs);
+    } else this.#requireConfirmation(from, 'unconfirmed', nowMs);
 
     // Reply. A peer that claims ranges of other peers may have a stale ring, so it gets this one.
     if (message.wantsRing || !matchesRing(evidence, from)) this.#deps.sender.sendRing(from, nowMs);
@@ -355,7 +353,7 @@ export class RangeHandshakeManager {
   handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
     if (from === this.#localRanges.localPeer || !this.isEnabled) return;
     const handshake = this.#handshakes.get(from) ?? this.#addPeer(from, nowMs);
-    handshake.noteHeard(nowMs);
+    handshake.heardAtMs = nowMs;
     if (this.#deps.peers.isV3Peer(from) || this.#deps.signatures.hasKey(from)) {
       // The peer is now known to be a v3 peer, so start the handshake.
       if (handshake.remoteEpoch === 0n) this.#sendIfChanged(from, nowMs);
@@ -363,8 +361,7 @@ export class RangeHandshakeManager {
     }
     this.#claims.storeLegacyState(from, ring, universe);
     if (ring !== 0n && countsForRingChoice(this.evidence, from)) this.#claims.addLegacyRing(ring);
-    handshake.noteLegacyGossip();
-    this.#stopAwaiting(from);
+    this.#advance(from, 'confirmed', nowMs);
     this.#hasUpdates = true;
   }
 
@@ -397,12 +394,9 @@ export class RangeHandshakeManager {
   handleTimeout(nowMs: number): void {
     if (nowMs >= this.#epoch.renewAtMs) this.restartAllHandshakes(nowMs);
     for (const peer of this.#peersWithRunningTimer) {
-      const handshake = this.#handshakeWith(peer);
-      if (this.#hasTimedOut(peer, nowMs)) {
-        handshake.noteTimeout(this.#canReply(peer));
-        this.#stopAwaiting(peer);
-        this.#hasUpdates = true;
-      } else if (nowMs >= handshake.repeatAtMs) this.#sendPaced(peer, nowMs);
+      this.#advance(peer, 'timer', nowMs);
+      const isDue = nowMs >= this.#handshakeWith(peer).repeatAtMs;
+      if (isDue && this.#unconfirmedPeers.has(peer)) this.#sendPaced(peer, nowMs);
     }
     if (this.#isWindowFull) return;
     // Replies take longer in a larger network, because they cross more hops and longer queues.
@@ -414,13 +408,13 @@ export class RangeHandshakeManager {
       const handshake = this.#handshakeWith(peer);
       // A reply may have arrived while a retransmission was queued.
       const isSettled =
-        handshake.isConfirmed &&
+        this.hasConfirmed(peer) &&
         !handshake.lastSent.isRefusal &&
         handshake.lastSent.claimVersion === this.#localRanges.updateClaim().version;
       const isRefresh = this.#queue.remove(peer);
-      if (isSettled && !isRefresh && !this.#unconfirmedPeers.has(peer)) continue;
+      if (isSettled && !isRefresh) continue;
       this.#send(peer, nowMs, isRefresh);
-      handshake.postponeRepeat(nowMs + minPauseMs);
+      handshake.repeatAtMs = Math.max(handshake.repeatAtMs, nowMs + minPauseMs);
     }
   }
 
@@ -447,7 +441,7 @@ export class RangeHandshakeManager {
       if (nowMs - handshake.sentAtMs < REFRESH_MS) continue;
       const { usedAddresses, duplicateAddresses, isDisputed } = this.#claims.reportOf(peer);
       const hasConflict = usedAddresses.size > 0 || duplicateAddresses.length > 0 || isDisputed;
-      if (hasConflict || !handshake.isConfirmed || this.#transfers.hasDeferredRequest(peer)) {
+      if (hasConflict || !this.hasConfirmed(peer) || this.#transfers.hasDeferredRequest(peer)) {
         this.#sendPaced(peer, nowMs, true);
       }
     }
@@ -596,9 +590,7 @@ export class RangeHandshakeManager {
     this.#protectUntilClaimed(to, range, nowMs);
     if (!this.isLargeNetwork || !this.#deps.peers.isV3Peer(to)) return;
     // A peer that timed out is no longer awaited, but it may be using addresses in the range.
-    const confirmedBy = [...this.#claims.knownPeers].filter(
-      (peer) => this.hasConfirmed(peer) && !this.#unconfirmedPeers.has(peer),
-    );
+    const confirmedBy = [...this.#claims.knownPeers].filter((peer) => this.hasConfirmed(peer));
     this.#send(to, nowMs, false, confirmedBy);
   }
 
@@ -654,7 +646,7 @@ export class RangeHandshakeManager {
     const handshake = new PeerHandshake(nowMs);
     this.#handshakes.set(peer, handshake);
     this.#claims.noteConnect(nowMs);
-    this.#requireConfirmationFrom(peer, nowMs);
+    this.#requireConfirmation(peer, 'reset', nowMs);
     return handshake;
   }
 
@@ -663,7 +655,9 @@ export class RangeHandshakeManager {
     this.#claims.forget(peer);
     this.#transfers.forget(peer);
     this.#queue.remove(peer);
-    this.#stopAwaiting(peer);
+    this.#donation.forget(peer);
+    this.#unconfirmedPeers.delete(peer);
+    this.#peersWithRunningTimer.delete(peer);
   }
 
   /** Returns the handshake with a peer that is known to have one. */
@@ -681,7 +675,7 @@ export class RangeHandshakeManager {
     if (currentUid !== 0n && currentUid !== uid) return null;
     if (!this.#handshakes.has(from) && this.#handshakes.size >= MAX_PEERS) return null;
     const handshake = this.#handshakes.get(from) ?? this.#addPeer(from, nowMs);
-    handshake.noteHeard(nowMs);
+    handshake.heardAtMs = nowMs;
     if (this.#claims.reportOf(from).uid !== uid) {
       this.#claims.noteRestart(from, uid);
       handshake.noteRestart();
@@ -693,7 +687,7 @@ export class RangeHandshakeManager {
     const isNewVersion = claim.version !== this.#claims.reportOf(from).claimVersion;
     if (!this.#claims.storeClaim(from, claim, usageSize)) return false;
     if (isNewVersion) this.#transfers.noteClaimed(from);
-    if (!isConsistent(this.evidence, from)) this.#handshakeWith(from).noteConflictingClaim();
+    if (!isConsistent(this.evidence, from)) this.#handshakeWith(from).vote = 'rejects';
     return true;
   }
 
@@ -702,44 +696,39 @@ export class RangeHandshakeManager {
    * not in the topology share a single timeout. Otherwise, an attacker could prolong the pause by
    * sending messages under fake peer names.
    */
-  #requireConfirmationFrom(peer: PeerName, nowMs: number): void {
-    if (this.#hasTimedOut(peer, nowMs)) return;
-    if (!this.#claims.knownPeers.has(peer)) {
-      const { sinceMs, lastMs } = this.#unknownPeerBurst;
-      const isFirst = nowMs - lastMs >= UNKNOWN_PEER_QUIET_MS;
-      this.#unknownPeerBurst = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
-      if (nowMs - this.#unknownPeerBurst.sinceMs >= UNKNOWN_PEER_GRACE_MS) return;
-    }
-    if (this.#handshakeWith(peer).vote === 'rejects') this.#donation.forget(peer);
-    this.#startAwaiting(peer);
+  #requireConfirmation(peer: PeerName, event: 'reset' | 'unconfirmed', nowMs: number): void {
+    this.#advance(peer, event, nowMs);
+    if (!this.#unconfirmedPeers.has(peer) || this.#claims.knownPeers.has(peer)) return;
+    const burst = this.#unknownPeerBurst;
+    if (nowMs - burst.lastMs >= UNKNOWN_PEER_QUIET_MS) burst.sinceMs = nowMs;
+    burst.lastMs = nowMs;
+    if (nowMs - burst.sinceMs >= UNKNOWN_PEER_GRACE_MS) this.#advance(peer, 'waived', nowMs);
   }
 
-  #startAwaiting(peer: PeerName): void {
-    this.#unconfirmedPeers.add(peer);
-    if (!this.#queue.has(peer)) this.#peersWithRunningTimer.add(peer);
-    this.#donation.noteAwaited(peer);
+  /** Moves a handshake to its next state, and updates everything that depends on the state. */
+  #advance(peer: PeerName, event: HandshakeEvent, nowMs: number): void {
+    const handshake = this.#handshakeWith(peer);
+    const facts = {
+      canReply: () => this.#canReply(peer),
+      isOutvoted: () => this.#isOutvoted(peer, nowMs),
+    };
+    handshake.state = decideNextState(handshake, event, facts, nowMs);
+    const isAwaited = handshake.state.kind === 'unasked' || handshake.state.kind === 'waiting';
+    if (!isAwaited || handshake.vote === 'rejects') this.#donation.forget(peer);
+    if (isAwaited) {
+      this.#unconfirmedPeers.add(peer);
+      this.#donation.noteAwaited(peer);
+    } else if (this.#unconfirmedPeers.delete(peer)) this.#hasUpdates = true;
+    if (isAwaited && !this.#queue.has(peer)) this.#peersWithRunningTimer.add(peer);
+    else this.#peersWithRunningTimer.delete(peer);
   }
 
-  #stopAwaiting(peer: PeerName): void {
-    this.#unconfirmedPeers.delete(peer);
-    this.#peersWithRunningTimer.delete(peer);
-    this.#donation.forget(peer);
-  }
-
-  /**
-   * Returns whether to stop waiting for the remote peer to confirm this peer's address ranges. The
-   * normal timeout is CONFIRM_TIMEOUT_MS. The shorter FIRST_IPAM_MESSAGE_TIMEOUT_MS applies if the
-   * remote peer cannot reply, or if it disagrees but has been outvoted and claims no local range.
-   */
-  #hasTimedOut(peer: PeerName, nowMs: number): boolean {
-    const { waitingSinceMs, vote } = this.#handshakeWith(peer);
-    const waitedMs = nowMs - waitingSinceMs;
-    if (waitedMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS) return false;
-    if (waitedMs >= CONFIRM_TIMEOUT_MS || !this.#canReply(peer)) return true;
+  #isOutvoted(peer: PeerName, nowMs: number): boolean {
     // An outvoted peer reports the addresses that it uses in a disputed range only after it has
     // given the range up. Allocating before then could duplicate one of those addresses.
     const isSameRing = this.#claims.reportOf(peer).ringId === this.#localRanges.ringId;
     if (isSameRing && !isConsistent(this.evidence, peer)) return false;
+    const { vote } = this.#handshakeWith(peer);
     return vote === 'rejects' && tallySupport(this.evidence, nowMs) === 'most';
   }
 
@@ -754,10 +743,8 @@ export class RangeHandshakeManager {
   #sendPaced(peer: PeerName, nowMs: number, isRefresh = false): void {
     if (this.isLargeNetwork) {
       this.#queue.add(peer, isRefresh, nowMs);
-      // Leave an expired timer for `handleTimeout`. Otherwise frequent ring changes would keep a
-      // silent peer in the queue, and allocation would stay paused.
-      if (this.#peersWithRunningTimer.has(peer) && !this.#hasTimedOut(peer, nowMs))
-        this.#peersWithRunningTimer.delete(peer);
+      // `handleTimeout` skips queued peers, and frequent ring changes can keep a peer queued.
+      this.#advance(peer, 'timer', nowMs);
     } else this.#send(peer, nowMs, isRefresh);
   }
 
@@ -790,7 +777,7 @@ export class RangeHandshakeManager {
     const { localRanges, peers, sender } = this.#deps;
     const handshake = this.#handshakeWith(peer);
     const needsReply = this.#queue.remove(peer) || isRefresh;
-    if (this.#unconfirmedPeers.has(peer)) this.#peersWithRunningTimer.add(peer);
+    this.#advance(peer, 'sent', nowMs);
     handshake.startTimers(nowMs);
     if (!peers.isV3Peer(peer)) {
       sender.ping(peer, nowMs);
@@ -812,7 +799,8 @@ export class RangeHandshakeManager {
       claim,
       universe: localRanges.universe,
       readiness: localRanges.ringDiscardScore,
-      wantsClaim: needsReply || !handshake.isConfirmed || this.#transfers.hasDeferredRequest(peer),
+      wantsClaim:
+        needsReply || !this.hasConfirmed(peer) || this.#transfers.hasDeferredRequest(peer),
       uses: (isOtherRing ? localRanges.usedRanges : localRanges.usedOutsideOwnRanges).slice(
         0,
         MAX_IPAM_HANDSHAKE_LIST_LENGTH,

@@ -6,7 +6,7 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
 import { isSameRange } from '../space/address-range.js';
 import { isConsistent, matchesRing } from './range-claim-checks.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './range-handshake-state.js';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS, waitedMs } from './range-handshake-state.js';
 import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**
@@ -30,10 +30,10 @@ export function preferredRing(evidence: RangeEvidence, nowMs: number): bigint | 
   const rings = [localRanges.ringId];
   const readiness = new Map([[localRanges.ringId, localRanges.ringDiscardScore]]);
   let isComplete = true;
-  for (const [peer, { waitingSinceMs }] of handshakes) {
+  for (const [peer, { state }] of handshakes) {
     if (!claims.knownPeers.has(peer)) continue;
     const { ringId, universe, ringDiscardScore: theirs } = claims.reportOf(peer);
-    if (ringId === null && nowMs - waitingSinceMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS)
+    if (ringId === null && waitedMs(state, nowMs) < FIRST_IPAM_MESSAGE_TIMEOUT_MS)
       isComplete = false;
     if (ringId === null || !countsForRingChoice(evidence, peer)) continue;
     if (universe !== null && !isSameRange(universe, localRanges.universe)) continue;
