@@ -194,7 +194,8 @@ export interface ClaimAddressRequest {
 /**
  * The result of a failed request. Codes: `ipam-cancelled`, `ipam-out-of-range`,
  * `ipam-address-in-use`, `ipam-not-free`, `ipam-owned-by-peer`, `ipam-unreachable-owner`,
- * `ipam-leaving`, `ipam-too-many-requests`, `ipam-take-over-refused`, `ipam-anycast-in-range`.
+ * `ipam-leaving`, `ipam-too-many-requests`, `ipam-take-over-refused`, `ipam-anycast-in-range`,
+ * `ipam-owner-absent`.
  */
 export interface IpamFailure {
   readonly status: 'failed';

@@ -48,7 +48,7 @@ import {
   type IpamStatusInputs,
   listLocalAddressesInPeerRanges,
 } from './build-ipam-status.js';
-import { explainIpamProblems } from './explain-problems.js';
+import { explainIpamProblems, listSubnetsOfAbsentOwners } from './explain-problems.js';
 import { RingConflictReporter } from './peers/conflict-reporter.js';
 import { InitialRingConsensus } from './peers/initial-ring-consensus.js';
 import { LocalRanges } from './peers/local-ranges.js';
@@ -474,6 +474,8 @@ export class Allocator implements IpamStateMachine {
     this.#unmanagedAddresses.expire(nowMs);
     if (this.#ringConsensus.isAwaitingResult) this.#ringConsensus.proposeAgain();
     this.#requests.handleTick(nowMs);
+    for (const { subnet, text } of listSubnetsOfAbsentOwners(this.#statusInputs(), nowMs))
+      this.#requests.refuse(subnet, text, nowMs);
     this.#departures.handleTick(nowMs);
     this.#handshakes.handleTick(nowMs);
     this.#reportConflict();

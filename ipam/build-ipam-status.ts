@@ -119,6 +119,8 @@ function summarize(inputs: IpamStatusInputs): string {
 interface FreeSpaceCounts {
   /** Number of free addresses on this host and on the peers that it can reach. */
   readonly obtainable: number;
+  /** The reachable peers that have some of those addresses. */
+  readonly donors: ReadonlySet<PeerName>;
   /** The unreachable peers that had free addresses when last seen, those with the most first. */
   readonly unreachable: readonly { readonly peer: PeerName; readonly free: number }[];
 }
@@ -131,6 +133,7 @@ export function countFreeSpace(
   const { ring, space } = allocationState;
   const hosts = cidrToHostRange(subnet);
   let obtainable = space.countFree(hosts);
+  const donors = new Set<PeerName>();
   const unreachable = new Map<PeerName, number>();
   for (const range of ring.ranges()) {
     const { peer } = range;
@@ -140,11 +143,14 @@ export function countFreeSpace(
     const unusable = inSubnet - rangeSize(intersectRanges(range, hosts));
     const free = Math.min(ring.entryAt(range.start)?.free ?? inSubnet, inSubnet) - unusable;
     if (free <= 0) continue;
-    if (!peers.knownPeers.has(peer)) unreachable.set(peer, (unreachable.get(peer) ?? 0) + free);
-    else if (!requests.hasDenied(subnet, peer)) obtainable += free;
+    const isAbsent = !peers.knownPeers.has(peer) && !peers.isReachable(peer);
+    if (isAbsent) unreachable.set(peer, (unreachable.get(peer) ?? 0) + free);
+    if (isAbsent || requests.hasDenied(subnet, peer)) continue;
+    obtainable += free;
+    donors.add(peer);
   }
   const list = [...unreachable].map(([peer, free]) => ({ peer, free }));
-  return { obtainable, unreachable: list.sort((a, b) => b.free - a.free) };
+  return { obtainable, donors, unreachable: list.sort((a, b) => b.free - a.free) };
 }
 
 function listOwners(

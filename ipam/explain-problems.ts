@@ -9,7 +9,7 @@ import {
   type NumericIpv4Cidr,
 } from '../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
-import type { Problem } from '../lib/core/problem.js';
+import { formatProblem, type Problem } from '../lib/core/problem.js';
 import { escapeUnprintable, joinLabels } from '../lib/core/truncate-and-escape.js';
 import type { IpamStatus } from './allocator-types.js';
 import { countFreeSpace, type IpamStatusInputs } from './build-ipam-status.js';
@@ -34,6 +34,11 @@ import {
 const MAX_PER_CATEGORY = 20;
 /** Maximum number of hosts or workloads that one message names. */
 const MAX_NAMES = 5;
+/**
+ * How long an owner must have been absent before the requests that need it fail. This outlasts a
+ * restart of its router, and ends, even with a tick's delay, before the Docker plugin's timeout.
+ */
+const OWNER_GRACE_MS = 10_000;
 
 export function explainIpamProblems(
   inputs: IpamStatusInputs,
@@ -144,13 +149,34 @@ function explainFullRing({ allocationState }: IpamStatusInputs): Problem | null 
   return RING_FULL.create('addresses', text);
 }
 
-/** Checks the free space in the default subnet, and in each subnet for which requests wait. */
+/** Lists the subnets in which requests wait only for absent owners, each with an explanation. */
+export function listSubnetsOfAbsentOwners(
+  inputs: IpamStatusInputs,
+  nowMs: number,
+): { subnet: NumericIpv4Cidr; text: string }[] {
+  const { peers, requests, pauseTracker } = inputs;
+  if (pauseTracker.reason !== null) return [];
+  const subnets = new Map(
+    [...requests.allocateRequests.values()].map(({ subnet }) => [formatIpv4Cidr(subnet), subnet]),
+  );
+  return [...subnets.values()].flatMap((subnet) => {
+    const { obtainable, unreachable } = countFreeSpace(inputs, subnet);
+    const mayReturn = unreachable.some(
+      ({ peer }) => peers.absentForMs(peer, nowMs) < OWNER_GRACE_MS,
+    );
+    if (obtainable > 0 || unreachable.length === 0 || mayReturn) return [];
+    const problem = explainSubnet(inputs, subnet, [], nowMs);
+    return problem === null ? [] : { subnet, text: formatProblem(problem) };
+  });
+}
+
+/** Checks the free space in the default subnet, and where requests wait or were refused. */
 function explainSubnets(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): Problem[] {
   const { entries, pauseReason, defaultSubnet, pendingAllocates } = status;
   if (entries.length === 0 || pauseReason !== null) return [];
-  const subnets = new Map([
-    [formatIpv4Cidr(defaultSubnet), { subnet: defaultSubnet, waiting: [] as string[] }],
-  ]);
+  const subnets = new Map<string, { subnet: NumericIpv4Cidr; waiting: string[] }>();
+  for (const subnet of [defaultSubnet, ...inputs.requests.refusedSubnets])
+    subnets.set(formatIpv4Cidr(subnet), { subnet, waiting: [] });
   for (const { ident, subnet } of pendingAllocates) {
     const key = formatIpv4Cidr(subnet);
     const entry = subnets.get(key) ?? { subnet, waiting: [] };
@@ -172,7 +198,7 @@ function explainSubnet(
   const { peers, requests } = inputs;
   const key = formatIpv4Cidr(subnet);
   const subject = `addresses/${key}`;
-  const { obtainable, unreachable } = countFreeSpace(inputs, subnet);
+  const { obtainable, donors, unreachable } = countFreeSpace(inputs, subnet);
   const owners = unreachable.map(({ peer }) => peer);
   const [largest] = owners;
   const lost = unreachable.reduce((sum, { free }) => sum + free, 0);
@@ -187,8 +213,11 @@ function explainSubnet(
     return NONE_FREE.create(subject, `${effect}: ${cause}`, fix);
   }
   // The subnet is not exhausted, so there is no reason to detach a workload or to remove a host.
-  if (waiting.length > 0)
-    return ALLOCATION_DELAYED.create(subject, `${effect}, although about ${obtainable} are free`);
+  if (waiting.length > 0) {
+    const where = donors.size === 0 ? '' : `: no reply yet from ${listPeers(inputs, donors)}`;
+    const text = `${effect}, although about ${obtainable} are free${where}`;
+    return ALLOCATION_DELAYED.create(subject, text);
+  }
   if (largest === undefined || lost <= obtainable) return null;
   // One host normally holds most of the free space, and the reserves outlast its reboot.
   // `explainOwners` reports a long absence, unless the host was stopped on purpose.

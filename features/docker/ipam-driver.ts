@@ -346,7 +346,8 @@ export class IpamDriver {
       try {
         return await allocate(timeoutSignal(SEARCH_TIMEOUT_MS));
       } catch (error) {
-        if (errorCode(error) !== 'ipam-cancelled') throw error;
+        const code = errorCode(error);
+        if (code !== 'ipam-cancelled' && code !== 'ipam-owner-absent') throw error;
       }
       const oldest = leases.findReclaimable(range);
       if (oldest !== null) {
@@ -361,16 +362,21 @@ export class IpamDriver {
   }
 
   async #explainTimeout<T>(signal: AbortSignal, wanted: Cidr, work: () => Promise<T>): Promise<T> {
+    // The allocator only explains pending requests, so ask before the signal cancels this one.
+    let reasons = '';
+    const explain = (): void => {
+      const problems = this.#requireAllocator.client.listProblems();
+      reasons = problems.map(({ message }) => message).join('; ');
+    };
+    signal.addEventListener('abort', explain);
     try {
       return await work();
     } catch (error) {
       if (!signal.aborted) throw error;
-      const reasons = this.#requireAllocator.client
-        .listProblems()
-        .map(({ message }) => message)
-        .join('; ');
       const text = `timed out after ${REQUEST_TIMEOUT_MS / 1000} s waiting for an address from ${formatCidr(wanted)}`;
       throw new RequestError('ipam-timeout', reasons === '' ? text : `${text}: ${reasons}`);
+    } finally {
+      signal.removeEventListener('abort', explain);
     }
   }
 }

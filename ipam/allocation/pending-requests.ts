@@ -60,6 +60,9 @@ const MAX_CLAIM_TRIES = 6;
  */
 const MAX_STRANDED_REQUESTS_PER_TICK = 64;
 const MAX_LOW_SUBNETS = 64;
+const MAX_REFUSED_SUBNETS = 8;
+/** How long a subnet stays reported after a refusal. By then, its absent owner is reported. */
+const REFUSAL_REPORTED_MS = 10 * 60_000;
 
 export interface PendingAllocationRequest {
   readonly ident: string;
@@ -114,6 +117,11 @@ export class PendingAddressRequests {
    * MAX_LOW_SUBNETS entries.
    */
   readonly #lowSubnets = new Map<string, AddressRange>();
+  /**
+   * The subnets in which `refuse` has recently failed requests, keyed by CIDR. Holds at most
+   * MAX_REFUSED_SUBNETS entries.
+   */
+  readonly #refusedSubnets = new Map<string, { subnet: NumericIpv4Cidr; atMs: number }>();
   /** The last request that asked a Weave Net 2 peer for only a part of a subnet. */
   #legacyRequest: { peer: PeerName; part: AddressRange; subnet: AddressRange } | null = null;
   /**
@@ -134,6 +142,10 @@ export class PendingAddressRequests {
   /** Whether this peer has gained addresses while one of its space requests was outstanding. */
   get hasReceivedSpace(): boolean {
     return this.#hasReceivedSpace;
+  }
+
+  get refusedSubnets(): NumericIpv4Cidr[] {
+    return [...this.#refusedSubnets.values()].map(({ subnet }) => subnet);
   }
 
   get isFull(): boolean {
@@ -180,6 +192,17 @@ export class PendingAddressRequests {
   cancelRequestsFor(ident: string): void {
     for (const [id, request] of this.allocateRequests) if (request.ident === ident) this.cancel(id);
     for (const [id, request] of this.claimRequests) if (request.ident === ident) this.cancel(id);
+  }
+
+  /** Fails the requests in a subnet whose free addresses all belong to absent peers. */
+  refuse(subnet: NumericIpv4Cidr, text: string, nowMs: number): void {
+    const key = formatIpv4Cidr(subnet);
+    if (this.#refusedSubnets.size < MAX_REFUSED_SUBNETS)
+      this.#refusedSubnets.set(key, { subnet, atMs: nowMs });
+    for (const [id, request] of this.allocateRequests) {
+      if (formatIpv4Cidr(request.subnet) === key)
+        this.#complete(id, { status: 'failed', code: 'ipam-owner-absent', text });
+    }
   }
 
   cancelAll(): void {
@@ -239,6 +262,8 @@ export class PendingAddressRequests {
     for (const claim of this.claimRequests.values()) claim.attemptCount++;
     this.retry(nowMs);
     this.claimStranded(nowMs);
+    for (const [key, { atMs }] of this.#refusedSubnets)
+      if (nowMs - atMs >= REFUSAL_REPORTED_MS) this.#refusedSubnets.delete(key);
     for (const [key, subnet] of this.#lowSubnets) {
       if (this.#hasReserve(subnet)) this.#lowSubnets.delete(key);
       else this.#requestReserve(subnet, nowMs);

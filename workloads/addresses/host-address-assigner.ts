@@ -133,9 +133,10 @@ export class HostAddressAssigner {
     } catch (error) {
       // The `network-taken` error means that the range conflicts with a host route, such as the
       // route to the default gateway.
-      if (errorCode(error) === 'network-taken') this.#giveUp(errorText(error));
-      // A removed host gets no address until it rejoins, and its status already says so.
-      else if (errorCode(error) !== 'not-a-member') throw error;
+      const code = errorCode(error);
+      if (code === 'network-taken') this.#giveUp(errorText(error));
+      // Status already reports a removed host or an absent owner, and a later check tries again.
+      else if (code !== 'not-a-member' && code !== 'ipam-owner-absent') throw error;
     }
     this.#step = { kind: 'rest' };
   }

@@ -137,13 +137,50 @@ test('a host warns, then reports a fault whose advice works, when the free space
   allocate(rig, 2, 55);
   assert.equal(statusOf(rig, 2).summary, "no free addresses - see 'weave ipam check'");
   assert.match(problemsOf(rig, 2), /no address can be allocated .* unreachable hosts \(host1\)/);
-  allocate(rig, 2, 1);
   rig.pass(5 * MINUTE);
-  const [, peer = ''] = /waiting .*'weave rmpeer --force (\S+)'/.exec(problemsOf(rig, 2)) ?? [];
+  const [, peer = ''] = /no address .*'weave rmpeer --force (\S+)'/.exec(problemsOf(rig, 2)) ?? [];
   rig.get(2).allocator.takeOver(peer, { force: true }, rig.nowMs);
   rig.pass(10_000);
+  allocate(rig, 2, 1);
   assert.equal(rig.addressesOf(2).length, 257);
   assert.equal(problemsOf(rig, 2), '');
+});
+
+const NEW_SUBNET = '10.44.0.0/24';
+
+test("a request that needs an absent owner fails with that host's name, and stays reported", () => {
+  const rig = createRig(3);
+  allocate(rig, 2, 1);
+  powerOff(rig, 1);
+  rig.allocate(2, 'new', NEW_SUBNET);
+  assert.match(problemsOf(rig, 2), /waiting .* unreachable hosts \(host1\)/);
+  rig.pass(15_000);
+  const result = [...rig.get(2).results.values()].at(-1);
+  assert.ok(result?.status === 'failed');
+  assert.match(result.text, /^no address .* 10\.44\.0\.0\/24: .*; start or reconnect host1/);
+  assert.equal(problemsOf(rig, 2), result.text);
+  // Even a host that owns nothing can still use the default subnet.
+  allocate(rig, 3, 1);
+  assert.equal(rig.addressesOf(3).length, 1);
+  rig.down.clear();
+  rig.introduce();
+  assert.equal(problemsOf(rig, 2), '');
+  rig.allocate(2, 'new', NEW_SUBNET);
+  rig.deliver();
+  assert.match(rig.addressesOf(2).join(), /10\.44\.0\./);
+});
+
+test('a request outlasts a short absence of the owner, and names an owner that does not reply', () => {
+  const rig = createRig(2);
+  rig.allocate(2, 'new', NEW_SUBNET);
+  rig.pass(20_000, false);
+  assert.match(problemsOf(rig, 2), /no reply yet from host1/);
+  powerOff(rig, 1);
+  rig.pass(9_000);
+  rig.down.clear();
+  rig.introduce();
+  rig.pass(10_000);
+  assert.match(rig.addressesOf(2).join(), /^10\.44\.0\./);
 });
 
 test('a host that holds most of the free space causes a warning if it stays stopped', () => {

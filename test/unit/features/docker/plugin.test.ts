@@ -51,6 +51,7 @@ function container(name: string, state = 'exited'): ListedContainer {
 class FakeAddresses implements DockerAddressAllocator {
   readonly defaultSubnet = parseCidr('10.36.0.0/16');
   readonly universe = parseCidr('10.32.0.0/12');
+  #isWaiting = false;
   readonly held = new Map<Ip, string>();
   readonly client: {
     -readonly [Name in keyof DockerAddressAllocator['client']]: DockerAddressAllocator['client'][Name];
@@ -65,7 +66,15 @@ class FakeAddresses implements DockerAddressAllocator {
         return { cidr: { address, prefixLength: range.prefixLength }, fresh: true };
       }
       if (signal?.aborted === false) {
-        await new Promise((resolve) => signal.addEventListener('abort', resolve));
+        // Like the real client, this listens to a derived signal, and cancels synchronously.
+        const derived = AbortSignal.any([signal]);
+        this.#isWaiting = true;
+        await new Promise<void>((resolve) => {
+          derived.addEventListener('abort', () => {
+            this.#isWaiting = false;
+            resolve();
+          });
+        });
       }
       throw new RequestError('ipam-cancelled', 'cancelled');
     },
@@ -77,7 +86,8 @@ class FakeAddresses implements DockerAddressAllocator {
       if (this.held.get(address) === ident) this.held.delete(address);
     },
     findOwner: (address) => this.held.get(address) ?? null,
-    listProblems: () => [NONE_FREE.create('addresses', 'all addresses are in use')],
+    listProblems: () =>
+      this.#isWaiting ? [NONE_FREE.create('addresses', 'all addresses are in use')] : [],
   };
 }
 
