@@ -318,11 +318,12 @@ export class RangeHandshakeManager {
   /**
    * Returns whether a peer's announcement of its address ranges, received through gossip, is newer
    * than the stored announcement. Returns false if the announcement refers to a different IPAM
-   * ring, because only handshake messages carry enough information to choose between rings.
+   * ring, because only handshake messages carry enough information to choose between rings. A
+   * leaving peer names no ring, and its transfer is only believed together with its new claim.
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
     if (!this.isEnabled || from === this.#localRanges.localPeer) return false;
-    if (claim.ring !== this.#localRanges.updateClaim().ring) return false;
+    if (claim.ring !== this.#localRanges.updateClaim().ring && claim.ring !== 0n) return false;
     const { uid, claimVersion } = this.#claims.reportOf(from);
     return !this.#handshakes.has(from) || uid !== claim.uid || claimVersion < claim.version;
   }

@@ -399,6 +399,24 @@ test('a peer that leaves permanently transfers its ranges to a reachable peer', 
   assert.equal(rig.allocate(2, 'd1'), 'ipam-leaving');
 });
 
+test('a leaving peer transfers its ranges even if its last handshake is lost', () => {
+  const rig = new IpamRig([1, 2], { keys: new HostKeys() });
+  rig.gossip();
+  const { allocator, name } = rig.get(2);
+  assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
+  allocator.leave(rig.nowMs);
+  rig.drain(rig.get(2));
+  rig.sent.splice(0, Infinity, ...rig.sent.filter(({ to }) => to === null));
+  rig.deliver();
+  assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.128 1']);
+  const claim = rig.claim(1, 'c1', '10.0.0.128');
+  rig.deliver();
+  assert.equal(rig.resultOf(1, claim), null, 'the address is still in use');
+  rig.down.add(name);
+  rig.pass(10 * SECOND);
+  assert.equal(rig.resultOf(1, claim), 'granted');
+});
+
 test('allocation is paused with a warning while another host has the same peer name', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
