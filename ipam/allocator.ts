@@ -476,6 +476,9 @@ export class Allocator implements IpamStateMachine {
     this.#requests.handleTick(nowMs);
     for (const { subnet, text } of listSubnetsOfAbsentOwners(this.#statusInputs(), nowMs))
       this.#requests.refuse(subnet, text, nowMs);
+    const { init, localPeer } = this.#options;
+    if (init.mode !== 'observer' && !this.#peers.isEphemeral(localPeer))
+      this.#requests.requestSpareSubnets(nowMs);
     this.#departures.handleTick(nowMs);
     this.#handshakes.handleTick(nowMs);
     this.#reportConflict();

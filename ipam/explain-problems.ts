@@ -11,6 +11,7 @@ import {
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import { formatProblem, type Problem } from '../lib/core/problem.js';
 import { escapeUnprintable, joinLabels } from '../lib/core/truncate-and-escape.js';
+import { listSpareSubnets } from './allocation/blocks.js';
 import type { IpamStatus } from './allocator-types.js';
 import { countFreeSpace, type IpamStatusInputs } from './build-ipam-status.js';
 import {
@@ -29,6 +30,7 @@ import {
   RANGES_DIFFER,
   RING_FULL,
 } from './problems.js';
+import { formatRangeAsCidr } from './space/address-range.js';
 
 /** Maximum number of problems of each kind that `weave ipam check` lists. */
 const MAX_PER_CATEGORY = 20;
@@ -210,7 +212,9 @@ function explainSubnet(
       : `${waiting.length} request(s) waiting for a free address in ${key} (${joinLabels(waiting, MAX_NAMES)})`;
   if (obtainable === 0) {
     const cause = lost > 0 ? `all ${whereLost}` : 'all are in use';
-    return NONE_FREE.create(subject, `${effect}: ${cause}`, fix);
+    const [spare] = lost > 0 ? listSpareSubnets(inputs.allocationState.space.freeRanges) : [];
+    const other = spare ? `, but this host has all of ${formatRangeAsCidr(spare)} free` : '';
+    return NONE_FREE.create(subject, `${effect}: ${cause}${other}`, fix);
   }
   // The subnet is not exhausted, so there is no reason to detach a workload or to remove a host.
   if (waiting.length > 0) {

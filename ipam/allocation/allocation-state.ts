@@ -55,6 +55,7 @@ export interface AllocationStateDeps {
 type SpaceView = Pick<
   LocalAddressSpace,
   | 'freeCount'
+  | 'freeRanges'
   | 'usedCount'
   | 'usedRanges'
   | 'owns'

@@ -19,6 +19,12 @@ const MAX_BLOCK_SIZE = 1024;
 const SURPLUS_BLOCKS = 4;
 /** A busy host's latest block cannot explain this much free space, so the host has reclaimed it. */
 const RECLAIMED_BLOCKS = 8;
+/** The number of unused /24 subnets that a permanent host keeps in a small network. */
+const SPARE_SUBNETS = 2;
+/** Above this number of owners, no host asks for spare subnets. That bounds their ring entries. */
+const MAX_OWNERS_WITH_SPARES = 16;
+/** The free addresses that a donor of spare subnets must have. Hosts thus never trade spares. */
+const MIN_SPARE_DONOR_ADDRESSES = 65_536;
 
 /**
  * Returns the size of a host's first block in a subnet. It shrinks in a small subnet or a large
@@ -40,6 +46,27 @@ export function nextBlockSize(ring: RingView, subnet: AddressRange, peer: PeerNa
 /** Returns the number of free addresses that a host keeps, so that it can work in a partition. */
 export function reserveSize(ring: RingView, subnet: AddressRange): number {
   return firstBlockSize(ring, subnet) / 2;
+}
+
+/** Returns the highest /24 subnets that are entirely free, at most SPARE_SUBNETS of them. */
+export function listSpareSubnets(freeRanges: readonly AddressRange[]): AddressRange[] {
+  const size = MAX_FIRST_BLOCK_SIZE;
+  const spares: AddressRange[] = [];
+  for (const free of [...freeRanges].reverse()) {
+    let end = free.end - (free.end % size);
+    for (; end - size >= free.start && spares.length < SPARE_SUBNETS; end -= size)
+      spares.push({ start: end - size, end });
+  }
+  return spares;
+}
+
+/** Returns the peers to ask for spare subnets, or none if the local peer should not ask. */
+export function findSpareDonors(ring: RingView, freeRanges: readonly AddressRange[]): PeerName[] {
+  if (ring.owners().size > MAX_OWNERS_WITH_SPARES || ring.localRanges().length === 0) return [];
+  if (listSpareSubnets(freeRanges).length === SPARE_SUBNETS) return [];
+  return [...ring.freeByPeer(ring.range)].flatMap(([peer, free]) =>
+    free >= MIN_SPARE_DONOR_ADDRESSES ? peer : [],
+  );
 }
 
 /**

@@ -43,6 +43,7 @@ import type { AllocationState } from './allocation-state.js';
 import {
   findLegacyRequestRange,
   findPeersWithSurplus,
+  findSpareDonors,
   nextBlockSize,
   reserveSize,
 } from './blocks.js';
@@ -268,6 +269,15 @@ export class PendingAddressRequests {
       if (this.#hasReserve(subnet)) this.#lowSubnets.delete(key);
       else this.#requestReserve(subnet, nowMs);
     }
+  }
+
+  /** Asks for unused subnets ahead of need, so that a new subnet does not depend on their donor. */
+  requestSpareSubnets(nowMs: number): void {
+    const { allocationState, peers, localRanges, tuning } = this.#deps;
+    const { ring, space } = allocationState;
+    if (!tuning.blocksEnabled || this.#isPaused || localRanges.isLeaving || this.size > 0) return;
+    const donor = findSpareDonors(ring, space.freeRanges).find((peer) => peers.isReachable(peer));
+    if (donor !== undefined) this.#requestBlockFrom(donor, ring.range, nowMs);
   }
 
   /** Returns whether a peer has refused to donate addresses for the requests in a subnet. */

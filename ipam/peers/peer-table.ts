@@ -184,9 +184,13 @@ export class IpamPeerTable {
     return !this.#knownPeers.has(peer) && this.#mesh.isAbsenceExpected(peer);
   }
 
+  isEphemeral(peer: PeerName): boolean {
+    return this.#mesh.isEphemeral?.(peer) === true;
+  }
+
   /** Leaves out the ephemeral peers, unless there are no others. */
   preferPermanent(candidates: readonly PeerName[]): readonly PeerName[] {
-    const permanent = candidates.filter((peer) => this.#mesh.isEphemeral?.(peer) !== true);
+    const permanent = candidates.filter((peer) => !this.isEphemeral(peer));
     return permanent.length > 0 ? permanent : candidates;
   }
 

@@ -55,7 +55,7 @@ test('the ring and the stored state stop growing while workers join, lose power 
     for (const admin of ADMINS) {
       const { allocator, disk } = rig.get(admin);
       const ringEntries = allocator.status(rig.nowMs).entries.length;
-      assert.ok(ringEntries <= 5 * PEAK_WORKERS, `${ringEntries} entries after ${i} workers`);
+      assert.ok(ringEntries <= 10 * PEAK_WORKERS, `${ringEntries} entries after ${i} workers`);
       const [gossip] = allocator.completeState().encode();
       assert.ok((gossip?.length ?? Infinity) < 3_000 && JSON.stringify(disk).length < 5_000);
     }

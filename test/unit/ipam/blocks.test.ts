@@ -5,6 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import { IpamRig, type IpamRigOptions } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
@@ -117,7 +118,7 @@ for (const [universe, subnet, usable, legacyPeers] of [
 }
 
 test('a reserve that could not be refilled is refilled when the donor returns', () => {
-  const rig = createRig(2);
+  const rig = createRig(2, { ephemeralPeers: [2] });
   allocate(rig, 2, 1);
   powerOff(rig, 1);
   allocate(rig, 2, 200);
@@ -168,6 +169,43 @@ test("a request that needs an absent owner fails with that host's name, and stay
   rig.allocate(2, 'new', NEW_SUBNET);
   rig.deliver();
   assert.match(rig.addressesOf(2).join(), /10\.44\.0\./);
+});
+
+test('while the first host is off, all hosts can use the new subnet that the error names', () => {
+  const rig = createRig(3);
+  for (const host of [2, 3]) allocate(rig, host, 1);
+  rig.pass(MINUTE);
+  powerOff(rig, 1);
+  rig.allocate(2, 'new', NEW_SUBNET);
+  rig.pass(15_000);
+  const [, subnet = ''] = /has all of (\S+) free/.exec(problemsOf(rig, 2)) ?? assert.fail();
+  for (const host of [2, 3]) {
+    rig.allocate(host, 'new', subnet);
+    rig.deliver();
+    assert.equal(rig.get(host).allocator.lookup('new', parseIpv4Cidr(subnet)).length, 1);
+  }
+  const ring = rig.ringOf(2);
+  rig.pass(MINUTE);
+  assert.deepEqual(rig.ringOf(2), ring, 'hosts do not take spare subnets from each other');
+});
+
+test('only permanent hosts that allocate in a small network keep spare subnets', () => {
+  const owned = (rig: IpamRig, hosts: readonly number[]): number[] => {
+    for (const host of hosts) allocate(rig, host, 1);
+    rig.pass(MINUTE);
+    return [2, 3, 4].map((host) => ownedBy(rig, host));
+  };
+  assert.deepEqual(owned(createRig(4, { ephemeralPeers: [3] }), [2, 3]), [1024, 256, 0]);
+  const sixteen = Array.from({ length: 16 }, (_, i) => i + 2);
+  assert.deepEqual(owned(createRig(17), sixteen), [256, 256, 256]);
+  const observers = new IpamRig([2, 3, 4], {
+    universe: '10.32.0.0/12',
+    init: { mode: 'observer' },
+  });
+  observers.add(1, createRig(1).get(1).disk);
+  observers.introduce();
+  observers.gossip();
+  assert.deepEqual(owned(observers, [2]), [256, 0, 0]);
 });
 
 test('a request outlasts a short absence of the owner, and names an owner that does not reply', () => {
