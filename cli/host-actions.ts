@@ -46,6 +46,12 @@ export interface AcceptedJoin {
   save(passwordFile: string): void;
 }
 
+export interface RetiredPasswordFile {
+  readonly path: string;
+  /** The file that now has the password, or null if the password is still in `path`. */
+  readonly movedTo: string | null;
+}
+
 export interface HostActions {
   readonly isRoot: boolean;
   /** Whether stderr is a terminal. */
@@ -107,12 +113,13 @@ export interface HostActions {
    * @throws {CliCommandError} If it could not be started.
    */
   launch(request: LaunchRequest, plan: LaunchPlan): LaunchedRouter;
+  /** Removes the settings that `weave launch` saved in the config file. Returns false if none. */
+  removeLaunchSettings(): boolean;
   /**
-   * Removes the settings that `weave launch` saved in the config file. The password file is kept
-   * for the next launch. Returns whether there were any settings, and the path of the password
-   * file, or null if there is no such file.
+   * Sets aside a generated password in the default password file, so that a new network cannot
+   * inherit it. Returns that file and the configured one, if they had a password.
    */
-  removeLaunchSettings(): { readonly changed: boolean; readonly passwordFile: string | null };
+  retirePasswordFiles(): readonly RetiredPasswordFile[];
   isProcessAlive(pid: number): boolean;
   /** Reports whether the process is a router that belongs to the current user. */
   isRouterProcess(pid: number): boolean;

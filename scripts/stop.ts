@@ -33,8 +33,12 @@ function removePlainDirectory(directory: string): void {
 
 /** Removes the files that `weave reset` leaves in place so that a later launch can reuse them. */
 function removeRemainingFiles(): void {
+  const settings = dirname(DEFAULT_PASSWORD_PATH);
   const files = [
     DEFAULT_PASSWORD_PATH,
+    ...(existsSync(settings) ? readdirSync(settings) : [])
+      .map((name) => `${settings}/${name}`)
+      .filter((path) => path.startsWith(`${DEFAULT_PASSWORD_PATH}.old`)),
     DEFAULT_LOG_PATH,
     `${DEFAULT_DB_PREFIX}${StateFileName.lock}`,
   ];
@@ -58,14 +62,12 @@ async function purge(): Promise<number> {
     );
     return await dispatchCommand([reset], ['reset', '--force'], () => context);
   }
-  // Hide the password file's path, so that `reset` does not report that the file was kept.
-  const removeLaunchSettings = () => ({
-    ...context.host.removeLaunchSettings(),
-    passwordFile: null,
-  });
+  // Do not report where the default file's password went, because it is deleted below.
+  const retirePasswordFiles = () =>
+    context.host.retirePasswordFiles().filter(({ path }) => path !== DEFAULT_PASSWORD_PATH);
   await dispatchCommand([reset], ['reset', '--force'], () => ({
     ...context,
-    host: { ...context.host, removeLaunchSettings },
+    host: { ...context.host, retirePasswordFiles },
   }));
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');

@@ -1,5 +1,6 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/weave-net-2/cli.md 4 "stop, reset". */
 
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
 import { errorText } from '../../lib/core/errors.js';
 import { isRevokedStatus } from '../../lib/health/connection-problems.js';
@@ -7,6 +8,7 @@ import { getMembershipState } from '../../lib/health/host-health.js';
 import { flag } from '../argument-types.js';
 import { type CommandContext, defineChangeCommand } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import type { RetiredPasswordFile } from '../host-actions.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;
@@ -87,24 +89,18 @@ export const reset = defineChangeCommand({
       }
       problems.push(...context.host.removeLeftovers());
     }
-    let password: string | null = null;
     try {
-      // Keep the settings after a failure, because the next attempt needs their `db-prefix`.
-      if (problems.length === 0) {
-        const settings = context.host.removeLaunchSettings();
-        changed ||= settings.changed;
-        password = settings.passwordFile;
+      // This comes first, because the settings may name the file.
+      for (const file of context.host.retirePasswordFiles()) {
+        context.printNote(describeRetiredPassword(file));
+        changed ||= file.movedTo !== null;
       }
+      // Keep the settings after a failure, because the next attempt needs their `db-prefix`.
+      if (problems.length === 0 && context.host.removeLaunchSettings()) changed = true;
     } catch (error) {
       problems.push(errorText(error));
     }
     for (const problem of problems) context.printNote(`Warning: ${problem}`);
-    if (password !== null) {
-      context.printNote(
-        `The network password file ${password} was kept for the next 'weave launch'. ` +
-          'Empty it before you create a new network, which would otherwise admit the hosts that were removed from this one.',
-      );
-    }
     if (problems.length > 0) {
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
       throw new CliCommandError(EXIT_CODES.failed, text);
@@ -113,6 +109,11 @@ export const reset = defineChangeCommand({
     return { changed, text: '', fields: {}, notes };
   },
 });
+
+const describeRetiredPassword = ({ path, movedTo }: RetiredPasswordFile): string =>
+  movedTo === null
+    ? `The network password file ${path} was kept for the next 'weave launch'. ${path === DEFAULT_PASSWORD_PATH ? 'Empty it' : 'Replace the password'} before you create a new network, which would otherwise admit the hosts that were removed from this one.`
+    : `The network password was moved to ${movedTo}, so that a new network gets a new one. To return to the former network, join it with a token, or move that file back to ${path}. Otherwise delete the file, because it still gives control of that network.`;
 
 /** Warns if a reset ends reusable tokens, on which a script or a launch template may depend. */
 async function warnAboutJoinTokens({ router, printNote }: CommandContext): Promise<void> {

@@ -30,6 +30,7 @@ import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './install-cni-plugin.
 import {
   isLoggingTo,
   removeLaunchSettings,
+  retirePasswordFiles,
   saveLaunchSettings,
   saveSettingsAndStartRouter,
   usesHostConfigFile,
@@ -80,6 +81,7 @@ export function createHostActions(): HostActions {
       }),
     launch: (request, plan) => saveSettingsAndStartRouter(withAbsolutePaths(request), plan, WEAVER),
     removeLaunchSettings,
+    retirePasswordFiles,
     isProcessAlive,
     isRouterProcess,
     killProcess: (pid) => {

@@ -19,12 +19,13 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { dirname } from 'node:path';
+import { dirname, resolve } from 'node:path';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
 } from '../../lib/api/default-addresses-and-paths.js';
+import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import {
   inInitialNamespace,
   readServiceUnit,
@@ -34,10 +35,15 @@ import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
 import { errorText } from '../../lib/core/errors.js';
 import { editFile } from '../../lib/core/io/edit-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
-import type { HostActions, LaunchedRouter, LaunchRequest } from '../host-actions.js';
+import type {
+  HostActions,
+  LaunchedRouter,
+  LaunchRequest,
+  RetiredPasswordFile,
+} from '../host-actions.js';
 import { checkPathsAccessibleToService, stripLaunchSettings } from '../launch-settings.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
-import { assertPasswordIsSingleLine, savePassword } from './password-file.js';
+import { assertPasswordIsSingleLine, retirePasswordFile, savePassword } from './password-file.js';
 
 /** Number of bytes from the end of the log to show if startup fails. */
 const LOG_TAIL_BYTES = 4096;
@@ -294,18 +300,28 @@ function setStartAtBoot({ startsAtBoot }: LaunchRequest): string[] {
 
 /**
  * Removes the settings that `weave launch` saved in the config file, and keeps any that were added
- * by hand. Returns whether there were any, and the path of the password file, or null if it is
- * missing or empty.
+ * by hand. Returns whether there were any.
  */
-export function removeLaunchSettings(): { changed: boolean; passwordFile: string | null } {
-  if (!inInitialNamespace()) return { changed: false, passwordFile: null };
+export function removeLaunchSettings(): boolean {
+  if (!inInitialNamespace()) return false;
   const before = readSettings();
   const after = before === null ? null : stripLaunchSettings(before);
   if (after === null) rmSync(DEFAULT_CONFIG_PATH, { force: true });
   else if (after !== before) writeFileSync(DEFAULT_CONFIG_PATH, after);
-  const passwordBytes = statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size ?? 0;
-  return {
-    changed: after !== before,
-    passwordFile: passwordBytes > 0 ? DEFAULT_PASSWORD_PATH : null,
-  };
+  return after !== before;
 }
+
+/** Implements `HostActions.retirePasswordFiles`. */
+export function retirePasswordFiles(): RetiredPasswordFile[] {
+  if (!inInitialNamespace()) return [];
+  const configured = readConfigValue(parseConfigDocument(readSettings() ?? ''), 'password-file');
+  // The router's working directory is the root.
+  const path = resolve('/', configured || DEFAULT_PASSWORD_PATH);
+  // Any other file belongs to the user, and the router generates no first password in it.
+  const kept = path !== DEFAULT_PASSWORD_PATH && hasContent(path) ? [{ path, movedTo: null }] : [];
+  return hasContent(DEFAULT_PASSWORD_PATH)
+    ? [retirePasswordFile(DEFAULT_PASSWORD_PATH), ...kept]
+    : kept;
+}
+
+const hasContent = (path: string): boolean => !!statSync(path, { throwIfNoEntry: false })?.size;

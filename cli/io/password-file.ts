@@ -1,9 +1,11 @@
-/** Writes the network password to a file that only root can read. */
-import { mkdirSync } from 'node:fs';
+/** Writes the network password to a file that only root can read, and retires it after a reset. */
+import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { dirname } from 'node:path';
+import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import { errorText } from '../../lib/core/errors.js';
 import { replaceFileSync } from '../../lib/core/io/replace-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import type { RetiredPasswordFile } from '../host-actions.js';
 
 /**
  * Atomically writes the password file, creating its directory if necessary. If `password` is null,
@@ -21,6 +23,29 @@ export function savePassword(password: string | null, path: string): void {
       EXIT_CODES.failed,
       `failed to store the network password: ${errorText(error)}`,
     );
+  }
+}
+
+/**
+ * Moves a generated password to `PATH.old`, and leaves an empty file, from which the next launch
+ * generates another. The password is the CA key, so a network that reused it would accept every
+ * certificate of the former one, without knowing the revocations.
+ *
+ * A password that the user chose stays, because the router would not generate it again. No copy is
+ * ever overwritten, because it may be the last one of a network that still runs.
+ */
+export function retirePasswordFile(path: string): RetiredPasswordFile {
+  try {
+    const password = readFileSync(path, 'utf8').trim();
+    if (!isGeneratedPassword(password)) return { path, movedTo: null };
+    let movedTo = `${path}.old`;
+    for (let number = 2; existsSync(movedTo); number++) movedTo = `${path}.old.${number}`;
+    savePassword(password, movedTo);
+    savePassword(null, path);
+    return { path, movedTo };
+  } catch {
+    // The file may be a read-only mount. The caller warns that it still has the password.
+    return { path, movedTo: null };
   }
 }
 

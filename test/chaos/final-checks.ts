@@ -14,7 +14,7 @@ const LIST_LEFTOVERS = [
   "ip route show table all | grep -E 'table [0-9]|^10\\.'",
   'nft list ruleset 2>/dev/null | grep -i weave | grep -vF 198.51.100.80',
   'grep weave /etc/hosts',
-  'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name password ! -name weavelock 2>/dev/null',
+  'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name "password*" ! -name weavelock 2>/dev/null',
   'pgrep -ax weaver',
 ];
 

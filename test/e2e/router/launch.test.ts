@@ -144,3 +144,27 @@ e2e(
     assert.match(lanOnly, /join 192\.0\.2\.1/);
   },
 );
+
+e2e('a new network never inherits a generated password', ['unshare'], async () => {
+  const script = `
+    for folder in /etc /run /var/lib /var/log; do mount -t tmpfs tmpfs $folder; done
+    ip link set lo up
+    weave() { '${process.execPath}' '${WEAVE}' "$@"; }
+    reset() { weave reset "$@" 2>&1 | grep -oE 'moved to [^,]*|was kept'; }
+    mkdir /etc/weave; cd /etc/weave; touch password
+    weave launch ${ARGS} >&2; first=$(cat password); reset
+    weave launch ${ARGS} 192.0.2.1 2>&1 | grep -o "doesn't have the password"
+    weave launch ${ARGS} >&2; weave stop; reset --force
+    echo $first > own; weave launch ${ARGS} --password-file /etc/weave/own >&2; reset
+    test "$first" = "$(cat password.old)"
+    cmp own password.old; cat password; sort -u *.old* | grep -c ^weave3-; stat -c %a password.old
+    echo chosen-by-the-user > password; reset; cat password`;
+  const { stdout, stderr } = await run([...HOST, 'sh', '-ec', script], { timeoutMs: 120_000 });
+  const expected = [
+    'moved to /etc/weave/password.old',
+    "doesn't have the password",
+    'moved to /etc/weave/password.old.2',
+    ...['was kept', '2', '600', 'was kept', 'chosen-by-the-user'],
+  ];
+  assert.equal(stdout, `${expected.join('\n')}\n`, stderr);
+});

@@ -13,6 +13,7 @@ import type {
   HostInspector,
   LaunchedRouter,
   LaunchRequest,
+  RetiredPasswordFile,
 } from '../../../cli/host-actions.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
@@ -117,12 +118,15 @@ export class FakeHost implements HostActions {
 
   forgotten = 0;
 
-  /** Path of the network password file. */
-  password: string | null = null;
+  passwordFiles: RetiredPasswordFile[] = [];
+
+  retirePasswordFiles() {
+    return this.passwordFiles;
+  }
 
   removeLaunchSettings() {
     this.forgotten += 1;
-    return { changed: false, passwordFile: this.password };
+    return false;
   }
 
   isProcessAlive() {

@@ -429,7 +429,7 @@ test('weave reset names a file that it cannot remove and reports incomplete clea
   const { host, weave } = await fixture(t, false);
   host.removeLaunchSettings = () => {
     rmSync('/proc/version');
-    return { changed: true, passwordFile: null };
+    return true;
   };
   const { code, stderr } = await weave(['reset', '--force']);
   assert.match(stderr, /^Warning: E[A-Z]+: .*'\/proc\/version'\nCleanup is incomplete\./);
@@ -454,7 +454,7 @@ test('weave reset succeeds when there is nothing to clean up', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.leftovers = [];
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
-  host.password = '/etc/weave/password';
+  host.passwordFiles = [{ path: '/etc/weave/password', movedTo: null }];
   const text =
     "The network password file /etc/weave/password was kept for the next 'weave launch'. Empty it before you create a new network, which would otherwise admit the hosts that were removed from this one.\n";
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: text });
