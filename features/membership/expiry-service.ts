@@ -71,6 +71,7 @@ export class ExpiryService {
     const { env, members, isLinkUp, rangeOwners } = this.#deps;
     this.#held = [];
     if (!members.isAdmin || members.status !== 'member') return;
+    members.removeReturnedHosts();
     const observed = this.#observeMembers();
     const hasEphemeral = observed.some(({ removeAfterMs }) => removeAfterMs !== null);
     const decision = this.#tracker.handleView(

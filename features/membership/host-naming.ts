@@ -27,9 +27,10 @@ export class HostNaming {
   /**
    * Returns whether a joining host must not get this name. That includes every name in a rule,
    * because its workload may only be stopped, and the host would gain the workload's access.
+   * @param isOwnName Whether the host had this name until it expired, so that the rules mean it.
    */
-  isNameWithheld(label: string, peer: PeerName): boolean {
-    if (this.#isInUse(label, peer) || this.#isUsedInAccessRules(label)) return true;
+  isNameWithheld(label: string, peer: PeerName, isOwnName = false): boolean {
+    if (this.#isInUse(label, peer) || (!isOwnName && this.#isUsedInAccessRules(label))) return true;
     return this.legacyPeersNamed(label).some((other) => other !== peer);
   }
 

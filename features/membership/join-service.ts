@@ -13,6 +13,7 @@ import {
   JoinRejectionCode,
   type JoinTokenIssuer,
   runJoinResponder,
+  SUCCESSOR_KEY_LABEL,
 } from '../../lib/api/join/exchange.js';
 import type {
   JoinTokenReply,
@@ -23,7 +24,7 @@ import type {
 } from '../../lib/api/join/join-endpoints.js';
 import { formatJoinToken } from '../../lib/api/join/token.js';
 import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
-import { computeHostId } from '../../lib/core/crypto/host-key.js';
+import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.js';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
@@ -35,11 +36,16 @@ import type {
   JoinClientHandler,
   JoinProtocol,
 } from '../../mesh/io/mesh-runner.js';
-import type { JoinGrant, UsedJoinToken } from '../../mesh/members/membership-types.js';
+import type {
+  JoinGrant,
+  ReturningHost,
+  UsedJoinToken,
+} from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { computeHostKeyId } from '../../mesh/members/trust-record.js';
+import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
 import {
+  getReturnState,
   getTokenState,
   type IssuedJoinToken,
   type JoinTokenContext,
@@ -94,7 +100,7 @@ export interface JoinServiceDeps {
   /** Writes the membership to disk before it returns, and throws if that fails. */
   readonly saveMembers: () => void;
   /** Returns whether a host name is unavailable to a joining host, although no member has it. */
-  readonly isNameWithheld: (label: string, peer: PeerName) => boolean;
+  readonly isNameWithheld: (label: string, peer: PeerName, isOwnName: boolean) => boolean;
   /** Returns whether a running host with this peer name is connected to the mesh. */
   readonly isReachable: (name: PeerName) => boolean;
   readonly canGossipWith: (name: PeerName) => boolean;
@@ -241,14 +247,21 @@ export class JoinService {
     };
   }
 
-  /** Describes the tokens that this host has issued, except those that expired long ago. */
+  /**
+   * Describes the tokens that this host has issued. One that expired long ago is left out, unless
+   * its ephemeral hosts can still return with it.
+   */
   listTokens(): ListedJoinToken[] {
     const { members } = this.#deps;
     const context = this.#readTokenContext();
     const used = members?.usedTokens();
     return this.#loadTokens()
       .list()
-      .filter(({ expiresAtMs }) => context.wallMs < expiresAtMs + LISTED_AFTER_EXPIRY_MS)
+      .filter(
+        (token) =>
+          context.wallMs < token.expiresAtMs + LISTED_AFTER_EXPIRY_MS ||
+          (token.useCount > 0 && getReturnState(token, context) === 'valid'),
+      )
       .map((token) => ({
         id: token.id,
         role: members && (token.isAdmin ? 'admin' : 'worker'),
@@ -462,7 +475,8 @@ export class JoinService {
     const isRepeated = token.lastKeyId === keyId || member?.tokenId === token.id;
     const usesLeft = isRepeated ? null : token.usesLeft;
     // Token IDs are not secret, so only a client that has proved the secret may learn the state.
-    const state = getTokenState({ ...token, usesLeft }, this.#readTokenContext());
+    const getState = host.former === undefined ? getTokenState : getReturnState;
+    const state = getState({ ...token, usesLeft }, this.#readTokenContext());
     if (state !== 'valid') {
       const text = 'a host tried to join with a token that is no longer valid';
       const fields = { tokenId: token.id, state, remoteAddr };
@@ -470,6 +484,8 @@ export class JoinService {
       return REJECTION_CODES[state];
     }
     if (this.#deps.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
+    const returning = this.#checkReturn(host, token);
+    if (typeof returning === 'number') return returning;
     const refusal = this.#checkIdentity(host, token);
     if (refusal !== null) return refusal;
     const tokens = this.#loadTokens();
@@ -478,15 +494,38 @@ export class JoinService {
     const becomesPermanent =
       certificate?.ephemeral !== undefined && token.removeAfterSeconds === undefined;
     const hasRole = member !== undefined && (member.isAdmin || !token.isAdmin) && !becomesPermanent;
-    if (!isRepeated && !hasRole) tokens.consumeUse(id, keyId);
+    if (!isRepeated && !hasRole && returning === null) tokens.consumeUse(id, keyId);
     if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
-    const grant = this.#certify(host, token);
+    const grant = this.#certify(host, token, returning);
     if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
     if (typeof grant === 'number') return grant;
     const role = grant === null ? {} : { role: token.isAdmin ? 'admin' : 'worker' };
     const fields = { peer: formatPeerName(host.name), ...role, tokenId: token.id, remoteAddr };
     this.#deps.env.log.info('host joined with a token', fields);
     return { grant, isReusable: token.isReusable, options: this.#options.networkOptions };
+  }
+
+  /**
+   * Verifies that a returning host has a key that this token got certified for its name, and that
+   * no admin has removed it. Returns null for any other joining host.
+   * @throws {DecodeError} If the certificate is malformed.
+   */
+  #checkReturn(
+    host: JoiningHost,
+    token: IssuedJoinToken,
+  ): ReturningHost | JoinRejectionCode | null {
+    const { members } = this.#deps;
+    if (host.former === undefined) return null;
+    const record = decodeTrustRecord(host.former.certificate);
+    const [former] = record.entries;
+    const isProven =
+      members?.store.isAuthentic(record) === true &&
+      former?.type === 'certificate' &&
+      former.name === host.name &&
+      former.tokenId === token.id &&
+      isSignedBy(former.publicKey, host.former.signature, SUCCESSOR_KEY_LABEL, host.publicKey);
+    if (!isProven) return JoinRejectionCode.unknownToken;
+    return members.checkReturningHost(former) ?? JoinRejectionCode.removed;
   }
 
   /** Returns the reason why the host cannot join with this name and key, or null if it can. */
@@ -511,7 +550,7 @@ export class JoinService {
     if (known.some((member) => member.keyId === keyId && member.name !== name)) {
       return JoinRejectionCode.keyRevoked;
     }
-    if (token.replaces === name)
+    if (token.replaces === name && host.former === undefined)
       return isReachable(name) ? JoinRejectionCode.replacedHostRunning : null;
     // Admitting the host would revoke all other keys for its name.
     const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
@@ -528,15 +567,26 @@ export class JoinService {
   }
 
   /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */
-  #certify(host: JoiningHost, token: IssuedJoinToken): JoinGrant | JoinRejectionCode | null {
+  #certify(
+    host: JoiningHost,
+    token: IssuedJoinToken,
+    returning: ReturningHost | null,
+  ): JoinGrant | JoinRejectionCode | null {
     const { members, saveMembers, env } = this.#deps;
     if (members === null) return null;
     try {
-      const label = members.chooseHostName(host.name, host.nickname, (candidate) =>
-        this.#deps.isNameWithheld(candidate, host.name),
+      const { label: wanted = host.nickname, isLastLabel = false, firstKeyId } = returning ?? {};
+      const label = members.chooseHostName(host.name, wanted, (candidate) =>
+        this.#deps.isNameWithheld(candidate, host.name, isLastLabel && candidate === wanted),
       );
       const { isAdmin, id: tokenId, removeAfterSeconds } = token;
-      const grant = members.admit(host, { isAdmin, tokenId, label, removeAfterSeconds });
+      const grant = members.admit(host, {
+        isAdmin,
+        tokenId,
+        label,
+        removeAfterSeconds,
+        firstKeyId,
+      });
       saveMembers();
       return grant;
     } catch (error) {

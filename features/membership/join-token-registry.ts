@@ -66,6 +66,15 @@ export function getTokenState(
   return isCurrent ? 'valid' : 'expired';
 }
 
+/**
+ * Returns a token's state for a host that joined with it and has expired. Its time limit and its
+ * uses restrict only new hosts: without the expiry, which is a guess, the host would be a member.
+ */
+export function getReturnState(token: IssuedJoinToken, context: JoinTokenContext): JoinTokenState {
+  if (token.removeAfterSeconds === undefined) return 'expired';
+  return getTokenState({ ...token, usesLeft: null }, { ...context, wallMs: token.issuedAtMs });
+}
+
 export interface JoinTokenLimits {
   readonly validMs: number;
   /** The number of hosts that may use the token, or null for unlimited. */

@@ -109,7 +109,10 @@ export function planChange(
   const rotates =
     intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...peersToRemove]);
   const keys = directory.certifiedKeys.filter(({ name }) => name !== members.name);
-  const isRepeat = !rotates && !keys.some(({ name }) => peersToRemove.has(name));
+  // An expired host would return with its token, unless a rotation ends that token.
+  const expired = rotates ? [] : [...peersToRemove].filter((name) => members.expiredKeyOf(name));
+  const isRepeat =
+    !rotates && expired.length === 0 && !keys.some(({ name }) => peersToRemove.has(name));
   const policies = rotates
     ? [...members.policies('rule'), ...members.policies('route')].filter(
         (policy) => policy.isActive,
@@ -182,13 +185,17 @@ export function planChange(
       .map(describeLegacy),
   };
   const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
-  const removedNames = new Set([...droppedNames, ...keyless]);
+  const removedNames = new Set([...droppedNames, ...keyless, ...expired]);
   const ring = deps.ipam?.client.status();
   const isAccountedFor = (name: PeerName): boolean =>
     removedNames.has(name) || members.store.holderOf(name) !== null;
   return {
     summary: {
-      removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
+      removed: [
+        ...describeHosts(removedKeys),
+        ...keyless.map(describeLegacy),
+        ...expired.map((name): ListedHost => ({ ...describeLegacy(name), role: 'worker' })),
+      ],
       departed: describeHosts(select('departed').filter(isHost)),
       sameToken: describeHosts(keptKeys.filter(hasSameToken)),
       revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, deps, directory),
@@ -209,6 +216,11 @@ export function planChange(
   };
 }
 
+/** Returns whether a token admits new hosts, or lets its ephemeral hosts return. */
+const isUsable = (token: ListedJoinToken | undefined): boolean =>
+  token?.state === 'valid' ||
+  (!!token?.removeAfterSeconds && token.uses > 0 && ['expired', 'used-up'].includes(token.state));
+
 /** Describes the given tokens, except those that this host knows to be invalid already. */
 function describeRevokedTokens(
   tokens: readonly { readonly id: string; readonly issuer: PeerName }[] | 'all',
@@ -222,7 +234,7 @@ function describeRevokedTokens(
     // An unreadable token file admits no host, and must not prevent a removal.
   }
   return (tokens === 'all' ? [...own.keys()].map((id) => ({ id, issuer: members.name })) : tokens)
-    .filter(({ id, issuer }) => issuer !== members.name || own.get(id)?.state === 'valid')
+    .filter(({ id, issuer }) => issuer !== members.name || isUsable(own.get(id)))
     .map(({ id, issuer }) => ({ id, issuer: displayNameOf(issuer), details: own.get(id) ?? null }));
 }
 

@@ -97,7 +97,7 @@ export class MembershipStore {
    * This host's membership. It is null until `open` is called, or if the network is unencrypted.
    */
   members: NetworkMembership | null = null;
-  /** The token that this host joined with, if a clone of this host can use it too. */
+  /** The token that this host joined with, if this host or a clone of it can use it again. */
   reusableToken: ReusableToken | null = null;
   readonly #options: MembershipStoreOptions;
   readonly #env: Env;

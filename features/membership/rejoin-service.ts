@@ -1,8 +1,8 @@
 /**
  * Exchanges a join token for a certificate while this host's router is running. `weave join` uses
  * this service to promote a worker host to an admin, or to readmit a host that was removed or that
- * trusts a different CA key. A VM that was cloned from a worker also uses the service
- * automatically, to get a certificate for its new host key.
+ * trusts a different CA key. Two kinds of host use the service automatically, with a stored token:
+ * an ephemeral host that has expired, and a VM that was cloned from a worker.
  */
 import { readJoinHistory, saveJoinHistory } from '../../lib/api/join/io/join-history.js';
 import {
@@ -10,7 +10,11 @@ import {
   type PendingJoin,
   type ReusableToken,
 } from '../../lib/api/join/io/pending-join.js';
-import { redeemJoinToken, requestJoin } from '../../lib/api/join/io/redeem-join-token.js';
+import {
+  type JoinApplicant,
+  redeemJoinToken,
+  requestJoin,
+} from '../../lib/api/join/io/redeem-join-token.js';
 import {
   type JoinReply,
   type JoinRequest,
@@ -27,12 +31,13 @@ import {
   parseTargetAddress,
   replaceTargetPort,
 } from '../../lib/core/peer-target-address.js';
+import type { JoinGrant } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import type { MembershipStore } from './membership-store.js';
 
-/** How long a cloned VM waits before retrying a failed request for a certificate. */
-const CLONE_RETRY_MS = 15_000;
+/** How long to wait before redeeming the stored token again. */
+const RETRY_MS = 15_000;
 /** The delay before a restart, which lets the reply to `weave join` reach the CLI. */
 const RESTART_DELAY_MS = 100;
 
@@ -59,7 +64,9 @@ export class RejoinService {
   readonly #deps: RejoinServiceDeps;
   #isJoining = false;
   #isStopped = false;
-  #nextCloneAttemptMs = 0;
+  #nextAttemptMs = 0;
+  /** The latest attempt with the stored token. It never rejects. */
+  #attempt: Promise<void> = Promise.resolve();
 
   constructor(options: RejoinServiceOptions, deps: RejoinServiceDeps) {
     this.#options = options;
@@ -91,6 +98,7 @@ export class RejoinService {
     }
     this.#isJoining = true;
     try {
+      await this.#attempt;
       return await this.#join(request, members);
     } catch (error) {
       if (!(error instanceof WeaveError) || error instanceof RequestError) throw error;
@@ -104,6 +112,7 @@ export class RejoinService {
   async #join(
     { addresses, token: text }: JoinRequest,
     members: NetworkMembership,
+    former?: JoinApplicant['former'],
   ): Promise<JoinReply> {
     const { env, store, restart } = this.#deps;
     const { dbPrefix, isNameConfigured } = this.#options;
@@ -123,12 +132,14 @@ export class RejoinService {
       isEphemeral: members.isEphemeral,
       nickname: members.nickname,
       runningNetwork: { psk },
+      former,
     };
     const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, env.random);
     const { peer } = lastJoin;
     if (join.grant?.psk !== toHex(psk)) {
       throw new WeaveError('join-invalid', `${peer} sent a certificate for another network`);
     }
+    if (former !== undefined) assertSameCaKey(join.grant, members, peer);
     if (this.#isStopped) {
       throw new WeaveError(
         'join-interrupted',
@@ -147,28 +158,40 @@ export class RejoinService {
   }
 
   /**
-   * Requests a certificate if this host has none, as happens when a worker VM is cloned. Does
-   * nothing unless a reusable join token is stored. Call this periodically. The returned promise
-   * never rejects.
+   * Redeems the stored join token if this host has expired, or has no certificate because it is a
+   * clone. A host that was removed never does. Call this periodically.
    */
-  async certifyClone(): Promise<void> {
+  poll(): void {
     const { env, store } = this.#deps;
     const { members, reusableToken } = store;
-    if (members?.status !== 'uncertified' || reusableToken === null) return;
-    if (this.#isJoining || env.clock.nowMs() < this.#nextCloneAttemptMs) return;
-    this.#nextCloneAttemptMs = Infinity;
+    if (members === null || reusableToken === null || members.isAdmin) return;
+    if (members.status !== 'expired' && members.status !== 'uncertified') return;
+    if (this.#isJoining || env.clock.nowMs() < this.#nextAttemptMs) return;
+    this.#nextAttemptMs = Infinity;
+    this.#attempt = this.#redeemStoredToken(reusableToken, members);
+  }
+
+  async #redeemStoredToken(stored: ReusableToken, members: NetworkMembership): Promise<void> {
+    const { env } = this.#deps;
     try {
-      await this.#redeemReusableToken(reusableToken, members);
+      if (members.status === 'expired') {
+        const former = { hostKey: members.hostKey, certificate: fromHex(stored.certificate) };
+        await this.#join(
+          { addresses: [stored.issuerAddress], token: stored.token },
+          members,
+          former,
+        );
+      } else await this.#certifyClone(stored, members);
     } catch (error) {
       // Keep the join token even if it was rejected. Rejections are not authenticated, so an
       // attacker could have forged this one.
       const fields = { code: errorCode(error), error: errorText(error) };
       env.log.warn('failed to get a certificate with the stored join token; retrying', fields);
     }
-    this.#nextCloneAttemptMs = env.clock.nowMs() + CLONE_RETRY_MS;
+    this.#nextAttemptMs = env.clock.nowMs() + RETRY_MS;
   }
 
-  async #redeemReusableToken(stored: ReusableToken, members: NetworkMembership): Promise<void> {
+  async #certifyClone(stored: ReusableToken, members: NetworkMembership): Promise<void> {
     const { env } = this.#deps;
     const { name, hostKey, psk } = members;
     const token = parseJoinToken(stored.token);
@@ -177,14 +200,8 @@ export class RejoinService {
     const { grant } = (await requestJoin([stored.issuerAddress], token, identity, env.random))
       .secrets;
     if (this.#isStopped) return;
-    // This join is automatic rather than requested by the operator, so it must not change which CA
-    // key this host trusts. The certificate is verified like any record received from a peer.
-    if (grant?.caKey !== members.caKey) {
-      throw new WeaveError(
-        'join-invalid',
-        `${stored.issuerAddress} uses a different network password`,
-      );
-    }
+    assertSameCaKey(grant, members, stored.issuerAddress);
+    this.#deps.store.reusableToken = { ...stored, certificate: grant.certificate };
     members.receive([decodeTrustRecord(fromHex(grant.certificate))], 'local');
     env.log.info('received a certificate with the stored join token', {
       issuer: stored.issuerAddress,
@@ -197,4 +214,14 @@ export class RejoinService {
     const port = getTargetPortOrDefault(parseTargetAddress(peer), DEFAULT_MESH_PORT);
     return this.#deps.connect(port === this.#options.port ? peer : replaceTargetPort(peer, port));
   }
+}
+
+/** Checks the result of a join that no operator requested, which must not change the CA key. */
+function assertSameCaKey(
+  grant: JoinGrant | null,
+  { caKey }: NetworkMembership,
+  issuer: string,
+): asserts grant is JoinGrant {
+  if (grant?.caKey === caKey) return;
+  throw new WeaveError('join-invalid', `${issuer} uses a different network password`);
 }

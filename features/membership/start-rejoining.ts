@@ -10,15 +10,13 @@ import {
   type RejoinServiceOptions,
 } from './rejoin-service.js';
 
-const CLONE_CHECK_INTERVAL_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 
 export function startRejoining(
   options: RejoinServiceOptions,
   deps: RejoinServiceDeps,
 ): RouterFeature {
   const service = new RejoinService(options, deps);
-  deps.env.scheduler.every(CLONE_CHECK_INTERVAL_MS, 'certificate of a clone', () => {
-    void service.certifyClone();
-  });
+  deps.env.scheduler.every(POLL_INTERVAL_MS, 'certificate of this host', () => service.poll());
   return { routes: [createJoinRoute(service)], stop: () => service.stop() };
 }

@@ -311,7 +311,7 @@ export function explainLocalMemberStatus(
   const message = LOCAL_MEMBER_FAULTS[status];
   if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
   if (status === 'expired') {
-    const fix = `repeat the command with which this host joined; if its token is no longer valid, ${rejoinWith(formatTokenCommand(true))}`;
+    const fix = `it rejoins automatically once it reaches the admin that issued its token. If that admin is gone, or the router's log shows that it refuses the token, ${rejoinWith(formatTokenCommand(true))}`;
     return notAMember(message, fix);
   }
   return notAMember(

@@ -46,6 +46,15 @@ export interface MemberSummary extends AuthenticatedHost {
   readonly status: 'active' | 'shadowed' | 'denied' | 'unsupported';
 }
 
+/** What a host that has expired takes over from its former certificate when it returns. */
+export interface ReturningHost {
+  /** See `EphemeralTerms.firstKeyId`. */
+  readonly firstKeyId: string;
+  readonly label: string | undefined;
+  /** Whether `label` is known to be the host's last name, rather than one that it has lost. */
+  readonly isLastLabel: boolean;
+}
+
 /** What the certificates reveal about a join token. Only its issuer knows its limits. */
 export interface UsedJoinToken {
   readonly issuer: PeerName;

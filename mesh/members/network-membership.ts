@@ -37,6 +37,7 @@ import type {
   MembershipOptions,
   PolicySummary,
   PreparedRotation,
+  ReturningHost,
   RotationOptions,
   StoredMembershipState,
   UsedJoinToken,
@@ -498,6 +499,52 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
+   * Checks the former certificate of a host that asks to return after an expiry. The caller must
+   * have verified that the host has that certificate's key. Returns null if the host was removed.
+   */
+  checkReturningHost(former: HostCertificate): ReturningHost | null {
+    const store = this.#store;
+    const keyId = computeHostKeyId(former.publicKey);
+    const firstKeyId = firstKeyIdOf(former);
+    const isDenied = store.denylist.has(keyId) && !store.expiredKeys.has(keyId);
+    if (isDenied || this.#removedFirstKeyIds().has(firstKeyId)) return null;
+    const expiry = this.revocations().findLast(({ name }) => name === former.name);
+    const last = expiry && store.findRevokedCertificate(expiry);
+    const isLastLabel = !!last && firstKeyIdOf(last) === firstKeyId;
+    return { firstKeyId, label: (isLastLabel ? last : former).hostName?.label, isLastLabel };
+  }
+
+  /**
+   * Removes the hosts that returned after an expiry, through an admin that had yet to learn of
+   * their removal. It does nothing on a worker or if the store is full.
+   */
+  removeReturnedHosts(): void {
+    const returned = this.#nameHolders().filter(({ ephemeral }) => ephemeral?.firstKeyId);
+    if (!this.#canSign || returned.length === 0) return;
+    const removed = this.#removedFirstKeyIds();
+    const names = returned.filter((key) => removed.has(firstKeyIdOf(key))).map(({ name }) => name);
+    this.removeWorkers(names.filter((name) => !this.needsRotationToRemove([name])));
+  }
+
+  #removedFirstKeyIds(): Set<string> {
+    const removals = [...this.#store.revocations.values()].filter(
+      ({ reason }) => reason === 'removed',
+    );
+    return new Set(
+      removals.map((removal) => {
+        const certificate = this.#store.findRevokedCertificate(removal);
+        return certificate === null ? removal.keyId : firstKeyIdOf(certificate);
+      }),
+    );
+  }
+
+  /** Returns the ID of a host's last key if the host is absent only because that key expired. */
+  expiredKeyOf(peer: PeerName): string | null {
+    if (!this.isRevoked(peer) || this.revocationReasonOf(peer) !== 'expired') return null;
+    return [...this.#store.expiredKeys].findLast(([, name]) => name === peer)?.[0] ?? null;
+  }
+
+  /**
    * Certifies a host that has redeemed a join token, and revokes all other keys for its name.
    * @param options `label` is the result of `chooseHostName`. A host that joins again or replaces
    *   a member keeps that member's host name instead. `removeAfterSeconds` makes a new key
@@ -509,6 +556,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     options: Pick<HostCertificate, 'isAdmin' | 'tokenId'> & {
       readonly label?: string;
       readonly removeAfterSeconds?: number | undefined;
+      readonly firstKeyId?: string | undefined;
     },
   ): JoinGrant {
     const isAtLimit =
@@ -521,9 +569,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     }
     this.#assertStoreHasRoom();
     const hostName = options.label === undefined ? undefined : this.#stampName(options.label);
-    const ephemeral = options.isAdmin
-      ? undefined
-      : this.#chooseTerms(host, options.removeAfterSeconds);
+    const ephemeral = options.isAdmin ? undefined : this.#chooseTerms(host, options);
     const record = this.#certify(
       host,
       { ...options, hostName, ephemeral },
@@ -585,12 +631,16 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Revokes all keys of the given workers, and the given join tokens. They share one record, so
-   * that an issuer learns of both together. To remove an admin, use `prepareRotation`.
+   * that an issuer learns of both together. The expiry of a worker becomes a removal, so that the
+   * worker does not return. To remove an admin, use `prepareRotation`.
    * @throws {RequestError} With code `not-admin`.
    */
   removeWorkers(names: readonly PeerName[], tokenIds: readonly string[] = []): void {
     assert(!this.needsRotationToRemove(names), 'removing an admin requires a rotation');
-    const keys = names.flatMap((name) => this.#store.unrevokedKeysOf(name));
+    const keys = names.flatMap((name): readonly Pick<CertifiedHostKey, 'name' | 'keyId'>[] => {
+      const keyId = this.expiredKeyOf(name);
+      return keyId === null ? this.#store.unrevokedKeysOf(name) : [{ name, keyId }];
+    });
     const revocations = keys.map((key) => this.#revoke(key, 'removed'));
     const tokens = tokenIds.map((tokenId) => ({ type: 'revokedToken', tokenId }) as const);
     if (keys.length + tokens.length === 0) return;
@@ -782,6 +832,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       ...key,
       isAdmin: false,
       hostName: label === null ? undefined : { label, signedAtMs },
+      // No host can return after a rotation, and the IDs would not fit in the largest snapshot.
+      ephemeral: key.ephemeral && { ...key.ephemeral, firstKeyId: undefined },
       unknown: isReset ? undefined : key.unknown,
     };
   }
@@ -819,7 +871,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /** Returns the ephemeral part of a joining host's certificate. A member keeps the one it has. */
-  #chooseTerms(host: AuthenticatedHost, removeAfterSeconds?: number): IssuedFields['ephemeral'] {
+  #chooseTerms(
+    host: AuthenticatedHost,
+    { removeAfterSeconds, firstKeyId }: Parameters<NetworkMembership['admit']>[1],
+  ): IssuedFields['ephemeral'] {
     if (removeAfterSeconds === undefined) return undefined;
     const known = this.#store.findCertificate(host.name, host.publicKey);
     if (known !== null) return known.ephemeral;
@@ -829,7 +884,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       next === null || this.#store.deniedSerials.has(next)
         ? { series: toHex(this.#deps.random.bytes(SERIES_BYTES)), number: 0 }
         : next;
-    return { serial: this.#lastSerial, removeAfterSeconds };
+    return { serial: this.#lastSerial, removeAfterSeconds, firstKeyId };
   }
 
   #selfIssuedFields(): IssuedFields {
@@ -1006,6 +1061,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
  */
 const formatCertificateKey = ({ name, publicKey }: AuthenticatedHost): string =>
   `host ${name} ${Buffer.from(publicKey).toString('base64')}`;
+
+const firstKeyIdOf = ({ ephemeral, publicKey }: HostCertificate): string =>
+  ephemeral?.firstKeyId ?? computeHostKeyId(publicKey);
 
 /** Orders revocations. Of two that were signed concurrently, the stricter one comes last. */
 const compareRevocations = (a: StoredKeyRevocation, b: StoredKeyRevocation): number =>

@@ -8,7 +8,7 @@
  *   certificate   peer name 6 ‖ host key 64 ‖ flags 1 ‖ token ID 8 ‖ author 6 ‖ [host name] ‖
  *                 [ephemeral] ‖ extension
  *   host name     time 6 ‖ length 1 ‖ text
- *   ephemeral     serial ‖ timeout in seconds 4
+ *   ephemeral     serial ‖ timeout in seconds 4 ‖ flags 1 ‖ [first key ID 16]
  *   serial        series 8 ‖ number 6
  *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6 ‖ [serial] ‖ [sequence 2]
  *   void range    series 8 ‖ first number 6 ‖ last number 6
@@ -103,6 +103,11 @@ export interface EphemeralTerms {
   readonly serial: CertificateSerial;
   /** How long the host may be absent. */
   readonly removeAfterSeconds: number;
+  /**
+   * For a host that has returned automatically after an expiry, the ID of the key with which it
+   * first joined. It lets a removal of any of the host's keys apply to the later ones.
+   */
+  readonly firstKeyId?: string | undefined;
 }
 
 /** A certificate that binds a host's public key to a peer name and makes the host a member. */
@@ -438,7 +443,9 @@ function writeCertificate(writer: ByteWriter, certificate: HostCertificate): voi
     writer.u48be(hostName.signedAtMs).u8(hostName.label.length).bytes(encodeUtf8(hostName.label));
   }
   if (ephemeral !== undefined) {
-    writeSerial(writer, ephemeral.serial).u32be(ephemeral.removeAfterSeconds);
+    const { serial, removeAfterSeconds, firstKeyId = '' } = ephemeral;
+    writeSerial(writer, serial).u32be(removeAfterSeconds);
+    writer.u8(Number(firstKeyId !== '')).bytes(fromHex(firstKeyId));
   }
   writer.bytes(fromHex(unknown?.extension ?? ''));
 }
@@ -450,10 +457,7 @@ function readCertificate(reader: ByteReader): HostCertificate {
   const token = toHex(reader.bytes(NO_TOKEN.length / 2));
   const author = readName(reader);
   const hostName = (allFlags & CERTIFICATE_FLAG.named) === 0 ? null : readHostName(reader);
-  const ephemeral =
-    (allFlags & CERTIFICATE_FLAG.ephemeral) === 0
-      ? null
-      : { serial: readSerial(reader), removeAfterSeconds: reader.u32be() };
+  const ephemeral = (allFlags & CERTIFICATE_FLAG.ephemeral) === 0 ? null : readTerms(reader);
   if (reader.remainingBytes > MAX_EXTENSION_BYTES) throw invalid('a certificate is too long');
   const flags = allFlags & ~KNOWN_FLAGS;
   const extension = toHex(reader.rest());
@@ -468,6 +472,11 @@ function readCertificate(reader: ByteReader): HostCertificate {
     ...(ephemeral !== null && { ephemeral }),
     ...((flags !== 0 || extension !== '') && { unknown: { flags, extension } }),
   };
+}
+
+function readTerms(reader: ByteReader): EphemeralTerms {
+  const terms = { serial: readSerial(reader), removeAfterSeconds: reader.u32be() };
+  return readFlag(reader) ? { ...terms, firstKeyId: toHex(reader.bytes(KEY_ID_BYTES)) } : terms;
 }
 
 function readHostName(reader: ByteReader): CertifiedName {

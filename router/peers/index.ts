@@ -87,7 +87,7 @@ export function createPeerManagementFeature(
     {
       env,
       members,
-      isNameWithheld: (label, peer) => hostNaming?.isNameWithheld(label, peer) ?? false,
+      isNameWithheld: (...request) => hostNaming?.isNameWithheld(...request) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
       canGossipWith: (peer) => mesh.canGossipWith(peer),

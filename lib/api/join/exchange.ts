@@ -19,13 +19,20 @@
  *
  * If the joining host's router is running, its identity is followed by an 8-byte network tag, which
  * is derived from its current pre-shared key and the token ID. A final byte with the value 1 says
- * that the host's key has had an ephemeral certificate.
+ * that the host's key has had an ephemeral certificate. A host that returns automatically after an
+ * expiry sends the value 2 instead, followed by its former key's signature of the new key
+ * (64 bytes) and the trust record that certified the former key.
  *
  * The router first sends its usual peer greeting ("weave" and two bytes), which the host skips.
  */
 import { concatBytes, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { deriveKey } from '../../core/crypto/cpace.js';
-import { computeHostId, type HostKey, SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
+import {
+  computeHostId,
+  type HostKey,
+  SIGNATURE_BYTES,
+  SIGNING_KEY_BYTES,
+} from '../../core/crypto/host-key.js';
 import { KeyDerivationLabel, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
@@ -50,6 +57,9 @@ const MAX_NICKNAME_BYTES = 63;
 const NETWORK_TAG_BYTES = 8;
 const EMPTY = new Uint8Array(0);
 const EPHEMERAL_KEY = Uint8Array.of(1);
+const RETURNING_HOST = 2;
+/** The label with which an expired key signs the public key that succeeds it. */
+export const SUCCESSOR_KEY_LABEL = 'weave-net 3 successor key';
 
 /** Wire codes for the reasons why a join is rejected. `REFUSAL_TEXTS` has the messages. */
 export const JoinRejectionCode = {
@@ -67,6 +77,7 @@ export const JoinRejectionCode = {
   replacedHostRunning: 12,
   legacyNameHeld: 13,
   revoked: 14,
+  removed: 15,
 } as const;
 export type JoinRejectionCode = (typeof JoinRejectionCode)[keyof typeof JoinRejectionCode];
 
@@ -82,6 +93,8 @@ const REFUSAL_TEXTS: Readonly<Record<number, string>> = {
     "the token is no longer valid because the network password has changed; get a new token from 'weave join-token'",
   [JoinRejectionCode.revoked]:
     "the token is no longer valid because an admin revoked it, or removed a host that had joined with it; get a new token from 'weave join-token'",
+  [JoinRejectionCode.removed]:
+    "this host cannot return automatically, because an admin has removed it; get a new token from 'weave join-token'",
   [JoinRejectionCode.unsaved]:
     'the router failed to save the usage count of the token; check whether its disk is full. The token is still valid',
   [JoinRejectionCode.keyRevoked]: "this host's key has been revoked",
@@ -123,6 +136,8 @@ export interface JoiningIdentity extends JoinIdentity {
   readonly runningNetwork?: { readonly psk: Uint8Array } | undefined;
   /** Whether the key has had an ephemeral certificate, which may have expired since. */
   readonly hasEphemeralKey?: boolean | undefined;
+  /** The expired key and the trust record that certified it, if this host returns automatically. */
+  readonly former?: { readonly hostKey: HostKey; readonly certificate: Uint8Array } | undefined;
 }
 
 /** A joining host that has proved possession of the token and of its own private key. */
@@ -132,6 +147,8 @@ export interface JoiningHost {
   /** The result of `computeNetworkTag` if the host's router is running, and otherwise null. */
   readonly networkTag: Uint8Array | null;
   readonly hasEphemeralKey: boolean;
+  /** The unverified proof of a host that returns automatically after an expiry. */
+  readonly former?: { readonly signature: Uint8Array; readonly certificate: Uint8Array };
   /** The host name that the host asks for, as a DNS label. It is empty if the host sent none. */
   readonly nickname: string;
 }
@@ -301,8 +318,7 @@ export function* runJoinInitiator(
 
   const { runningNetwork } = identity;
   const tag = runningNetwork === undefined ? EMPTY : computeNetworkTag(runningNetwork.psk, id);
-  const mark = identity.hasEphemeralKey ? EPHEMERAL_KEY : EMPTY;
-  yield frame(noise.write(concatBytes(encodeIdentity(identity), tag, mark)));
+  yield frame(noise.write(concatBytes(encodeIdentity(identity), tag, encodeMark(identity))));
   const status = yield 1;
   const retryCode = RETRYABLE_ERROR_CODES[status[0] ?? 0];
   if (retryCode === undefined) expectStatusOk(status);
@@ -378,6 +394,12 @@ function* takeMessage(): Steps<Uint8Array> {
 const encodeIdentity = ({ hostKey, name }: JoinIdentity): Uint8Array =>
   concatBytes(hostKey.publicKey.subarray(0, SIGNING_KEY_BYTES), peerNameToBytes(name));
 
+function encodeMark({ hostKey, hasEphemeralKey, former }: JoiningIdentity): Uint8Array {
+  if (former === undefined) return hasEphemeralKey ? EPHEMERAL_KEY : EMPTY;
+  const signature = former.hostKey.sign(SUCCESSOR_KEY_LABEL, hostKey.publicKey);
+  return concatBytes(Uint8Array.of(RETURNING_HOST), signature, former.certificate);
+}
+
 /** Decrypts a handshake message. Returns null if authentication fails. */
 function readMessage(noise: NoiseHandshake, message: Uint8Array): Uint8Array | null {
   try {
@@ -399,12 +421,15 @@ function readIdentity(
   const hasTag = content.length >= tagEnd;
   const mark = content.subarray(hasTag ? tagEnd : tagOffset);
   const hasEphemeralKey = equalBytes(mark, EPHEMERAL_KEY);
-  if (mark.length > 0 && !hasEphemeralKey) return null;
+  const isReturning = mark[0] === RETURNING_HOST;
+  if (mark.length > 0 && !hasEphemeralKey && !isReturning) return null;
   const name = peerNameFromBytes(content.slice(SIGNING_KEY_BYTES, tagOffset));
   if (name === UNKNOWN_PEER) return null;
   const publicKey = concatBytes(content.subarray(0, SIGNING_KEY_BYTES), noise.remoteStaticKey);
   const networkTag = hasTag ? content.slice(tagOffset, tagEnd) : null;
-  return { name, publicKey, networkTag, hasEphemeralKey };
+  const signatureEnd = 1 + SIGNATURE_BYTES;
+  const former = { signature: mark.slice(1, signatureEnd), certificate: mark.slice(signatureEnd) };
+  return { name, publicKey, networkTag, hasEphemeralKey, ...(isReturning && { former }) };
 }
 
 const unsupported = (): ProtocolError =>

@@ -5,13 +5,16 @@
 
 import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';
+import { ExpiryService } from '../../../features/membership/expiry-service.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/allocator-types.js';
 import type { Ipv4, NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
 import { createIpamMembershipView } from '../../../workloads/addresses/ipam-membership-view.js';
+import { testEnv } from '../../support/env.js';
 import type { Driver } from './driver.js';
+import type { MemberNode } from './members-world.js';
 import type { SimNode } from './sim-node.js';
 
 const NAMES_TICK_MS = 500;
@@ -29,6 +32,22 @@ export function addNames(node: SimNode): DnsNameRegistry {
   mesh.onPeerGone((gone) => names.handlePeerGone(gone, clock.nowMs()));
   node.poll(names, NAMES_TICK_MS);
   return names;
+}
+
+/** Makes an admin expire ephemeral hosts. Returns the tracker of its problems. */
+export function addExpiry(node: MemberNode, listRangeOwners = (): PeerName[] => []) {
+  const { members, mesh, clock } = node;
+  const env = testEnv({ clock });
+  const service = new ExpiryService({
+    env,
+    members,
+    mesh,
+    isLinkUp: () => true,
+    checkLiveness: async () => ({ silent: [] }),
+    rangeOwners: () => new Set(listRangeOwners()),
+  });
+  node.poll({ nextTimeoutMs: () => 0, handleTimeout: () => service.poll() }, 1_000);
+  return env.health;
 }
 
 /**

@@ -21,8 +21,17 @@ export const joinGrantSchema = z.object({
   password: z.string().min(1).nullable(),
 });
 
-/** A reusable worker token, and the `HOST:PORT` of the router that issued it. */
-export const reusableTokenSchema = z.object({ issuerAddress: z.string(), token: z.string() });
+/** A worker token that this host or a clone of it can redeem again. */
+export const reusableTokenSchema = z.object({
+  /** The `HOST:PORT` of the router that issued the token. */
+  issuerAddress: z.string(),
+  token: z.string(),
+  /**
+   * The trust record that this host got for the token, in hex. The trust store discards it some
+   * time after an expiry, but the host needs it in order to return.
+   */
+  certificate: z.string().default(''),
+});
 export type ReusableToken = z.infer<typeof reusableTokenSchema>;
 
 const pendingJoinSchema = z.object({
@@ -38,8 +47,8 @@ const pendingJoinSchema = z.object({
   /** The certificate and the network's keys, or null if the network is not encrypted. */
   grant: joinGrantSchema.nullable(),
   /**
-   * The join token that this host used, or null if the token was single-use. A reusable token is
-   * saved so that a VM cloned from this host can use it to join under a new identity.
+   * The join token that this host used, if it is ephemeral or for several hosts. With it, this host
+   * can return after an expiry, and a VM cloned from this host can join under a new identity.
    */
   reusableToken: reusableTokenSchema.nullable(),
 });

@@ -6,7 +6,7 @@
 import { connect } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { fromHex, toHex } from '../../../core/bytes.js';
+import { equalBytes, fromHex, toHex } from '../../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.js';
 import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.js';
@@ -26,6 +26,7 @@ import {
   runJoinInitiator,
 } from '../exchange.js';
 import { type LastJoin, STATUS_BY_TRANSIENT_JOIN_ERROR } from '../join-endpoints.js';
+import { deriveTokenId } from '../repeated-join.js';
 import { formatJoinToken, type JoinToken } from '../token.js';
 import { readHostKey } from './host-key-file.js';
 import { readJoinHistory, saveJoinHistory } from './join-history.js';
@@ -61,6 +62,8 @@ export interface JoinApplicant {
    * only when a running router rejoins its network.
    */
   readonly runningNetwork?: JoiningIdentity['runningNetwork'];
+  /** Set if this host returns automatically, in which case it never takes another peer name. */
+  readonly former?: JoiningIdentity['former'];
 }
 
 export interface RedeemedJoinToken {
@@ -100,7 +103,7 @@ export async function redeemJoinToken(
   const storedKey = readHostKey(dbPrefix);
   const formerSeed = storedKey && toHex(storedKey);
   const usableSeed = applicant.hasExpired ? null : formerSeed;
-  const isReplacement = token.replaces !== undefined;
+  const isReplacement = token.replaces !== undefined && applicant.former === undefined;
   const newSeed = (): string => toHex(random.bytes(HOST_KEY_SEED_BYTES));
   let name = formatPeerName(token.replaces ?? applicant.name);
   let hostKeySeed = (isReplacement ? null : (pending?.hostKeySeed ?? usableSeed)) ?? newSeed();
@@ -110,7 +113,7 @@ export async function redeemJoinToken(
     !(applicant.hasExpired && unfinished.hostKeySeed === formerSeed) &&
     (isReplacement
       ? unfinished.tokenId === tokenId
-      : !isNameConfigured || unfinished.name === name);
+      : !(isNameConfigured || applicant.former) || unfinished.name === name);
   if (isResumable) ({ name, hostKeySeed } = unfinished);
   const remember = (): void =>
     saveJoinHistory(dbPrefix, {
@@ -118,6 +121,7 @@ export async function redeemJoinToken(
       unfinished: { tokenId, name, hostKeySeed, formerSeed },
     });
   const retryable = new Set(isReplacement ? [] : ['join-key-revoked', 'join-name-held']);
+  if (applicant.former) retryable.delete('join-name-held');
   for (;;) {
     try {
       const hostKey = new HostKey(fromHex(hostKeySeed));
@@ -125,12 +129,17 @@ export async function redeemJoinToken(
       const identity = { ...applicant, name: parsePeerName(name), hostKey, hasEphemeralKey };
       const { peer, secrets } = await requestJoin(addresses, token, identity, random, remember);
       const { grant, isReusable, options } = secrets;
+      const isKept =
+        grant !== null &&
+        (isReusable || equalBytes(token.id, deriveTokenId(token.secret, grant.caKey, 'ephemeral')));
       const join = {
         name,
         isRenamed: identity.name !== applicant.name || pending?.isRenamed === true,
         hostKeySeed,
         grant,
-        reusableToken: isReusable ? { issuerAddress: peer, token: formatJoinToken(token) } : null,
+        reusableToken: isKept
+          ? { issuerAddress: peer, token: formatJoinToken(token), certificate: grant.certificate }
+          : null,
       };
       return { join, lastJoin: { tokenId, caKey: grant?.caKey ?? null, peer, options } };
     } catch (error) {

@@ -80,7 +80,9 @@ const createAdmin = (password = PASSWORD): NetworkMembership =>
 function admit(issuer: NetworkMembership, isAdmin: boolean): PendingJoin {
   const host = { name: NAME, publicKey: new HostKey(SEED).publicKey };
   const grant = issuer.admit(host, { isAdmin, tokenId: null });
-  const reusableToken = isAdmin ? null : { issuerAddress: 'host2', token: 'weave-T' };
+  const reusableToken = isAdmin
+    ? null
+    : { issuerAddress: 'host2', token: 'weave-T', certificate: '' };
   return {
     name: formatPeerName(NAME),
     isRenamed: false,

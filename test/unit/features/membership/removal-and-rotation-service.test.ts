@@ -370,3 +370,14 @@ test('removing an ephemeral host revokes its token, even if the host has expired
     assert.deepEqual([...rig.members.store.revokedTokens], [tokenId]);
   }
 });
+
+test('removing an expired host is a change, even if its token is kept', async () => {
+  const rig = new MemberRig();
+  rig.members.admit(identityOf(2), { isAdmin: false, tokenId: null, removeAfterSeconds: 60 });
+  rig.members.expire([identityOf(2)]);
+  const request = { remove: [peerOf(2)], keepToken: true };
+  const { changed, removed } = await apply(rig, request);
+  assert.deepEqual([changed, removed.map(({ peer }) => peer)], [true, [peerOf(2)]]);
+  assert.equal(rig.members.revocationReasonOf(nameOf(2)), 'removed');
+  assert.equal((await apply(rig, request)).changed, false);
+});
