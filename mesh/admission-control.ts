@@ -199,10 +199,6 @@ export class AdmissionControl {
     return this.#membershipExchange?.confirmations() ?? [];
   }
 
-  silentNeighbours(): readonly PeerName[] {
-    return this.#membershipExchange?.silentNeighbours() ?? [];
-  }
-
   /**
    * Returns whether the peer's messages may be acted on: it has shown a certificate, or it has
    * passed a handshake that needs none.

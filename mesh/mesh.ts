@@ -402,7 +402,15 @@ export class Mesh {
     return this.#relayedPeers.nextHops;
   }
 
-  /** Returns the time since this router learned that the peer's router has started or stopped. */
+  /**
+   * Asks these hosts to announce their state again, which `msSinceStateChange` then shows. It works
+   * without a route. The list replaces the previous one, and takes effect only on an admin.
+   */
+  callRoll(hosts: readonly PeerName[]): void {
+    if (this.#peerStates.callRoll(hosts)) this.onPending();
+  }
+
+  /** Returns the time since the peer announced a start or a stop, or answered a roll call. */
   msSinceStateChange(peer: PeerName): number {
     return this.#peerStates.msSinceAnnouncement(peer);
   }
@@ -486,21 +494,6 @@ export class Mesh {
    */
   membershipConfirmations(): readonly PeerName[] {
     return this.#sessions.admission.membershipConfirmations();
-  }
-
-  /**
-   * Returns the peers for which `canReach` is true, but may be out of date: the first hop has not
-   * answered since this host last sent it a membership change, or its session has just ended.
-   */
-  silentPeers(): ReadonlySet<PeerName> {
-    const silentNeighbours = new Set(this.#sessions.admission.silentNeighbours());
-    const routes = this.#topology.routes.routesForGossip(this.#nowMs);
-    const isSilent = (peer: PeerName): boolean => {
-      const hop = peer === this.#options.name ? undefined : routes.unicastHop(peer);
-      if (hop === undefined) return false;
-      return silentNeighbours.has(hop) || this.#sessionTable.byPeer(hop) === undefined;
-    };
-    return new Set([...this.routes.peers].filter(isSilent));
   }
 
   /** Returns whether the trust records have matched a neighbour's under the current CA key. */

@@ -6,11 +6,11 @@ export const HOST_ISOLATED = defineFault('host-isolated', {
   advice: "check the link with 'ip -br link'",
 });
 
-export const EXPIRY_PAUSED = defineWarning('expiry-paused', {
+export const FLEET_ABSENT = defineWarning('fleet-absent', {
   meaning:
-    'This admin is not removing absent [ephemeral hosts](../guides/membership.md#add-hosts-that-come-and-go), because it may be the one that is cut off.',
+    'This admin has lost all [ephemeral hosts](../guides/membership.md#add-hosts-that-come-and-go) without notice.',
   advice:
-    "check this host's connection; expiry resumes when a new host joins here. If the hosts no longer exist, run 'weave remove --keep-token HOST...'",
+    'check the connection to those hosts; they expire after their timeout, and rejoin if they are still running when it is restored',
 });
 
 export const REMOVAL_INCOMPLETE = defineWarning('removal-incomplete', {

@@ -1,5 +1,4 @@
 /** Starts the services that track, name and remove the members of the network. */
-import type { LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import type { Env } from '../../lib/core/env.js';
@@ -39,7 +38,6 @@ export interface MembershipPeers {
   readonly members: NetworkMembership | null;
   readonly hostNaming: HostNaming | null;
   readonly joinService: JoinService;
-  readonly liveness: { check(): Promise<LivenessReply> };
   readonly connectionService: {
     readonly mesh: Mesh;
     readonly runner: MeshRunner;
@@ -65,7 +63,7 @@ export function startMembership(
     'ipam' | 'kubernetesNodeOf' | 'storeInSecret' | 'describeEndingNames'
   >,
 ): MembershipFeature | null {
-  const { members, hostNaming, connectionService, joinService, liveness } = peers;
+  const { members, hostNaming, connectionService, joinService } = peers;
   if (members === null || hostNaming === null) return null;
   const deps = { env, store, members, mesh: connectionService.runner, ipam };
   joinService.isLegacyPeer = (name) => readMemberDirectory(deps).legacyPeers.includes(name);
@@ -89,7 +87,6 @@ export function startMembership(
     members,
     mesh: connectionService.mesh,
     isLinkUp,
-    checkLiveness: () => liveness.check(),
     rangeOwners: () => new Set(ipam?.client.status().owners.map(({ peer }) => peer)),
   });
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);

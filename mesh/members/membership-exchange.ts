@@ -103,8 +103,6 @@ interface NeighbourExchangeState extends AuthenticatedHost {
   hasAccepted: boolean;
   /** The ID of the last record that the peer has confirmed. */
   confirmedRecordId: string | null;
-  /** Whether records have been sent to the peer since its last confirmation. */
-  isConfirmationDue: boolean;
   messageCount: number;
   readonly helloLimiter: TokenBucket;
 }
@@ -148,7 +146,6 @@ export class MembershipExchange {
       isAccepted: false,
       hasAccepted: false,
       confirmedRecordId: null,
-      isConfirmationDue: false,
       messageCount: 0,
       helloLimiter: new TokenBucket(HELLO_RATE, nowMs),
     };
@@ -175,13 +172,6 @@ export class MembershipExchange {
   confirmations(): PeerName[] {
     return [...this.#neighbours.values()].flatMap(({ name, confirmedRecordId }) =>
       confirmedRecordId !== null && confirmedRecordId === this.#lastSignedId ? [name] : [],
-    );
-  }
-
-  /** Returns the neighbours that have not answered since this host last sent them its records. */
-  silentNeighbours(): PeerName[] {
-    return [...this.#neighbours.values()].flatMap(({ name, isConfirmationDue }) =>
-      isConfirmationDue ? [name] : [],
     );
   }
 
@@ -225,7 +215,6 @@ export class MembershipExchange {
         break;
       case 'stored':
         if (!peer.isPending) peer.confirmedRecordId = message.recordId;
-        peer.isConfirmationDue = false;
         return;
     }
     this.checkNeighbour(connId, nowMs);
@@ -243,9 +232,7 @@ export class MembershipExchange {
     // Send this host's own changes directly to all neighbours, which confirm them.
     for (const records of batchTrustRecords(this.#unsentRecords.splice(0))) {
       for (const peer of this.#neighbours.values()) {
-        if (peer.isPending) continue;
-        peer.isConfirmationDue = true;
-        this.#send(peer, { kind: 'records', records });
+        if (!peer.isPending) this.#send(peer, { kind: 'records', records });
       }
     }
     if (nowMs < this.#nextDeadlineMs) return;

@@ -5,13 +5,18 @@
  * left permanently. The second lists the absent hosts for which its operator has run `weave forget`
  * or `weave rmpeer`. Peers stop dialling those hosts until they return.
  *
+ * An admin publishes a third record, the roll call, before it expires absent hosts. A listed host
+ * then announces its state again. Both records are signed, and spread from neighbour to neighbour
+ * without a route, so a forged topology cannot make a running host seem dead.
+ *
  * The records have the following fields, with sizes in bytes:
  *
  *   host state     UID 8 ‖ state 1 (0 running, 1 stopped, 2 left)
  *   absent hosts   for each host: peer name 6 ‖ reason 1 (0 forgotten, 1 removed)
  *                  ‖ version of that host's state record 6
+ *   roll call      for each host: peer name 6
  */
-import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
+import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
 
@@ -40,6 +45,8 @@ const GRACE_MS = 3600_000;
  * The most recent entries are kept.
  */
 const MAX_DISMISSED = 256;
+/** Maximum number of hosts in a roll call, which must fit in one record. */
+const MAX_CALLED = 5_000;
 
 interface HostStateRecord {
   readonly uid: bigint;
@@ -84,6 +91,9 @@ export class PeerPresenceTracker {
    * The map has at most one entry per host in the record store.
    */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, PeerDismissal>>();
+  #localState: AnnouncedHostState = 'here';
+  /** The content of this host's latest roll call. */
+  #rollCall: Uint8Array = new Uint8Array(0);
 
   constructor(deps: PeerPresenceTrackerDeps) {
     const { records, nowMs, onChange } = deps;
@@ -105,6 +115,23 @@ export class PeerPresenceTracker {
       decode: readDismissed,
       onRecords: (origin, [record]) => keep(this.#dismissed, origin, record),
     });
+    records.subscribe(HOST_RECORD_TYPE.rollCall, {
+      decode: (content) => isCalled(content, deps.localPeer),
+      onRecords: (_, [isListed]) => {
+        if (isListed) this.publishState(this.#localState);
+      },
+    });
+  }
+
+  /** Publishes a roll call for these hosts. Returns false if it is the same as the last one. */
+  callRoll(hosts: readonly PeerName[]): boolean {
+    const writer = new ByteWriter();
+    for (const host of hosts.slice(0, MAX_CALLED)) writer.u48be(host);
+    const content = writer.finish();
+    if (equalBytes(content, this.#rollCall)) return false;
+    this.#rollCall = content;
+    this.#deps.records.publish(HOST_RECORD_TYPE.rollCall, 0, content);
+    return true;
   }
 
   presenceOf(host: PeerName): PeerPresence {
@@ -153,6 +180,7 @@ export class PeerPresenceTracker {
   /** Publishes the state of the local host. */
   publishState(state: AnnouncedHostState): void {
     const { localPeer, records, uidOf } = this.#deps;
+    this.#localState = state;
     const content = new ByteWriter().u64be(uidOf(localPeer)).u8(STATES.indexOf(state));
     records.publish(HOST_RECORD_TYPE.host, 0, content.finish());
   }
@@ -209,6 +237,12 @@ export class PeerPresenceTracker {
 }
 
 const UNKNOWN = { uid: 0n, state: 'here', receivedAtMs: 0 } as const;
+
+function isCalled(content: Uint8Array, host: PeerName): boolean {
+  const reader = new ByteReader(content);
+  while (reader.remainingBytes > 0) if (reader.u48be() === host) return true;
+  return false;
+}
 
 function readDismissed(content: Uint8Array): ReadonlyMap<PeerName, PeerDismissal> {
   const reader = new ByteReader(content);

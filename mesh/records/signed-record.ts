@@ -37,6 +37,7 @@ export const HOST_RECORD_TYPE = {
   host: 128,
   absent: 129,
   containers: 130,
+  rollCall: 131,
   versionLimit: 140,
 } as const;
 
@@ -64,6 +65,7 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   host: 'member',
   absent: 'admin',
   containers: 'member',
+  rollCall: 'admin',
   versionLimit: 'member',
 };
 export type RecordAuthority = 'member' | 'admin';

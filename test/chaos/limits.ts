@@ -58,7 +58,7 @@ export const LIMITS = {
     'docs/concepts/security.md',
     'is refused by every host that knows of the removal',
   ],
-  mayBeCutOff: ['docs/guides/membership.md', 'keeps the absent hosts, and warns in `weave status`'],
+  mayBeCutOff: ['docs/guides/membership.md', 'has lost all of several ephemeral hosts says so'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;
 

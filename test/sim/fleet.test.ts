@@ -5,20 +5,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { setImmediate } from 'node:timers/promises';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { ExpiryService } from '../../features/membership/expiry-service.js';
 import type { IpamSnapshot } from '../../ipam/allocator-types.js';
-import { HealthTracker } from '../../lib/core/health-tracker.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
-import { silentLogger } from '../../lib/core/log.js';
 import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { MAX_EXPIRED_KEYS } from '../../mesh/members/trust-store.js';
 import { SHORT_ID_COUNT } from '../../mesh/topology/short-id-registry.js';
 import { measureTables } from '../support/table-sizes.js';
 import { searchSize } from '../support/thoroughness.js';
-import { addNames, SimAllocator } from './world/machines.js';
+import { addExpiry, addNames, SimAllocator } from './world/machines.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';
 
@@ -57,40 +53,16 @@ interface FleetHost {
   readonly allocator: SimAllocator;
 }
 
-/** Stands in for the liveness probes, which need a data plane. */
-function isAnswering(prober: MemberNode, peer: PeerName): boolean {
-  const world = prober.network as MembersWorld;
-  const hop = prober.mesh.routes.unicast.get(peer);
-  const [first, last] = [hop, peer].map((name) => world.nodes.find((node) => node.name === name));
-  return first !== undefined && last?.alive === true && world.reachable(prober.ip, first.ip);
-}
-
 /** Adds the state machines that a router runs beside its mesh. */
 function equip(node: MemberNode, disk: IpamSnapshot | null = null): FleetHost {
-  const { members, mesh, clock, network } = node;
+  const { members, clock } = node;
   const allocator = new SimAllocator(
     node,
     disk,
     members.isAdmin ? { mode: 'seed', peers: ADMINS } : { mode: 'observer' },
   );
   const listOwners = () => allocator.machine.status(clock.nowMs()).owners.map(({ peer }) => peer);
-  const expiry = new ExpiryService({
-    env: { clock, health: new HealthTracker({ clock, log: silentLogger }), log: silentLogger },
-    members,
-    mesh,
-    isLinkUp: () => true,
-    checkLiveness: async () => ({
-      silent: [...mesh.routes.unicast.keys()]
-        .filter((peer) => !isAnswering(node, peer))
-        .map(String),
-    }),
-    rangeOwners: () => new Set(listOwners()),
-  });
-  const poll = (): void => {
-    node.input(() => expiry.poll());
-    if (node.alive) network.events.after(1_000, poll);
-  };
-  if (members.isAdmin) poll();
+  if (members.isAdmin) addExpiry(node, listOwners);
   return { node, names: addNames(node), allocator };
 }
 
@@ -146,14 +118,6 @@ class Fleet {
     this.#addresses.delete(node.name);
   }
 
-  /** Advances time, and lets the promises of the liveness checks settle every second. */
-  async pass(seconds: number): Promise<void> {
-    for (let i = 0; i < seconds; i++) {
-      this.world.run(1_000);
-      await setImmediate();
-    }
-  }
-
   restartAdmin(index: number): void {
     const { node, allocator } = this.admins[index] as FleetHost;
     const restarted = equip(this.world.reboot(node, STAR), allocator.disk);
@@ -178,12 +142,12 @@ function listOversizedTables({ node, allocator, names }: FleetHost): [string, nu
   return [...measureTables(state, node.overlays)].filter(([path, size]) => size > limitOf(path));
 }
 
-test('the state of the hosts stays bounded while ephemeral workers come and go', async (t) => {
+test('the state of the hosts stays bounded while ephemeral workers come and go', (t) => {
   const fleet = new Fleet();
   const { world, admins } = fleet;
   const { random } = world;
-  // This worker outlives all the others, and must survive every partition and restart.
-  const survivor = fleet.join(3, admins[1] as FleetHost, '10.2.0.1', 60);
+  // This worker outlives all the others, and its timeout outlasts every partition and restart.
+  const survivor = fleet.join(3, admins[1] as FleetHost, '10.2.0.1', 600);
   fleet.allocate(survivor, 3);
   const running: FleetHost[] = [];
   const peak = { ringEntries: 0, ipamBytes: 0, trustRecords: 0, membersBytes: 0 };
@@ -196,7 +160,7 @@ test('the state of the hosts stays bounded while ephemeral workers come and go',
     fleet.allocate(worker, random.chance(0.01) ? 400 : 2);
     running.push(worker);
     if (random.chance(0.9)) for (const dying of running.splice(0)) fleet.losePower(dying);
-    await fleet.pass(step >= 10 && step < 25 ? 6 : 3);
+    world.run(step >= 10 && step < 25 ? 6_000 : 3_000);
     if (count % 10 !== 0) continue;
     for (const sizes of admins.map(measureStorage)) {
       for (const key of Object.keys(peak) as (keyof typeof peak)[]) {
@@ -209,7 +173,7 @@ test('the state of the hosts stays bounded while ephemeral workers come and go',
     }
   }
   for (const worker of running) fleet.losePower(worker);
-  await fleet.pass(300);
+  world.run(300_000);
   t.diagnostic(`peak: ${JSON.stringify(peak)}`);
 
   const hosts = [...admins, survivor];

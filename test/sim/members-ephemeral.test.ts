@@ -1,7 +1,6 @@
 /** Tests that the membership state stays bounded while ephemeral hosts come and go. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ExpiryService } from '../../features/membership/expiry-service.js';
 import { encodeUtf8, toHex } from '../../lib/core/bytes.js';
 import { HOST_KEY_BYTES, SigningKey } from '../../lib/core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
@@ -16,8 +15,11 @@ import {
   type TrustRecord,
 } from '../../mesh/members/trust-record.js';
 import { MAX_EXPIRED_KEYS } from '../../mesh/members/trust-store.js';
-import { testEnv } from '../support/env.js';
+import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { searchSize } from '../support/thoroughness.js';
+import { entry, link, linkMap } from '../support/topology.js';
+import { addExpiry } from './world/machines.js';
+import { fixedGossipData } from './world/malicious-member.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';
 
@@ -229,60 +231,42 @@ test("'weave rmpeer' does not end an ephemeral host's timeout, but leaving does"
   const [admin] = world.build(1, 0) as [MemberNode];
   const [dead, leaving] = [startEphemeral(world, 2, admin), startEphemeral(world, 3, admin)];
   world.awaitMesh([admin, dead, leaving]);
-  const service = new ExpiryService({
-    env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
-    members: admin.members,
-    mesh: admin.mesh,
-    isLinkUp: () => true,
-    checkLiveness: async () => ({ silent: [] }),
-    rangeOwners: () => new Set(),
-  });
   dead.kill();
   leaving.mesh.leave();
   leaving.input((nowMs) => leaving.mesh.stop(nowMs));
   world.run(90_000);
   admin.input((nowMs) => admin.mesh.removePeer(dead.name, nowMs));
-  service.poll();
+  addExpiry(admin);
   assert.deepEqual(
     [dead, leaving].map(({ name }) => admin.members.isRevoked(name)),
     [false, true],
   );
 });
 
-for (const link of ['established', 'pending'] as const) {
-  test(`hosts that miss a join expire, whatever stale route remains over ${link} links`, () => {
-    const world = new MembersWorld(new SeededRandom(9));
-    const [admin] = world.build(1, 0) as [MemberNode];
-    const service = new ExpiryService({
-      env: testEnv({ clock: admin.clock }),
-      members: admin.members,
-      mesh: admin.mesh,
-      isLinkUp: () => true,
-      checkLiveness: async () => ({ silent: [] }),
-      rangeOwners: () => new Set(),
-    });
-    // Frequent polls also see the moment between the end of a session and the new routes.
-    const run = (durationMs: number, stepMs = 5): void => {
-      for (let ms = 0; ms < durationMs; ms += stepMs) {
-        world.run(stepMs);
-        admin.input(() => service.poll());
-      }
-    };
-    const [behind, neighbour] = [startEphemeral(world, 2, admin), startEphemeral(world, 3, admin)];
-    if (link === 'pending') world.blockUdp(admin, neighbour);
-    run(15_000, 1_000);
-    for (const node of [behind, neighbour]) node.losePower();
-    const newcomer = startEphemeral(world, 4, admin);
-    run(2_000);
-    behind.kill();
-    run(1_000);
-    assert.ok(admin.mesh.canReach(behind.name), 'the neighbour still claims a link');
-    for (const node of [neighbour, newcomer]) {
-      node.kill();
-      run(1_000);
-    }
-    run(200_000, 1_000);
-    const kept = [behind, neighbour, newcomer].filter(({ name }) => !admin.members.isRevoked(name));
-    assert.equal(kept.length, 0);
-  });
-}
+test('a worker that keeps forging the topology entry of a relay gets no host expired', () => {
+  const world = new MembersWorld(new SeededRandom(9));
+  const admin = world.launch(1);
+  const [relay, attacker] = [world.join(2, admin), world.join(3, admin)];
+  for (const node of [relay, attacker]) node.connect([admin]);
+  const victim = startEphemeral(world, 4, admin);
+  world.partition([victim], [admin, attacker]);
+  victim.connect([relay]);
+  addExpiry(admin);
+  world.run(90_000);
+  assert.ok(admin.mesh.canReach(victim.name));
+
+  const sender = attacker.mesh.registerChannel({ name: 'topology' });
+  let hiddenMs = 0;
+  for (let ms = 0; ms < 150_000; ms += 100) {
+    const { uid, shortId, version } = relay.mesh.topology.self;
+    const connections = linkMap([link(admin.name)]);
+    const forged = entry(relay.name, { uid, shortId, version: version + 1n, connections });
+    attacker.input(() => sender.sendToRandomNeighbours(fixedGossipData(encodeTopology([forged]))));
+    world.run(100);
+    if (!admin.mesh.canReach(victim.name)) hiddenMs += 100;
+  }
+  assert.ok(hiddenMs > 140_000, `the host was hidden for only ${hiddenMs} ms`);
+  assert.equal(admin.members.isRevoked(victim.name), false);
+  victim.losePower();
+  world.runUntil(() => admin.members.isRevoked(victim.name), 200_000, 'the expiry of a dead host');
+});

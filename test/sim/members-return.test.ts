@@ -19,6 +19,7 @@ import { concatBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { JoinGrant } from '../../mesh/members/membership-types.js';
 import { testEnv } from '../support/env.js';
+import { problemLines } from '../support/problems.js';
 import { addExpiry, SimAllocator } from './world/machines.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';
@@ -100,7 +101,8 @@ test('a fleet that was cut off from its admins returns with its names and addres
   const seed = { mode: 'seed', peers: admins.map(({ name }) => name) } as const;
   const observer = { mode: 'observer' } as const;
   const heirs = admins.map((node) => new SimAllocator(node, null, seed));
-  for (const node of admins) addExpiry(node);
+  const [health] = admins.map((node) => addExpiry(node));
+  const listProblems = () => problemLines(health ?? assert.fail()).join();
   const fleet = [3, 4, 5].map((number) => {
     const worker = addWorker(number);
     return { ...worker, allocator: new SimAllocator(worker.node, null, observer) };
@@ -114,7 +116,12 @@ test('a fleet that was cut off from its admins returns with its names and addres
   world.run(20_000);
 
   world.partition(admins, nodes);
-  world.run(5 * MINUTE);
+  world.runUntil(
+    () => /all ephemeral hosts are absent/.test(listProblems()),
+    2 * MINUTE,
+    'a warning',
+  );
+  world.run(3 * MINUTE);
   const ownersOn = ({ machine }: SimAllocator) =>
     machine.status(world.nowMs).owners.map(({ peer }) => peer);
   assert.deepEqual(heirs.flatMap(ownersOn).sort(), [1, 1, 2, 2]);

@@ -78,7 +78,7 @@ test('each record type takes effect only with the required role, and ends with a
   world.run(5_000);
   assert.deepEqual(listIgnored(), []);
   rotate();
-  assert.deepEqual(listIgnored(), ['podPorts', 'absent']);
+  assert.deepEqual(listIgnored(), ['podPorts', 'absent', 'rollCall']);
   rotate(publisher.name);
   assert.deepEqual([...inEffect], []);
 });

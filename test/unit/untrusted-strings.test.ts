@@ -159,6 +159,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
   exitNode: 'no strings',
   host: 'no strings',
   absent: 'no strings',
+  rollCall: 'no strings',
   versionLimit: 'no strings',
 };
 

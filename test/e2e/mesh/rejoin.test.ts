@@ -121,7 +121,7 @@ e2e(
 );
 
 e2e(
-  'an admin expires ephemeral hosts unless it is cut off, and an expired host can repeat its join',
+  'an ephemeral host that was cut off expires, and rejoins with its name and free addresses',
   [],
   async (lab) => {
     const [h1, h2, h3] = await foundNetwork(lab);
@@ -132,7 +132,7 @@ e2e(
         return removed.filter(({ Reason }) => Reason === 'expired').length === count;
       });
     assert.match((await h1.weave('join-token', '--ephemeral', '--admin')).stderr, /only workers/);
-    const token = await issueToken(h1, '--ephemeral', '--remove-after=5s', '--uses=2');
+    const token = await issueToken(h1, '--ephemeral', '--remove-after=15s');
     await joinWith(h2, h1, await issueToken(h1, '--ephemeral'));
     await joinWith(h3, h1, token);
     await waitConnections(h3, 2);
@@ -140,33 +140,35 @@ e2e(
     assert.match(listed, /ephemeral \(removed if absent for 30 min/);
     assert.doesNotMatch(listed, / absent,/);
 
-    await h3.weaveOk('expose');
+    const [kept, moved] = [await Workload.join(h3, 'kept'), await Workload.join(h3, 'moved')];
+    const [name, key] = [await nameOf(h3), hostKeyOf(h3)];
     h1.block(h2, h3);
     h3.block(h1, h2);
-    await waitStatus(h1, /not removing absent ephemeral hosts/);
     await waitFault(h1, /FAULT +membership: .* has lost all other hosts/);
+    lab.ip(h1.netns, ['link set eth0 down']);
     await waitFault(h3, /FAULT +to host1: /);
     assert.match(await h1.weaveOk('status', 'members'), /\(host3\) .* worker +absent, /);
-    lab.ip(h1.netns, ['link set eth0 down']);
     await waitFault(h1, /FAULT +underlay: this host's own link is down/);
     lab.ip(h1.netns, ['link set eth0 up']);
-    assert.deepEqual((await members())?.Removed, []);
     h1.heal();
     await waitExpiries(1);
-    assert.match(await h1.weaveOk('report'), /"Reason": *"expired"/);
-    const name = await nameOf(h3);
     await waitFor('the release of its addresses', DEADLINE_MS, async () =>
       (await h1.report()).WeaveNet?.Ipam?.Owners.every(({ Peer }) => Peer !== name),
     );
+    const heir = await Workload.attach(h1, 'heir', moved.cidr);
 
+    // The host learns of its expiry from another worker, before it can reach the issuer.
     h3.heal();
-    await waitStatus(h3, /this ephemeral host expired/);
+    h3.block(h1);
     await waitFault(h3, /FAULT .*this ephemeral host expired/);
     assert.match((await h3.weave('expose', 'net:10.50.7.0/24')).stderr, /expired/);
-    const key = hostKeyOf(h3);
-    await h3.weaveOk('join', h1.address, token);
+    h3.heal();
+    await waitFor('a new key', 2 * DEADLINE_MS, () => hostKeyOf(h3) !== key);
     await waitConnections(h1, 2);
-    assert.notEqual(hostKeyOf(h3), key);
+    await waitStatus(h3, RegExp(`renumbered .*: \\S+ ${moved.address} -> [\\d.]+(;|$)`, 'm'));
+    await waitFor('a reply', DEADLINE_MS, () => heir.reaches(kept.address));
+    const { Name, NickName } = (await h3.report()).Router;
+    assert.deepEqual([Name, NickName], [name, 'host3']);
 
     // A stopped router keeps its membership, and is no fault. A host that is reset does not wait.
     await h2.weaveOk('stop');

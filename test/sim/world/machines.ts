@@ -43,7 +43,6 @@ export function addExpiry(node: MemberNode, listRangeOwners = (): PeerName[] => 
     members,
     mesh,
     isLinkUp: () => true,
-    checkLiveness: async () => ({ silent: [] }),
     rangeOwners: () => new Set(listRangeOwners()),
   });
   node.poll({ nextTimeoutMs: () => 0, handleTimeout: () => service.poll() }, 1_000);

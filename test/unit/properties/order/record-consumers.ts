@@ -409,6 +409,9 @@ const presence: Consumer = {
           new ByteWriter().u48be(host).u8(kind).u48be(version).finish(),
         ),
     ),
+    recordsOf('rollCall', () =>
+      fc.constantFrom(SELF, ...PUBLISHERS).map((host) => new ByteWriter().u48be(host).finish()),
+    ),
   ),
   start({ records, uidOf, env }) {
     const tracker = new PeerPresenceTracker({
@@ -510,5 +513,6 @@ export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consume
   host: [presence],
   absent: [presence],
   containers: [dns, rules],
+  rollCall: [presence],
   versionLimit: [versionLimits],
 };
