@@ -6,12 +6,14 @@ import { expectHealth, targetExists } from './expected-health.js';
 import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
 import {
   type Host,
+  hasLostRelay,
   hostById,
   isCut,
   isMember,
   isRunning,
   isWhole,
   type Model,
+  mayHaveExpired,
   members,
   runningMembers,
   workloadsOn,
@@ -132,6 +134,8 @@ function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: R
   if (sources.length === 0) return [];
   const from = random.pick(sources);
   const to = random.pick(endpoints);
+  // The trace needs the other host's records, and an address that only one machine has.
+  if (hasLostRelay(model, from.host) || mayHaveExpired(model, to.host)) return [];
   const expected = expectTraffic(model, from, to, 'tcp', seen.forwarders);
   if (expected === null || expected.result === 'unspecified') return [];
   const args = `trace ${addressOf(from, seen)} ${addressOf(to, seen)} 80`;
@@ -149,7 +153,9 @@ function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: R
 
 /** Checks that a member that is down is reported as unreachable, and not as unknown. */
 function checkTraceToDownHost(sandbox: Sandbox, model: Model, random: Random): Check[] {
-  const down = members(model).filter(({ router }) => router === 'killed');
+  const down = members(model).filter(
+    (host) => host.router === 'killed' && !mayHaveExpired(model, host),
+  );
   if (down.length === 0 || runningMembers(model).length === 0) return [];
   const from = random.pick(runningMembers(model));
   const to = random.pick(down);

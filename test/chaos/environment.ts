@@ -8,6 +8,8 @@ export const subnetOf = (lan: Lan): string => `192.168.${lan.slice(-1)}.0/24`;
 /** The properties of a host that never change during a scenario. */
 export interface HostEnvironment {
   readonly id: string;
+  /** The ID of the first host at this host's site. A site is either public or behind one NAT. */
+  readonly site: string;
   readonly isBehindNat: boolean;
   readonly mtu: number;
   readonly lans: readonly Lan[];
@@ -22,6 +24,8 @@ export interface HostEnvironment {
 
 export interface Environment {
   readonly hosts: readonly HostEnvironment[];
+  /** Whether the scenario is about outages: its only faults are the loss of a host or a site. */
+  readonly hasOutages: boolean;
   /** Whether the underlay is a trusted subnet, so that the kernel forwards the traffic. */
   readonly usesKernelPath: boolean;
   /** Whether hosts join by DNS name instead of by address. */
@@ -83,6 +87,7 @@ export function generateEnvironment(random: Random): Environment {
   const hosts = Array.from({ length: 3 + random.below(3) }, (_, index): HostEnvironment => {
     return {
       id: `host${index + 1}`,
+      site: `host${index + 1}`,
       isBehindNat: nat() && index > 0,
       mtu: narrow() ? random.pick([1304, 1420]) : 1500,
       lans: LANS_BY_HOST[index] ?? [],
@@ -96,11 +101,51 @@ export function generateEnvironment(random: Random): Environment {
   });
   return {
     hosts,
+    hasOutages: false,
     usesKernelPath: random.chance(0.3),
     joinsByName: random.chance(0.5),
     initialMembers: Math.min(2 + random.below(3), hosts.length),
   };
 }
+
+export interface Site {
+  readonly size: number;
+  readonly isBehindNat: boolean;
+}
+
+/** Returns the environment of an outage scenario, whose hosts have no other difficulty. */
+export function createSites(sites: readonly Site[]): Environment {
+  const hosts: HostEnvironment[] = [];
+  for (const { size, isBehindNat } of sites) {
+    const first = hosts.length;
+    for (let index = first; index < first + size; index++) {
+      hosts.push({
+        ...{ id: `host${index + 1}`, site: `host${first + 1}`, isBehindNat },
+        ...{ mtu: 1500, lans: LANS_BY_HOST[index] ?? [], firewall: 'none', takenPort: null },
+        ...{ forwards: true, rpFilter: 0, hasIpv6: true, hasLocalResolver: true },
+      });
+    }
+  }
+  const initialMembers = hosts.length;
+  return { hosts, hasOutages: true, usesKernelPath: false, joinsByName: false, initialMembers };
+}
+
+/** Divides three to five hosts into sites. Half of the time, only the first host is public. */
+export function generateSites(random: Random): Environment {
+  const hasOnePublicHost = random.chance(0.5);
+  const first = { size: hasOnePublicHost ? 1 : 1 + random.below(2), isBehindNat: false };
+  const sites = [first];
+  for (let left = 3 + random.below(3) - first.size; left > 0; ) {
+    const size = 1 + random.below(Math.min(left, 3));
+    sites.push({ size, isBehindNat: hasOnePublicHost || random.chance(0.4) });
+    left -= size;
+  }
+  return createSites(sites);
+}
+
+/** Returns the name of the underlay port that a host uses. It is shared behind a NAT. */
+export const uplinkOf = ({ id, site, isBehindNat }: HostEnvironment): string =>
+  isBehindNat ? site : id;
 
 export function listSetupCommands({ hosts }: Environment): string[] {
   return hosts.flatMap((host) => {
@@ -116,8 +161,9 @@ export function listSetupCommands({ hosts }: Environment): string[] {
       ...(host.hasLocalResolver ? LOCAL_RESOLVER : []),
       ...(takenPort === null ? [] : [`socat -u ${takenPort} /dev/null >/dev/null 2>&1 &`]),
     ];
+    const nat = host.site === id ? 'nat' : `nat-of-${host.site}`;
     return [
-      `add_host ${id} ${mtu} ${isBehindNat ? 'nat' : 'public'} ${lans.join(' ')}`.trim(),
+      `add_host ${id} ${mtu} ${isBehindNat ? nat : 'public'} ${lans.join(' ')}`.trim(),
       ...bootScript.map((command) => `at_boot ${id} '${command}'`),
       `power_on ${id}`,
     ];

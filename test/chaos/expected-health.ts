@@ -3,6 +3,7 @@ import { LANS, subnetOf } from './environment.js';
 import { expectInternet } from './expected-traffic.js';
 import type { Limit } from './limits.js';
 import {
+  connectedTo,
   type Host,
   hostById,
   isCut,
@@ -53,6 +54,9 @@ function listProblems(model: Model, host: Host, command: string): string[] {
       .filter(({ kind }) => kind === 'permanent')
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
       .map(({ id }) => `${id} is unreachable`),
+    ...connectedTo(model, host)
+      .filter((other) => !reachableFrom(model, host).includes(other))
+      .map(({ id }) => `${id} has only a direct link`),
     // While a host is absent, only doctor must mention a target that it cannot find.
     ...(command === 'doctor' || reachesAllMembers(model, host) ? host.ruleSet.rules : [])
       // A target that has stopped still needs its rule.

@@ -2,10 +2,13 @@
 import { LANS, type Lan, subnetOf } from './environment.js';
 import type { Limit } from './limits.js';
 import {
+  connectedTo,
   type Host,
+  hasLostRelay,
   hostById,
   isMember,
   isRunning,
+  isUnannounced,
   type Model,
   publicAddress,
   reachableFrom,
@@ -87,12 +90,14 @@ export function listEndpoints(model: Model): Endpoint[] {
   ];
 }
 
+const withoutDirectLinks = (model: Model): Model => ({ ...model, directLinks: [] });
+
 /** Returns whether frames get from one host's bridge to another's. */
 function expectLink(model: Model, a: Host, b: Host): Expectation {
   if (a === b) return OPEN;
   if (!isMember(a) || !isMember(b)) return blocked('one of the hosts is not a member');
   if (!a.isPowered || !b.isPowered) return broken('a host is powered off');
-  if (reachableFrom(model, a).includes(b)) return OPEN;
+  if (connectedTo(model, a).includes(b)) return OPEN;
   if (reachableFrom(model, a, true).includes(b)) return unspecified('natNeedsRelay');
   const isRouterDown = model.hosts.some((host) => isMember(host) && !isRunning(host));
   if (model.environment.usesKernelPath && isRouterDown) return unspecified('kernelForwards');
@@ -118,10 +123,18 @@ function expectRules(
   if (rules.length === 0) return OPEN;
   const applicable = rules.filter((rule) => protocol === 'tcp' || !rule.isTcpOnly);
   if (applicable.some((rule) => rule.from === 'any')) return OPEN;
-  if (!applicable.some((rule) => sources.includes(rule.from))) return blocked('no rule allows it');
+  if (!applicable.some((rule) => sources.includes(rule.from))) {
+    // The last known records may still give the source's address a name that a rule allows.
+    const mayBeStale =
+      from.kind !== 'printer' &&
+      isUnannounced(model, from) &&
+      !reachableFrom(model, enforcer).includes(from.host) &&
+      applicable.some((rule) => rule.from !== 'nobody');
+    return mayBeStale ? unspecified('lastKnownRecords') : blocked('no rule allows it');
+  }
   const isRegistered =
     from.kind === 'printer' ||
-    (isRunning(enforcer) && reachableFrom(model, enforcer).includes(from.host));
+    (isRunning(enforcer) && connectedTo(model, enforcer).includes(from.host));
   return isRegistered ? OPEN : unspecified('sourceNameLapses');
 }
 
@@ -243,6 +256,9 @@ export function expectTraffic(
   forwarders: Forwarders,
 ): Expectation | null {
   if (from.id === to.id || from.kind === 'internet' || to.kind === 'outsider') return null;
+  if (model.directLinks.length > 0 && (isUnannounced(model, from) || isUnannounced(model, to))) {
+    return expectTraffic(withoutDirectLinks(model), from, to, protocol, forwarders);
+  }
   if (isCutOff(model, from) || isCutOff(model, to)) return broken('a bridge port is down');
   const removed = model.hosts.filter(({ role, isPowered }) => role === 'removed' && isPowered);
   const involvesMember = [from, to].some((end) => 'host' in end && isMember(end.host));
@@ -304,14 +320,16 @@ function listOverlayEdges(model: Model, endpoint: Endpoint, other: Endpoint): Ov
 
 /**
  * Returns the parts of the overlay that a connection would cross, and that should be up. The rest
- * of its path consists of the lab's own links, which the router cannot break.
+ * of its path consists of the lab's own links, which the router cannot break. Direct links
+ * don't count, because they need not carry the broadcast that tests a hop.
  */
 export function listWorkingHops(model: Model, from: Endpoint, to: Endpoint) {
+  const relayed = withoutDirectLinks(model);
   return listOverlayEdges(model, from, to)
     .flatMap((entry) => listOverlayEdges(model, to, from).map((exit) => [entry, exit] as const))
     .filter(([entry, exit]) => entry.id !== exit.id)
     .filter((hop) => hop.every((end) => isMember(end.host) && !isCutOff(model, end)))
-    .filter(([entry, exit]) => expectLink(model, entry.host, exit.host).result === 'open');
+    .filter(([entry, exit]) => expectLink(relayed, entry.host, exit.host).result === 'open');
 }
 
 /** Returns the limit that leaves the answer for a name unspecified, if there is one. */
@@ -327,14 +345,12 @@ export function findNameLimit(model: Model, name: string): Limit | null {
 
 /**
  * Returns the endpoints that a name must resolve to for clients of a host's DNS server, and those
- * that it may resolve to.
+ * that it may resolve to. The latter are null if the last known records may hold any address.
  */
 export function expectName(model: Model, host: Host, name: string) {
   const owners = listOverlayEndpoints(model).filter(({ names }) => names.includes(name));
-  const certain = reachableFrom(model, host);
-  const possible = reachableFrom(model, host, true);
-  return {
-    required: owners.filter((owner) => certain.includes(owner.host)),
-    permitted: owners.filter((owner) => possible.includes(owner.host)),
-  };
+  const required = owners.filter((owner) =>
+    (isUnannounced(model, owner) ? reachableFrom : connectedTo)(model, host).includes(owner.host),
+  );
+  return { required, permitted: hasLostRelay(model, host) ? null : required };
 }

@@ -1,7 +1,7 @@
 /** Generates a scenario from a seed, without running anything. */
 
-import { type Environment, generateEnvironment } from './environment.js';
-import { createModel, gossip, type Model } from './model.js';
+import { type Environment, generateEnvironment, generateSites } from './environment.js';
+import { createModel, gossip, isWhole, type Model } from './model.js';
 import {
   FAULTS,
   FEATURES,
@@ -40,7 +40,7 @@ const BUILDER_WEIGHTS: Readonly<Record<string, number>> = {
  * seldom possible need a high weight; a unit test finds them.
  */
 const WEIGHTS: Readonly<Record<string, number>> = {
-  ...{ 'isolate-admin': 14, 'scale-down': 4, 'join-before-admin': 3 },
+  ...{ 'isolate-admin': 40, 'scale-down': 4, 'join-before-admin': 3 },
   ...{ 'connect-and-forget': 4, promote: 4, remove: 3, reset: 3, reinstall: 3, rename: 2 },
   ...{ misuse: 3, 'rotate-password': 2, 'lose-other-hosts': 3 },
   ...Object.fromEntries(Object.keys(FEATURES.WORKLOADS).map((name) => [name, 2])),
@@ -53,6 +53,29 @@ const WEIGHTS: Readonly<Record<string, number>> = {
 };
 
 const TOKEN_JOINS = ['join-with-token', 'join-before-admin'];
+
+/** The operations of an outage scenario and their weights, by what the scenario is doing. */
+const OUTAGE_WEIGHTS = {
+  joins: { join: 1, 'join-fleet': 1 },
+  builders: {
+    ...{ attach: 2, allow: 4, 'create-vm': 2 },
+    ...{ 'offer-lan': 1, 'approve-route': 8, 'offer-exit': 1, 'use-exit': 4 },
+  },
+  whileWhole: {
+    ...{
+      'lose-host': 8,
+      'lose-site': 4,
+      'cut-sites': 8,
+      'remove-from-fleet': 2,
+      'empty-state': 30,
+    },
+    ...{ attach: 2, allow: 3, 'create-vm': 1, 'start-vm': 1, 'use-new-subnet': 1 },
+  },
+  duringOutage: {
+    ...{ 'end-outage': 6, 'use-new-subnet': 3, attach: 3 },
+    ...{ detach: 1, allow: 1, 'remove-rule': 1 },
+  },
+};
 
 /** Steps that build the chosen features up before the first fault. */
 const BUILD_UP_STEPS = 6;
@@ -77,12 +100,15 @@ function chooseOperations(random: Random, groups: readonly object[], share: numb
     .filter((name) => name in BUILDER_WEIGHTS || random.chance(name in WEIGHTS ? 0.8 : 0.6));
 }
 
-const weighted = (names: readonly string[]): string[] =>
-  names.flatMap((name) => Array<string>(WEIGHTS[name] ?? 1).fill(name));
+const weighted = (names: readonly string[], weights = WEIGHTS): string[] =>
+  names.flatMap((name) => Array<string>(weights[name] ?? 1).fill(name));
+
+/** Returns whether a seed generates an outage scenario. */
+export const isOutageSeed = (seed: number): boolean => seed % 4 === 0;
 
 export function generateScenario(seed: number, length: number): Scenario {
   const random = createRandom(seed);
-  const environment = generateEnvironment(random);
+  const environment = (isOutageSeed(seed) ? generateSites : generateEnvironment)(random);
   const model = createModel(environment);
   foundNetwork(model).apply?.();
   const steps: StepReference[] = [];
@@ -100,6 +126,18 @@ export function generateScenario(seed: number, length: number): Scenario {
     gossip(model);
     return true;
   };
+  if (environment.hasOutages) {
+    const add = (phase: keyof typeof OUTAGE_WEIGHTS): boolean =>
+      addStep(weighted(Object.keys(OUTAGE_WEIGHTS[phase]), OUTAGE_WEIGHTS[phase]));
+    for (let count = 1; count < environment.initialMembers; count++) add('joins');
+    for (let count = 0; count < 2; count++) addStep(['attach']);
+    for (let count = 0; count < BUILD_UP_STEPS; count++) add('builders');
+    const hasOutage = (): boolean => !isWhole(model) || model.cuts.length > 0;
+    while (steps.length < length && add(hasOutage() ? 'duringOutage' : 'whileWhole'));
+    addStep(['end-outage']);
+    if (random.chance(0.5)) addStep(['start-over']);
+    return { seed, environment, steps };
+  }
   const features = chooseOperations(random, Object.values(FEATURES), 0.3);
   const joins = ['join', ...weighted(features.filter((name) => TOKEN_JOINS.includes(name)))];
   for (let count = 1; count < environment.initialMembers; count++) addStep(joins);

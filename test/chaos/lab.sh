@@ -5,7 +5,7 @@
 #       └───────────────┬─────────────────────────┘
 #      ┌────────┬── underlay 192.0.2.0/24 ──┬────────┐
 #    host1    host2                      (NAT)      ...
-#      │        │ │                       host3
+#      │        │ │                       host3 host4 ...
 #      └─ lan1 ─┘ └───────── lan2 ──────────┘        printerN is 192.168.N.9 on lanN
 #
 # LAB is an empty directory, CHECKOUT a built clone, and NODE the Node.js binary.
@@ -67,7 +67,7 @@ create_lab() {
   for n in 1 2; do add_machine printer$n lan$n 192.168.$n.9/24; done
 }
 
-# Installs a host, which stays powered off: HOST MTU public|nat [LAN...]
+# Installs a host, which stays powered off: HOST MTU public|nat|nat-of-HOST [LAN...]
 add_host() {
   local host=$1 n=${1#host} disk=$LAB/$1
   mkdir -p "$disk"/{etc,work,log,state}
@@ -82,19 +82,24 @@ add_host() {
   # The packages create this empty file, which makes the first launch generate a password.
   install -D -m 600 /dev/null "$disk/etc/weave/password"
   if [ "$3" = nat ]; then
+    echo "$n" >"$disk/nat"
     ip netns add "nat$n"
+    ip -n "nat$n" link add inside up address "02:00:00:00:ff:0$n" type bridge
+    ip -n "nat$n" address add "172.20.$n.254/24" dev inside
     ip link add "$host" up master underlay type veth peer name eth0 netns "nat$n"
     ip netns exec "nat$n" sh -ec "ip link set eth0 up; sysctl -qw net.ipv4.ip_forward=1
       nft 'table nat { chain out { type nat hook postrouting priority 100; oifname eth0 masquerade; }; }'
       nft 'table filter { chain in { type filter hook input priority 0; iifname eth0 drop; }; }'"
     set_address "$host" "192.0.2.$n"
+  elif [ "$3" != public ]; then
+    echo "${3#nat-of-host}" >"$disk/nat"
   else
     ip -n outsider address add "192.0.2.20$n/24" dev eth0
     ip -n outsider rule add from "192.0.2.20$n" table "$n"
   fi
 }
 
-is_behind_nat() { [ -e "/run/netns/nat${1#host}" ]; }
+is_behind_nat() { [ -e "$LAB/$1/nat" ]; }
 
 # Adds a command to the boot script of a host.
 at_boot() { echo "$2" >>"$LAB/$1/etc/rc.local"; }
@@ -108,7 +113,7 @@ set_address() {
   echo "$2 $host.example.com" >"$LAB/names/$host"
   kill -HUP "$(<"$LAB/dns.pid")"
   if is_behind_nat "$host"; then
-    ip netns exec "nat$n" sh -ec "$commands"
+    ip netns exec "nat$(<"$LAB/$host/nat")" sh -ec "$commands"
   else
     on "$host" "$commands"
     ip -n outsider route replace default via "$2" table "$n"
@@ -117,7 +122,7 @@ set_address() {
 
 # Boots a host with new namespaces. Only /etc, /var/log and /var/lib/weave survive from before.
 power_on() {
-  local host=$1 n=${1#host} disk=$LAB/$1 pid mtu lan
+  local host=$1 n=${1#host} disk=$LAB/$1 pid mtu lan nat
   mtu=$(<"$disk/mtu")
   rm -f "$disk/pid"
   cat /proc/sys/kernel/random/uuid >"$disk/boot-id"
@@ -140,10 +145,10 @@ power_on() {
   pid=$(<"$disk/pid")
   local nic="mtu $mtu type veth peer name eth0 mtu $mtu address 02:00:00:00:00:0$n netns $pid"
   if is_behind_nat "$host"; then
-    ip -n "nat$n" link add inside up $nic
-    ip -n "nat$n" address add "172.20.$n.1/24" dev inside
-    on "$host" "ip link set eth0 up; ip address add 172.20.$n.2/24 dev eth0
-      ip route add default via 172.20.$n.1"
+    nat=$(<"$disk/nat")
+    ip -n "nat$nat" link add "$host" up master inside $nic
+    on "$host" "ip link set eth0 up; ip address add 172.20.$nat.$n/24 dev eth0
+      ip route add default via 172.20.$nat.254"
   else
     ip link add "$host" up master underlay $nic
     on "$host" ip link set eth0 up
@@ -182,6 +187,16 @@ address_of() { on "$1" ip -n "$2" -4 -o address show ethwe | sed -n 's/.* inet \
 port_of() { on "$1" ip -o link | sed -n "s/^[0-9]*: \([^@]*\)@.* link-netns $2\b.*/\1/p"; }
 
 delete_workload() { on "$1" "ip netns pids $2 | xargs -r kill -KILL; ip netns del $2"; }
+
+# Starts a workload in a /24 subnet, and removes it again: HOST FIRST_THREE_OCTETS
+try_subnet() {
+  local code=0
+  on "$1" ip netns add guest
+  on "$1" "timeout 30 weave attach net:$2.0/24 guest && ip -n guest address | grep -F 'inet $2.' &&
+    weave detach net:$2.0/24 guest" || code=$?
+  delete_workload "$1" guest
+  return $code
+}
 
 # Starts a VM, which is a namespace with a DHCP client: HOST VM HOSTNAME MAC dhcp-mtu|ignore-mtu
 start_vm() {

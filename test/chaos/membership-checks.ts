@@ -1,6 +1,13 @@
 /** Compares an admin's view of the members, their address space and its tokens with the model. */
 import { isDeepStrictEqual } from 'node:util';
-import { type Host, isWhole, type Model, members, runningMembers } from './model.js';
+import {
+  type Host,
+  isWhole,
+  type Model,
+  mayHaveExpired,
+  members,
+  runningMembers,
+} from './model.js';
 import type { Random } from './random.js';
 import type { Sandbox } from './sandbox.js';
 import { type Check, violation } from './violation.js';
@@ -28,7 +35,9 @@ function checkMembers(sandbox: Sandbox, model: Model, admin: Host): Check {
     const { Members, Ipam } = (JSON.parse(output) as Report).WeaveNet;
     const listed = Members.Hosts.filter(({ HasLeft }) => !HasLeft);
     const names = listed.map(({ NickName }) => NickName).sort();
-    const expected = members(model).map(({ name }) => name);
+    const expected = members(model)
+      .filter((host) => names.includes(host.name) || !mayHaveExpired(model, host))
+      .map(({ name }) => name);
     if (!isDeepStrictEqual(names, expected.sort())) {
       return [violation('wrong-members', admin.id, `lists [${names}] instead of [${expected}]`)];
     }
@@ -36,7 +45,11 @@ function checkMembers(sandbox: Sandbox, model: Model, admin: Host): Check {
       const name = listed.find((host) => host.Peer === Peer)?.NickName;
       const owner = members(model).find((host) => host.name === name);
       const detail = `${name ?? Peer} owns ${Addresses} addresses`;
-      if (owner === undefined) return violation('range-not-released', admin.id, detail);
+      if (owner === undefined) {
+        // During an outage, the ranges of an expired host may wait for a quorum of the admins.
+        const mayWait = members(model).some((host) => mayHaveExpired(model, host));
+        return mayWait ? [] : violation('range-not-released', admin.id, detail);
+      }
       const isBounded = owner.mayOwnLargeRange || Addresses <= MAX_WORKER_ADDRESSES;
       return isBounded ? [] : violation('range-too-large', admin.id, detail);
     });

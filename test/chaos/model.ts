@@ -2,7 +2,7 @@
  * The reference model's state: what the operator has done so far, and which faults are present. It
  * is written from the manual, and knows nothing about how the router works.
  */
-import type { Environment, HostEnvironment, Lan } from './environment.js';
+import { type Environment, type HostEnvironment, type Lan, uplinkOf } from './environment.js';
 
 /** A rule of `weave allow`. Its source and target are names or LAN subnets. */
 export interface Rule {
@@ -42,6 +42,8 @@ export interface Host extends HostEnvironment {
   kind: TokenKind;
   /** The reusable token with which the host joined, and its command, which it can repeat. */
   joinedWith: { readonly token: string; readonly name: string; readonly command: string } | null;
+  /** Whether the host was removed only because it was absent, which it can undo. */
+  hasExpired: boolean;
   /** Whether the host has returned after a removal, when its addresses may have been reused. */
   hasRejoined: boolean;
   /** Whether the host has been an admin, or may have inherited the address range of one. */
@@ -97,6 +99,10 @@ export interface Model {
   tokens: Token[];
   /** Pairs of hosts between which the underlay drops everything. */
   cuts: (readonly [string, string])[];
+  /** Pairs of hosts behind NAT that had a direct link when an outage began, and must keep it. */
+  directLinks: (readonly [string, string])[];
+  /** The records of the workloads that have not changed since hosts behind NAT lost their relay. */
+  lastKnownRecords: string[];
   /** The names that a workload or a member has had at any time. */
   readonly seenNames: Set<string>;
   /** Counts the names and MAC addresses generated so far, so that each is new. */
@@ -111,6 +117,7 @@ export const unjoinedState = () => ({
   role: null,
   kind: 'permanent' as const,
   joinedWith: null,
+  hasExpired: false,
   hasRejoined: false,
   mayOwnLargeRange: false,
   hasOldPassword: false,
@@ -138,7 +145,8 @@ export function createModel(environment: Environment): Model {
     }),
   );
   const empty = { workloads: [], routes: [], cuts: [], serial: 0, hasAbandonedLeases: false };
-  return { environment, hosts, tokens: [], seenNames: new Set(), ...empty };
+  const outage = { directLinks: [], lastKnownRecords: [] };
+  return { environment, hosts, tokens: [], seenNames: new Set(), ...empty, ...outage };
 }
 
 export const hostById = (model: Model, id: string): Host =>
@@ -149,8 +157,8 @@ export const isRunning = ({ router }: Host): boolean => router === 'running';
 export const members = (model: Model): Host[] => model.hosts.filter(isMember);
 export const runningMembers = (model: Model): Host[] => members(model).filter(isRunning);
 
-export const publicAddress = ({ id, hasMoved }: Host): string =>
-  `192.0.2.${hasMoved ? '10' : ''}${id.slice(-1)}`;
+export const publicAddress = (host: Host): string =>
+  `192.0.2.${host.hasMoved ? '10' : ''}${uplinkOf(host).slice(-1)}`;
 
 export const workloadsOn = (model: Model, { id }: Host): Workload[] =>
   model.workloads.filter(({ host }) => host === id);
@@ -175,14 +183,61 @@ export function reachableFrom(model: Model, start: Host, acrossNats = false): Ho
   return [...found];
 }
 
+/** Returns the hosts that a host reaches, including those to which it has only a direct link. */
+export function connectedTo(model: Model, host: Host): Host[] {
+  const linked = model.directLinks.filter((pair) => pair.includes(host.id)).flat();
+  return [...new Set([...reachableFrom(model, host), ...linked.map((id) => hostById(model, id))])];
+}
+
+/** Returns whether a host has lost its relay to a host to which it may still have a direct link. */
+export const hasLostRelay = (model: Model, host: Host): boolean =>
+  reachableFrom(model, host).length < reachableFrom(model, host, true).length;
+
+const recordOf = ({ id, host, names }: Workload): string => `${id} ${host} ${names}`;
+
+/** Returns whether a machine is a workload that hosts with only a direct link may not know. */
+export const isUnannounced = (model: Model, { id }: { readonly id: string }): boolean =>
+  model.workloads.some(
+    (workload) => workload.id === id && !model.lastKnownRecords.includes(recordOf(workload)),
+  );
+
+/** Returns the admins that may have expired a host, because they cannot reach it. */
+function listExpiringAdmins(model: Model, host: Host): Host[] {
+  if (host.kind !== 'short-lived' || !isMember(host)) return [];
+  return runningMembers(model).filter(
+    (admin) => admin.role === 'admin' && !connectedTo(model, admin).includes(host),
+  );
+}
+
+export const mayHaveExpired = (model: Model, host: Host): boolean =>
+  listExpiringAdmins(model, host).length > 0;
+
+/** A direct link ends with a router or the path, or when one end hears of the other's expiry. */
+function dropDirectLinks(model: Model): void {
+  const keep = (isKept: (a: Host, b: Host) => boolean): void => {
+    model.directLinks = model.directLinks.filter(([first, second]) => {
+      const [a, b] = [hostById(model, first), hostById(model, second)];
+      return isKept(a, b) && isKept(b, a);
+    });
+  };
+  keep((a, b) => isMember(a) && isRunning(a) && !isCut(model, a, b));
+  keep((a, b) => !listExpiringAdmins(model, a).some((by) => reachableFrom(model, by).includes(b)));
+}
+
 /** Returns whether every member is running and can reach every other. */
 export function isWhole(model: Model): boolean {
   const all = members(model);
   return all.every((host) => isRunning(host) && reachableFrom(model, host).length === all.length);
 }
 
-/** Records the current names, and spreads the newest rules among hosts that reach each other. */
+/** Records what follows from a step, and spreads the newest rules among connected hosts. */
 export function gossip(model: Model): void {
+  dropDirectLinks(model);
+  for (const host of model.hosts) host.hasRejoined ||= mayHaveExpired(model, host);
+  const isRelayLost = model.hosts.some((host) => hasLostRelay(model, host));
+  model.lastKnownRecords = model.workloads
+    .filter((workload) => workload.isRunning && !(isRelayLost && isUnannounced(model, workload)))
+    .map(recordOf);
   for (const { name } of members(model)) model.seenNames.add(name);
   for (const name of model.workloads.flatMap(({ names }) => names)) model.seenNames.add(name);
   for (const host of model.hosts) {

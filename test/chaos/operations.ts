@@ -2,9 +2,10 @@
  * The operations and faults of the chaos test. Each one lists the steps that are possible in the
  * model's current state, and the generator picks one of them.
  */
-import { LANS, type Lan, subnetOf } from './environment.js';
+import { LANS, type Lan, subnetOf, uplinkOf } from './environment.js';
 import {
   type Host,
+  hasLostRelay,
   hostById,
   isCut,
   isMember,
@@ -14,7 +15,6 @@ import {
   members,
   publicAddress,
   type Rule,
-  reachableFrom,
   runningMembers,
   type Token,
   type TokenKind,
@@ -30,6 +30,8 @@ export interface Step {
   readonly commands: readonly string[];
   /** The expected result of the last command. All others must succeed. */
   readonly outcome?: 'succeeds' | 'is-refused' | 'may-fail';
+  /** The host that runs the last command, if that may fail promptly by naming an absent host. */
+  readonly mayNeedAbsentOwner?: string;
   /** Updates the model if the last command succeeded. */
   readonly apply?: () => void;
   /** Whether the step removes protection until the router has restored it. */
@@ -118,8 +120,7 @@ const deleteWorkloads = (model: Model, host: Host): string[] =>
 /** Updates the model for a host whose key is no longer valid. */
 function endMembership(model: Model, host: Host): void {
   // The manual does not say what becomes of these settings if the host joins again.
-  const isGateway = host.offersExit || model.routes.some(({ gateway }) => gateway === host.id);
-  if (isGateway || host.formerNames.length > 0) host.joinedWith = null;
+  if (isGateway(model, host) || host.formerNames.length > 0) host.joinedWith = null;
   model.routes = model.routes.filter(({ gateway }) => gateway !== host.id);
   model.tokens = model.tokens.filter(({ issuer }) => issuer !== host.id);
   for (const other of model.hosts) if (other.exit === host.id) other.exit = 'gone';
@@ -140,7 +141,7 @@ function rotatePassword(model: Model, admin: Host): void {
 
 function remove(model: Model, host: Host, admin: Host, keepsToken = false): void {
   if (isAdmin(host)) rotatePassword(model, admin);
-  const token = model.tokens.find(({ id }) => id === host.joinedWith?.token);
+  const token = tokenOf(model, host);
   if (token !== undefined && !keepsToken) token.isValid = false;
   endMembership(model, host);
   host.role = 'removed';
@@ -320,11 +321,14 @@ const MEMBERSHIP: Record<string, Operation> = {
 // Hosts that come and go
 
 const SHORT_TIMEOUT_SECONDS = 20;
-const TOKEN_OPTIONS: Readonly<Record<TokenKind, string>> = {
-  permanent: '',
-  ephemeral: ' --ephemeral --remove-after 1d',
-  'short-lived': ` --ephemeral --remove-after ${SHORT_TIMEOUT_SECONDS}s`,
-};
+/** The least that `--remove-after` accepts, which the outage scenarios use. */
+const SHORTEST_TIMEOUT_SECONDS = 3;
+
+function tokenOptionsOf({ environment }: Model, { kind }: Token): string {
+  const seconds = environment.hasOutages ? SHORTEST_TIMEOUT_SECONDS : SHORT_TIMEOUT_SECONDS;
+  const timeout = kind === 'ephemeral' ? '1d' : `${seconds}s`;
+  return kind === 'permanent' ? '' : ` --ephemeral --remove-after ${timeout}`;
+}
 
 /** Waits for a silent host's sessions to time out, within a minute, and then for its expiry. */
 const OUTLAST_TIMEOUT = ['sleep 30', 'sleep 30', `sleep ${SHORT_TIMEOUT_SECONDS + 5}`];
@@ -336,6 +340,27 @@ const unlessHostsExpire =
   (operation: Operation): Operation =>
   (model) =>
     members(model).some(isShortLived) ? [] : operation(model);
+
+/** Returns whether a host can be a gateway. An expiry would end its routes' approval. */
+const canOfferRoutes = ({ environment }: Model, host: Host): boolean =>
+  !(environment.hasOutages && isShortLived(host));
+
+const tokenOf = ({ tokens }: Model, { joinedWith }: Host): Token | undefined =>
+  tokens.find(({ id }) => id === joinedWith?.token);
+
+/** Returns whether a host's token is still valid, and its issuer still has the same address. */
+function canRejoin(model: Model, host: Host): boolean {
+  const token = tokenOf(model, host);
+  if (!token?.isValid) return false;
+  return (
+    host.joinedWith?.command.includes(`${peerOf(model, hostById(model, token.issuer))} `) === true
+  );
+}
+
+const isGateway = ({ routes }: Model, { id, offersExit }: Host): boolean =>
+  offersExit || routes.some(({ gateway }) => gateway === id);
+
+const REJOINED = { role: 'worker', hasExpired: false, hasRejoined: true } as const;
 
 /** Calls `steps` for each host that has not joined, and each admin that it can dial. */
 const withNewHost = (model: Model, steps: (host: Host, admin: Host) => Step[]): Step[] =>
@@ -355,7 +380,8 @@ function joinWithToken(model: Model, host: Host, token: Token, waits = false): S
     host,
     `echo $(token_of ${token.id}) | weave join ${peerOf(model, admin)} ${options}`,
   );
-  const issue = `issue_token ${admin.id} ${token.id} --ttl 1d --uses 100${TOKEN_OPTIONS[token.kind]}`;
+  const tokenOptions = `--ttl 1d --uses 100${tokenOptionsOf(model, token)}`;
+  const issue = `issue_token ${admin.id} ${token.id} ${tokenOptions}`;
   const bootAdminLater = `${command} & sleep 4; ${on(admin, 'weave launch')}; wait $!`;
   return {
     title: `${host.id} with ${isNew ? `a new ${token.kind} token of ${admin.id}` : token.id}`,
@@ -434,15 +460,20 @@ const FLEET: Record<string, Operation> = {
           apply() {
             losePower(model, host);
             endMembership(model, host);
-            host.role = 'removed';
+            Object.assign(host, { role: 'removed', hasExpired: true });
           },
         })),
       ),
-  /** An admin that loses several hosts at once must not remove any, nor may the other admins. */
+  /** An admin loses all other hosts for longer than their timeout. */
   'isolate-admin': (model) =>
     hostsIfHealthy(model)
       .filter((admin) => isAdmin(admin) && model.cuts.length === 0)
       .filter(() => members(model).length > 2 && members(model).some(isShortLived))
+      .filter(() =>
+        members(model)
+          .filter(isShortLived)
+          .every((host) => canRejoin(model, host) && !isGateway(model, host)),
+      )
       .map((admin) => {
         const step = partition(
           model,
@@ -455,7 +486,7 @@ const FLEET: Record<string, Operation> = {
   'join-again': (model) =>
     withAdmin(model, model.hosts, (host, admin) => {
       const { role, joinedWith, name, isPowered } = host;
-      const token = model.tokens.find(({ id }) => id === joinedWith?.token);
+      const token = tokenOf(model, host);
       if (role !== 'removed' || joinedWith?.name !== name || token?.issuer !== admin.id) return [];
       // A name that a rule mentions stays reserved.
       const isReserved = admin.ruleSet.rules.some(({ from, to }) => [from, to].includes(name));
@@ -470,7 +501,7 @@ const FLEET: Record<string, Operation> = {
           outcome: token.isValid ? 'succeeds' : 'is-refused',
           apply() {
             if (!isPowered) boot(host);
-            Object.assign(host, { role: 'worker', kind: token.kind, hasRejoined: true });
+            Object.assign(host, { ...REJOINED, kind: token.kind });
           },
         },
       ];
@@ -701,9 +732,7 @@ const VMS: Record<string, Operation> = {
 /** Returns the admins that know the newest rules, unless it is unclear which hosts they reach. */
 function listRuleEditors(model: Model): Host[] {
   const newest = Math.max(...model.hosts.map(({ ruleSet }) => ruleSet.version));
-  const isClear = (host: Host): boolean =>
-    reachableFrom(model, host).length === reachableFrom(model, host, true).length;
-  if (!model.hosts.every(isClear)) return [];
+  if (model.hosts.some((host) => hasLostRelay(model, host))) return [];
   return usableHosts(model).filter((host) => isAdmin(host) && host.ruleSet.version === newest);
 }
 
@@ -773,6 +802,7 @@ const ROUTES: Record<string, Operation> = {
   'offer-lan': (model) =>
     hostsIfHealthy(model).flatMap((host) =>
       host.lans.flatMap((lan) => {
+        if (!canOfferRoutes(model, host)) return [];
         if (model.hosts.some(({ brokenLans }) => brokenLans.includes(lan))) return [];
         const routes = model.routes.filter((route) => route.lan === lan);
         const others = routes.filter(({ gateway }) => gateway !== host.id);
@@ -854,6 +884,7 @@ const EXIT_NODES: Record<string, Operation> = {
   'offer-exit': (model) =>
     hostsIfHealthy(model)
       .filter(({ exit }) => exit === null && !model.environment.usesKernelPath)
+      .filter((host) => canOfferRoutes(model, host))
       // At least one host must be left to use the exit nodes.
       .filter((host) => members(model).some((other) => other !== host && !other.offersExit))
       .map((host) => ({
@@ -1159,7 +1190,18 @@ export const REPAIRS: Record<string, Operation> = {
     // A removed host has to reach a member to learn of its removal.
     (isWhole(model) && model.cuts.length === 0 ? model.hosts : members(model))
       .filter(({ isPowered }) => !isPowered)
-      .map((host) => ({ title: host.id, commands: powerOn(host), apply: () => boot(host) })),
+      .filter(
+        (host) =>
+          !host.hasExpired || canRejoin(model, host) || tokenOf(model, host)?.isValid === false,
+      )
+      .map((host) => ({
+        title: host.id,
+        commands: powerOn(host),
+        apply() {
+          boot(host);
+          if (host.hasExpired && canRejoin(model, host)) Object.assign(host, REJOINED);
+        },
+      })),
   'end-partition': (model) =>
     model.cuts.length === 0
       ? []
@@ -1200,6 +1242,160 @@ export const REPAIRS: Record<string, Operation> = {
       ),
 };
 
+// Outages
+
+/** Lists the steps only while no other outage lasts, because the promise is about one at a time. */
+const outage =
+  (operation: Operation): Operation =>
+  (model) =>
+    isWhole(model) && model.cuts.length === 0 ? operation(model) : [];
+
+/** Returns the members at each site. */
+const listSites = (model: Model): Host[][] =>
+  [...new Set(members(model).map(({ site }) => site))].map((site) =>
+    members(model).filter((host) => host.site === site),
+  );
+
+const idsOf = (hosts: readonly Host[]): string => hosts.map(({ id }) => id).join(' ');
+
+const loseHosts = (model: Model, hosts: readonly Host[]): Step => ({
+  title: idsOf(hosts),
+  commands: hosts.flatMap((host) => powerOff(model, host)),
+  apply() {
+    for (const host of hosts) losePower(model, host);
+  },
+});
+
+function cutSites(model: Model, near: readonly Host[], far: readonly Host[]): Step {
+  const pairs = near.flatMap((a) => far.map((b) => [a, b] as const));
+  return {
+    title: `${idsOf(near)} from ${idsOf(far)}`,
+    commands: [...new Set(pairs.map(([a, b]) => `cut_link ${uplinkOf(a)} ${uplinkOf(b)}`))],
+    apply: () => model.cuts.push(...pairs.map(([a, b]) => [a.id, b.id] as const)),
+  };
+}
+
+export const LOSSES: Record<string, Operation> = {
+  'lose-host': outage((model) =>
+    // The first host is the most likely one to matter.
+    [...members(model).slice(0, 1), ...members(model)].map((host) => loseHosts(model, [host])),
+  ),
+  'lose-site': outage((model) =>
+    listSites(model).flatMap((site) => (site.length > 1 ? loseHosts(model, site) : [])),
+  ),
+  /** A site loses its link to one other site, or to all of them. */
+  'cut-sites': outage((model) =>
+    listSites(model).flatMap((site, index, sites) => {
+      const others = sites.toSpliced(index, 1);
+      const sides = others.length > 1 ? [others.flat(), ...others] : others;
+      return sides.map((side) => cutSites(model, site, side));
+    }),
+  ),
+};
+
+/** The second octets of subnets at the start, in the middle and at the end of 10.32.0.0/12. */
+const NEW_SUBNETS = [33, 39, 46];
+
+const OUTAGES: Record<string, Operation> = {
+  ...LOSSES,
+  /** Ends the outage. No host needs more than its boot. */
+  'end-outage': (model) => {
+    const lost = members(model).filter(({ isPowered }) => !isPowered);
+    if (lost.length === 0 && model.cuts.length === 0) return [];
+    return [
+      {
+        title: 'all',
+        commands: lost.length > 0 ? lost.flatMap(powerOn) : ['restore_links'],
+        apply() {
+          model.cuts = [];
+          for (const host of lost) boot(host);
+        },
+      },
+    ];
+  },
+  'join-fleet': (model) => listJoins(model, ['short-lived']),
+  'use-new-subnet': (model) =>
+    runningMembers(model).flatMap((host) =>
+      NEW_SUBNETS.map((octet) => ({
+        title: `of 10.${octet}.0.0/16 on ${host.id}`,
+        commands: [`try_subnet ${host.id} 10.${octet}.${100 + model.serial}`],
+        mayNeedAbsentOwner: host.id,
+        apply() {
+          model.serial += 1;
+          host.mayOwnLargeRange = true;
+        },
+      })),
+    ),
+  /** Unlike an expired host, a removed one must stay out although its token is valid. */
+  'remove-from-fleet': outage((model) =>
+    withAdmin(model, members(model).filter(isShortLived), (host, admin) =>
+      members(model).length > 3
+        ? [
+            {
+              title: `${host.id} by ${admin.id}`,
+              commands: [on(admin, `weave remove --yes --keep-token ${host.name}`)],
+              apply: () => remove(model, host, admin, true),
+            },
+          ]
+        : [],
+    ),
+  ),
+  /** An admin removes all other hosts, and founds a new network. They must stay out of it. */
+  'start-over': outage((model) =>
+    members(model)
+      .filter((admin) => isAdmin(admin) && !admin.isBehindNat && members(model).length > 1)
+      .map((admin) => {
+        const others = members(model).filter((host) => host !== admin);
+        return {
+          title: admin.id,
+          commands: [
+            on(admin, `weave remove --yes ${others.map(({ name }) => name).join(' ')}`),
+            on(admin, 'weave reset'),
+            ...deleteWorkloads(model, admin),
+            on(admin, 'weave launch'),
+            // A router that has been refused waits for minutes before it dials again.
+            ...others.map((host) => on(host, 'weave stop; weave launch')),
+            'sleep 3',
+          ],
+          apply() {
+            for (const host of others) remove(model, host, admin);
+            erase(model, admin);
+            Object.assign(admin, { ...ADMIN, name: admin.id, router: 'running' });
+          },
+        };
+      }),
+  ),
+  /** A host with a protected VM loses its state directory, and is replaced while the VM runs. */
+  'empty-state': outage((model) =>
+    withAdmin(model, members(model), (host, admin) => {
+      const workloads = workloadsOn(model, host);
+      const hasRoutes = model.routes.length > 0 || host.offersExit || host.exit !== null;
+      const isPossible =
+        workloads.some((workload) => workload.kind === 'vm' && isProtected(workload, host)) &&
+        workloads.every((workload) => workload.isRunning) &&
+        model.tokens.every(({ issuer }) => issuer !== host.id) &&
+        canBeDialled(model, host, admin);
+      if (!isPossible || hasRoutes || isShortLived(host)) return [];
+      const namespaces = workloads.filter(({ kind }) => kind === 'namespace');
+      const tokenOptions = `${isAdmin(host) ? ' --admin' : ''} --replace ${host.name}`;
+      return [
+        {
+          title: `${host.id} through ${admin.id}`,
+          commands: [
+            killRouter(host),
+            on(host, 'rm -rf /var/lib/weave/*'),
+            joinCommand(model, host, admin, tokenOptions),
+            // The pause gives unprotected traffic time to arrive.
+            'sleep 2',
+            ...namespaces.map((workload) => on(host, attachCommand(workload))),
+            'renew_leases',
+          ],
+        },
+      ];
+    }),
+  ),
+};
+
 /** The operations, in groups that the generator enables or disables together. */
 export const FEATURES = { MEMBERSHIP, FLEET, WORKLOADS, VMS, RULES, ROUTES, EXIT_NODES };
 export const FAULTS = { RESTARTS, HOST_FAULTS, NETWORK_FAULTS };
@@ -1209,4 +1405,5 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = Object.assign(
   ...Object.values(FEATURES),
   ...Object.values(FAULTS),
   REPAIRS,
+  OUTAGES,
 );

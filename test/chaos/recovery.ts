@@ -16,6 +16,8 @@ export const TIMERS = {
   redial: [10, 'mesh/README.md', 'The retry interval grows to 10 s for unreachable hosts'],
   vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
   idleLink: [50, 'docs/protocol.md', 'every 25 to 40 seconds on an idle link'],
+  // An expired host presents its token this often.
+  rejoin: [15],
   lanSurvey: [30, 'features/gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   // Linux trusts an ARP entry for up to 45 s, waits 5 s, and then asks three times. Source: arp(7).
   arpExpiry: [53],
@@ -47,6 +49,7 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
     operations: [
       ...['stop', 'kill', 'lose-power', 'lose-other-hosts', 'partition', 'isolate-admin'],
       ...['reset', 'scale-down', 'remove', 'remove-dead-hosts', 'expire'],
+      ...['lose-host', 'lose-site', 'cut-sites', 'remove-from-fleet', 'start-over'],
     ],
   },
   {
@@ -54,9 +57,15 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
     timers: ['redial', 'pathProbe', 'gossip'],
     operations: [
       ...['join', 'join-with-token', 'join-before-admin', 'join-again', 'reinstall', 'promote'],
-      ...['launch', 'power-on', 'reboot', 'crash-and-restart', 'damage-state'],
-      ...['upgrade', 'launch-with-option', 'rotate-password', 'end-partition', 'change-address'],
+      ...['launch', 'reboot', 'crash-and-restart', 'damage-state'],
+      ...['upgrade', 'launch-with-option', 'rotate-password', 'change-address'],
+      ...['join-fleet', 'empty-state'],
     ],
+  },
+  // A host connects, learns that it has expired, joins again, and reconnects to the others.
+  {
+    timers: ['redial', 'rejoin', 'pathProbe', 'gossip'],
+    operations: ['end-outage', 'end-partition', 'power-on'],
   },
   { timers: ['failover', 'gossip'], operations: ['break-lan-port'] },
   { timers: ['lanSurvey', 'gossip'], operations: ['repair-lan-port'] },

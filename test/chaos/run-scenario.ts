@@ -12,7 +12,14 @@ import {
   listReturns,
   type StepName,
 } from './offered-fixes.js';
-import { foundNetwork, listReturnRoutes, repeatCommandOf, type Step } from './operations.js';
+import {
+  foundNetwork,
+  LOSSES,
+  listReturnRoutes,
+  repeatCommandOf,
+  type Step,
+} from './operations.js';
+import { checkFailedRequest, findDirectLinks } from './outage-checks.js';
 import { createRandom } from './random.js';
 import { recoveryLimitMs, SILENT_LAN_TIMERS, type Timer, timersOf } from './recovery.js';
 import { Sandbox } from './sandbox.js';
@@ -30,6 +37,8 @@ import { type Violation, violation } from './violation.js';
 
 const STACK_TRACE = /^\s+at .*\.js:\d+/m;
 const FIX_TIMERS: readonly Timer[] = ['reconcile', 'redial', 'gossip'];
+/** Lets names lapse and ephemeral hosts expire after a loss, before the checks run again. */
+const OUTLAST_TIMERS: Step = { title: 'wait', commands: ['sleep 15'] };
 
 export interface RunOptions {
   /** The built clone whose router is tested. */
@@ -112,6 +121,12 @@ class ScenarioRun {
     const { operation, title } = name;
     const step = findStep(this.#model, name);
     if (step === undefined) return null;
+    if (operation in LOSSES) {
+      this.#model.directLinks = await findDirectLinks(this.#sandbox, this.#model);
+      this.commands.push(
+        ...this.#model.directLinks.map(([a, b]) => `# ${a} reaches ${b} directly`),
+      );
+    }
     const next = structuredClone(this.#model);
     findStep(next, name)?.apply?.();
     gossip(next);
@@ -122,7 +137,9 @@ class ScenarioRun {
     const commands = [...pastes, ...postponed, ...step.commands];
     const timers = timersOf(operation, next.environment);
     const repeat = isRepeated ? repeatCommandOf(step) : null;
-    return await this.#runStep({ ...step, commands }, next, timers, repeat);
+    const setback = await this.#runStep({ ...step, commands }, next, timers, repeat);
+    if (operation in LOSSES) await this.#runStep(OUTLAST_TIMERS, this.#model, timers);
+    return setback;
   }
 
   /** Pastes the fixes that are on offer. The network must still match the unchanged model. */
@@ -164,9 +181,20 @@ class ScenarioRun {
   }
 
   /** Runs a command, and returns whether it succeeded. */
-  async #execute(command: string, outcome: Step['outcome'] = 'succeeds'): Promise<boolean> {
+  async #execute(
+    command: string,
+    { outcome = 'succeeds', mayNeedAbsentOwner }: Partial<Step> = {},
+  ): Promise<boolean> {
     this.commands.push(command);
+    const startedMs = performance.now();
     const { code, output } = await this.#sandbox.run(`set -e; ${command}`);
+    if (code !== 0 && mayNeedAbsentOwner !== undefined) {
+      const failure = { command, output, elapsedMs: performance.now() - startedMs };
+      this.#assertNone(
+        await checkFailedRequest(this.#sandbox, this.#model, mayNeedAbsentOwner, failure),
+      );
+      return false;
+    }
     const problem = [
       code === null && 'command-hangs',
       STACK_TRACE.test(output) && 'command-crashes',
@@ -201,7 +229,7 @@ class ScenarioRun {
     const before = structuredClone(model);
     if (!step.suspendsProtection) await startBeacons(sandbox, [before, next], this.#seen);
     for (const command of step.commands.slice(0, -1)) await this.#execute(command);
-    if (await this.#execute(step.commands.at(-1) ?? 'true', step.outcome)) step.apply?.();
+    if (await this.#execute(step.commands.at(-1) ?? 'true', step)) step.apply?.();
     gossip(model);
     for (const host of model.hosts.filter(
       (candidate) => candidate.hasClosedPorts && isRunning(candidate),

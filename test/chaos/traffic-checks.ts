@@ -16,7 +16,15 @@ import {
   type OverlayEndpoint,
   type Protocol,
 } from './expected-traffic.js';
-import { isRunning, type Model, publicAddress, reachableFrom } from './model.js';
+import {
+  connectedTo,
+  type Host,
+  isRunning,
+  type Model,
+  mayHaveExpired,
+  publicAddress,
+  reachableFrom,
+} from './model.js';
 import type { Agent, Sandbox } from './sandbox.js';
 import { type Check, type Violation, violation } from './violation.js';
 
@@ -79,12 +87,17 @@ const hasIpv6 = ({ kind, host }: OverlayEndpoint): boolean => kind !== 'vm' && h
 /** Checks that each machine has one address of each family, which no other member's machine has. */
 export function checkAddresses(model: Model, seen: Observation): Violation[] {
   const endpoints = listOverlayEndpoints(model).filter(({ host }) => host.role !== 'removed');
+  // An expiry releases the addresses of a host that may still be running on the other side.
+  const mayShare = (a: Host, b: Host): boolean =>
+    !reachableFrom(model, a).includes(b) && (mayHaveExpired(model, a) || mayHaveExpired(model, b));
   return endpoints.flatMap((endpoint) => {
     const { id, kind, host } = endpoint;
     const [ipv4 = [], ipv6 = []] = [seen.ipv4.get(id), seen.ipv6.get(id)];
     const duplicate = endpoints.find(
       (other) =>
-        other.id < id && seen.ipv4.get(other.id)?.some((address) => ipv4.includes(address)),
+        other.id < id &&
+        !mayShare(host, other.host) &&
+        seen.ipv4.get(other.id)?.some((address) => ipv4.includes(address)),
     );
     const needsForwarding =
       kind === 'host' && (host.exit !== null || model.routes.some((route) => route.gateway === id));
@@ -212,18 +225,23 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
       vm: `${sandbox.directory}/${id}.resolv.conf`,
     }[kind];
     const check =
-      (violationKind: string, name: string, required: string[], permitted: string[]): Check =>
+      (
+        violationKind: string,
+        name: string,
+        required: string[],
+        permitted: string[] | null,
+      ): Check =>
       async () => {
         const query = { name, resolvConf, timeoutMs: underLoad(PROBE_TIMEOUT_MS) };
         const answer = await agentOf(sandbox, client).call('resolve', query);
         const isCorrect =
           Array.isArray(answer) &&
           required.every((address) => answer.includes(address)) &&
-          answer.every((address) => permitted.includes(address));
+          answer.every((address) => permitted?.includes(address) ?? true);
         const detail = `resolves to [${answer}] instead of [${required}]`;
         return isCorrect ? [] : [violation(violationKind, `${name} on ${id}`, detail)];
       };
-    const hostNames = reachableFrom(model, host).map(({ name }) => name);
+    const hostNames = connectedTo(model, host).map(({ name }) => name);
     const usesRouter = kind !== 'host' || (host.hasLocalResolver && host.takenPort === null);
     return [
       ...(usesRouter ? [...workloadNames, ...hostNames] : []).map((name) => {
@@ -232,7 +250,7 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
           'wrong-name',
           `${name}.weave.local`,
           addresses(required),
-          addresses(permitted),
+          permitted && addresses(permitted),
         );
       }),
       ...(expectInternet(model, host).result === 'open'

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { generateScenario } from '../../chaos/generator.js';
+import { generateScenario, isOutageSeed } from '../../chaos/generator.js';
 import { LIMITS } from '../../chaos/limits.js';
 import { createModel, hostById } from '../../chaos/model.js';
 import { readAdvice } from '../../chaos/offered-fixes.js';
@@ -50,10 +50,17 @@ test('a seed always generates the same scenario', () => {
   assert.notDeepEqual(generateScenario(7, 30).steps, generateScenario(8, 30).steps);
 });
 
-test('every operation makes up at least one step in 250', () => {
-  const steps = Array.from({ length: 200 }, (_, seed) => generateScenario(seed, 35).steps).flat();
+test('every operation makes up at least one step in 250, in one kind of scenario', () => {
+  const seeds = Array.from({ length: 268 }, (_, seed) => seed);
+  const kinds = [true, false].map((hasOutages) =>
+    seeds
+      .filter((seed) => isOutageSeed(seed) === hasOutages)
+      .flatMap((seed) => generateScenario(seed, 35).steps),
+  );
   const isRare = (name: string): boolean =>
-    steps.filter(({ operation }) => operation === name).length < steps.length / 250;
+    kinds.every(
+      (steps) => steps.filter(({ operation }) => operation === name).length < steps.length / 250,
+    );
   assert.deepEqual(Object.keys(OPERATIONS).filter(isRare), []);
 });
 
