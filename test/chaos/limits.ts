@@ -7,7 +7,7 @@ export const LIMITS = {
     'docs/guides/difficult-networks.md',
     'their traffic is first relayed through a third host',
   ],
-  lastKnownRecords: ['docs/protocol.md', 'A direct link carries the same UDP datagrams'],
+  lastKnownRecords: ['docs/guides/difficult-networks.md', "use each other's last known names"],
   kernelForwards: ['docs/guides/performance.md', 'The kernel forwards frames over VXLAN'],
   routerStopped: ['docs/guides/hosts.md', 'Workloads keep their interfaces'],
   sourceNameLapses: ['docs/guides/rules.md', 'A source matches only while its name is registered.'],

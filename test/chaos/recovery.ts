@@ -17,7 +17,7 @@ export const TIMERS = {
   vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
   idleLink: [50, 'docs/protocol.md', 'every 25 to 40 seconds on an idle link'],
   // An expired host presents its token this often.
-  rejoin: [15],
+  rejoin: [15, 'docs/guides/membership.md', 'It tries every 15 seconds'],
   lanSurvey: [30, 'features/gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   // Linux trusts an ARP entry for up to 45 s, waits 5 s, and then asks three times. Source: arp(7).
   arpExpiry: [53],

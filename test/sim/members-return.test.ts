@@ -48,6 +48,7 @@ function start(t: TestContext) {
       saveMembers: () => {},
       isNameWithheld: (...request) => naming.isNameWithheld(...request),
       isReachable: (name) => mesh.canReach(name),
+      canGossipWith: (name) => mesh.canGossipWith(name),
       isSynced: () => true,
     },
   );
