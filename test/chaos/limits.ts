@@ -53,7 +53,7 @@ export const LIMITS = {
   oldPassword: ['docs/guides/membership.md', '`weave status` warns on each of them'],
   renumbered: [
     'docs/guides/membership.md',
-    'it gets a new one, and `weave status` says so for ten minutes',
+    '`weave status` lists the changed addresses for ten minutes',
   ],
   removalUnknown: [
     'docs/concepts/security.md',
