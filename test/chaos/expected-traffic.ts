@@ -194,6 +194,8 @@ function expectFromLan(
   if (route === undefined) {
     // A host with two NICs routes between them whether or not it runs a router.
     if (to.kind === 'printer') return null;
+    if (to.host.role === 'removed' && to.host.lans.includes(from.lan))
+      return unspecified('removalUnknown');
     const isOpened = model.hosts.some((host) => host.isOpen && host.lans.includes(from.lan));
     return isOpened ? null : blocked('the LAN is not admitted');
   }

@@ -188,12 +188,12 @@ port_of() { on "$1" ip -o link | sed -n "s/^[0-9]*: \([^@]*\)@.* link-netns $2\b
 
 delete_workload() { on "$1" "ip netns pids $2 | xargs -r kill -KILL; ip netns del $2"; }
 
-# Starts a workload in a /24 subnet, and removes it again: HOST FIRST_THREE_OCTETS
+# Starts a workload in a /24 subnet, and removes it and its gateway address: HOST FIRST_THREE_OCTETS
 try_subnet() {
   local code=0
   on "$1" ip netns add guest
   on "$1" "timeout 30 weave attach net:$2.0/24 guest && ip -n guest address | grep -F 'inet $2.' &&
-    weave detach net:$2.0/24 guest" || code=$?
+    weave detach net:$2.0/24 guest && weave hide net:$2.0/24" || code=$?
   delete_workload "$1" guest
   return $code
 }

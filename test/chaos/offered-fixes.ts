@@ -94,6 +94,7 @@ export function readAdvice(
         IN_LAB.test(command) &&
         !PLACEHOLDER.test(command) &&
         !INCOMPLETE.test(command) &&
+        !clause.includes('and the printed command') &&
         !(DESTRUCTIVE.test(command) && CONDITION.test(before));
       return { host, command, isPasted, isForAllHosts: /on (all|every|each) host/.test(clause) };
     }),
