@@ -403,6 +403,8 @@ test("the host's nftables rules are restored within a second of being deleted or
   for (const [index, damage] of damages.entries()) {
     await rig.inside(rig.host, 'nft', damage);
     await waitFor(`repair after ${damage}`, 1000, async () => (await rig.rules()) === rules);
+    // A repair is counted only once its `nft` process has exited.
+    await waitFor(`the count after ${damage}`, 1000, () => network.counters().ruleRepairs > index);
     assert.equal(network.counters().ruleRepairs, index + 1, damage);
   }
 });
