@@ -5,7 +5,7 @@
  *   w1 ── [h1] ── [h2: tcpdump] ── [h3] ── w3
  */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
+import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Host } from './lab/host.js';
 import type { Workload } from './lab/workload.js';
@@ -27,13 +27,14 @@ export async function countMarkers(relay: Host, from: Workload, to: Workload): P
   await waitFor('tcpdump', 10_000, async () =>
     readFileSync(capture.logPath, 'utf8').includes('listening on'),
   );
-  const marked = ['ping', '-n', '-i', '0.02', '-c', `${PINGS}`, '-p', MARKER, to.address];
-  const { stdout } = await from.exec(marked);
-  assert.match(stdout, new RegExp(` ${PINGS} received`));
+  const options = { count: PINGS, intervalSeconds: 0.02, pattern: MARKER };
+  const { sent, received, output } = await from.ping(to.address, options);
+  assert.deepEqual([sent, received], [PINGS, PINGS], output);
+  // tcpdump discards the packets that it has not read when it is interrupted.
+  await waitFor('the captured pings', 10_000, () => statSync(file).size > 4 * PINGS * 100);
   capture.kill('SIGINT');
   await capture.ended;
   const captured = readFileSync(file);
-  assert.ok(captured.length > 4 * PINGS * 100, `only ${captured.length} bytes captured`);
   return captured.toString('hex').split(MARKER).length - 1;
 }
 

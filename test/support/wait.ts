@@ -24,6 +24,10 @@ export function underLoad(ms: number): number {
   return Math.ceil(ms * Math.min(Math.max(load, 1), MAX_LOAD));
 }
 
+/** Like `underLoad`, but in whole seconds, for programs such as `ping` and `dig`. */
+export const secondsUnderLoad = (seconds: number): number =>
+  Math.ceil(underLoad(seconds * 1000) / 1000);
+
 /** Returns a generous, load-adjusted timeout for an operation that normally takes `ms`. */
 export const generousTimeoutMs = (ms: number): number => TIMEOUT_FACTOR * underLoad(ms);
 

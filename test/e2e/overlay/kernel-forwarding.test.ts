@@ -12,6 +12,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { defaultUnderlay } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
+import { PingStream } from '../../support/traffic/ping-stream.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const NO_FASTDP = { args: ['--no-fastdp'] };
@@ -40,15 +41,17 @@ async function lossDuring(
   to: Workload,
   work: () => Promise<void>,
 ): Promise<number> {
-  const argv = ['ping', '-q', '-n', '-i', '0.01', to.address];
+  const argv = ['ping', '-D', '-n', '-i', '0.01', to.address];
   const pinging = from.host.lab.start(from.netns, argv, { label: `ping-${performance.now()}` });
+  const stream = new PingStream(pinging);
+  await waitFor('the first reply', ANSWER_LIMIT_MS, () => stream.answered().length > 0);
   await work();
-  pinging.kill('SIGINT');
-  await pinging.ended;
-  const output = readFileSync(pinging.logPath, 'utf8');
-  const numbers = /(\d+) packets transmitted, (\d+) received/.exec(output);
-  assert.ok(Number(numbers?.[1]) > 20, output);
-  return Number(numbers?.[1]) - Number(numbers?.[2]);
+  // Count up to a later reply, because ping's own summary counts a request in flight as lost.
+  const doneMs = Date.now();
+  await waitFor('later replies', ANSWER_LIMIT_MS, () => stream.countSince(doneMs) > 20);
+  stream.stop();
+  const answered = new Set(stream.answered());
+  return Math.max(...answered) - answered.size;
 }
 
 for (const underlay of ['4', '6'] as const) {

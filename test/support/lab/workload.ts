@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
-import { underLoad, waitFor } from '../wait.js';
+import { secondsUnderLoad, waitFor } from '../wait.js';
 import type { Host } from './host.js';
 import type { BackgroundProcess } from './lab.js';
 
@@ -24,6 +24,8 @@ export interface PingOptions {
   readonly payloadBytes?: number;
   /** Whether to set the Don't Fragment bit. */
   readonly df?: boolean;
+  /** The payload pattern, in hex. */
+  readonly pattern?: string;
 }
 
 export class Workload {
@@ -92,21 +94,25 @@ export class Workload {
     const { count = 3, intervalSeconds = 0.1, payloadBytes = 56, df = false } = options;
     // Without a deadline, ping waits only twice the maximum RTT for the last reply, which is too
     // short on a loaded machine.
-    const deadlineSeconds = Math.ceil(count * intervalSeconds + underLoad(2_000) / 1000);
+    const deadlineSeconds = secondsUnderLoad(count * intervalSeconds + 2);
     const flags = ['-n', '-c', `${count}`, '-i', `${intervalSeconds}`, '-w', `${deadlineSeconds}`];
     if (df) flags.push('-M', 'do');
+    if (options.pattern !== undefined) flags.push('-p', options.pattern);
     const result = await this.exec(['ping', ...flags, '-s', `${payloadBytes}`, address]);
     const numbers = /(\d+) packets transmitted, (\d+) received/.exec(result.stdout);
-    return {
-      sent: Number(numbers?.[1] ?? 0),
-      received: Number(numbers?.[2] ?? 0),
-      output: `${result.stdout}${result.stderr}`,
-    };
+    const output = `${result.stdout}${result.stderr}`;
+    const received = Number(numbers?.[2] ?? 0);
+    if (received < count) return { sent: Number(numbers?.[1] ?? 0), received, output };
+    // With a deadline, ping keeps sending until it has `count` replies. Ignore the requests that it
+    // sent only because a reply was late, whether or not they were answered too.
+    const replies = [...result.stdout.matchAll(/icmp_seq=(\d+) ttl=/g)];
+    const answered = [...new Set(replies.map(([, seq]) => Number(seq)))].sort((a, b) => a - b);
+    return { sent: answered[count - 1] ?? 0, received: count, output };
   }
 
   /** Sends a single ping and returns whether it was answered. */
-  async reaches(address: string): Promise<boolean> {
-    return (await this.exec(['ping', '-n', '-c', '1', '-W', '1', address])).code === 0;
+  async reaches(address: string, waitSeconds = 1): Promise<boolean> {
+    return (await this.exec(['ping', '-n', '-c', '1', '-W', `${waitSeconds}`, address])).code === 0;
   }
 
   /** Starts an `agent.ts` command in the background, with its output going to a log. */
