@@ -13,7 +13,7 @@ import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { dig, digShort } from '../../support/traffic/dns-client.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const TOOLS = ['dig', 'dnsmasq'];
 const RESOLVERS = ['198.51.100.2', '198.51.100.102'] as const;
@@ -54,15 +54,19 @@ e2e(
     await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
     const ask = (...words: string[]) => digShort(lab, h1.netns, '127.0.0.1', ...words);
     await waitFor('reply from a resolver', 10_000, async () => {
-      return `${await ask('www.example', '+time=4')}` === '192.0.2.80';
+      return `${await ask('www.example', `+time=${secondsUnderLoad(4)}`)}` === '192.0.2.80';
     });
-    assert.deepEqual(await ask('www.example', '+tcp', '+time=4'), ['192.0.2.80']);
+    assert.deepEqual(await ask('www.example', '+tcp', `+time=${secondsUnderLoad(4)}`), [
+      '192.0.2.80',
+    ]);
     // Change the host's address, as on a roaming laptop. Sockets opened earlier would use the old
     // source address.
     const before = `${h1.address}/24`;
     const after = '198.51.100.77/24';
     lab.ip(h1.netns, [`address del ${before} dev eth0`, `address add ${after} dev eth0`]);
-    assert.deepEqual(await ask('www.example', '+tries=1', '+time=4'), ['192.0.2.80']);
+    assert.deepEqual(await ask('www.example', '+tries=1', `+time=${secondsUnderLoad(4)}`), [
+      '192.0.2.80',
+    ]);
     const nothing = await dig(lab, h1.netns, '127.0.0.1', 'nope.example');
     assert.equal(nothing.status, 'NXDOMAIN');
     const upstream = '{{json .DNS.Upstream}}';

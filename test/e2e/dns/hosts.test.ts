@@ -31,6 +31,13 @@ function addressOf(host: Host, name: string): Promise<string> {
   });
 }
 
+async function waitForInitialHostsFile(host: Host): Promise<void> {
+  await waitFor(`the initial hosts file on ${host.label}`, DEADLINE_MS, () => {
+    assert.equal(readFileSync(hostsFile(host), 'utf8'), INITIAL_HOSTS_FILE);
+    return true;
+  });
+}
+
 async function expectPing(host: Host, address: string): Promise<void> {
   await waitFor(`reply from ${address} to ${host.label}`, DEADLINE_MS, async () => {
     return (await host.lab.exec(host.netns, ['ping', '-c1', '-W1', address])).code === 0;
@@ -72,7 +79,7 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   await waitFor('removal of host2 from the hosts file', DEADLINE_MS, async () => {
     return !readFileSync(hostsFile(h1), 'utf8').includes('host2');
   });
-  assert.equal(readFileSync(hostsFile(h2), 'utf8'), INITIAL_HOSTS_FILE);
+  await waitForInitialHostsFile(h2);
   await h2.stopRouter();
   await start(h2, [h1.address]);
   await h2.waitEstablished(h1);
@@ -193,7 +200,7 @@ e2e('--no-expose removes an overlay address that was assigned automatically', []
   await waitFor('the address to be removed', DEADLINE_MS, async () => {
     return (await lab.exec(host.netns, show)).stdout === '';
   });
-  assert.equal(readFileSync(hostsFile(host), 'utf8'), INITIAL_HOSTS_FILE);
+  await waitForInitialHostsFile(host);
 });
 
 e2e(

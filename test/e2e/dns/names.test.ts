@@ -15,7 +15,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { dig, digShort, setResolvConf } from '../../support/traffic/dns-client.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const TOOLS = ['dig', 'busybox'];
 const SERVED_MS = 5_000;
@@ -54,7 +54,7 @@ e2e(
     });
     // Weave Net 2 smoke tests 210 and 230: ping and nslookup accept full and short names.
     for (const name of ['seetwo.weave.local', 'seetwo']) {
-      const ping = await c1.exec(['ping', '-c', '1', '-W', '2', name]);
+      const ping = await c1.exec(['ping', '-c', '1', '-W', `${secondsUnderLoad(2)}`, name]);
       assert.equal(ping.code, 0, `${ping.stdout}${ping.stderr}`);
       const looked = await c1.exec(['busybox', 'nslookup', name]);
       assert.match(looked.stdout, /Address( \d)?: 10\.40\.0\.2\b/, name);

@@ -17,7 +17,7 @@ import { getAddressOwners } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 /**
  * The default subnet leaves room for other networks, because a container cannot join two that
@@ -69,7 +69,9 @@ const waitForName = (host: Host, name: string, address: string): Promise<true> =
   });
 
 const reaches = async (docker: DockerHost, from: string, to: string): Promise<boolean> =>
-  / 0% packet loss/.test(await docker.exec(from, 'ping', '-c', '1', '-w', '5', to));
+  / 0% packet loss/.test(
+    await docker.exec(from, 'ping', '-c', '1', '-w', `${secondsUnderLoad(5)}`, to),
+  );
 
 pluginTest('DNS leaves out starting, paused and stopping containers', async ({ host, docker }) => {
   const becomes = (...names: string[]) =>

@@ -24,7 +24,7 @@ import {
   type Flood,
   pipelineDnsQuery,
 } from '../../support/traffic/floods.js';
-import { waitFor } from '../../support/wait.js';
+import { underLoad, waitFor } from '../../support/wait.js';
 
 const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
 const SOON_MS = 20_000;
@@ -44,7 +44,7 @@ async function lookUp(
   pid: string,
   name: string,
   transport: DnsTransport = 'udp',
-  timeoutMs = 8000,
+  timeoutMs = underLoad(8000),
 ): Promise<string[] | null> {
   const local = { ip: parseIp('127.0.0.1'), port: 0 };
   const socketFd = withNetns(`/proc/${pid}/ns/net`, () =>

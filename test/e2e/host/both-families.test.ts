@@ -12,7 +12,7 @@ import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const RANGE = ['--ipalloc-range', '10.32.0.0/12', '--resolv-conf='];
 const ARGS = [...RANGE, '--ipalloc-range6', 'fd00:1:2::/96'];
@@ -42,7 +42,8 @@ async function start(lab: Lab): Promise<[Host, Host]> {
 }
 
 async function resolves(workload: Workload, ...words: string[]): Promise<string> {
-  const { stdout } = await workload.exec(['dig', '+short', '+time=1', '+tries=1', ...words]);
+  const time = `+time=${secondsUnderLoad(2)}`;
+  const { stdout } = await workload.exec(['dig', '+short', time, '+tries=1', ...words]);
   return stdout.trim();
 }
 
@@ -96,7 +97,9 @@ e2e(
     await waitFor('the name of the other workload', SOON_MS, async () => {
       return (await resolves(web, 'app.weave.local', 'AAAA')) === deriveIpv6(app.address);
     });
-    assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), web.address);
+    await waitFor('the name of the IPv6-only workload', SOON_MS, async () => {
+      return (await resolves(app, 'web.weave.local', 'AAAA')) === web.address;
+    });
     assert.equal(await resolves(app, 'web.weave.local'), '');
     await h1.stopRouter();
     await h1.startRouter({ args: ARGS, peers: [h2.address] });

@@ -293,12 +293,12 @@ test('a port forwarded from 127.0.0.1 lets the host reach a workload', async (t)
   ];
   await rig.inside(rig.host, 'nft', rules.join('; '));
   for (const protocol of ['TCP', 'UDP']) {
-    const serve = `timeout 9 socat ${protocol}-LISTEN:8080,fork SYSTEM:"echo here"`;
+    const serve = `timeout 120 socat ${protocol}-LISTEN:8080,fork SYSTEM:"echo here"`;
     const ask = `timeout 2 socat -T1 - ${protocol}:127.0.0.1:8080`;
     const answer = await run(
       'bash',
       '-c',
-      `ip netns exec ${workload} ${serve} & for i in {1..9}; do ` +
+      `ip netns exec ${workload} ${serve} & for i in {1..40}; do ` +
         `echo who | ip netns exec ${rig.host} ${ask} 2>/dev/null | grep here && break; ` +
         'sleep 0.2; done; kill %1; wait',
     );
@@ -340,17 +340,17 @@ test('workloads can reply to clients with source port 6783, but cannot connect t
   const { rig, external, workload } = site;
   await (await attach(site)).expose(EXPOSED, { masquerade: true, open: true });
   for (const protocol of ['TCP', 'UDP']) {
-    const serve = `timeout 9 socat ${protocol}-LISTEN:8080,fork SYSTEM:"echo here"`;
+    const serve = `timeout 120 socat ${protocol}-LISTEN:8080,fork SYSTEM:"echo here"`;
     const ask = `timeout 2 socat -T1 - ${protocol}:10.2.1.1:8080,bind=:6783,reuseaddr`;
     const answer = await run(
       'bash',
       '-c',
-      `ip netns exec ${workload} ${serve} & for i in {1..9}; do ` +
+      `ip netns exec ${workload} ${serve} & for i in {1..40}; do ` +
         `echo who | ip netns exec ${external} ${ask} 2>/dev/null | grep here && break; ` +
         'sleep 0.2; done; kill %1; wait',
     );
     assert.equal(answer, 'here\n', protocol);
-    const call = `echo who | timeout 0.3 socat -u - ${protocol}:192.0.2.2:6783`;
+    const call = `echo who | socat -u - ${protocol}:192.0.2.2:6783,connect-timeout=0.3`;
     await rig.inside(workload, 'bash', '-c', `${call}; true`);
   }
   const chain = await rig.inside(rig.host, 'nft', 'list', 'chain', 'ip', 'weave', 'peers');

@@ -137,6 +137,8 @@ test('the bridge forwards IPv4 multicast only to group members, and floods IPv6 
     LIMIT_MS,
     async () => !(await fixture.reached(UNKNOWN))[0],
   );
+  // The listener's report may arrive just after the bridge has started to filter.
+  await waitFor('the membership', LIMIT_MS, async () => (await fixture.reached(GROUP))[0]);
   assert.deepEqual(await fixture.reached(GROUP), [true, false]);
   assert.deepEqual(await fixture.reached(UNKNOWN), [false, false]);
   await fixture.leaves(UNKNOWN);

@@ -51,6 +51,7 @@ const SETTLE_MS = 100;
  * datagrams. The number is prime, so that the sample varies in every dimension.
  */
 const SAMPLING = searchSize(13, 1);
+const ORDINARY_KINDS = ['fragments IPv4', 'fragments IPv6', 'whole IPv4', 'whole IPv6'];
 const SERVICE_PORT = 5000;
 const ROUTER_PORT = 6784;
 const LLDP = { mac: '01:80:c2:00:00:0e', type: 0x88cc };
@@ -270,8 +271,11 @@ class Network {
     });
   }
 
-  /** Sends every attempt from an attacker's port, and returns the effects. */
-  async attack(attacker: Attacker): Promise<Effects> {
+  /**
+   * Sends every attempt from an attacker's port, and returns the effects.
+   * @param open The receivers that every kind of ordinary datagram must reach.
+   */
+  async attack(attacker: Attacker, open: readonly Endpoint[] = []): Promise<Effects> {
     const { host, near, far, friend } = this;
     const portMac = linkOf(host.netns, attacker.port).address;
     const isUnattached = attacker.ip.startsWith('172.17.');
@@ -299,6 +303,13 @@ class Network {
         // Read the sockets before their buffers overflow.
         if (this.send(attacker, attempt, bridgeMac) % 100 === 0) this.#receive();
       }
+    }
+    for (const receiver of open) {
+      await waitFor(`datagrams from ${attacker.label} to ${receiver.label}`, LIMIT_MS, () => {
+        this.#receive();
+        assert.deepEqual(listDelivered({ deliveries: this.#deliveries }, receiver), ORDINARY_KINDS);
+        return true;
+      });
     }
     await holdFor(SETTLE_MS);
     this.#receive();
@@ -383,7 +394,7 @@ function listViolations(attacker: Attacker, effects: Effects, allowed?: Endpoint
 }
 
 /** Returns the kinds of datagram that a receiver got, such as `fragments IPv6`. */
-function listDelivered({ deliveries }: Effects, to: Endpoint): string[] {
+function listDelivered({ deliveries }: Pick<Effects, 'deliveries'>, to: Endpoint): string[] {
   const kinds = deliveries
     .filter(({ receiver, attempt }) => receiver === to && attempt.kind !== 'split')
     .map(({ attempt }) => `${attempt.kind} IPv${attempt.to.address.includes(':') ? 6 : 4}`);
@@ -421,15 +432,8 @@ e2eOnBothPaths('every frame from a workload is filtered', [], async (lab, t) => 
   await t.test('a workload can use only the paths that are open to it', async () => {
     const violations: string[] = [];
     for (const attacker of attackers) {
-      const effects = await network.attack(attacker);
+      const effects = await network.attack(attacker, network.receivers);
       violations.push(...listViolations(attacker, effects));
-      for (const receiver of network.receivers) {
-        assert.deepEqual(
-          listDelivered(effects, receiver),
-          ['fragments IPv4', 'fragments IPv6', 'whole IPv4', 'whole IPv6'],
-          `ordinary datagrams from ${attacker.label} to ${receiver.label}`,
-        );
-      }
       if (attacker !== container) continue;
       // A container may use any address, which shows that forgeries would be noticed.
       assert.ok(effects.learned.includes(inventMacFor(near.mac)));

@@ -93,7 +93,15 @@ e2e(
       2 * LIMIT_MS,
       () => !recorded(api).has('node-c'),
     );
-    assert.ok(!(await ipam(h1)).includes(h3.name));
+    // Either node may have reclaimed the addresses, and the other one learns of it by gossip.
+    await waitFor(
+      'the range to be reclaimed',
+      LIMIT_MS,
+      async () => !(await ipam(h1)).includes(h3.name),
+    );
+    await waitFor('the log line', LIMIT_MS, () =>
+      [podA, podB].some((pod) => logOf(pod).includes(LEFT)),
+    );
     const notices = [podA, podB].map((pod) => logOf(pod).split(LEFT).length - 1);
     assert.equal(
       notices.reduce((sum, count) => sum + count),

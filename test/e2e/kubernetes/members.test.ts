@@ -142,6 +142,10 @@ e2e(
     const { api, hosts, pods, stored } = await startCluster(lab, t, fasterClock(4));
     const [h1, h2, h3] = hosts;
     const first = stored();
+    await waitFor('both nodes in the peer list', LIMIT_MS, () => {
+      const record = JSON.stringify(api.list('configmaps'));
+      return record.includes(h1.name) && record.includes(h2.name);
+    });
     // A Weave Net 2 node is listed in the ConfigMap, but has no certificate.
     putNode(api, 'legacy', h3.address);
     const [record] = api.list('configmaps') as unknown as [
@@ -200,7 +204,9 @@ e2e(
     await h1.waitEstablished(h2);
     for (const host of [h1, h2]) {
       assert.equal((await host.report()).Router.Encryption, true);
-      assert.match(await findProblems(host), /weave-password does not exist/);
+      await waitFor('the fault after the restart', LIMIT_MS, async () =>
+        /weave-password does not exist/.test(await findProblems(host)),
+      );
     }
 
     putNode(api, 'node-c', h3.address);

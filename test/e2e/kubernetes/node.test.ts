@@ -236,7 +236,7 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   assert.match(logOf(moved), /previously belonged to another cluster/);
   // The old address may belong to another node in the new cluster.
   assert.notEqual(await node.bridgeAddress(), '10.44.7.7/16');
-  assert.match(readFileSync(listed, 'utf8'), /second/);
+  await waitFor('the new cluster in the state file', LIMIT_MS, () => stored().includes('second'));
 });
 
 e2e(

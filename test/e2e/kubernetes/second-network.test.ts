@@ -113,9 +113,8 @@ e2e(
     assert.equal(net1?.interface, 'net1');
     assert.ok((await pods.links(first)).includes(`inet ${net1?.ips[0]}/16`));
     await waitFor('the early pod', LIMIT_MS, () => pods.condition('early')?.status === 'True');
-    assert.match(
-      api.events.join('\n'),
-      /NetworkLate: the interface net1 \(198\.18\..*\) was added after/,
+    await waitFor('the event about the early pod', LIMIT_MS, () =>
+      /NetworkLate: the interface net1 \(198\.18\..*\) was added after/.test(api.events.join('\n')),
     );
 
     // Request a Service IP, which is outside the range and would make that Service unreachable.
@@ -124,7 +123,7 @@ e2e(
     const outside = /10\.96\.0\.1 is not in 198\.18\.0\.0\/16, the range of this network/;
     assert.match((await runtime.createContainer(greedy)).refusal ?? '', outside);
     await waitFor('the Kubernetes event', LIMIT_MS, () => outside.test(api.events.join('\n')));
-    assert.equal(pods.condition('greedy')?.status, 'False');
+    await waitFor('the greedy pod', LIMIT_MS, () => pods.condition('greedy')?.status === 'False');
     assert.doesNotMatch(await pods.links(greedy), /net1/);
 
     // Request an address that is in use. The request succeeds once the address is released.

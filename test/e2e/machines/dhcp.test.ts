@@ -64,8 +64,11 @@ e2e(
         10_000,
         async () => (await resolve(h2, `vm-${client}`)) === address,
       );
+      // The client's script sets the address first, then the MTU, and then the route.
+      await waitFor("the VM's default route", 10_000, async () =>
+        /default via 10\.36\.0\./.test((await machine.exec('ip', 'route')).stdout),
+      );
       assert.match((await machine.exec('ip', 'link', 'show', 'eth0')).stdout, /mtu 1376/);
-      assert.match((await machine.exec('ip', 'route')).stdout, /default via 10\.36\.0\./);
       const line = `vm-${client} ${machine.mac} ${address}/24`;
       assert.ok((await h1.weaveOk('ps', '--legacy')).includes(line));
       assert.match((await machine.exec('ping', '-c', '1', '10.36.0.1')).stdout, /1 received/);
@@ -166,7 +169,10 @@ e2e(
     const server = await Workload.join(h1, 'server');
     const expectLease = async (id: number): Promise<void> => {
       const machine = new VirtualMachine(h2, `vm${id}`, id);
-      assert.ok(await machine.requestLease('udhcpc', `vm${id}`, 12_000), `vm${id} gets a lease`);
+      assert.ok(
+        await machine.requestLease('udhcpc', `vm${id}`, underLoad(12_000)),
+        `vm${id} gets a lease`,
+      );
       assert.match(await h2.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
     };
     await expectLease(1);

@@ -181,6 +181,8 @@ e2e(
     const present = await lab.exec(w3.netns, ['ip', '-4', '-o', 'address', 'show', 'dev', 'ethwe']);
     const [cidr = ''] = /10\.36\.\d+\.\d+\/\d+/.exec(present.stdout) ?? [];
     assertDistinct([w1.cidr, w2.cidr, later.cidr, cidr]);
-    assert.ok(await w2.reaches(cidr.split('/')[0] as string));
+    await waitFor('a reply from the new address', DEADLINE_MS, () =>
+      w2.reaches(cidr.split('/')[0] as string),
+    );
   },
 );

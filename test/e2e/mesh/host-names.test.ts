@@ -23,7 +23,7 @@ import { Attacker } from '../../support/lab/attacker.js';
 import type { Host } from '../../support/lab/host.js';
 import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 15_000;
 const FORGED_ADDRESS = '10.32.9.9';
@@ -48,7 +48,7 @@ e2e("a host's name is the one in its certificate", [], async (lab, t) => {
   const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
   await startNamed([h1, h2, h3], { password: PASSWORD });
   const db = await Member.attach(h1, ['db']);
-  await holdFor(CONFIRMATION_MS);
+  await holdFor(underLoad(CONFIRMATION_MS));
   await demoteOtherAdmins(h1, [h2, h3]);
   const address1 = Member.of(h1).ipv4;
   const address2 = Member.of(h2).ipv4;

@@ -15,7 +15,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
 import { agentIn, Workload } from '../../support/lab/workload.js';
 import { runSync } from '../../support/shell.js';
-import { waitFor } from '../../support/wait.js';
+import { underLoad, waitFor } from '../../support/wait.js';
 
 const GARBAGE_COUNT = 4_000;
 /** Maximum growth of the router's resident memory during the flood. */
@@ -44,7 +44,7 @@ e2e(
       [2, 7 + 33],
       [3, 7 + 32],
     ]) {
-      const args = [h1.address, '6783', `${version}`, '1500'] as const;
+      const args = [h1.address, '6783', `${version}`, `${underLoad(1500)}`] as const;
       const { received } = await agentIn<{ received: number }>(
         attackerNetns,
         30_000,

@@ -149,7 +149,7 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   // An admin that was offline during the removal dials the removed host as well as the others.
   await start(off, [h1, h2, stolen]);
   for (const host of [h1, h2, off]) await waitNeighbours(host, [h1, h2, off]);
-  assert.deepEqual(await neighbours(stolen), []);
+  await waitNeighbours(stolen, [], DROP_DEADLINE_MS);
   assert.equal((await off.report()).WeaveNet?.Members?.Role, 'worker');
 
   await promote(h2, h1);

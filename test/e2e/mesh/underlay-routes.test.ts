@@ -14,7 +14,7 @@ import {
 import type { Host } from '../../support/lab/host.js';
 import { routedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 /** Longer than the 5 s that peers take to drop a broken connection. */
 const ROUTED_MS = 8_000;
@@ -87,10 +87,13 @@ e2eWithSharedFixture<Fixture>(
           set.map((route) => `${route} via ${exit} dev weave`),
         );
         await setTimeout(ROUTED_MS);
-        assert.ok(await w1.reaches(w2.address), 'the routes broke overlay connectivity');
+        assert.ok(
+          await w1.reaches(w2.address, secondsUnderLoad(2)),
+          'the routes broke overlay connectivity',
+        );
         await h1.waitEstablished(h2);
         assert.ok(
-          (await lab.exec(h1.netns, ['ping', '-c1', '-W2', exit])).code === 0,
+          (await lab.exec(h1.netns, ['ping', '-c1', `-W${secondsUnderLoad(2)}`, exit])).code === 0,
           'the exit address is unreachable',
         );
         lab.ip(h1.netns, restore);

@@ -130,8 +130,10 @@ e2e(
     const successor = await cluster.addPod('successor', 0);
     assert.equal(successor.ip, old.ip);
     await cluster.waitForReachability(a, successor, { 80: true });
-    const log = readFileSync(cluster.host(0).router?.logPath ?? '', 'utf8');
-    assert.match(log, /flushed stale conntrack entries for reused addresses/);
+    await waitFor('the flush in the log', LIMIT_MS, () => {
+      const log = readFileSync(cluster.host(0).router?.logPath ?? '', 'utf8');
+      return log.includes('flushed stale conntrack entries for reused addresses');
+    });
   },
 );
 

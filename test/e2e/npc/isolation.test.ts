@@ -27,7 +27,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { FINE_INTERVAL_MS, holdFor, waitFor } from '../../support/wait.js';
+import { FINE_INTERVAL_MS, holdFor, secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
 /** Time allowed for frames that are still in flight. */
@@ -385,7 +385,7 @@ e2eWithSharedFixture(
       const far = await cluster.addPod('far', 1);
       const away = await cluster.addPod('away', 1);
       const answers = async (): Promise<number> => {
-        const argv = ['ping', '-n', '-i', '0.05', '-c', '40', '-w', '5', far.ip];
+        const argv = ['ping', '-n', '-i', '0.05', '-c', '40', `-w${secondsUnderLoad(5)}`, far.ip];
         const { stdout } = await lab.exec(near.pod.netns, argv);
         return Number(/(\d+) received/.exec(stdout)?.[1] ?? 0);
       };
@@ -438,7 +438,8 @@ e2eWithSharedFixture(
       lab.ip(docker, ['addr add 172.17.0.2/16 dev eth0', 'route add default via 172.17.0.1']);
       const connects = async (netns: string, address: string, port: number): Promise<boolean> => {
         const script = `require('net').connect(${port},'${address}').on('connect',()=>process.exit(0))`;
-        const argv = ['timeout', '1', process.execPath, '-e', script];
+        // The time limit excludes Node's startup, which can itself take a second.
+        const argv = [process.execPath, '-e', `${script};setTimeout(process.exit,1000,1)`];
         return (await lab.exec(netns, argv)).code === 0;
       };
       const gateway = (await lab.exec(pod.pod.netns, ['ip', 'route', 'show', 'default'])).stdout;

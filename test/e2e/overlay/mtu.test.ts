@@ -158,7 +158,8 @@ e2eOnBothPaths(
     await startMesh(hosts, { password: PASSWORD, args: ['--mtu', '8900'] });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
-    await waitFor('path MTU discovery', 20_000, async () => (await overlayMtu(w1.host)()) > 0);
+    for (const host of hosts)
+      await waitFor('path MTU discovery', 20_000, async () => (await overlayMtu(host)()) > 0);
     for (const { netns } of [w1, w2]) {
       const quiet = 'type filter hook input priority 0; meta l4proto icmp drop;';
       lab.nft(netns, `table inet quiet { chain in { ${quiet} }; }`);

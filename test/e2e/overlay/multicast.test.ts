@@ -36,6 +36,14 @@ const receivedBytes = async (host: Host): Promise<number> => {
   return Number((await host.lab.exec(host.netns, ['cat', file])).stdout);
 };
 
+/** Waits until a thousand more datagrams' worth of bytes have passed a workload's interface. */
+async function waitForStream(workload: Workload, direction: 'rx' | 'tx'): Promise<void> {
+  const file = `/sys/class/net/ethwe/statistics/${direction}_bytes`;
+  const read = async (): Promise<number> => Number((await workload.exec(['cat', file])).stdout);
+  const wanted = (await read()) + 1_000 * PAYLOAD_BYTES;
+  await waitFor(`the stream at ${workload.label}`, 10_000, async () => (await read()) > wanted);
+}
+
 /** Measures each host's underlay receive rate in bytes per second. */
 async function rates(hosts: readonly Host[]): Promise<number[]> {
   const before = await Promise.all(hosts.map(receivedBytes));
@@ -52,11 +60,13 @@ async function measureJoinAndLeave(group: string, workloads: readonly Workload[]
   const stream = sender.agent('stream', group, `${PORT}`, `${PAYLOAD_BYTES}`, `${PER_SECOND}`);
   const isQuiet = async (): Promise<boolean> =>
     (await rates(hosts.slice(1))).every((bytes) => bytes < QUIET_BYTES);
+  // The hosts are also quiet while the sender is still starting.
+  await waitForStream(sender, 'tx');
   await waitFor('multicast to stop without listeners', SETTLED_MS, isQuiet);
   const listening = listener.agentResult<MulticastStats>(
     ...[120_000, 'listen', group, `${PORT}`, `${LISTENING_MS}`],
   );
-  await holdFor(LISTENING_MS / 2);
+  await waitForStream(listener, 'rx');
   const [, second, third, fourth, fifth] = await rates(hosts);
   const { firstMs, datagrams } = await listening;
   const leftMs = performance.now();

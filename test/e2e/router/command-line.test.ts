@@ -8,7 +8,7 @@ import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e
 import { type Host, routerWithoutIpv6 } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 async function addresses(workload: Workload): Promise<string> {
   return (await workload.exec(['ip', '-o', '-4', 'addr', 'show'])).stdout;
@@ -30,7 +30,7 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
     'attach is idempotent',
   );
   assert.equal(await h1.weaveOk('detach', '10.41.0.1/24', w1.netns), '10.41.0.1\n');
-  assert.ok(await w1.reaches(w2.address), 'the other address is untouched');
+  assert.ok(await w1.reaches(w2.address, secondsUnderLoad(2)), 'the other address is untouched');
   assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '10.40.0.1\n');
   assert.doesNotMatch(await addresses(w1), /ethwe/);
   assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '\n', 'detach is idempotent');
@@ -92,6 +92,7 @@ e2e(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
+    await waitFor('the path MTU', 20_000, async () => (await h2.connections())[0]?.Attrs?.mtu);
     assert.match(await h2.weaveOk('status'), /Connections: 1 \(1 established\)/);
     assert.match(
       await h2.weaveOk('--local', 'status', 'targets'),

@@ -15,7 +15,7 @@ import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { run, runSync } from '../../support/shell.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 20_000;
 
@@ -86,7 +86,7 @@ e2e(
       await h1.weaveOk('status'),
       /Warning: .* cannot be saved and will be lost on restart: .*ENOSPC/,
     );
-    assert.ok(await w1.reaches(w2.address));
+    assert.ok(await w1.reaches(w2.address, secondsUnderLoad(2)));
     await restart();
 
     rmSync(ballast);

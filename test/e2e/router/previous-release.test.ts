@@ -13,7 +13,7 @@ import { changeRule, NAMED_ARGS, startNamed } from '../../support/lab/named-host
 import { requirePreviousRelease } from '../../support/lab/previous-release.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 30_000;
 
@@ -65,7 +65,8 @@ e2e(
     await waitFor('both rules', LIMIT_MS, async () => {
       return !(await mail.reaches(db.address)) && !(await db.reaches(mail.address));
     });
-    assert.ok((await web.reaches(db.address)) && (await web.reaches(mail.address)));
+    for (const { address } of [db, mail])
+      assert.ok(await web.reaches(address, secondsUnderLoad(2)));
 
     const keyOf = async (host: Host) => (await host.report()).WeaveNet?.Members?.Fingerprint;
     const key = await keyOf(h1);

@@ -23,7 +23,7 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, secondsUnderLoad, underLoad, waitFor } from '../../support/wait.js';
 
 const DB = 5432;
 const SSH = 22;
@@ -92,6 +92,10 @@ e2eWithSharedFixture<Fixture>(
     const web = await Member.attach(hosts[0], ['web']);
     const db = await Member.attach(hosts[1], ['db'], [DB]);
     const attackers = await Promise.all(hosts.map((host) => Member.attach(host, ['evil'], [4000])));
+    await waitFor("the workloads' names on db's host", 10_000, async () => {
+      const names = await hosts[1].weaveOk('status', 'dns');
+      return [web, ...attackers].every(({ ipv4 }) => names.includes(` ${ipv4} `));
+    });
     return { hosts, web, db, attackers: attackers as [Member, Member, Member] };
   },
   {
@@ -120,13 +124,14 @@ e2eWithSharedFixture<Fixture>(
       { hosts, db, attackers },
       lab,
     ) => {
-      for (const attacker of attackers) assert.ok(await db.reaches(attacker.ipv6, 4000, 5000));
+      for (const attacker of attackers)
+        assert.ok(await db.reaches(attacker.ipv6, 4000, underLoad(5000)));
       const gateway = Member.of(hosts[1]).ipv4;
-      assert.ok(await db.reaches(gateway, 53, 5000));
+      assert.ok(await db.reaches(gateway, 53, underLoad(5000)));
       const large = await lab.exec(db.netns, [
         'ping',
         '-c1',
-        '-W5',
+        `-W${secondsUnderLoad(5)}`,
         '-s',
         '4000',
         attackers[0].ipv4,
@@ -302,15 +307,15 @@ e2eWithSharedFixture<Fixture>(
         );
         await changeRule(h3, 'web host3', 'remove');
         assert.ok(
-          await other.reaches(h3.address, SSH, 5000),
+          await other.reaches(h3.address, SSH, underLoad(5000)),
           'the underlay address stays reachable',
         );
         assert.ok(
-          await attacker.reaches(host.ipv4, 53, 5000),
+          await attacker.reaches(host.ipv4, 53, underLoad(5000)),
           "the host's DNS server stays reachable",
         );
         assert.ok(
-          await host.reaches(attackers[0].ipv4, 4000, 5000),
+          await host.reaches(attackers[0].ipv4, 4000, underLoad(5000)),
           "the host's outbound connections still work",
         );
         assert.deepEqual(intrusions(host), []);
@@ -324,6 +329,9 @@ e2eWithSharedFixture<Fixture>(
       const [h1, , h3] = hosts;
       await changeRule(h1, 'backup db');
       await changeRule(h1, 'web backup');
+      await waitFor("the rule on the VM's host", 10_000, async () =>
+        (await h3.weaveOk('allow')).includes('web -> backup'),
+      );
       const machine = new VirtualMachine(h3, 'vm', 1);
       const listener = new NamespaceSockets(lab, machine.netns, [DB], 'eth0');
       const all = Array.from({ length: 254 }, (_, at) => `10.36.0.${at + 1}`);

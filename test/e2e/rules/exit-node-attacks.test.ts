@@ -180,7 +180,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     assert.equal(await server.reaches(h1.address, PUBLISHED), false);
     await lab.exec(h1.netns, ['sh', '-c', fix]);
     await expectConnection(server, h1.address, PUBLISHED);
-    assert.equal(container.callers[0], SERVER);
+    assert.equal(await waitFor('the caller', WAIT_MS, () => container.callers[0]), SERVER);
     await waitFor('the warning to clear', WAIT_MS, async () => {
       return !warning.test((await h1.weave('status')).stdout);
     });

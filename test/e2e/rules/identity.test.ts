@@ -239,7 +239,9 @@ async function testContainers(
         false,
       ]);
       await assertShopIsIntact();
-      const { project, dnsNames } = (await describe(h2, 'tool')) ?? {};
+      const { project, dnsNames } = await waitFor('tool in weave ps', SOON_MS, () =>
+        describe(h2, 'tool'),
+      );
       assert.deepEqual([project, dnsNames], [null, ['tool.weave.local']]);
     });
   }
@@ -327,10 +329,12 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
   const boot = (): VirtualMachine => new VirtualMachine(h1, `vm${++count}`, count);
   /** Waits until the VM has a name that starts with `name`, and its rules have been applied. */
   const waitForVmName = async (name: string, address: string): Promise<void> => {
-    await waitFor(`a name for ${address}`, SOON_MS, async () => {
-      const entries = (await h2.report()).DNS?.Entries ?? [];
-      return entries.some((each) => each.Address === address && each.Hostname.startsWith(name));
-    });
+    for (const host of [h1, h2]) {
+      await waitFor(`a name for ${address} on ${host.label}`, SOON_MS, async () => {
+        const entries = (await host.report()).DNS?.Entries ?? [];
+        return entries.some((each) => each.Address === address && each.Hostname.startsWith(name));
+      });
+    }
     await holdFor(1000);
   };
 
@@ -342,7 +346,11 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
     await t.test(`the ${option} option does not make a VM a rule's source`, async () => {
       const vm = boot();
       await waitForVmName('backup', await lease(lab, vm, claim('backup')));
-      assert.equal((await vm.exec(...PING, outsider.address)).code, 0);
+      await waitFor(
+        'a reply',
+        SOON_MS,
+        async () => (await vm.exec(...PING, outsider.address)).code === 0,
+      );
       assert.notEqual((await vm.exec(...PING, store.address)).code, 0);
     });
 

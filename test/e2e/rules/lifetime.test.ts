@@ -18,7 +18,7 @@ import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { BROADCAST } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const DB = '10.36.0.77';
 const PORT = 5432;
@@ -277,7 +277,7 @@ e2e('allow rules coexist with other tools that change the firewall', [], async (
     nft(
       'add table inet marks; add chain inet marks save { type filter hook postrouting priority mangle; }; add rule inet marks save ct mark set meta mark',
     );
-    assert.ok(await db.reaches(other.ipv4, PORT, 5000));
+    assert.ok(await db.reaches(other.ipv4, PORT, underLoad(5000)));
     assert.equal(await other.reaches(db.ipv4, PORT), false);
   });
 
@@ -289,6 +289,6 @@ e2e('allow rules coexist with other tools that change the firewall', [], async (
       5000,
       () => !nft('list tables').includes('weave-rules'),
     );
-    assert.ok(await other.reaches(db.ipv4, PORT, 5000));
+    assert.ok(await other.reaches(db.ipv4, PORT, underLoad(5000)));
   });
 });

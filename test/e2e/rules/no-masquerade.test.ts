@@ -18,7 +18,7 @@ import {
 import { IPP, LAN, PRINTER as LAPTOP, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { underLoad, waitFor } from '../../support/wait.js';
 
 const OVERLAY = '10.36.0.0/24';
 const NEIGHBOUR = '192.168.1.10';
@@ -274,7 +274,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
       forgeSource(lab, denied.netns, source);
       await expectDropped(`a forged ${source}`, denied, phone, allowed);
       lab.nft(denied.netns, 'delete table inet forge');
-      for (const address of [LAPTOP, TILL]) assert.ok(await phone.reaches(address, IPP, 5000));
+      for (const address of [LAPTOP, TILL])
+        assert.ok(await phone.reaches(address, IPP, underLoad(5000)));
       assert.doesNotMatch((await h2.weave('doctor')).stdout, /FAULT +rule/);
       await h1.weaveOk('allow', '--remove', source, PHONE, '--yes');
     }

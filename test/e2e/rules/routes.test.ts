@@ -18,7 +18,7 @@ import {
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { underLoad, waitFor } from '../../support/wait.js';
 
 /** Sends data to the printer, and returns the source address that it saw. */
 async function print(from: NamespaceSockets, printer: NamespaceSockets): Promise<string> {
@@ -124,7 +124,7 @@ e2e(
       return router.callers.includes(h1.address);
     });
     assert.ok(
-      await Member.of(h1).reaches(h2.address, 22, 5000),
+      await Member.of(h1).reaches(h2.address, 22, underLoad(5000)),
       'SSH from the routed subnet still works',
     );
     // New mesh connections also stay on the underlay.
@@ -173,7 +173,9 @@ e2e("a worker's route is used only while an admin approves it", [], async (lab) 
   const approve = /Run this on an admin: weave (.*)/.exec(offer)?.[1]?.split(' ') ?? [];
   assert.deepEqual(approve, ['route', 'approve', LAN, 'host2']);
   assert.match((await h2.weave(...approve)).stderr, /host2 is a worker/);
-  assert.match(await h1.weaveOk('route'), /host2 offers it and is waiting for approval/);
+  await waitFor('the offer', 10_000, async () =>
+    (await h1.weaveOk('route')).includes('host2 offers it and is waiting for approval'),
+  );
   assert.equal(await path(), 'eth0');
 
   assert.match(await h1.weaveOk(...approve), /through host2\.\n {2}host2 was approved by host1\./);

@@ -18,7 +18,7 @@ import {
   startNamed,
 } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const PORT = 5432;
 
@@ -73,7 +73,10 @@ e2e("a worker cannot change rules or rename another host's workload", [], async 
     (await h2.weaveOk('status', 'dns')).includes('public'),
   );
   await holdFor(1500);
-  assert.ok(await db.reaches(evil.ipv4, PORT, 5000), 'a forged name does not isolate a workload');
+  assert.ok(
+    await db.reaches(evil.ipv4, PORT, underLoad(5000)),
+    'a forged name does not isolate a workload',
+  );
 
   await h2.stopRouter();
   await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });

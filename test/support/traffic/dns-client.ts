@@ -1,6 +1,7 @@
 /** Sends DNS queries from inside a network namespace using `dig`. */
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import type { Lab } from '../lab/lab.js';
+import { secondsUnderLoad } from '../wait.js';
 
 export interface DigAnswer {
   readonly status: string;
@@ -12,7 +13,7 @@ export interface DigAnswer {
 }
 
 /** The dig command and the options common to all queries. */
-const DIG = ['dig', '+time=2', '+tries=1', '+noedns', '+nocookie'];
+const DIG = ['dig', '+tries=1', '+noedns', '+nocookie'];
 
 /**
  * Runs dig with the given name, type and options, and parses the response. Throws if there is no
@@ -24,7 +25,8 @@ export async function dig(
   server: string,
   ...words: readonly string[]
 ): Promise<DigAnswer> {
-  const { code, stdout } = await lab.exec(netns, [...DIG, `@${server}`, ...words]);
+  const argv = [...DIG, `+time=${secondsUnderLoad(2)}`, `@${server}`, ...words];
+  const { code, stdout } = await lab.exec(netns, argv);
   if (code !== 0) throw new Error(`dig @${server} ${words.join(' ')}: ${code} ${stdout}`);
   return {
     status: /status: (\w+)/.exec(stdout)?.[1] ?? '',

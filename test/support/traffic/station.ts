@@ -109,7 +109,8 @@ export class NamespaceSockets {
     const socket = this.connect(host, port);
     return new Promise<boolean>((resolve) => {
       socket.once('connect', () => resolve(true)).once('error', () => resolve(false));
-      setTimeout(() => resolve(false), waitMs);
+      const timer = setTimeout(() => resolve(false), waitMs);
+      socket.once('close', () => clearTimeout(timer));
     }).finally(() => socket.destroy());
   }
 }

@@ -62,12 +62,14 @@ test('a workload with a multicast filter still receives IGMP queries', async (t)
   workload.ip('addr', 'add', `${group}/32`, 'dev', 'ethwe', 'autojoin');
   const query = ipv4({ from: '0.0.0.0', to: group }, Protocol.igmp, igmpQuery(group), { ttl: 1 });
   const macs = { from: '02:00:00:00:00:01', to: '01:00:5e:01:02:03' };
-  withNetns(host.path, () => sendFrame('port', ethernet(macs, EtherType.ipv4, query)));
   const memberships = (): string =>
     execFileSync('ip', ['netns', 'exec', workload.name, 'cat', '/proc/net/igmp'], {
       encoding: 'utf8',
     });
   // The columns are the group address, the number of users, and whether the report timer is
-  // running.
-  await waitFor('a reply', 1000, () => /030201EF +1 1:/.test(memberships()));
+  // running. The query is repeated, because the timer's random delay may end before it is seen.
+  await waitFor('a reply', 1000, () => {
+    withNetns(host.path, () => sendFrame('port', ethernet(macs, EtherType.ipv4, query)));
+    return /030201EF +1 1:/.test(memberships());
+  });
 });

@@ -111,6 +111,7 @@ test('without per-port firewall rules, the router asks the container runtime whi
   cni.isAnonymous = true;
   const patchBodies = (): string => api.patches.map(({ body }) => body).join();
   await waitFor("the pod's network status", LIMIT_MS, () => patchBodies().includes('198.18.0.1'));
+  await waitFor('the event', LIMIT_MS, () => api.events.length > 0);
   await holdFor(1_500);
   assert.equal(api.events.length, 1, 'the interface was added only once');
 });

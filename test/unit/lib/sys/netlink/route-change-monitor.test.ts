@@ -56,6 +56,8 @@ test('the netlink monitor reports address, route and link changes but ignores br
   netns.ip('addr', 'add', 'fd00:9::5/64', 'dev', 'v1', 'nodad', ...lifetime('600'));
   assert.equal(events.pollHasChanged(), true);
   await delay(1100);
+  // The kernel announces a new IPv6 address from a work queue, possibly after the poll above.
+  events.pollHasChanged();
   netns.ip('addr', 'change', 'fd00:9::5/64', 'dev', 'v1', ...lifetime('1200'));
   assert.equal(events.pollHasChanged(), false, 'a lifetime refresh, as by a router advertisement');
   netns.ip('addr', 'add', '10.9.0.5/24', 'dev', 'v1');
