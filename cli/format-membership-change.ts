@@ -41,7 +41,7 @@ export function formatChangePreview(summary: MembersChangeSummary, keepToken = f
   return [
     ...section(
       keepToken
-        ? 'These hosts will be removed, but can rejoin with their token while it is valid:'
+        ? "These hosts will be removed, but their token stays valid, so 'weave join' lets them back in:"
         : 'These hosts will be removed, and cannot rejoin without a new token:',
       removed,
     ),

@@ -9,9 +9,9 @@ import {
 } from '../../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
+import { listOutOfSyncHosts } from '../../lib/health/absent-hosts.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
-import { DIRECT_LINK_ONLY } from '../../lib/health/problems.js';
 import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
 import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
@@ -288,17 +288,12 @@ async function warnIfUnconfirmed(
 }
 
 function enforcementGaps(report: RouterStatusReport): string[] {
-  const absent = assessHostHealth(report).filter(
-    ({ state, problem }) =>
-      ['stopped', 'absent', 'unreachable'].includes(state) ||
-      problem?.code === DIRECT_LINK_ONLY.code,
-  );
   return [
     ...findRulesAcrossSubnets(report).flatMap((problem) => formatProblemLines(problem, 'Warning')),
     ...listed('Not enforced on', report.WeaveNet?.Rules?.Unenforced ?? []),
     ...listed(
       'These hosts are unreachable and will keep the previous rules until they reconnect',
-      absent.map(({ nickname }) => nickname),
+      listOutOfSyncHosts(report).map(({ nickname }) => nickname),
     ),
   ];
 }

@@ -21,6 +21,7 @@ import {
   describeAbsentHost,
   describeAbsentHosts,
   listAbsentHosts,
+  listOutOfSyncHosts,
 } from '../../lib/health/absent-hosts.js';
 import {
   formatHostLabel,
@@ -315,6 +316,12 @@ async function explainPolicies(
   report: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<PolicyVerdict> {
+  // The destination's host enforces the rules, with its own copy of them and of the source's name.
+  const stale = listOutOfSyncHosts(report).find(
+    ({ name }) => name === source.peer || name === destination.peer,
+  );
+  if (stale !== undefined && report.WeaveNet?.PodNetwork == null)
+    return notChecked(`${stale.nickname} has only a direct path, and uses its last known rules`);
   const from = source.address ?? source.peer ?? '';
   const to = destination.address ?? destination.peer ?? '';
   const hasRules = report.WeaveNet?.Rules !== undefined;

@@ -2,7 +2,8 @@
 
 import type { RouterStatusReport } from '../api/status-report.js';
 import { joinLabels } from '../core/truncate-and-escape.js';
-import { ABSENT_STATES, assessHostHealth } from './host-health.js';
+import { ABSENT_STATES, assessHostHealth, type HostHealth } from './host-health.js';
+import { DIRECT_LINK_ONLY } from './problems.js';
 
 const MAX_NAMED_HOSTS = 3;
 
@@ -21,6 +22,13 @@ export function listAbsentHosts(report: RouterStatusReport): AbsentHost[] {
       : [];
   });
 }
+
+/** Lists the hosts that cannot receive this host's changes to names and rules. */
+export const listOutOfSyncHosts = (report: RouterStatusReport): HostHealth[] =>
+  assessHostHealth(report).filter(
+    ({ name, state, problem }) =>
+      name !== null && (ABSENT_STATES.includes(state) || problem?.code === DIRECT_LINK_ONLY.code),
+  );
 
 export const describeAbsentHost = ({ nickname, isStopped }: AbsentHost): string =>
   `${nickname}, ${isStopped ? 'whose router is not running' : 'which is unreachable'}`;

@@ -139,7 +139,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     // link was set up by NAT traversal.
     if (routes.get(name) === name) {
       // A peer that has left the topology is listed without any connections.
-      const hasGossip = peers.find(({ Name }) => Name === name)?.Connections?.length !== 0;
+      const hasGossip = peers.some(({ Name, Connections }) => Name === name && Connections?.[0]);
       const problem = hasGossip ? null : DIRECT_LINK_ONLY.create(subject, DIRECT_LINK_ONLY_TEXT);
       return { ...host, state: 'connected', problem };
     }

@@ -73,7 +73,7 @@ test('weave remove names the token that it revokes, and how to replace it', asyn
   rig.listTokens = () => [listedToken(shared), listedToken(single, { state: 'used-up' })];
   const kept = await run('remove', '--yes', '--keep-token', 'host3');
   assert.deepEqual([kept.stdout, rig.members.store.revokedTokens.size], ['Removed host3.\n', 0]);
-  assert.match(kept.stderr, /^These hosts will be removed, but can rejoin with their token/);
+  assert.match(kept.stderr, /^These hosts will be removed, but their token stays valid/);
   const refused = await run('remove', '--yes', '--keep-token', 'host2');
   assert.match(refused.stderr, /nothing was changed, .* omit --keep-token/);
   const { stdout, stderr } = await run('remove', '--yes', 'host4', 'host5', 'host6');

@@ -106,7 +106,8 @@ test('a host with only a direct link is a warning, and one without says that it 
   ]);
   const linked = report.Router.Peers?.[0] ?? assert.fail();
   const UnicastRoutes = [{ Dest: linked.Name, Via: linked.Name }];
-  const Peers = [{ ...linked, Connections: [] }];
+  // The JSON report has null in place of an empty list.
+  const Peers = [{ ...linked, Connections: null }];
   const hosts = assessHostHealth({ ...report, Router: { ...report.Router, Peers, UnicastRoutes } });
   assert.deepEqual(
     hosts.map(({ state, problem }) => [
