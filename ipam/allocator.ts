@@ -404,7 +404,25 @@ export class Allocator implements IpamStateMachine {
     this.#nowMs = nowMs;
     this.#localRanges.markLeaving();
     this.#requests.cancelAll();
-    const successor = this.#departures.leave(nowMs);
+    this.#announceHandOver(this.#departures.leave(nowMs), nowMs);
+  }
+
+  /**
+   * Hands on the ranges that reach this peer after it has left. The successor must be connected and
+   * report the same ring. A leaving peer reports none, so two such peers never trade a range.
+   */
+  #handOverLateRanges(nowMs: number): void {
+    const { ring } = this.#allocationState;
+    if (!ring.hasOwner(this.#options.localPeer)) return;
+    // The donor does not believe a further transfer until the claim has changed.
+    this.#localRanges.updateClaim();
+    const { claims } = this.#handshakes.evidence;
+    const isStaying = (peer: PeerName): boolean =>
+      claims.knownPeers.has(peer) && claims.reportOf(peer).ringId === ring.id;
+    this.#announceHandOver(this.#departures.leave(nowMs, isStaying), nowMs);
+  }
+
+  #announceHandOver(successor: PeerName | null, nowMs: number): void {
     if (successor === null) return;
     this.#outbox.requestSave();
     // Tell the successor which addresses are still in use before it learns of its new ranges.
@@ -777,7 +795,7 @@ export class Allocator implements IpamStateMachine {
   #finishInput(nowMs: number): void {
     this.#updatePause(nowMs);
     this.#releaseRevokedRanges(nowMs);
-    if (!this.#localRanges.isLeaving && this.#allocationState.updateFreeCounts(nowMs))
-      this.#outbox.requestSave();
+    if (this.#localRanges.isLeaving) this.#handOverLateRanges(nowMs);
+    else if (this.#allocationState.updateFreeCounts(nowMs)) this.#outbox.requestSave();
   }
 }

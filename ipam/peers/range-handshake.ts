@@ -323,7 +323,9 @@ export class RangeHandshakeManager {
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
     if (!this.isEnabled || from === this.#localRanges.localPeer) return false;
-    if (claim.ring !== this.#localRanges.updateClaim().ring && claim.ring !== 0n) return false;
+    // If this peer is leaving, its claim names no ring either, but it must still believe a donor.
+    const ringId = this.#localRanges.updateClaim().ring || this.#localRanges.ring.id;
+    if (claim.ring !== ringId && claim.ring !== 0n) return false;
     const { uid, claimVersion } = this.#claims.reportOf(from);
     return !this.#handshakes.has(from) || uid !== claim.uid || claimVersion < claim.version;
   }

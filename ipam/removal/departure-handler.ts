@@ -113,12 +113,12 @@ export class PeerDepartureHandler {
   }
 
   /** Transfers this peer's address ranges to another peer. Returns that peer, or null for none. */
-  leave(nowMs: number): PeerName | null {
+  leave(nowMs: number, mayInherit: (peer: PeerName) => boolean = () => true): PeerName | null {
     this.#takeOver.abandonAll(nowMs);
     const { localPeer } = this.#options;
     const { peers, allocationState } = this.#deps;
     const { ring } = allocationState;
-    const successor = chooseSuccessor(localPeer, peers, ring);
+    const successor = chooseSuccessor(localPeer, peers, ring, mayInherit);
     // Without a successor, leave the IPAM ring unchanged so that this peer can resume if it is
     // started again.
     if (successor === null || !ring.hasOwner(localPeer)) return null;
@@ -181,9 +181,10 @@ function chooseSuccessor(
   localPeer: PeerName,
   peers: IpamPeerTable,
   ring: RingView,
+  mayInherit: (peer: PeerName) => boolean,
 ): PeerName | null {
   const others = (list: Iterable<PeerName>): PeerName[] =>
-    [...list].filter((peer) => peer !== localPeer && peer !== 0);
+    [...list].filter((peer) => peer !== localPeer && peer !== 0 && mayInherit(peer));
   const sizeOf = (peer: PeerName): number =>
     ring.rangesOf(peer).reduce((sum, range) => sum + rangeSize(range), 0);
   const owners = others(ring.owners()).sort((a, b) => sizeOf(b) - sizeOf(a));

@@ -417,6 +417,30 @@ test('a leaving peer transfers its ranges even if its last handshake is lost', (
   assert.equal(rig.resultOf(1, claim), 'granted');
 });
 
+test('a leaving peer hands on a donation that was already on its way', () => {
+  const rig = new IpamRig([1, 2, 3], { keys: new HostKeys() });
+  rig.gossip();
+  rig.claim(2, 'c1', '10.0.0.40');
+  rig.get(2).allocator.leave(rig.nowMs);
+  rig.drain(rig.get(2));
+  rig.deliver();
+  assert.equal(rig.get(1).allocator.counters['ipam-ranges-granted'], 1);
+  for (const host of [1, 2, 3]) assert.doesNotMatch(rig.ringOf(host).join(), / 2\b/);
+});
+
+test('two peers that leave together do not pass their ranges back and forth', () => {
+  const rig = new IpamRig([1, 2]);
+  rig.gossip();
+  for (const host of [1, 2]) {
+    rig.get(host).allocator.leave(rig.nowMs);
+    rig.drain(rig.get(host));
+  }
+  rig.deliver();
+  rig.pass(10 * SECOND);
+  const { entries } = rig.get(1).allocator.status(rig.nowMs);
+  assert.ok(entries.every(({ version }) => version < 200));
+});
+
 test('allocation is paused with a warning while another host has the same peer name', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
