@@ -51,6 +51,8 @@ export interface GatewaySelectorDeps {
   readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
   readonly hasLeft: (peer: PeerName) => boolean;
+  /** Returns whether the other hosts have had time to send their records since the start. */
+  readonly isSynced: () => boolean;
   readonly isApproved: (network: string, gateway: PeerName) => boolean;
 }
 
@@ -88,6 +90,8 @@ export class GatewaySelector {
     }
     if (!isEqual(knownGateways, saved)) store.update({ knownGateways });
 
+    // A saved choice is permanent, so it must not depend on which record happens to arrive first.
+    if (!this.#deps.isSynced()) return;
     const activeGateways: LanGatewayState['activeGateways'] = {};
     for (const [network, { available, unavailable }] of this.select()) {
       const [first] = [...available, ...unavailable];

@@ -25,6 +25,7 @@ export interface RouteDirectoryDeps {
   readonly store: StoredState<LanGatewayState>;
   readonly env: Env;
   readonly hasLeft: (peer: PeerName) => boolean;
+  readonly isSynced: () => boolean;
 }
 
 export class RouteDirectory {
@@ -36,7 +37,7 @@ export class RouteDirectory {
   readonly #selector: GatewaySelector;
 
   constructor(deps: RouteDirectoryDeps) {
-    const { authority, mesh, store, env, hasLeft } = deps;
+    const { authority, mesh, store, env, hasLeft, isSynced } = deps;
     this.#deps = deps;
     mesh.records.subscribe(HOST_RECORD_TYPE.routes, {
       decode: decodeRouteRecord,
@@ -50,6 +51,7 @@ export class RouteDirectory {
       nowMs: () => env.clock.nowMs(),
       canReach: (peer) => mesh.canReach(peer),
       hasLeft,
+      isSynced,
       isApproved: (network, peer) => this.isApproved(network, peer),
     });
   }

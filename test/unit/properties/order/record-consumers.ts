@@ -299,6 +299,7 @@ const routes: Consumer = {
       store,
       authority: null,
       hasLeft: () => false,
+      isSynced: () => true,
     } as never);
     return {
       check: () => directory.update(),

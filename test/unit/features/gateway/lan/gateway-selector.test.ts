@@ -23,6 +23,7 @@ class Client {
   readonly records = new Map<PeerName, RouteRecord>();
   readonly down = new Set<number>();
   readonly left = new Set<number>();
+  isSynced = true;
   readonly #store = new MemoryState(lanGatewayStateSchema.parse({}));
   #nowMs = 0;
   #selector = this.#open();
@@ -34,6 +35,7 @@ class Client {
       nowMs: () => this.#nowMs,
       canReach: (peer) => !this.down.has(peer),
       hasLeft: (peer) => this.left.has(peer),
+      isSynced: () => this.isSynced,
       isApproved: () => true,
     });
   }
@@ -129,6 +131,16 @@ test("a host follows a LAN's return route, but only to a usable gateway at the s
   assert.equal(client.gatewayAfter(), 1);
   client.down.add(1);
   assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), 2);
+});
+
+test("a new host picks the first gateway even if another site's record arrives earlier", () => {
+  const client = new Client();
+  client.isSynced = false;
+  client.offer(2);
+  client.gatewayAfter();
+  client.offer(1);
+  client.isSynced = true;
+  assert.equal(client.gatewayAfter(), 1);
 });
 
 test('a host keeps its gateway when a gateway at another site later advertises the same subnet', () => {
