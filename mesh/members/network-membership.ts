@@ -508,6 +508,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const firstKeyId = firstKeyIdOf(former);
     const isDenied = store.denylist.has(keyId) && !store.expiredKeys.has(keyId);
     if (isDenied || this.#removedFirstKeyIds().has(firstKeyId)) return null;
+    // Only the name links this key to a later one that joined by hand, or whose record is gone.
+    if (this.revocationReasonOf(former.name) === 'removed') return null;
     const expiry = this.revocations().findLast(({ name }) => name === former.name);
     const last = expiry && store.findRevokedCertificate(expiry);
     const isLastLabel = !!last && firstKeyIdOf(last) === firstKeyId;

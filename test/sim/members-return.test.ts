@@ -189,6 +189,20 @@ for (const when of ['before', 'after'] as const) {
   });
 }
 
+test('a removed host cannot return with a key that expired before it joined by hand', (t) => {
+  const { issuer, addWorker, rejoin, expire } = start(t);
+  const first = addWorker(3);
+  expire(first);
+  const second = addWorker(3);
+  second.node.kill();
+  issuer.members.removeWorkers([first.node.name]);
+  assert.throws(() => rejoin(first), /has removed it/);
+  // An operator lets the host back in, after which an expiry can be undone again.
+  const third = addWorker(3);
+  expire(third);
+  rejoin(third);
+});
+
 test('a host that returns through an admin which missed its removal is removed again', (t) => {
   const { world, issuer, other, addWorker, rejoin, expire } = start(t);
   addExpiry(other);
