@@ -51,6 +51,7 @@ import {
   type JoinTokenContext,
   type JoinTokenLimits,
   JoinTokenRegistry,
+  letsHostsReturn,
 } from './join-token-registry.js';
 
 /**
@@ -260,7 +261,7 @@ export class JoinService {
       .filter(
         (token) =>
           context.wallMs < token.expiresAtMs + LISTED_AFTER_EXPIRY_MS ||
-          (token.useCount > 0 && getReturnState(token, context) === 'valid'),
+          letsHostsReturn(token, context),
       )
       .map((token) => ({
         id: token.id,

@@ -75,6 +75,10 @@ export function getReturnState(token: IssuedJoinToken, context: JoinTokenContext
   return getTokenState({ ...token, usesLeft: null }, { ...context, wallMs: token.issuedAtMs });
 }
 
+/** Returns whether ephemeral hosts have joined with a token, and can return with it. */
+export const letsHostsReturn = (token: IssuedJoinToken, context: JoinTokenContext): boolean =>
+  token.useCount > 0 && getReturnState(token, context) === 'valid';
+
 export interface JoinTokenLimits {
   readonly validMs: number;
   /** The number of hosts that may use the token, or null for unlimited. */
@@ -100,7 +104,8 @@ export class JoinTokenRegistry {
   }
 
   /**
-   * Creates a token. If the registry is full, the oldest invalid token makes room.
+   * Creates a token. If the registry is full, the oldest invalid token makes room, but if
+   * possible not one with which ephemeral hosts can still return.
    * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
    */
   issue(
@@ -109,7 +114,8 @@ export class JoinTokenRegistry {
   ): Pick<JoinToken, 'id' | 'secret'> {
     const { wallMs, epoch, caKey } = context;
     if (this.#tokens.size >= MAX_JOIN_TOKENS) {
-      const invalid = this.list().find((token) => getTokenState(token, context) !== 'valid');
+      const spent = this.list().filter((token) => getTokenState(token, context) !== 'valid');
+      const invalid = spent.find((token) => !letsHostsReturn(token, context)) ?? spent[0];
       if (invalid === undefined) {
         const text = `this host has reached the limit of ${MAX_JOIN_TOKENS} valid join tokens; revoke some with 'weave join-token revoke', and use --uses to share one token between hosts`;
         throw new RequestError('join-token-limit', text, 409);

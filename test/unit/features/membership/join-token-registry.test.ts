@@ -56,3 +56,11 @@ test('a full registry discards an invalid token, but never a valid one', () => {
   assert.throws(() => tokens.issue(ANY, at(0)), { code: 'join-token-limit' });
   assert.equal(stateOf(tokens, valid.id, 0), 'valid');
 });
+
+test('a full registry keeps the token with which an expired fleet returns', () => {
+  const tokens = new JoinTokenRegistry([], systemRandom);
+  const fleet = tokens.issue({ ...ANY, removeAfterSeconds: 60 }, at(0));
+  tokens.consumeUse(fleet.id, 'key');
+  for (let day = 1; day <= MAX_JOIN_TOKENS; day++) tokens.issue(ANY, at(day * DAY_MS));
+  assert.ok(tokens.get(toHex(fleet.id)));
+});
