@@ -14,26 +14,33 @@ import type { VmService } from '../../workloads/vms/vm-service.js';
 import type { AllowRulesState } from './state.js';
 
 interface LostVmNamesDeps {
-  readonly store: StoredState<AllowRulesState>;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+  readonly store: Pick<StoredState<AllowRulesState>, 'state' | 'update'>;
+  readonly hostDeps: {
+    readonly ip: Pick<HostDeps['ip'], 'links'>;
+    readonly netns: Pick<HostDeps['netns'], 'host'>;
+  };
 }
+
+const listVmPorts = (bridge: string, { ip, netns }: LostVmNamesDeps['hostDeps']): LinkState[] =>
+  ip
+    .links(netns.host)
+    .filter((link) => link.master === bridge && !isWeaveBridgePort(link.name))
+    .filter(isVmBridgePort);
 
 /** Records that the names of all VMs that are now on the bridge have been lost. */
 export function recordLostVmNames(bridge: string, { store, hostDeps }: LostVmNamesDeps): void {
-  const ports = hostDeps.ip
-    .links(hostDeps.netns.host)
-    .filter((link) => link.master === bridge && !isWeaveBridgePort(link.name))
-    .filter(isVmBridgePort);
-  store.update({ lostVmPorts: ports.map(({ index }) => index) });
+  store.update({ lostVmPorts: listVmPorts(bridge, hostDeps).map(({ index }) => index) });
 }
 
 /** Forgets the ports whose VMs have stopped or renewed their leases, and returns the others. */
 export function updateLostVmNames(
+  bridge: string,
   vms: Pick<VmService, 'hasLeasesOn'> | null,
   { store, hostDeps }: LostVmNamesDeps,
 ): LinkState[] {
   const { lostVmPorts } = store.state;
-  const ports = (lostVmPorts.length === 0 ? [] : hostDeps.ip.links(hostDeps.netns.host)).filter(
+  // After a reboot, a saved index can belong to any interface.
+  const ports = (lostVmPorts.length === 0 ? [] : listVmPorts(bridge, hostDeps)).filter(
     ({ index, carrier }) => lostVmPorts.includes(index) && carrier && !vms?.hasLeasesOn(index),
   );
   if (ports.length < lostVmPorts.length)

@@ -146,7 +146,8 @@ export class RuleEnforcement {
     if (this.#enforcer === null) await this.#syncEnforcer();
     if (this.#network.hasRemoteNames()) this.#enforcer?.enforce();
     this.#enforcer?.check();
-    this.lostVmPorts = updateLostVmNames(this.#network.identities?.vms ?? null, this.#deps);
+    const vms = this.#network.identities?.vms ?? null;
+    this.lostVmPorts = updateLostVmNames(this.options.bridge, vms, this.#deps);
   }
 
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */
