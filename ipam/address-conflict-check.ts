@@ -7,7 +7,8 @@
  *
  * When the host connects, it checks for such conflicts before it sends any frames. It replaces
  * every local address that another peer owns (a "stray"). If a conflict is found between hosts that
- * are already connected, no addresses are replaced, and both hosts report the conflict.
+ * are already connected, no addresses are replaced, and both hosts report the conflict. The
+ * exception is an ephemeral host, which repeats the check whenever it loses a range that it uses.
  *
  *    alone ── peer connects ──> meeting ── one ring, ranges confirmed, strays resolved ──> joined
  *      ^                                                                                    │
@@ -19,6 +20,11 @@
  * The timeout is needed because a peer with IPAM disabled never sends a confirmation.
  */
 const CONFIRM_TIMEOUT_MS = 1_000;
+/**
+ * How long an ephemeral host waits for a permanent host's confirmation. Hosts that expired together
+ * have the same outdated ring, so they confirm each other's ranges.
+ */
+const PERMANENT_PEER_TIMEOUT_MS = 5_000;
 /**
  * How long to wait for another peer to transfer ownership of addresses that this host is using.
  * That peer does not reply if a different host also uses the addresses. The timeout is deliberately
@@ -36,10 +42,13 @@ export interface AddressConflictCheckInputs {
   readonly otherPeerCount: number;
   /**
    * Returns whether the choice of IPAM ring is final. This is true if all connected peers use the
-   * same ring, or if the other peers will adopt this host's ring.
+   * same ring, or if the other peers will adopt this host's ring. It is false during a vote on this
+   * host's ranges.
    */
   readonly isRingAgreed: () => boolean;
   readonly isConfirmed: boolean;
+  /** Whether this host is ephemeral, and no permanent host has confirmed its ranges. */
+  readonly needsPermanentPeer: boolean;
   /**
    * Number of addresses in use on this host that are waiting for their owning peer to transfer
    * them. Addresses that the owner has already refused to transfer are not counted.
@@ -63,14 +72,17 @@ export class AddressConflictCheck {
     return this.#phase === 'joined';
   }
 
+  /** Makes the next `update` start a new check, unless one is running. */
+  reopen(): void {
+    if (this.#phase === 'joined') this.#phase = 'alone';
+  }
+
   /**
    * Advances the address conflict check. Returns true if this call completed the check, and false
    * if the check is unfinished or had already completed.
    */
-  update(
-    { otherPeerCount, isRingAgreed, isConfirmed, pendingTransferCount }: AddressConflictCheckInputs,
-    nowMs: number,
-  ): boolean {
+  update(inputs: AddressConflictCheckInputs, nowMs: number): boolean {
+    const { otherPeerCount, isRingAgreed, needsPermanentPeer, pendingTransferCount } = inputs;
     this.#nextCheckAtMs = null;
     if (otherPeerCount === 0) {
       this.#phase = 'alone';
@@ -84,7 +96,9 @@ export class AddressConflictCheck {
     }
     // Compare the clock with the same deadlines that the timer is set to. With fractional times,
     // `(since + timeout) - since` can be less than `timeout`, and the timer would fire forever.
-    const confirmByMs = this.#startedAtMs + CONFIRM_TIMEOUT_MS;
+    const confirmByMs =
+      this.#startedAtMs + (needsPermanentPeer ? PERMANENT_PEER_TIMEOUT_MS : CONFIRM_TIMEOUT_MS);
+    const isConfirmed = inputs.isConfirmed && !needsPermanentPeer;
     const agreeByMs = this.#startedAtMs + AGREE_TIMEOUT_MS;
     const isSettled =
       ((isConfirmed || nowMs >= confirmByMs) && isRingAgreed()) || nowMs >= agreeByMs;

@@ -44,6 +44,7 @@ import {
 import {
   buildIpamStatus,
   buildLocalConflictStatus,
+  countFreeSpace,
   describeAddressConflict,
   type IpamStatusInputs,
   listLocalAddressesInPeerRanges,
@@ -492,10 +493,13 @@ export class Allocator implements IpamStateMachine {
     this.#unmanagedAddresses.expire(nowMs);
     if (this.#ringConsensus.isAwaitingResult) this.#ringConsensus.proposeAgain();
     this.#requests.handleTick(nowMs);
+    for (const subnet of this.#requests.refusedSubnets) {
+      const { obtainable, unreachable } = countFreeSpace(this.#statusInputs(), subnet);
+      if (obtainable > 0 || unreachable.length === 0) this.#requests.forgetRefusal(subnet);
+    }
     for (const { subnet, text } of listSubnetsOfAbsentOwners(this.#statusInputs(), nowMs))
       this.#requests.refuse(subnet, text, nowMs);
-    const { init, localPeer } = this.#options;
-    if (init.mode !== 'observer' && !this.#peers.isEphemeral(localPeer))
+    if (this.#options.init.mode !== 'observer' && !this.#isEphemeral)
       this.#requests.requestSpareSubnets(nowMs);
     this.#departures.handleTick(nowMs);
     this.#handshakes.handleTick(nowMs);
@@ -534,6 +538,10 @@ export class Allocator implements IpamStateMachine {
 
   listProblems(nowMs: number): readonly Problem[] {
     return explainIpamProblems(this.#statusInputs(), this.status(nowMs), nowMs);
+  }
+
+  get #isEphemeral(): boolean {
+    return this.#peers.isEphemeral(this.#options.localPeer);
   }
 
   #takeChange(): IpamStateDelta {
@@ -629,6 +637,9 @@ export class Allocator implements IpamStateMachine {
     this.#peers.prune(owners);
     if (isDisputed) this.#handshakes.restartAllHandshakes(nowMs);
     else this.#handshakes.retryUnfinished(nowMs);
+    // A host that returns after an expiry may learn of the loss of its ranges only after its check.
+    const hasStranded = this.#allocationState.allocations.addressesInPeerRanges.size > 0;
+    if (isDisputed && hasStranded && this.#isEphemeral) this.#conflictCheck.reopen();
     this.#updatePause(nowMs);
     // The owners of stranded addresses must receive this host's claims before the conflict check
     // times out.
@@ -721,12 +732,16 @@ export class Allocator implements IpamStateMachine {
     const undecided = [...allocations.addressesInPeerRanges].filter(
       ([address, { duplicate }]) => !duplicate && !shared.has(address),
     );
+    const isPermanentConfirmer = (peer: PeerName): boolean =>
+      this.#handshakes.hasConfirmed(peer) && !this.#peers.isEphemeral(peer);
     const isOver = this.#conflictCheck.update(
       {
         otherPeerCount: this.#peers.knownPeers.size - 1,
         isRingAgreed: () =>
           !this.#handshakes.isVoteOpen && isRingAgreed(this.#handshakes.evidence, nowMs),
         isConfirmed: this.#handshakes.unconfirmedPeers.size === 0,
+        needsPermanentPeer:
+          this.#isEphemeral && ![...this.#peers.knownPeers].some(isPermanentConfirmer),
         pendingTransferCount: undecided.length,
       },
       nowMs,

@@ -60,13 +60,20 @@ export function listSpareSubnets(freeRanges: readonly AddressRange[]): AddressRa
   return spares;
 }
 
-/** Returns the peers to ask for spare subnets, or none if the local peer should not ask. */
-export function findSpareDonors(ring: RingView, freeRanges: readonly AddressRange[]): PeerName[] {
+/**
+ * Returns the peers to ask for spare subnets, or none if the local peer should not ask. The ring
+ * would keep growing unless those with unused blocks came first.
+ */
+export function findSpareDonors(
+  ring: RingView,
+  freeRanges: readonly AddressRange[],
+  random: Random,
+): PeerName[] {
   if (ring.owners().size > MAX_OWNERS_WITH_SPARES || ring.localRanges().length === 0) return [];
   if (listSpareSubnets(freeRanges).length === SPARE_SUBNETS) return [];
-  return [...ring.freeByPeer(ring.range)].flatMap(([peer, free]) =>
-    free >= MIN_SPARE_DONOR_ADDRESSES ? peer : [],
-  );
+  const free = ring.freeByPeer(ring.range);
+  const { all } = findPeersWithSurplus(ring, ring.range, random);
+  return all.filter((peer) => (free.get(peer) ?? 0) >= MIN_SPARE_DONOR_ADDRESSES);
 }
 
 /**

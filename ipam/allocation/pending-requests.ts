@@ -114,10 +114,10 @@ export class PendingAddressRequests {
   readonly allocateRequests = new Map<IpamRequestId, PendingAllocationRequest>();
   readonly #searches = new FreeSpaceRequestTracker();
   /**
-   * The subnets in which an allocation has left less than the reserve, keyed by CIDR. Holds at most
-   * MAX_LOW_SUBNETS entries.
+   * The CIDRs of the subnets in use that have less than the reserve free. It is rebuilt on every
+   * tick, and holds at most MAX_LOW_SUBNETS entries.
    */
-  readonly #lowSubnets = new Map<string, AddressRange>();
+  readonly #lowSubnets = new Set<string>();
   /**
    * The subnets in which `refuse` has recently failed requests, keyed by CIDR. Holds at most
    * MAX_REFUSED_SUBNETS entries.
@@ -206,6 +206,10 @@ export class PendingAddressRequests {
     }
   }
 
+  forgetRefusal(subnet: NumericIpv4Cidr): void {
+    this.#refusedSubnets.delete(formatIpv4Cidr(subnet));
+  }
+
   cancelAll(): void {
     for (const id of [
       ...this.primeRequests,
@@ -265,18 +269,17 @@ export class PendingAddressRequests {
     this.claimStranded(nowMs);
     for (const [key, { atMs }] of this.#refusedSubnets)
       if (nowMs - atMs >= REFUSAL_REPORTED_MS) this.#refusedSubnets.delete(key);
-    for (const [key, subnet] of this.#lowSubnets) {
-      if (this.#hasReserve(subnet)) this.#lowSubnets.delete(key);
-      else this.#requestReserve(subnet, nowMs);
-    }
+    this.#lowSubnets.clear();
+    for (const subnet of this.#listSubnetsInUse()) this.#checkReserve(subnet, nowMs);
   }
 
   /** Asks for unused subnets ahead of need, so that a new subnet does not depend on their donor. */
   requestSpareSubnets(nowMs: number): void {
-    const { allocationState, peers, localRanges, tuning } = this.#deps;
+    const { allocationState, peers, localRanges, tuning, random } = this.#deps;
     const { ring, space } = allocationState;
     if (!tuning.blocksEnabled || this.#isPaused || localRanges.isLeaving || this.size > 0) return;
-    const donor = findSpareDonors(ring, space.freeRanges).find((peer) => peers.isReachable(peer));
+    const donors = findSpareDonors(ring, space.freeRanges, random);
+    const donor = donors.find((peer) => peers.isReachable(peer));
     if (donor !== undefined) this.#requestBlockFrom(donor, ring.range, nowMs);
   }
 
@@ -392,12 +395,21 @@ export class PendingAddressRequests {
     return true;
   }
 
+  #listSubnetsInUse(): Iterable<AddressRange> {
+    const { allocationState } = this.#deps;
+    const subnets = allocationState.allocations
+      .list()
+      .flatMap(({ cidrs }) => cidrs.filter(({ address }) => allocationState.isInUniverse(address)))
+      .map(cidrToRange);
+    return new Map(subnets.map((subnet) => [formatRangeAsCidr(subnet), subnet])).values();
+  }
+
   #hasReserve(subnet: AddressRange): boolean {
     const { ring, space } = this.#deps.allocationState;
     return space.countFree(subnet) >= reserveSize(ring, subnet);
   }
 
-  /** Requests space when the reserve first runs low. `handleTick` repeats the request. */
+  /** Requests space if the reserve is low, at most once per subnet and tick. */
   #checkReserve(subnet: AddressRange, nowMs: number): void {
     if (!this.#deps.tuning.blocksEnabled) return;
     const key = formatRangeAsCidr(subnet);
@@ -405,7 +417,7 @@ export class PendingAddressRequests {
     else if (!this.#lowSubnets.has(key) && this.#lowSubnets.size < MAX_LOW_SUBNETS) {
       // A waiting request asks for space itself, and checks the reserve when it is granted.
       if (this.#isAwaited(subnet)) return;
-      this.#lowSubnets.set(key, subnet);
+      this.#lowSubnets.add(key);
       this.#requestReserve(subnet, nowMs);
     }
   }
@@ -416,7 +428,7 @@ export class PendingAddressRequests {
    */
   #requestReserve(subnet: AddressRange, nowMs: number): void {
     const { allocationState, peers, random, localRanges } = this.#deps;
-    if (this.#isPaused || localRanges.isLeaving || this.#isAwaited(subnet)) return;
+    if (this.#isPaused || localRanges.isLeaving) return;
     const donors = findPeersWithSurplus(allocationState.ring, subnet, random).all;
     const donor = donors.find((peer) => peers.isReachable(peer));
     if (donor !== undefined) this.#requestBlockFrom(donor, subnet, nowMs);

@@ -172,8 +172,10 @@ export class RangeHandshakeManager {
     return this.#donation.usableRange;
   }
 
-  /** Whether a peer has rejected the local ranges while other peers have yet to be asked. */
+  /** Whether a peer has rejected the local ranges, and is still awaited or others are unasked. */
   get isVoteOpen(): boolean {
+    for (const peer of this.unconfirmedPeers)
+      if (this.#handshakes.get(peer)?.vote === 'rejects') return true;
     if (this.#queue.size === 0) return false;
     let isRejected = false;
     let isIncomplete = false;

@@ -22,9 +22,11 @@ const RANGE = cidrToRange(parseIpv4Cidr(UNIVERSE));
 const ADMINS = [1, 2] as PeerName[];
 const PEAK_WORKERS = 4;
 
-test('the ring and the stored state stop growing while workers join, lose power and are reclaimed', () => {
+/** Lets workers join, lose power and be reclaimed, and checks the size of the admins' state. */
+function churn(workerCount: number, areEphemeral: boolean): void {
   const random = new SeededRandom(1);
-  const rig = new IpamRig(ADMINS, { universe: UNIVERSE });
+  const ephemeralPeers = Array.from({ length: areEphemeral ? workerCount : 0 }, (_, i) => 100 + i);
+  const rig = new IpamRig(ADMINS, { universe: UNIVERSE, ephemeralPeers });
   for (const admin of ADMINS) rig.allocate(admin, 'host');
   const workers: PeerName[] = [];
   const reclaim = (worker: PeerName): void => {
@@ -37,7 +39,7 @@ test('the ring and the stored state stop growing while workers join, lose power 
     rig.pass(5_000);
     rig.gossip();
   };
-  for (let i = 0; i < searchSize(40, 10_000); i++) {
+  for (let i = 0; i < workerCount; i++) {
     const worker = (100 + i) as PeerName;
     workers.push(worker);
     rig.add(worker, null);
@@ -63,6 +65,14 @@ test('the ring and the stored state stop growing while workers join, lose power 
   for (const worker of workers) reclaim(worker);
   const { owners, summary } = rig.get(1).allocator.status(rig.nowMs);
   assert.deepEqual([summary, owners.map(({ peer }) => peer)], ['ready', ADMINS]);
+}
+
+test('the ring and the stored state stop growing while ephemeral workers come and go', () => {
+  churn(searchSize(40, 10_000), true);
+});
+
+test('permanent workers get their spare subnets from reclaimed blocks', () => {
+  churn(searchSize(40, 400), false);
 });
 
 /** Creates the state of a host that shares the range with `seeds`, without any messaging. */

@@ -126,6 +126,7 @@ export class AddressService implements IpamOperations {
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
       // A peer that only a direct link reaches can neither confirm nor donate a range.
       isReachable: (peer) => mesh.canGossipWith(peer),
+      hasOnlyDirectLink: (peer) => mesh.canReach(peer) && !mesh.canGossipWith(peer),
       targetCount: deps.dialTargetCount,
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),

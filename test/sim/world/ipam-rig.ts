@@ -33,6 +33,8 @@ export interface RigPeer {
   readonly name: PeerName;
   allocator: Allocator;
   readonly results: Map<number, IpamResult>;
+  /** The addresses that the conflict checks have told the host to replace. */
+  readonly strays: string[];
   disk: IpamSnapshot | null;
 }
 
@@ -58,6 +60,8 @@ export class IpamRig {
   readonly down = new Set<PeerName>();
   /** The peers in `down` that shut down cleanly. */
   readonly stopped = new Set<PeerName>();
+  /** The peers in `down` to which a direct link still leads. */
+  readonly linked = new Set<PeerName>();
   /** Peers whose name is also in use by another host. */
   readonly cloned = new Set<PeerName>();
   /** Fake peers that appear in the topology but do not exist. */
@@ -114,6 +118,7 @@ export class IpamRig {
         this.invented.has(peer)
           ? this.#options.reachesInventedPeers === true
           : this.peers.has(peer) && !this.down.has(peer),
+      hasOnlyDirectLink: (peer: PeerName) => this.linked.has(peer),
       targetCount: () => 0,
       isCloned: () => this.cloned.has(localPeer),
       isAbsenceExpected: (peer: PeerName) => this.stopped.has(peer),
@@ -127,7 +132,7 @@ export class IpamRig {
       ? LEGACY_IPAM_TUNING
       : (this.#options.tuning ?? DEFAULT_IPAM_TUNING);
     const allocator = new Allocator(options, deps, tuning);
-    const peer: RigPeer = { name: localPeer, allocator, results: new Map(), disk };
+    const peer: RigPeer = { name: localPeer, allocator, results: new Map(), strays: [], disk };
     this.peers.set(localPeer, peer);
     allocator.start(disk, preClaims, this.nowMs);
     this.drain(peer);
@@ -147,6 +152,8 @@ export class IpamRig {
     for (let a = allocator.pollAction(); a !== null; a = allocator.pollAction()) {
       if (a.type === 'persist') peer.disk = JSON.parse(JSON.stringify(a.change.snapshot()));
       else if (a.type === 'complete') peer.results.set(a.id, a.result);
+      else if (a.type === 'arrived')
+        peer.strays.push(...a.strays.map(({ cidr }) => formatIpv4(cidr.address)));
       else if (a.type === 'unicast') {
         this.sent.push({ from: name, to: a.destination, payload: a.payload });
       } else if (a.type === 'broadcast') {

@@ -143,6 +143,7 @@ function meshViewOf({ mesh, members, clock }: SimNode): IpamMeshView {
     peers: () => mesh.topology.peers.values(),
     uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
     isReachable: (peer) => mesh.canGossipWith(peer),
+    hasOnlyDirectLink: (peer) => mesh.canReach(peer) && !mesh.canGossipWith(peer),
     targetCount: () => mesh.targetCount(),
     isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
     isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),

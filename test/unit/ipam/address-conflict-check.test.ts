@@ -8,6 +8,7 @@ test('the address conflict check always schedules its timer in the future, even 
     otherPeerCount: 1,
     isRingAgreed: () => false,
     isConfirmed: false,
+    needsPermanentPeer: false,
     pendingTransferCount: 1,
   };
   for (let startMs = 0.1; startMs < 100_000; startMs *= 1.01) {
