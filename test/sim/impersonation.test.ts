@@ -30,6 +30,17 @@ class Fixture {
     for (let name = 1; name <= count; name++) this.start(name as PeerName);
     this.attacker = new MaliciousMember(this.network, ATTACKER);
     this.attacker.node.connect(this.hosts.map(({ node }) => node));
+    // See "Malicious members" in ipam/README.md for this limit.
+    this.attacker.sparesRangesOf = (victim) => !this.#reachesMostHosts(victim);
+  }
+
+  /** Returns whether a host has paths to most hosts that don't lead through the attacker. */
+  #reachesMostHosts(name: PeerName): boolean {
+    const nodes = this.hosts.map(({ node }) => node);
+    const reached = new Set(nodes.filter((node) => node.name === name));
+    for (const from of reached)
+      for (const to of nodes) if (this.network.reachable(from.ip, to.ip)) reached.add(to);
+    return 2 * reached.size > nodes.length;
   }
 
   start(name: PeerName): void {

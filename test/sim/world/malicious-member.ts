@@ -89,6 +89,8 @@ export class MaliciousMember {
   readonly network: SimNetwork;
   readonly node: SimNode;
   readonly keys: { readonly hostKey: HostKey; readonly keyOf: () => null };
+  /** Selects the hosts whose ring entries are not forged. */
+  sparesRangesOf = (_victim: PeerName): boolean => false;
   readonly #senders = new Map<string, GossipSender>();
   /** Recently received messages, by channel. BOUNDED by MAX_HEARD per channel. */
   readonly #heard = new Map<string, Uint8Array[]>();
@@ -122,6 +124,7 @@ export class MaliciousMember {
   }
 
   #forge(channel: string, victim: PeerName): Uint8Array | null {
+    if (channel === 'IPallocation' && this.sparesRangesOf(victim)) return null;
     const heard = this.#heard.get(channel) ?? [];
     const forger = FORGERS[channel] as Forger;
     const needsSource = forger === damaged || channel === 'IPallocation';
