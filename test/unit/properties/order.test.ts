@@ -16,7 +16,7 @@ import { RECORD_CONSUMERS } from './order/record-consumers.js';
 import { type Consumer, PUBLISHERS, Replica } from './order/replica.js';
 import { createMember, TRUST_CHANGES, TrustObserver } from './order/trust-consumers.js';
 
-const RUNS = { numRuns: searchSize(40, 500), endOnFailure: true };
+const RUNS = { numRuns: searchSize(40, 500), seed: searchSize(1, Date.now()), endOnFailure: true };
 const TIMEOUT = { timeout: 150_000 };
 
 const shuffled = <T>(items: readonly T[]): Arbitrary<T[]> =>

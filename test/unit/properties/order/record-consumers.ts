@@ -1,4 +1,5 @@
 /** The consumers of each type of host record, with generators of conflicting records. */
+
 import fc, { type Arbitrary } from 'fast-check';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
@@ -24,6 +25,7 @@ import { RuleFaultExchange } from '../../../../features/rules/rule-fault-exchang
 import { RuleNameTracker } from '../../../../features/rules/rule-name-tracker.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { createPublisherCheck } from '../../../../features/rules/target-record-trust.js';
+import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.js';
 import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/container-types.js';
 import type { Ip } from '../../../../lib/core/ip.js';
@@ -202,6 +204,12 @@ const RULES = [
   parseRule('any', 'public'),
 ];
 
+/** A source's name can match until a later record arrives, after which it has "stopped". */
+const withoutSourceHistory = (report: AllowRulesReport | null) => ({
+  ...report,
+  Unmatched: report?.Unmatched.map((it) => (it.Side === 'source' ? it.Rule : it)),
+});
+
 const rules: Consumer = {
   name: 'the compiled rules, their report, and the previews of `weave allow` and `weave remove`',
   // No record replaces another, because a host deliberately keeps protecting a name that it has
@@ -260,7 +268,7 @@ const rules: Consumer = {
         }),
       observe: () => ({
         tables: compile(),
-        report: diagnostics.report(),
+        report: withoutSourceHistory(diagnostics.report()),
         trace: diagnostics.explain('10.32.4.2', PRINTER, '80'),
         shownAs: tracker.createEvaluator(RULES, 'predict').displayName('10.32.2.2' as Ip),
         removals: PUBLISHERS.map((host) => diagnostics.describeRemoval(new Set([host]))),
