@@ -3,7 +3,7 @@
  * running nodes. The router must be able to make every write that it needs for its own node, and no
  * other writes.
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -169,7 +169,7 @@ const podAttacks = (own: Account, path: string): Attack[] =>
  * accounts for node-1, for node-2, for an earlier Node named node-1, and for no node.
  */
 async function accounts(lab: Lab, cluster: Cluster) {
-  const ca = readFileSync(join(dirname(cluster.kubeconfig), 'ca.crt'), 'utf8');
+  const ca = readFileSync(join(dirname(cluster.kubeconfig), 'pki/ca.crt'), 'utf8');
   const account = async (name: string, pod?: string): Promise<Account> => {
     const bound = pod ? ['--bound-object-kind=Pod', `--bound-object-name=${pod}`] : [];
     const token = await cluster.kubectlOk(

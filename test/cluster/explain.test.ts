@@ -5,7 +5,7 @@
  *   outside ── br0 ┬─ node-1 (kube-proxy with iptables): pods a, near
  *                  └─ node-2 (kube-proxy with nftables): pods b, far, host (on the host's network)
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -6,7 +6,7 @@
  *                  └─ node-2: pods far, host (on the host's network)
  *
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

@@ -4,7 +4,7 @@
  *
  *   control plane ── node-1: pods weave-net, web and filler; the pod waiter is pending
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

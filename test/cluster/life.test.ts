@@ -7,7 +7,7 @@
  *
  *
  * @suite ci
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';

@@ -7,7 +7,7 @@
  *                   └─ a spare machine, which registers as node-2
  *
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

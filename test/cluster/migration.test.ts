@@ -5,7 +5,7 @@
  *
  *   pod a ── node-1 (migrated first) ══ node-2 (migrated second) ── pod b
  *
- * @tools busybox cni-plugins ethtool iptables kubernetes openssl
+ * @tools busybox ethtool iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

@@ -7,7 +7,7 @@
  *       ├─ node-2   the controller chooses which node gets the new pod first
  *       └─ node-3
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';

@@ -6,7 +6,7 @@
  *                   └─ node-3: deleted while its router keeps running
  *
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

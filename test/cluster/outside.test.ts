@@ -6,7 +6,7 @@
  *                   ├─ node-2: pod b
  *                   └─ outside: a host that joins, with the workload "client"
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -4,7 +4,7 @@
  *
  *   control plane ── node-1: pods client, limited and server
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -3,7 +3,7 @@
  * two-node cluster. On the same cluster, it checks that the manifest's RBAC rules let the router
  * report a policy kind that it does not enforce. test/README.md explains how to build the binaries.
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';

@@ -5,7 +5,7 @@
  *   control plane with Prometheus ─┬─ node-1
  *                                  └─ node-2
  *
- * @tools busybox cni-plugins iptables kubernetes openssl prometheus
+ * @tools busybox iptables kubernetes openssl prometheus
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';

@@ -5,7 +5,7 @@
  *   control plane ── node-1: pods client and server
  *
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -2,7 +2,7 @@
  * Installs and removes Weave Net on one node, first as the primary network with Helm and then as a
  * second network with kubectl. Afterwards, no object in the API may report that it is still there.
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

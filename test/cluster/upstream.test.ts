@@ -3,10 +3,9 @@
  * cluster that uses the Weave Net manifests. Requires statically linked `e2e.test`, `agnhost` and
  * CoreDNS binaries.
  *
- * @tools busybox cni-plugins iptables kubernetes openssl
+ * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
-import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { Family } from '../../lib/core/ip.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
@@ -87,7 +86,7 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
       const { code, stdout, stderr } = await cluster.run(
         [
           ...[suite, '--provider=skeleton', '--node-os-distro=custom', '--ginkgo.no-color'],
-          ...[`--kubeconfig=${join(lab.folder, 'keys/admin.conf')}`, '--ginkgo.v'],
+          ...[`--kubeconfig=${cluster.kubeconfig}`, '--ginkgo.v'],
           `--ginkgo.focus=Netpol.*${oneOf(POLICIES)}`,
           `--ginkgo.focus=sig-network.*${oneOf(CONFORMANCE)}.*\\[Conformance\\]`,
           `--ginkgo.focus=IPv6DualStack.*${oneOf(DUAL_STACK)}`,

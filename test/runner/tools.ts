@@ -90,6 +90,8 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   iperf: large({ iperf: 'iperf' }),
   iperf3: large({ iperf3: 'iperf3' }),
   kubectl: large({ kubectl: 'kubernetes-client' }),
+  // test/support/cluster/programs.ts installs Kubernetes, containerd and the CNI plugins itself.
+  kubernetes: large({}),
   lintian: large({ lintian: 'lintian' }),
   logrotate: large({ logrotate: 'logrotate' }),
   python3: large({ python3: 'python3', '/usr/bin/python3': 'python3' }),
@@ -113,8 +115,6 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
 
   docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
   firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
-  // test/support/cluster/programs.ts downloads Kubernetes itself.
-  kubernetes: service({ containerd: 'containerd', runc: 'runc' }),
   miniupnpd: service({ miniupnpd: 'miniupnpd-nftables' }),
   nginx: service({ nginx: 'nginx' }),
   podman: service({ podman: 'podman', runc: 'runc', '/usr/lib/podman/netavark': 'netavark' }),

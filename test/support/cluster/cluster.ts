@@ -1,26 +1,27 @@
 /**
- * Runs a real Kubernetes cluster on the test machine, without external network access. Weave Net is
- * installed from its own manifests.
+ * Runs a kubeadm cluster on the test machine, without external network access. Weave Net is
+ * installed from its own manifests. By default, the control plane runs on the gateway, which is not
+ * a node.
  *
- *   control plane 198.51.100.100 ── br0 ┬─ node-1 198.51.100.1    and/or
- *                                       └─ node-2 198.51.100.2 …  2001:db8:51::/64
+ *   gateway 198.51.100.100 ── br0 ┬─ node-1 198.51.100.1    and/or 2001:db8:51::/64
+ *                                 ├─ node-2 198.51.100.2
+ *                                 └─ NAT 198.51.100.3 ── node-3 192.168.3.3    with `behindNat`
  */
-import { cpSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { Family, Ip } from '../../../lib/core/ip.js';
 import type { BackgroundProcess, Lab } from '../lab/lab.js';
 import { type RunOptions, type RunResult, run } from '../shell.js';
 import { waitFor } from '../wait.js';
-import { makeCertificates } from './certificates.js';
+import { ControlPlane, type ControlPlaneHost } from './control-plane.js';
 import { buildImages } from './images.js';
-import { type ClusterNetwork, NETWORKS, SERVER_NUMBER } from './networks.js';
+import { addHomeLan, addLan, GATEWAY_NUMBER, NETWORKS } from './networks.js';
 import { ClusterNode } from './node.js';
 import { findProgram, type Programs, searchPath } from './programs.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 export const CHART = join(projectRoot, 'deploy/kubernetes/chart');
-const ETCD_URL = 'http://127.0.0.1:2379';
 const START_LIMIT_MS = 120_000;
 
 export interface ClusterOptions {
@@ -30,6 +31,25 @@ export interface ClusterOptions {
   readonly spares?: number;
   /** IP families of hosts, pods and Services, primary family first. Defaults to IPv4. */
   readonly families?: readonly Family[];
+  /**
+   * kubeadm's IPv4 `podSubnet`, which sets the Nodes' `podCIDRs` and kube-proxy's `clusterCIDR`.
+   * With IPv6, fd00:10:244::/56 is added. By default there is none, as in kubeadm.
+   */
+  readonly podSubnet?: string;
+  /** kubeadm's IPv4 `serviceSubnet`. Defaults to kubeadm's 10.96.0.0/12. */
+  readonly serviceSubnet?: string;
+  /** kubeadm's `apiServer.extraArgs`, by flag name without the dashes. */
+  readonly apiServerArgs?: Readonly<Record<string, string>>;
+  /**
+   * Whether the control plane runs on node-1, and stops and boots with it. That Node then has
+   * kubeadm's control plane labels, but no taint.
+   */
+  readonly controlPlaneOnNode?: boolean;
+  /**
+   * Names of nodes that are each behind their own home router, and cannot be dialled. Node N has
+   * the address 192.168.N.N, and its router has 198.51.100.N. Only IPv4 is supported.
+   */
+  readonly behindNat?: readonly string[];
   /** Names of nodes that run kube-proxy in nftables mode. The rest use iptables mode. */
   readonly nftables?: readonly string[];
   /** Names of nodes without any CNI plugin. */
@@ -81,66 +101,66 @@ const ROLLOUT_PAUSE_MS = 30_000;
 export class Cluster {
   readonly nodes: readonly ClusterNode[];
   readonly spares: readonly ClusterNode[];
-  readonly networks: readonly ClusterNetwork[];
-  /** Addresses of the control plane host, one per IP family. That host is not a cluster node. */
+  /** Addresses of the gateway, one per IP family. That host is not a cluster node. */
   readonly addresses: readonly Ip[];
   readonly #lab: Lab;
   readonly #programs: Programs;
-  readonly #keys: string;
   readonly #netns: string;
-  #controlPlane: BackgroundProcess[] = [];
+  readonly #controlPlane: ControlPlane;
 
   private constructor(lab: Lab, programs: Programs, options: ClusterOptions) {
     this.#lab = lab;
     this.#programs = programs;
-    this.networks = (options.families ?? [4]).map((family) => NETWORKS[family]);
-    this.addresses = this.networks.map((network) => network.host(SERVER_NUMBER));
-    this.#keys = join(lab.folder, 'keys');
-    mkdirSync(this.#keys);
-    this.#netns = lab.addNetns('control-plane');
-    lab.ip(this.#netns, [
-      'link add br0 type bridge',
-      ...this.networks.map(
-        (network) => `addr add ${network.host(SERVER_NUMBER)}/${network.prefixLength} dev br0`,
-      ),
-      'link set br0 up',
-    ]);
+    const { families = [4], podSubnet, serviceSubnet = '10.96.0.0/12' } = options;
+    const networks = families.map((family) => NETWORKS[family]);
+    this.addresses = networks.map((network) => network.host(GATEWAY_NUMBER));
+    this.#netns = lab.addNetns('gateway');
+    const lan = addLan(lab, this.#netns, networks);
+    const subnets = (ipv4: string, ipv6: string): string =>
+      families.map((family) => (family === 4 ? ipv4 : ipv6)).join();
+    const isOnNode = options.controlPlaneOnNode ?? false;
+    const host: ControlPlaneHost = {
+      exec: (argv) => (isOnNode ? this.#firstNode.exec(argv) : this.run(argv)),
+      start: (argv, label) => (isOnNode ? this.#firstNode : this).start(argv, label),
+    };
+    this.#controlPlane = new ControlPlane(join(lab.folder, 'kubernetes'), host, {
+      address: isOnNode ? (networks[0]?.host(1) as Ip) : this.address,
+      nodeName: isOnNode ? 'node-1' : null,
+      podSubnet: podSubnet === undefined ? '' : subnets(podSubnet, 'fd00:10:244::/56'),
+      serviceSubnet: subnets(serviceSubnet, 'fd00:10:96::/112'),
+      apiServerArgs: options.apiServerArgs ?? {},
+      maxPods: options.maxPods ?? 110,
+    });
     const imageFolder = join(lab.folder, 'images');
     const images =
       options.nodes === 0
         ? []
         : [...buildImages(imageFolder, programs), ...(options.images?.(imageFolder) ?? [])];
-    const places = Array.from({ length: options.nodes + (options.spares ?? 0) }, (_, index) => ({
-      name: `node-${index + 1}`,
-      addresses: this.networks.map((network) => network.host(index + 1)),
-    }));
-    makeCertificates({
-      folder: this.#keys,
-      server: this.addresses,
-      service: this.networks.map(({ apiService }) => apiService),
-      nodes: places,
+    const machines = Array.from({ length: options.nodes + (options.spares ?? 0) }, (_, index) => {
+      const number = index + 1;
+      const name = `node-${number}`;
+      const addNat = (): string => this.addMachine(`nat-${number}`, NETWORKS[4].host(number));
+      return new ClusterNode(lab, programs, {
+        name,
+        number,
+        lan: options.behindNat?.includes(name) ? addHomeLan(lab, addNat(), number) : lan,
+        controlPlane: this.#controlPlane,
+        images,
+        proxyMode: options.nftables?.includes(name) ? 'nftables' : 'iptables',
+        isBare: options.bare?.includes(name) ?? false,
+        hasSmallDisk: options.smallDisks ?? false,
+        isSilent: options.silent?.includes(name) ?? false,
+      });
     });
-    const machines = places.map(
-      ({ name }, index) =>
-        new ClusterNode(lab, programs, {
-          name,
-          number: index + 1,
-          networks: this.networks,
-          switchNetns: this.#netns,
-          images,
-          keys: this.#keys,
-          proxyMode: options.nftables?.includes(name) ? 'nftables' : 'iptables',
-          isBare: options.bare?.includes(name) ?? false,
-          hasSmallDisk: options.smallDisks ?? false,
-          maxPods: options.maxPods ?? 110,
-          isSilent: options.silent?.includes(name) ?? false,
-        }),
-    );
     this.nodes = machines.slice(0, options.nodes);
     this.spares = machines.slice(options.nodes);
   }
 
-  /** The control plane's address in the cluster's primary IP family. */
+  get #firstNode(): ClusterNode {
+    return this.nodes[0] as ClusterNode;
+  }
+
+  /** The gateway's address in the cluster's primary IP family. */
   get address(): Ip {
     return this.addresses[0] as Ip;
   }
@@ -148,8 +168,9 @@ export class Cluster {
   /** Starts the control plane and the nodes, without installing a pod network. */
   static async start(lab: Lab, programs: Programs, options: ClusterOptions): Promise<Cluster> {
     const cluster = new Cluster(lab, programs, options);
-    await cluster.#startControlPlane();
-    await Promise.all(cluster.nodes.map((node) => node.boot()));
+    const waiting = [...cluster.nodes];
+    await (options.controlPlaneOnNode ? waiting.shift()?.boot() : cluster.#controlPlane.start());
+    await Promise.all(waiting.map((node) => node.boot()));
     await waitFor('all nodes', START_LIMIT_MS, async () => {
       const { stdout } = await cluster.kubectl('get', 'nodes', '-o', 'name');
       return stdout.split('\n').filter(Boolean).length === cluster.nodes.length;
@@ -157,12 +178,15 @@ export class Cluster {
     return cluster;
   }
 
-  /** Path of the administrator's kubeconfig. */
+  /**
+   * Path of the administrator's kubeconfig. Its directory is the control plane's /etc/kubernetes,
+   * with kubeadm's `pki/` and `manifests/`.
+   */
   get kubeconfig(): string {
-    return join(this.#keys, 'admin.conf');
+    return join(this.#controlPlane.folder, 'admin.conf');
   }
 
-  /** Runs a command in the control plane's network namespace, outside the cluster. */
+  /** Runs a command in the gateway's network namespace, outside the cluster. */
   run(argv: readonly string[], options: Omit<RunOptions, 'env'> = {}): Promise<RunResult> {
     const env = { PATH: searchPath(), KUBECONFIG: this.kubeconfig };
     return run(['ip', 'netns', 'exec', this.#netns, ...argv], { ...options, env });
@@ -180,9 +204,9 @@ export class Cluster {
     return netns;
   }
 
-  /** Starts a background process on the control plane host, which is also the nodes' gateway. */
+  /** Starts a background process on the gateway. */
   start(argv: readonly string[], label: string): BackgroundProcess {
-    return this.#lab.start(this.#netns, argv, { label });
+    return this.#lab.start(this.#netns, argv, { label, env: { PATH: searchPath() } });
   }
 
   kubectl(...args: string[]): Promise<RunResult> {
@@ -298,12 +322,24 @@ export class Cluster {
     await waitFor(`rollout of ${name}`, limitMs, isDone, KUBECTL_INTERVAL_MS);
   }
 
+  /** Runs a phase of `kubeadm init` with the cluster's configuration, such as `addon coredns`. */
+  runKubeadmPhase(phase: string): Promise<void> {
+    return this.#controlPlane.runPhase(phase);
+  }
+
+  /** Kills the API server. The other components keep running. */
+  stopApiServer(): Promise<void> {
+    return this.#controlPlane.stop('kube-apiserver');
+  }
+
+  /** Starts the API server from `manifests/kube-apiserver.yaml`, and waits until it is ready. */
+  startApiServer(): Promise<void> {
+    return this.#controlPlane.startApiServer();
+  }
+
   /** Backs up etcd's data, stopping the control plane during the copy. */
-  async backUp(): Promise<void> {
-    await this.#stopControlPlane();
-    const { folder } = this.#lab;
-    cpSync(join(folder, 'etcd'), join(folder, 'backup'), { recursive: true });
-    await this.#startControlPlane();
+  backUp(): Promise<void> {
+    return this.#controlPlane.backUp();
   }
 
   /**
@@ -311,70 +347,8 @@ export class Cluster {
    * @param changes Number of dummy writes to make before the API server starts, to advance the
    *   revision.
    */
-  async restore(changes: number): Promise<void> {
-    await this.#stopControlPlane();
-    const { folder } = this.#lab;
-    rmSync(join(folder, 'etcd'), { recursive: true });
-    renameSync(join(folder, 'backup'), join(folder, 'etcd'));
-    await this.#startControlPlane(changes);
-  }
-
-  async #stopControlPlane(): Promise<void> {
-    for (const part of this.#controlPlane.splice(0).reverse()) {
-      // Stop etcd last, and gracefully, so that it flushes its data.
-      part.kill(part.logPath.endsWith('etcd.log') ? 'SIGTERM' : 'SIGKILL');
-      await part.ended;
-    }
-  }
-
-  async #writeDummyKeys(count: number): Promise<void> {
-    const script = `for (let i = 0; i < ${count}; i += 1)
-      await fetch('${ETCD_URL}/v3/kv/put', { method: 'POST', body: '{"key":"eA=="}' });`;
-    await waitFor('the dummy keys to be written to etcd', START_LIMIT_MS, async () => {
-      return (await this.run([process.execPath, '--input-type=module', '-e', script])).code === 0;
-    });
-  }
-
-  async #startControlPlane(changes = 0): Promise<void> {
-    const key = (name: string): string => join(this.#keys, name);
-    const start = (
-      name: 'etcd' | 'kube-apiserver' | 'kube-controller-manager' | 'kube-scheduler',
-      args: readonly string[],
-    ) => this.#controlPlane.push(this.start([this.#programs[name], ...args], name));
-    const peers = 'http://127.0.0.1:2380';
-    start('etcd', [
-      ...[`--data-dir=${join(this.#lab.folder, 'etcd')}`, '--unsafe-no-fsync'],
-      ...[`--listen-client-urls=${ETCD_URL}`, `--advertise-client-urls=${ETCD_URL}`],
-      `--listen-peer-urls=${peers}`,
-    ]);
-    if (changes > 0) await this.#writeDummyKeys(changes);
-    start('kube-apiserver', [
-      ...[`--etcd-servers=${ETCD_URL}`, `--advertise-address=${this.address}`, '--bind-address=::'],
-      `--service-cluster-ip-range=${this.networks.map(({ serviceRange }) => serviceRange).join()}`,
-      ...['--allow-privileged=true', '--kubelet-preferred-address-types=InternalIP'],
-      '--service-account-issuer=https://kubernetes.default.svc.cluster.local',
-      `--service-account-key-file=${key('accounts.pub')}`,
-      `--service-account-signing-key-file=${key('accounts.key')}`,
-      `--client-ca-file=${key('ca.crt')}`,
-      `--tls-cert-file=${key('apiserver.crt')}`,
-      `--tls-private-key-file=${key('apiserver.key')}`,
-      `--kubelet-client-certificate=${key('admin.crt')}`,
-      `--kubelet-client-key=${key('admin.key')}`,
-      ...['--authorization-mode=Node,RBAC', '--enable-admission-plugins=NodeRestriction'],
-    ]);
-    await waitFor('API server', START_LIMIT_MS, async () => {
-      return (await this.kubectl('get', '--raw', '/readyz')).stdout === 'ok';
-    });
-    const settings = (name: string): string[] =>
-      ['kubeconfig', 'authentication-kubeconfig', 'authorization-kubeconfig'].map(
-        (option) => `--${option}=${key(`${name}.conf`)}`,
-      );
-    start('kube-controller-manager', [
-      ...[...settings('kube-controller-manager'), '--leader-elect=false'],
-      ...['--use-service-account-credentials=true', `--root-ca-file=${key('ca.crt')}`],
-      `--service-account-private-key-file=${key('accounts.key')}`,
-    ]);
-    start('kube-scheduler', [...settings('kube-scheduler'), '--leader-elect=false']);
+  restore(changes: number): Promise<void> {
+    return this.#controlPlane.restore(changes);
   }
 }
 

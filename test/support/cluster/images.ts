@@ -8,7 +8,6 @@ import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { addProgram, buildImageTree } from '../lab/image-tree.js';
 import { runSync } from '../shell.js';
-import { NEW_KEY } from './certificates.js';
 import { findProgram, type Programs, REFERENCE_PLUGINS } from './programs.js';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
@@ -29,7 +28,7 @@ export function buildProgramImage(
 ): string {
   const root = join(folder, basename(program));
   addProgram(root, program);
-  return pack(root, { Cmd: [`/usr/bin/${basename(program)}`] }, names);
+  return pack(root, { Entrypoint: [`/usr/bin/${basename(program)}`] }, names);
 }
 
 /**
@@ -76,7 +75,8 @@ export function buildTestImage(folder: string): string {
   for (const name of ['agnhost', 'agnhost-2']) symlinkSync('/usr/bin/agnhost', join(root, name));
   // agnhost uses this key and certificate to serve TLS.
   const files = ['-keyout', join(root, 'localhost.key'), '-out', join(root, 'localhost.crt')];
-  runSync(['openssl', 'req', '-x509', ...NEW_KEY, '-subj', '/CN=localhost', ...files]);
+  const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes'];
+  runSync(['openssl', 'req', '-x509', ...newKey, '-subj', '/CN=localhost', ...files]);
   // Some tests ask for an older image version, so tag the same image with every listed version.
   const names = runSync([path('e2e.test'), '--list-images']).match(TEST_IMAGES) ?? [];
   const config = { Entrypoint: ['/agnhost'], Cmd: ['pause'], Env: ['PATH=/bin:/usr/bin'] };

@@ -3,45 +3,54 @@
  * the primary one, used for `podIP` and for Services that don't request a family.
  */
 import type { Family, Ip } from '../../../lib/core/ip.js';
+import type { Lab } from '../lab/lab.js';
 
 export interface ClusterNetwork {
   /** Prefix length of the nodes' LAN. */
   readonly prefixLength: number;
   readonly defaultRoute: string;
-  readonly serviceRange: string;
-  /** Cluster IP of the `kubernetes` Service, which is always the first address of the range. */
-  readonly apiService: Ip;
-  /** Cluster IP of the DNS Service that the kubelets configure in pods. */
-  readonly dnsService: Ip;
-  /**
-   * The CIDR that `kubeadm init --pod-network-cidr` would set. It deliberately differs from the
-   * range that pods actually use.
-   */
-  readonly clusterCidr: string;
   /** Returns the LAN address of a host. Nodes are numbered from 1. */
   host(number: number): Ip;
 }
 
 export const NETWORKS: Readonly<Record<Family, ClusterNetwork>> = {
-  4: {
-    prefixLength: 24,
-    defaultRoute: '0.0.0.0/0',
-    serviceRange: '10.96.0.0/16',
-    clusterCidr: '10.244.0.0/16',
-    apiService: '10.96.0.1' as Ip,
-    dnsService: '10.96.0.10' as Ip,
-    host: (number) => `198.51.100.${number}` as Ip,
-  },
-  6: {
-    prefixLength: 64,
-    defaultRoute: '::/0',
-    serviceRange: 'fd00:10:96::/112',
-    clusterCidr: 'fd00:10:244::/56',
-    apiService: 'fd00:10:96::1' as Ip,
-    dnsService: 'fd00:10:96::a' as Ip,
-    host: (number) => `2001:db8:51::${number}` as Ip,
-  },
+  4: { prefixLength: 24, defaultRoute: '0.0.0.0/0', host: (n) => `198.51.100.${n}` as Ip },
+  6: { prefixLength: 64, defaultRoute: '::/0', host: (n) => `2001:db8:51::${n}` as Ip },
 };
 
-/** Host number of the control plane, which is also the default gateway. */
-export const SERVER_NUMBER = 100;
+/** Host number of a LAN's default gateway. */
+export const GATEWAY_NUMBER = 100;
+
+/** A LAN, which is the bridge `br0` in the network namespace of its gateway. */
+export interface Lan {
+  readonly netns: string;
+  readonly networks: readonly ClusterNetwork[];
+}
+
+export function addLan(lab: Lab, netns: string, networks: readonly ClusterNetwork[]): Lan {
+  lab.ip(netns, [
+    'link add br0 type bridge',
+    ...networks.map(
+      ({ host, prefixLength }) => `addr add ${host(GATEWAY_NUMBER)}/${prefixLength} dev br0`,
+    ),
+    'link set br0 up',
+  ]);
+  return { netns, networks };
+}
+
+/**
+ * Turns a machine into a home router for the LAN 192.168.NUMBER.0/24. It masquerades, keeps source
+ * ports where it can, and drops unsolicited packets before conntrack records them.
+ */
+export function addHomeLan(lab: Lab, netns: string, number: number): Lan {
+  lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
+  lab.nft(
+    netns,
+    `table ip home {
+      chain out { type nat hook postrouting priority 100; oifname eth0 masquerade; }
+      chain in { type filter hook input priority 0; iifname eth0 drop; }
+      chain through { type filter hook forward priority 0; iifname eth0 ct state new drop; }
+    }`,
+  );
+  return addLan(lab, netns, [{ ...NETWORKS[4], host: (n) => `192.168.${number}.${n}` as Ip }]);
+}

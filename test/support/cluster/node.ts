@@ -5,6 +5,8 @@
 import {
   appendFileSync,
   copyFileSync,
+  cpSync,
+  existsSync,
   mkdirSync,
   readdirSync,
   readFileSync,
@@ -16,19 +18,18 @@ import type { Ip } from '../../../lib/core/ip.js';
 import type { BackgroundProcess, Lab } from '../lab/lab.js';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
+import type { ControlPlane } from './control-plane.js';
 import { PAUSE_IMAGE } from './images.js';
-import { type ClusterNetwork, SERVER_NUMBER } from './networks.js';
+import { joinConfiguration } from './kubeadm.js';
+import { GATEWAY_NUMBER, type Lan } from './networks.js';
 import { type Programs, REFERENCE_PLUGINS, searchPath } from './programs.js';
 
 export interface NodeOptions {
   readonly name: string;
   /** Host number, used as the last part of the node's addresses. */
   readonly number: number;
-  readonly networks: readonly ClusterNetwork[];
-  /** Network namespace of the `br0` bridge that connects the nodes. */
-  readonly switchNetns: string;
-  /** Directory containing the cluster's keys and certificates. */
-  readonly keys: string;
+  readonly lan: Lan;
+  readonly controlPlane: ControlPlane;
   readonly images: readonly string[];
   readonly proxyMode: 'iptables' | 'nftables';
   /**
@@ -40,11 +41,11 @@ export interface NodeOptions {
   readonly isSilent: boolean;
   /** Whether /var/lib/weave is a 4 MB tmpfs, which is lost on reboot. */
   readonly hasSmallDisk: boolean;
-  readonly maxPods: number;
 }
 
 /** The node's persistent directories. Maps each subdirectory of `#folder` to its mount point. */
 const DISK: Readonly<Record<string, string>> = {
+  kubernetes: '/etc/kubernetes',
   kubelet: '/var/lib/kubelet',
   containerd: '/var/lib/containerd',
   weave: '/var/lib/weave',
@@ -57,11 +58,23 @@ const DISK: Readonly<Record<string, string>> = {
 const START_LIMIT_MS = 60_000;
 /** Messages that containerd logs, in either order, once it has started. */
 const RUNTIME_STARTED = ['Start streaming server', 'successfully booted'];
-export const CLUSTER_DOMAIN = 'cluster.local';
+/** The files that `kubeadm join` and the kubelet's TLS bootstrap leave on a node. */
+const JOINED = {
+  kubeconfig: '/etc/kubernetes/kubelet.conf',
+  ca: '/etc/kubernetes/pki',
+  keys: '/var/lib/kubelet/pki',
+  config: '/var/lib/kubelet/config.yaml',
+  flags: '/var/lib/kubelet/kubeadm-flags.env',
+};
+/** The sysctls that the kubelet sets and that belong to no namespace. Nodes get copies of them. */
+const MACHINE_SYSCTLS = [
+  ...['vm/overcommit_memory', 'vm/panic_on_oom', 'kernel/panic', 'kernel/panic_on_oops'],
+  ...['kernel/keys/root_maxkeys', 'kernel/keys/root_maxbytes'],
+];
 
 export class ClusterNode {
   readonly name: string;
-  /** The node's addresses, one per IP family. */
+  /** The node's addresses, one per IP family. Behind NAT, this is its private address. */
   readonly addresses: readonly Ip[];
   readonly #lab: Lab;
   readonly #programs: Programs;
@@ -81,14 +94,15 @@ export class ClusterNode {
     this.#options = options;
     this.name = options.name;
     this.#nodeName = options.name;
-    this.addresses = options.networks.map((network) => network.host(options.number));
+    this.addresses = options.lan.networks.map((network) => network.host(options.number));
     this.#folder = join(lab.folder, options.name);
     this.#fillDisk();
-    this.#writeSettings();
+    this.#addCgroups();
+    writeFileSync(join(this.#folder, 'containerd.toml'), containerdSettings(options));
   }
 
   #fillDisk(): void {
-    for (const name of [...Object.keys(DISK), 'plugins/bin']) {
+    for (const name of [...Object.keys(DISK), 'plugins/bin', 'kubernetes/manifests']) {
       mkdirSync(join(this.#folder, name), { recursive: true });
     }
     // Install the plugins that the kubernetes-cni package would provide.
@@ -114,10 +128,34 @@ export class ClusterNode {
     return join(this.#folder, entry[0], path.slice(entry[1].length));
   }
 
-  /** Boots the node and starts containerd, kube-proxy and the kubelet. */
+  /**
+   * Boots the node and starts containerd, kube-proxy and the kubelet. A new or replaced machine runs
+   * `kubeadm join`, which needs the API server and fails if a Node with this name is still Ready.
+   */
   async boot(): Promise<void> {
     await this.#bootWithoutKubelet();
-    this.startPart('kubelet');
+    if (existsSync(this.path(JOINED.kubeconfig))) this.startPart('kubelet');
+    else await this.#join();
+  }
+
+  async #join(): Promise<void> {
+    const { controlPlane } = this.#options;
+    const file = join(this.#folder, 'join.yaml');
+    writeFileSync(file, joinConfiguration(controlPlane.settings));
+    const kubeadm = this.start(['kubeadm', 'join', `--config=${file}`], 'kubeadm');
+    const log = (): string => readFileSync(kubeadm.logPath, 'utf8');
+    const offset = log().length;
+    // Stand in for systemd, which kubeadm asks to start the kubelet.
+    await waitFor(`kubeadm on ${this.name}`, START_LIMIT_MS, () => {
+      return !kubeadm.running() || log().includes('Starting the kubelet', offset);
+    });
+    if (kubeadm.running()) this.startPart('kubelet');
+    if ((await kubeadm.ended) !== 0) throw new Error(`${this.name} cannot join: ${log()}`);
+    if (this.#hasControlPlane) await controlPlane.runPhase('mark-control-plane');
+  }
+
+  get #hasControlPlane(): boolean {
+    return this.#options.controlPlane.settings.nodeName === this.name;
   }
 
   async #bootWithoutKubelet(): Promise<void> {
@@ -136,13 +174,20 @@ export class ClusterNode {
       return Number.parseInt(children, 10);
     });
     if (this.#pid < 0) throw new Error(`${this.name} did not start: ${readFileSync(host.logPath)}`);
+    const { controlPlane, proxyMode } = this.#options;
+    if (this.#hasControlPlane) await controlPlane.start();
     await this.#startRuntime();
+    const proxySettings = { ...controlPlane.proxySettings, mode: proxyMode };
+    writeFileSync(join(this.#folder, 'kube-proxy.json'), JSON.stringify(proxySettings));
     this.startPart('kube-proxy');
   }
 
   /** Boots this machine with another node's name and credentials, but does not start the kubelet. */
-  async bootAs({ name }: ClusterNode): Promise<void> {
-    this.#nodeName = name;
+  async bootAs(other: ClusterNode): Promise<void> {
+    this.#nodeName = other.name;
+    for (const path of Object.values(JOINED)) {
+      cpSync(other.path(path), this.path(path), { recursive: true, verbatimSymlinks: true });
+    }
     await this.#bootWithoutKubelet();
   }
 
@@ -153,7 +198,7 @@ export class ClusterNode {
     await host?.ended;
     this.#parts.clear();
     // Delete the veth explicitly, because the kernel cleans up a deleted namespace asynchronously.
-    this.#lab.ip(this.#options.switchNetns, [`link del ${this.name}`]);
+    this.#lab.ip(this.#options.lan.netns, [`link del ${this.name}`]);
     this.#lab.removeNetns(this.#netns);
     // Remove stale cgroups, because the kubelet spends three seconds on each dead container.
     for (const folder of this.#cgroups) {
@@ -175,12 +220,29 @@ export class ClusterNode {
     this.#fillDisk();
   }
 
-  startPart(name: 'kubelet' | 'kube-proxy'): void {
-    const config = `--config=${join(this.#folder, `${name}.json`)}`;
-    const named = [config, `--hostname-override=${this.#nodeName}`, '--v=1'];
-    const keys = join(this.#options.keys, `${this.#nodeName}.conf`);
-    const more = name === 'kubelet' ? [`--kubeconfig=${keys}`, `--node-ip=${this.addresses}`] : [];
-    this.#parts.set(name, this.start([this.#programs[name], ...named, ...more], name));
+  /** @param args Additional flags, which take precedence. They do not survive a reboot. */
+  startPart(name: 'kubelet' | 'kube-proxy', args: readonly string[] = []): void {
+    const own =
+      name === 'kubelet'
+        ? this.#kubeletArgs()
+        : [`--config=${join(this.#folder, 'kube-proxy.json')}`];
+    const common = [`--hostname-override=${this.#nodeName}`, '--v=1'];
+    this.#parts.set(name, this.start([this.#programs[name], ...own, ...common, ...args], name));
+  }
+
+  /** Returns the flags of kubeadm's systemd unit, and those that differ between machines. */
+  #kubeletArgs(): string[] {
+    const [, flags = ''] = /"(.*)"/.exec(readFileSync(this.path(JOINED.flags), 'utf8')) ?? [];
+    return [
+      '--bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf',
+      ...[`--kubeconfig=${JOINED.kubeconfig}`, `--config=${JOINED.config}`],
+      ...flags.split(' ').filter(Boolean),
+      ...[`--node-ip=${this.addresses}`, `--cgroup-root=${this.#cgroupRoot}`],
+    ];
+  }
+
+  get #cgroupRoot(): string {
+    return `/${basename(this.#lab.folder)}-${this.name}`;
   }
 
   stopPart(name: 'kubelet' | 'kube-proxy'): void {
@@ -209,18 +271,18 @@ export class ClusterNode {
   }
 
   #connect(): void {
-    const { switchNetns, networks, number } = this.#options;
+    const { lan, number } = this.#options;
     this.#netns = this.#lab.addNetns(this.name);
-    const port = { netns: switchNetns, device: this.name };
+    const port = { netns: lan.netns, device: this.name };
     this.#lab.addVethPair(port, { netns: this.#netns, device: 'eth0' }, 1500);
-    this.#lab.ip(switchNetns, [`link set ${this.name} master br0`]);
+    this.#lab.ip(lan.netns, [`link set ${this.name} master br0`]);
     // Use a fixed MAC address so that it survives a reboot.
     const mac = `02:00:00:00:00:${`${number}`.padStart(2, '0')}`;
     this.#lab.ip(this.#netns, [
       ...['link set eth0 down', `link set eth0 address ${mac}`, 'link set eth0 up'],
-      ...networks.flatMap(({ host, prefixLength, defaultRoute }) => [
+      ...lan.networks.flatMap(({ host, prefixLength, defaultRoute }) => [
         `addr add ${host(number)}/${prefixLength} dev eth0`,
-        `route add ${defaultRoute} via ${host(SERVER_NUMBER)}`,
+        `route add ${defaultRoute} via ${host(GATEWAY_NUMBER)}`,
       ]),
     ]);
     // Enable IP forwarding, as the Kubernetes installation guides require.
@@ -244,7 +306,11 @@ export class ClusterNode {
         return `mkdir -p ${path}; mount -t ${type} ${flags} cgroup ${path}`;
       }),
       'mount -t tmpfs -o mode=755 tmpfs /run',
-      'mkdir -p /run/lock /run/netns',
+      'mkdir -p /run/lock /run/netns /run/sysctls',
+      ...MACHINE_SYSCTLS.filter((name) => existsSync(`/proc/sys/${name}`)).map((name) => {
+        const copy = `/run/sysctls/${basename(name)}`;
+        return `cat /proc/sys/${name} > ${copy}; mount --bind ${copy} /proc/sys/${name}`;
+      }),
       ...disk,
       ...(this.#options.hasSmallDisk ? ['mount -t tmpfs -o size=4m tmpfs /var/lib/weave'] : []),
       `mount --bind ${folder}/machine-id /etc/machine-id`,
@@ -282,18 +348,16 @@ export class ClusterNode {
     appendFileSync(imported, '');
     for (const image of this.#options.images) {
       if (readFileSync(imported, 'utf8').includes(image)) continue;
-      const argv = [ctr, '-n', 'k8s.io', 'images', 'import', image];
+      const argv = [ctr, '-n', 'k8s.io', 'images', 'import', '--local', image];
       const { code, stderr } = await this.exec(argv, { timeoutMs: 2 * START_LIMIT_MS });
       if (code !== 0) throw new Error(`${this.name} cannot import ${basename(image)}: ${stderr}`);
       appendFileSync(imported, `${image}\n`);
     }
   }
 
-  #writeSettings(): void {
-    const { keys, proxyMode, networks } = this.#options;
-    const root = `/${basename(this.#lab.folder)}-${this.name}`;
+  #addCgroups(): void {
     for (const [path, type] of cgroupMounts()) {
-      const folder = join(type === 'cgroup2' ? '/sys/fs/cgroup' : path, root);
+      const folder = join(type === 'cgroup2' ? '/sys/fs/cgroup' : path, this.#cgroupRoot);
       mkdirSync(folder, { recursive: true });
       // A new cgroup v1 cpuset has no CPUs or memory nodes, so copy them from the parent.
       if (path.endsWith('/cpuset')) {
@@ -304,71 +368,19 @@ export class ClusterNode {
       this.#cgroups.push(folder);
       this.#lab.onClose(() => removeFolders(folder));
     }
-    const write = (name: string, value: object): void =>
-      writeFileSync(join(this.#folder, name), JSON.stringify(value));
-    write('kubelet.json', {
-      apiVersion: 'kubelet.config.k8s.io/v1beta1',
-      kind: 'KubeletConfiguration',
-      authentication: {
-        anonymous: { enabled: false },
-        webhook: { enabled: true },
-        x509: { clientCAFile: join(keys, 'ca.crt') },
-      },
-      authorization: { mode: 'Webhook' },
-      tlsCertFile: join(keys, `${this.name}.crt`),
-      tlsPrivateKeyFile: join(keys, `${this.name}.key`),
-      containerRuntimeEndpoint: 'unix:///run/containerd/containerd.sock',
-      cgroupDriver: 'cgroupfs',
-      cgroupRoot: root,
-      maxPods: this.#options.maxPods,
-      failCgroupV1: false,
-      seccompDefault: true,
-      failSwapOn: false,
-      oomScoreAdj: 0,
-      enforceNodeAllocatable: ['pods'],
-      resolvConf: '',
-      clusterDNS: networks.map(({ dnsService }) => dnsService),
-      clusterDomain: CLUSTER_DOMAIN,
-      // Relax the eviction thresholds, because the test machine's disk may be almost full.
-      evictionHard: { 'memory.available': '100Mi', 'nodefs.available': '1%' },
-      imageGCHighThresholdPercent: 99,
-      imageGCLowThresholdPercent: 98,
-    });
-    write('kube-proxy.json', {
-      apiVersion: 'kubeproxy.config.k8s.io/v1alpha1',
-      kind: 'KubeProxyConfiguration',
-      clientConnection: { kubeconfig: join(keys, 'kube-proxy.conf') },
-      mode: proxyMode,
-      clusterCIDR: networks.map(({ clusterCidr }) => clusterCidr).join(),
-      conntrack: { maxPerCore: 0 },
-      healthzBindAddress: '[::]:10256',
-      metricsBindAddress: '127.0.0.1:10249',
-    });
-    const { isBare, isSilent } = this.#options;
-    const settings =
-      CONTAINERD_SETTINGS + (isBare ? OWN_PLUGIN_FOLDER : '') + (isSilent ? WITHOUT_NRI : '');
-    writeFileSync(join(this.#folder, 'containerd.toml'), settings);
   }
 }
 
-const CONTAINERD_SETTINGS = `version = 2
-[plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = "${PAUSE_IMAGE}"
+const containerdSettings = ({ isBare, isSilent }: NodeOptions): string => `version = 3
+[plugins."io.containerd.cri.v1.images".pinned_images]
+  sandbox = "${PAUSE_IMAGE}"
+[plugins."io.containerd.cri.v1.runtime"]
   restrict_oom_score_adj = true
   disable_apparmor = true
-  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
-    runtime_type = "io.containerd.runc.v2"
-`;
-
-const OWN_PLUGIN_FOLDER = `
-[plugins."io.containerd.grpc.v1.cri".cni]
-  bin_dir = "/opt/cni/own"
-  conf_dir = "/etc/cni/net.d"
-`;
-
-const WITHOUT_NRI = `
+[plugins."io.containerd.cri.v1.runtime".cni]
+  bin_dirs = ["/opt/cni/${isBare ? 'own' : 'bin'}"]
 [plugins."io.containerd.nri.v1.nri"]
-  disable = true
+  disable = ${isSilent}
 `;
 
 const subfolders = (folder: string): string[] =>

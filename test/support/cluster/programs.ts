@@ -1,43 +1,48 @@
 /**
- * Locates the binaries for a test cluster. Kubernetes is not packaged by Debian, so it is taken
- * from KUBERNETES_BIN or installed from conda-forge. Other tools may also be in PATH.
+ * Locates the binaries for a test cluster. Kubernetes is taken from KUBERNETES_BIN or installed
+ * from conda-forge. containerd and the CNI plugins are built from their Go modules.
  */
 
-import { accessSync, constants } from 'node:fs';
+import { accessSync, constants, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
-import { installFromCondaForge } from '../conda-forge.js';
+import { installFromCondaForge, installFromGoModule } from '../conda-forge.js';
 import { requireRealRoot } from '../requirements.js';
+import { projectRoot } from '../vectors.js';
 
 /**
  * Kubernetes version to install from conda-forge. Override it with, for example,
- * `KUBERNETES_VERSION=1.33.4 npm test -- cluster`.
+ * `KUBERNETES_VERSION=1.35 npm test -- cluster`.
  */
 const VERSION = process.env['KUBERNETES_VERSION'] ?? '1.34';
 const KUBERNETES_PACKAGES = [
-  ...['etcd', 'coredns', 'kubernetes-helm'],
+  ...['etcd', 'coredns', 'kubernetes-helm', 'runc=1.4'],
   ...['server', 'node', 'client'].map((part) => `kubernetes-${part}=${VERSION}`),
 ];
 
-const PLUGIN_FOLDER = '/usr/lib/cni';
-const PLUGINS = ['portmap', 'loopback', 'bridge', 'host-local'] as const;
+const CONTAINERD_VERSION = 'v2.2.10';
+
 const KUBERNETES = [
-  ...(['kube-apiserver', 'kube-controller-manager', 'kube-scheduler'] as const),
-  ...(['kubelet', 'kube-proxy', 'kubectl', 'etcd'] as const),
+  ...(['kubeadm', 'kube-apiserver', 'kube-controller-manager', 'kube-scheduler'] as const),
+  ...(['kubelet', 'kube-proxy', 'kubectl', 'etcd', 'runc'] as const),
 ];
-const OTHERS = [
-  ...(['containerd', 'containerd-shim-runc-v2', 'ctr', 'runc'] as const),
-  ...(['busybox', 'openssl', 'ip', 'nft', 'ping', 'iptables'] as const),
-];
+const CONTAINERD = ['containerd', 'containerd-shim-runc-v2', 'ctr'] as const;
+/** Maps each CNI plugin to its directory in the plugins' repository. */
+const PLUGINS = { portmap: 'meta', loopback: 'main', bridge: 'main', 'host-local': 'ipam' };
+const OTHERS = ['busybox', 'openssl', 'ip', 'nft', 'ping', 'iptables'] as const;
 
 /** Upstream CNI plugins that every pod network needs. */
 export const REFERENCE_PLUGINS = ['portmap', 'loopback'] as const;
 
-type ProgramName = (typeof KUBERNETES | typeof PLUGINS | typeof OTHERS)[number];
+type ProgramName =
+  | (typeof KUBERNETES | typeof CONTAINERD | typeof OTHERS)[number]
+  | keyof typeof PLUGINS;
 export type Programs = Readonly<Record<ProgramName, string>>;
 
 let own: readonly string[] | null = null;
+/** Directories of containerd and the CNI plugins, which only `requirePrograms` builds. */
+let built: readonly string[] = [];
 
 /**
  * Returns the directory of the Kubernetes binaries, installing them on first use. Returns an empty
@@ -52,6 +57,22 @@ function ownFolder(): readonly string[] {
   return own;
 }
 
+/** Builds containerd, and the version of the CNI plugins that the Dockerfile ships. */
+function buildRuntime(): string[] {
+  const dockerfile = readFileSync(join(projectRoot, 'deploy/kubernetes/Dockerfile'), 'utf8');
+  const [, root, version] = /(\S+)\/meta\/portmap@(\S+)/.exec(dockerfile) ?? [];
+  const plugins = Object.entries(PLUGINS).map(
+    ([name, kind]) => `${root}/${kind}/${name}@${version}`,
+  );
+  const containerd = CONTAINERD.map(
+    (name) => `github.com/containerd/containerd/v2/cmd/${name}@${CONTAINERD_VERSION}`,
+  );
+  return [
+    ...installFromGoModule('containerd', ['-tags=no_devmapper,no_tracing,no_zfs', ...containerd]),
+    ...installFromGoModule('cni-plugins', plugins),
+  ];
+}
+
 /**
  * Returns the path of conda-forge's Prometheus, installing it on first use, or null if it is
  * unavailable. Debian's build cannot be used, because it lacks Kubernetes service discovery.
@@ -61,16 +82,16 @@ export function findPrometheusWithDiscovery(): string | null {
   return folder === undefined ? null : join(folder, 'prometheus');
 }
 
-/** Returns the PATH for all processes in the cluster. */
+/** Returns the PATH for all processes in the cluster. It has containerd, but no CNI plugins. */
 export const searchPath = (): string =>
-  [...ownFolder(), process.env['PATH'] ?? '', '/usr/sbin', '/sbin'].join(':');
+  [...ownFolder(), ...built.slice(0, 1), process.env['PATH'] ?? '', '/usr/sbin', '/sbin'].join(':');
 
 /** Returns the path of a binary, or null if it is not installed. */
 export function findProgram(name: string): string | null {
   assertDeclared('kubernetes');
-  // Don't search PATH for CNI plugins, because iproute2 also has a `bridge` binary.
-  const isPlugin = PLUGINS.some((plugin) => plugin === name);
-  const folders = isPlugin ? [...ownFolder(), PLUGIN_FOLDER] : searchPath().split(':');
+  // The containerd in PATH may be too old, and iproute2 also has a `bridge` binary.
+  const isBuilt = name in PLUGINS || CONTAINERD.some((program) => program === name);
+  const folders = isBuilt ? [...ownFolder(), ...built] : searchPath().split(':');
   for (const folder of folders) {
     const path = join(folder, name);
     try {
@@ -88,16 +109,20 @@ export function findProgram(name: string): string | null {
  */
 export function requirePrograms(t: Pick<TestContext, 'skip'>): Programs | null {
   if (!requireRealRoot(t)) return null;
-  const found = [...KUBERNETES, ...PLUGINS, ...OTHERS].map(
-    (name) => [name, findProgram(name)] as const,
+  if (built.length === 0 && ownFolder().length > 0) built = buildRuntime();
+  const groups = {
+    'Kubernetes: put micromamba in PATH, which installs it, or name a folder in KUBERNETES_BIN':
+      KUBERNETES,
+    'Go in PATH, to build containerd and the CNI plugins': [...CONTAINERD, ...Object.keys(PLUGINS)],
+    ...Object.fromEntries(OTHERS.map((name) => [name, [name]])),
+  };
+  const needs = Object.entries(groups).flatMap(([need, names]) =>
+    names.some((name) => findProgram(name) === null) ? [need] : [],
   );
-  const missing = found.flatMap(([name, path]) => (path === null ? [name] : []));
-  if (missing.length === 0) return Object.fromEntries(found) as Programs;
-  const needs = missing.map((name) =>
-    KUBERNETES.some((program) => program === name)
-      ? 'Kubernetes: put micromamba in PATH, which installs it, or name a folder in KUBERNETES_BIN'
-      : name,
-  );
-  t.skip(`needs ${[...new Set(needs)].join(', ')}`);
+  if (needs.length === 0) {
+    const names = Object.values(groups).flat();
+    return Object.fromEntries(names.map((name) => [name, findProgram(name)])) as Programs;
+  }
+  t.skip(`needs ${needs.join(', ')}`);
   return null;
 }

@@ -1,0 +1,154 @@
+/**
+ * The control plane of a test cluster. kubeadm generates its certificates, kubeconfigs, command
+ * lines and API objects. The components run as plain processes instead of static pods, which saves
+ * importing their images and needs no kubelet.
+ */
+import { cpSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { parse } from 'yaml';
+import type { BackgroundProcess } from '../lab/lab.js';
+import type { RunResult } from '../shell.js';
+import { waitFor } from '../wait.js';
+import { ETCD_URL, initConfiguration, type KubeadmSettings } from './kubeadm.js';
+
+const START_LIMIT_MS = 120_000;
+const CONFIG = '--config=/etc/kubernetes/kubeadm.yaml';
+
+/** The machine that runs the control plane. */
+export interface ControlPlaneHost {
+  exec(argv: readonly string[]): Promise<RunResult>;
+  start(argv: readonly string[], label: string): BackgroundProcess;
+}
+
+type Component = 'etcd' | `kube-${'apiserver' | 'controller-manager' | 'scheduler'}`;
+
+export class ControlPlane {
+  /** The directory that kubeadm and the components see as /etc/kubernetes. */
+  readonly folder: string;
+  readonly settings: KubeadmSettings;
+  readonly #host: ControlPlaneHost;
+  readonly #parts = new Map<Component, BackgroundProcess>();
+  #proxySettings: object | null = null;
+
+  constructor(folder: string, host: ControlPlaneHost, settings: KubeadmSettings) {
+    this.folder = folder;
+    this.settings = settings;
+    this.#host = host;
+    mkdirSync(folder);
+  }
+
+  /** The configuration in the kube-proxy ConfigMap, with a kubeconfig that works outside a pod. */
+  get proxySettings(): object {
+    const clientConnection = { kubeconfig: join(this.folder, 'kube-proxy.conf') };
+    return { ...this.#proxySettings, clientConnection };
+  }
+
+  /** Starts all components. The first call also creates the cluster, as `kubeadm init` does. */
+  async start(): Promise<void> {
+    const isNew = this.#proxySettings === null;
+    if (isNew) await this.#generateFiles();
+    this.#startEtcd();
+    await this.#startKubernetes();
+    if (isNew) await this.#createObjects();
+  }
+
+  /** Runs one phase of `kubeadm init`, such as `addon coredns`. */
+  async runPhase(phase: string): Promise<void> {
+    await this.#run('kubeadm', 'init', 'phase', ...phase.split(' '), CONFIG);
+  }
+
+  async startApiServer(): Promise<void> {
+    this.#startFromManifest('kube-apiserver');
+    await waitFor('the API server', START_LIMIT_MS, () => this.#kubectl('get', '--raw', '/readyz'));
+  }
+
+  async stop(name: Component): Promise<void> {
+    const part = this.#parts.get(name);
+    // etcd must stop gracefully, so that it flushes its data.
+    part?.kill(name === 'etcd' ? 'SIGTERM' : 'SIGKILL');
+    await part?.ended;
+  }
+
+  async backUp(): Promise<void> {
+    await this.#stopAll();
+    cpSync(join(this.folder, 'etcd'), join(this.folder, 'backup'), { recursive: true });
+    await this.start();
+  }
+
+  async restore(changes: number): Promise<void> {
+    await this.#stopAll();
+    rmSync(join(this.folder, 'etcd'), { recursive: true });
+    renameSync(join(this.folder, 'backup'), join(this.folder, 'etcd'));
+    this.#startEtcd();
+    const script = `for (let i = 0; i < ${changes}; i += 1)
+      await fetch('${ETCD_URL}/v3/kv/put', { method: 'POST', body: '{"key":"eA=="}' });`;
+    await waitFor('the dummy keys to be written to etcd', START_LIMIT_MS, () =>
+      this.#run(process.execPath, '--input-type=module', '-e', script),
+    );
+    await this.#startKubernetes();
+  }
+
+  async #generateFiles(): Promise<void> {
+    const version = (await this.#run('kubeadm', 'version', '-o', 'short')).trim();
+    writeFileSync(join(this.folder, 'kubeadm.yaml'), initConfiguration(this.settings, version));
+    for (const phase of ['certs', 'kubeconfig', 'control-plane']) {
+      await this.runPhase(`${phase} all`);
+    }
+    const user = ['kubeconfig', 'user', '--client-name=system:kube-proxy', CONFIG];
+    writeFileSync(join(this.folder, 'kube-proxy.conf'), await this.#run('kubeadm', ...user));
+  }
+
+  async #createObjects(): Promise<void> {
+    for (const phase of ['upload-config all', 'bootstrap-token', 'addon kube-proxy']) {
+      await this.runPhase(phase);
+    }
+    // Each node runs kube-proxy as a process, from the DaemonSet's ConfigMap.
+    await this.#kubectl('delete', 'daemonset', 'kube-proxy', '--wait=false');
+    const path = 'jsonpath={.data.config\\.conf}';
+    this.#proxySettings = parse(await this.#kubectl('get', 'configmap', 'kube-proxy', '-o', path));
+  }
+
+  #startEtcd(): void {
+    this.#startPart('etcd', [
+      ...['etcd', '--data-dir=/etc/kubernetes/etcd', '--listen-peer-urls=http://127.0.0.1:2380'],
+      ...[`--listen-client-urls=${ETCD_URL}`, `--advertise-client-urls=${ETCD_URL}`],
+      // On a node, etcd must survive a power failure.
+      `--unsafe-no-fsync=${this.settings.nodeName === null}`,
+    ]);
+  }
+
+  async #startKubernetes(): Promise<void> {
+    await this.startApiServer();
+    this.#startFromManifest('kube-controller-manager');
+    this.#startFromManifest('kube-scheduler');
+  }
+
+  async #stopAll(): Promise<void> {
+    for (const name of [...this.#parts.keys()].reverse()) await this.stop(name);
+  }
+
+  #startFromManifest(name: Component): void {
+    const pod = parse(readFileSync(join(this.folder, `manifests/${name}.yaml`), 'utf8'));
+    this.#startPart(name, pod.spec.containers[0].command);
+  }
+
+  #startPart(name: Component, argv: readonly string[]): void {
+    this.#parts.set(name, this.#host.start(this.#withFolder(argv), name));
+  }
+
+  #kubectl(...args: string[]): Promise<string> {
+    const kubeconfig = '--kubeconfig=/etc/kubernetes/super-admin.conf';
+    return this.#run('kubectl', kubeconfig, '--namespace=kube-system', ...args);
+  }
+
+  async #run(...argv: string[]): Promise<string> {
+    const { code, stdout, stderr } = await this.#host.exec(this.#withFolder(argv));
+    if (code !== 0) throw new Error(`${argv.join(' ')} exited with ${code}: ${stderr}`);
+    return stdout;
+  }
+
+  #withFolder(argv: readonly string[]): string[] {
+    const script = 'mkdir -p /etc/kubernetes; mount --bind "$0" /etc/kubernetes; exec "$@"';
+    return ['unshare', '--mount', 'sh', '-ec', script, this.folder, ...argv];
+  }
+}
