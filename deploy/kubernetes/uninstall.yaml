@@ -23,6 +23,9 @@ spec:
       labels: { name: weave-net-uninstall }
     spec:
       hostNetwork: true
+      # The remaining pods' CNI plugins run in the node's file system, and look up their own PID in
+      # its /proc.
+      hostPID: true
       priorityClassName: system-node-critical
       automountServiceAccountToken: false
       nodeSelector: { kubernetes.io/os: linux }

@@ -115,6 +115,10 @@ test('a rolling update starts the new pod before stopping the old one', () => {
   }
 });
 
+test("the uninstaller shares the node's PIDs, which the pods' CNI plugins look up in its /proc", () => {
+  assert.equal(daemonSetSpec(load('uninstall.yaml')).template.spec?.hostPID, true);
+});
+
 test('the service account has only the RBAC permissions that the router uses', () => {
   const role = base.find(({ kind }) => kind === 'ClusterRole');
   const verbs = ['get', 'list', 'watch'];

@@ -1,6 +1,7 @@
 /**
  * Runs commands from this container with the host's binaries and libraries. The host's /proc is
- * mounted in the container, so commands can chroot into the root directory of PID 1.
+ * mounted in the container, so commands can chroot into the root directory of PID 1. A command that
+ * looks up its own PID in that /proc, as the reference CNI plugins do, needs a pod with `hostPID`.
  */
 import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
