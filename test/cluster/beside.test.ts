@@ -205,14 +205,9 @@ step(
   },
 );
 
-step('annotated pods have an encrypted overlay interface when they start', async (current, t) => {
+step('annotated pods have an encrypted overlay interface when they start', async (current) => {
   const { cluster, nodes } = current;
   const [first, second] = nodes;
-  const version = (await first.exec(['containerd', '--version'])).stdout;
-  // Only containerd 2 and later notify the plugin when a pod starts.
-  const notifiesPodStart = !/ v?1\.\d+\./.test(version);
-  if (!notifiesPodStart)
-    t.diagnostic(`skipping the interface-at-startup check, which requires containerd 2`);
   await cluster.apply([
     pod('a', first, 'true'),
     pod('b', second, '198.18.7.7, 02:00:00:00:07:07, lan0'),
@@ -227,7 +222,7 @@ step('annotated pods have an encrypted overlay interface when they start', async
   assert.equal(await httpGet(current, 'a', pods.get('b')?.status.podIP ?? ''), 'b');
   for (const [name, { interface: device }] of Object.entries({ a, b })) {
     const read = (...args: string[]) => cluster.kubectlOk('exec', name, '--', ...args);
-    if (notifiesPodStart) assert.match(await read('cat', '/www/first'), new RegExp(`: ${device}@`));
+    assert.match(await read('cat', '/www/first'), new RegExp(`: ${device}@`));
     assert.match(await read('ip', 'route'), /^default via 10\.244\.\d+\.1 dev eth0/m);
     assert.match(await read('ip', 'route'), new RegExp(`^224.0.0.0/4 dev ${device}`, 'm'));
   }
