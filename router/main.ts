@@ -94,7 +94,13 @@ async function run(first: LoadedConfig): Promise<void> {
     checkStateFiles(first.config.dbPrefix, log);
     exitReason.recordStarting();
     const env = { clock: systemClock, random: systemRandom, log, health };
-    node = await prepareKubernetes(first.config, { env, processEnv: originalArgsAndEnv.env });
+    node = await prepareKubernetes(first.config, {
+      env,
+      processEnv: originalArgsAndEnv.env,
+      readConfig: (variables) => readWith(variables).config,
+      readStoredRange: async () =>
+        (await import('./state/legacy/import-database.js')).readStoredRange(first.config, env),
+    });
     const read = node === null ? first : readWith(node.environmentVariables);
     const loaded = ensureNetworkPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);

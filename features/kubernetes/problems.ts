@@ -16,6 +16,12 @@ export const CNI_CONFIG_EDITED = defineWarning('cni-config-edited', {
   advice: "correct the file, or delete it and restart this node's Weave Net pod",
 });
 
+export const POD_RANGE_DIFFERS = defineWarning('pod-range-differs', {
+  meaning:
+    "Pods are outside kube-proxy's cluster CIDR, so some Services are unreachable for them or hide their addresses.",
+  advice: "set kube-proxy's clusterCIDR to the pod range, and restart kube-proxy",
+});
+
 export const UPDATE_BLOCKED = defineWarning('update-blocked', {
   meaning: "A rolling update cannot replace this node's Weave Net pod.",
   advice:

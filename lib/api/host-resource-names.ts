@@ -109,6 +109,8 @@ export const StateFileName = {
   cluster: 'cluster.json',
   /** The file that stores the bridge's IP addresses on a Kubernetes node. */
   bridge: 'bridge.json',
+  /** The file that stores the pod range on a Kubernetes node. */
+  podRange: 'pod-range.json',
   /** The file that records why the router last exited. It contains a `RouterExitRecord` as JSON. */
   exitReason: 'exit-reason.json',
 } as const;

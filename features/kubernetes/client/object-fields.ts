@@ -1,6 +1,8 @@
 /** Schemas and helpers for Kubernetes object fields that several modules read. */
 import * as z from 'zod';
 import { formatPodId, isStaticPodUid } from '../../../lib/api/cni-endpoint.js';
+import { type Cidr, parseCidr } from '../../../lib/core/ip.js';
+import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
 
 /**
  * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the
@@ -34,3 +36,10 @@ export const conditionsSchema = z
     }),
   )
   .nullish();
+
+/** Parses CIDRs and single addresses. Invalid entries are ignored. */
+export const parseCidrs = (texts: readonly string[]): Cidr[] =>
+  texts
+    .map((text) => (text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`))
+    .filter(createValidatorFromParser(parseCidr))
+    .map(parseCidr);

@@ -124,6 +124,12 @@ export class ClusterMembershipController {
     return this.#nodes.stateOf(this.#options.nodeName);
   }
 
+  /** Returns whether Weave Net has set up any other node. */
+  hasOtherWeaveNodes(): boolean {
+    const others = [...this.#nodes.uids.keys()].filter((name) => name !== this.#options.nodeName);
+    return others.some((name) => this.#nodes.stateOf(name)?.isSetUp);
+  }
+
   /**
    * Returns this machine's Node. Returns undefined if it has been deleted, if another machine has
    * taken over its name, or if the nodes have not been listed yet.

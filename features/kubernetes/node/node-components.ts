@@ -7,6 +7,7 @@ import type { SecondNetworkController } from '../second-network/second-network-c
 import type { ClusterApi } from './cluster-api.js';
 import type { ClusterMembershipController } from './membership-controller.js';
 import type { NodeFileManager } from './node-file-manager.js';
+import type { PodRange, PodRangeDeps } from './pod-range.js';
 import type { ReadinessFile } from './readiness-file.js';
 import type { NodeConfig } from './router-services.js';
 
@@ -17,10 +18,13 @@ export interface NodeDeps {
    * because the router creates it later and passes it to `KubernetesNode.start`.
    */
   readonly env: Omit<Env, 'scheduler'>;
+  /** Parses the configuration again, with additional environment variables. */
+  readonly readConfig: (variables: Environment) => NodeConfig;
+  readonly readStoredRange: PodRangeDeps['readStoredRange'];
 }
 
 /** The components and values that `prepareNode` creates for a `KubernetesNode`. */
-export interface NodeComponents extends NodeDeps {
+export interface NodeComponents extends Pick<NodeDeps, 'processEnv' | 'env'> {
   readonly config: NodeConfig;
   readonly kubernetes: KubernetesConfig;
   readonly client: KubernetesClient;
@@ -28,6 +32,8 @@ export interface NodeComponents extends NodeDeps {
   readonly api: ClusterApi;
   readonly membership: ClusterMembershipController;
   readonly readinessFile: ReadinessFile;
+  /** The pod range of the cluster. A second network does not use it. */
+  readonly podRange: PodRange;
   /**
    * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
    * Net is the cluster's primary network.
@@ -35,8 +41,8 @@ export interface NodeComponents extends NodeDeps {
   readonly secondNetwork: SecondNetworkController | null;
   /**
    * Additional environment variables for the router, with settings that were obtained from the
-   * cluster: the network password, the peers and the initial IPAM peer count. Don't log this
-   * object, because it contains the password.
+   * cluster: the network password, the pod range, the peers and the initial IPAM peer count. Don't
+   * log this object, because it contains the password.
    */
   readonly environmentVariables: Environment;
 }

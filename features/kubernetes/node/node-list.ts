@@ -85,6 +85,8 @@ export interface NodeState {
   readonly bridgeAddress: string | null;
   /** The pod CIDRs that Kubernetes assigned to the node. Some network plugins ignore them. */
   readonly podCidrs: readonly string[];
+  /** Whether a router of this version or of Weave Net 2 has set up the node. */
+  readonly isSetUp: boolean;
 }
 
 export class NodeList implements ReflectorSink {
@@ -237,5 +239,6 @@ function parseNodeState({
     runtimeError: NO_NETWORK.test(kubelet) ? kubelet : null,
     bridgeAddress: metadata.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null,
     podCidrs: spec?.podCIDRs ?? [],
+    isSetUp: conditions.some(({ reason }) => reason === 'WeaveIsUp'),
   };
 }

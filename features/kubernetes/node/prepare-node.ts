@@ -1,7 +1,8 @@
 /**
  * Runs the steps that precede the router's start on a Kubernetes node:
  *
- *   wait if on standby ─▶ validate the saved state ─▶ get the password ─▶ find peers
+ *   wait if on standby ─▶ validate the saved state ─▶ get the password and the pod range
+ *   ─▶ find peers
  */
 
 import { readlinkSync } from 'node:fs';
@@ -23,6 +24,7 @@ import { KubernetesNode } from './kubernetes-node.js';
 import { ClusterMembershipController } from './membership-controller.js';
 import type { NodeComponents, NodeDeps } from './node-components.js';
 import { createNodeFileManager } from './node-file-manager.js';
+import { PodRange } from './pod-range.js';
 import { raisePodCpuWeight } from './raise-cpu-weight.js';
 import { ReadinessFile, ROUTER_STARTING } from './readiness-file.js';
 import type { NodeConfig } from './router-services.js';
@@ -45,7 +47,7 @@ const MAX_NAMED_NODES = 20;
 export async function prepareNode(
   config: NodeConfig,
   kubernetes: KubernetesConfig,
-  { processEnv, env }: NodeDeps,
+  { processEnv, env, readConfig, readStoredRange }: NodeDeps,
 ): Promise<KubernetesNode> {
   const { log } = env;
   const { nodeName, connectsToNodes, passwordSecret } = kubernetes;
@@ -106,6 +108,23 @@ export async function prepareNode(
     log,
   };
   const password = await waitForNetworkPassword(passwords, processEnv['WEAVE_PASSWORD'], wasReady);
+  const environmentVariables: Record<string, string | undefined> = { WEAVE_PASSWORD: password };
+  const rangeDeps = { api: new ClusterApi(client), membership, readStoredRange, processEnv, env };
+  const podRange = new PodRange(dbPrefix, rangeDeps);
+  if (!kubernetes.isSecondNetwork) {
+    await waitForCondition('the pod range is known', { log, sleep }, async () => {
+      try {
+        const [ipv4, ipv6] = (await podRange.find()).split(',');
+        environmentVariables['IPALLOC_RANGE'] = processEnv['IPALLOC_RANGE'] || ipv4;
+        environmentVariables['IPALLOC_RANGE6'] = processEnv['IPALLOC_RANGE6'] || ipv6;
+        return null;
+      } catch (error) {
+        readinessFile.write(errorText(error));
+        return errorText(error);
+      }
+    });
+    config = readConfig(environmentVariables);
+  }
   if (!isRestart) {
     const hasOtherRouter = await isServed();
     await waitForCondition('this node can run a router', { log, sleep }, async () => {
@@ -141,7 +160,6 @@ export async function prepareNode(
       )
     : null;
   secondNetwork?.listen();
-  const environmentVariables: Record<string, string | undefined> = { WEAVE_PASSWORD: password };
   if (peers !== null) {
     environmentVariables['KUBE_PEERS'] = peers.join(' ');
     environmentVariables['IPALLOC_INIT'] =
@@ -153,6 +171,7 @@ export async function prepareNode(
     api,
     membership,
     readinessFile,
+    podRange,
     secondNetwork,
     environmentVariables,
   };

@@ -149,7 +149,9 @@ export class SetupFeature {
       exposedCidrs,
       env,
     });
-    for (const [name, check] of Object.entries(maintenance.checks)) {
+    const { podRange, config } = this.#components;
+    const checks = { ...(config.ipam && podRange.checks(config.ipam)), ...maintenance.checks };
+    for (const [name, check] of Object.entries(checks)) {
       signal.throwIfAborted();
       const run = watchCheck(health, name, check);
       scheduler.every(MAINTENANCE_INTERVAL_MS, name, run);

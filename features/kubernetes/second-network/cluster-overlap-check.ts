@@ -4,8 +4,8 @@
  * host's routes.
  */
 import { WeaveError } from '../../../lib/core/errors.js';
-import { type Cidr, cidrsOverlap, formatCidr, parseCidr } from '../../../lib/core/ip.js';
-import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
+import { type Cidr, cidrsOverlap, formatCidr } from '../../../lib/core/ip.js';
+import { parseCidrs } from '../client/object-fields.js';
 
 /**
  * The addresses that the cluster uses, as CIDRs or single addresses. Invalid entries are ignored.
@@ -28,10 +28,9 @@ const OWNERS: { readonly [K in keyof ClusterAddressRanges]: string } = {
  */
 export function assertNoClusterOverlap(range: Cidr, ranges: ClusterAddressRanges): void {
   for (const [kind, owner] of Object.entries(OWNERS)) {
-    const taken = ranges[kind as keyof ClusterAddressRanges].find((text) => {
-      const cidr = text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`;
-      return createValidatorFromParser(parseCidr)(cidr) && cidrsOverlap(range, parseCidr(cidr));
-    });
+    const taken = ranges[kind as keyof ClusterAddressRanges].find((text) =>
+      parseCidrs([text]).some((cidr) => cidrsOverlap(range, cidr)),
+    );
     if (taken === undefined) continue;
     throw new WeaveError(
       'range-taken',

@@ -9,7 +9,7 @@
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
 import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
-import { cidrToRange, formatRange } from '../../../ipam/space/address-range.js';
+import { cidrToRange, formatRange, formatRangeAsCidr } from '../../../ipam/space/address-range.js';
 import { LEGACY_DATABASE_FILES } from '../../../lib/api/host-resource-names.js';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { type Cidr, formatCidr } from '../../../lib/core/ip.js';
@@ -19,7 +19,7 @@ import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Random } from '../../../lib/core/random.js';
 import { tryLock } from '../../../lib/sys/file-lock.js';
 import { IpamFileStore } from '../../../workloads/index.js';
-import type { StateStore } from '../state-store.js';
+import { StateStore } from '../state-store.js';
 import { type LegacyRouterState, readLegacyRouterState } from './decode-state.js';
 
 /** The maximum database size. Real databases are a few hundred kilobytes. */
@@ -38,6 +38,18 @@ export interface LegacyImportOptions {
 
 export const findLegacyDatabase = (dbPrefix: string): string | undefined =>
   LEGACY_DATABASE_FILES.map((suffix) => dbPrefix + suffix).find((file) => existsSync(file));
+
+/**
+ * Returns the allocation range of this host's previous router, of either version, or null if it has
+ * stored none. Nothing is modified.
+ */
+export function readStoredRange(...args: ConstructorParameters<typeof StateStore>): string | null {
+  const { range } = new StateStore(...args).readFromDisk();
+  if (range !== null) return range.cidr;
+  const path = findLegacyDatabase(args[0].dbPrefix);
+  const ring = path === undefined ? null : readState(path)?.ring;
+  return ring ? formatRangeAsCidr(ring) : null;
+}
 
 /**
  * Imports the Weave Net 2 database. Does nothing if there is no such database, or if this router

@@ -27,6 +27,7 @@ export type ApiKind =
   | 'baselineadminnetworkpolicies'
   | 'nodes'
   | 'services'
+  | 'servicecidrs'
   | 'endpointslices'
   | 'configmaps'
   | 'secrets';
@@ -44,6 +45,7 @@ const PATHS: ReadonlyMap<string, ApiKind> = new Map([
   ['/apis/networking.k8s.io/v1/networkpolicies', 'networkpolicies'],
   ['/api/v1/nodes', 'nodes'],
   ['/api/v1/services', 'services'],
+  ['/apis/networking.k8s.io/v1/servicecidrs', 'servicecidrs'],
   ['/apis/discovery.k8s.io/v1/endpointslices', 'endpointslices'],
   ['/api/v1/namespaces/kube-system/configmaps', 'configmaps'],
   ['/api/v1/namespaces/kube-system/secrets', 'secrets'],

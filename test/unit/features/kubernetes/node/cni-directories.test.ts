@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http2';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import {
   type CniDirectories,
@@ -11,6 +11,7 @@ import {
 } from '../../../../../features/kubernetes/node/cni-directories.js';
 import { StatusResponseSchema } from '../../../../../features/kubernetes/runtime/generated/cri_pb.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
+import { DISTRIBUTIONS } from '../../../../support/distributions.js';
 import { encodeProtobuf } from '../../../../support/fakes/container-runtime.js';
 
 const SETTINGS = { PluginDirs: ['/usr/lib/cni'], PluginConfDir: '/etc/cni/net.d', Prefix: 'eth' };
@@ -26,6 +27,7 @@ async function find(
     namespace = 'k8s.io',
     settings = SETTINGS as object | null,
     address = '/run/c.sock',
+    socket = '/run/c.sock',
     cut = 0,
   } = {},
 ): Promise<CniDirectories> {
@@ -33,7 +35,14 @@ async function find(
   t.after(() => rmSync(folder, { recursive: true }));
   const proc = join(folder, 'proc');
   const host = join(folder, 'host');
-  for (const path of ['usr/lib/cni', 'opt/cni/bin', 'etc/cni/net.d', 'run', 'var']) {
+  for (const path of [
+    'usr/lib/cni',
+    'opt/cni/bin',
+    'etc/cni/net.d',
+    'run',
+    'var',
+    dirname(socket),
+  ]) {
     mkdirSync(join(host, path), { recursive: true });
   }
   // An absolute symlink on the host, which would resolve to the wrong directory inside a
@@ -62,7 +71,7 @@ async function find(
   });
   let calls = 0;
   server.on('session', (session) => ++calls <= cut && session.destroy());
-  await new Promise<void>((resolve) => server.listen(join(host, 'run/c.sock'), resolve));
+  await new Promise<void>((resolve) => server.listen(join(host, socket), resolve));
   t.after(() => server.close());
   const mounted = {
     pluginDirectory: join(folder, 'bin'),
@@ -111,3 +120,19 @@ test('node setup uses the mounted CNI directories unless the container runtime r
   assert.deepEqual(await find(t, { namespace: 'moby' }), MOUNTED);
   assert.deepEqual(await find(t, { address: '/run/nobody.sock' }), MOUNTED);
 });
+
+for (const [name, { socket, cni }] of Object.entries(DISTRIBUTIONS)) {
+  test(`node setup finds the runtime's socket and CNI directories of ${name}`, async (t) => {
+    const [plugins, configuration] = cni ?? ['/opt/cni/bin', '/etc/cni/net.d'];
+    const settings = { ...SETTINGS, PluginDirs: [plugins], PluginConfDir: configuration };
+    const own = {
+      pluginDirectory: `/proc/50/root${plugins}`,
+      pluginDirectoryOnHost: plugins,
+      configDirectory: `/proc/50/root${configuration}`,
+    };
+    assert.deepEqual(await find(t, { address: socket, socket, settings }), cni ? own : MOUNTED);
+    // The mounted directories are also the result of a failed query, so check with other ones.
+    const other = await find(t, { address: socket, socket });
+    assert.equal(other.pluginDirectoryOnHost, '/usr/lib/cni');
+  });
+}

@@ -25,6 +25,7 @@ const HEALTHY: NodeState = {
   internalIps: [],
   bridgeAddress: '10.50.0.1',
   podCidrs: [],
+  isSetUp: true,
 };
 
 class FakeNode {

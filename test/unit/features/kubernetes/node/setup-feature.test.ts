@@ -24,6 +24,7 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
       : null,
     kubernetes: { nodeName: 'node1', exposeCidr: null },
     membership: { notListedReason: () => null, nameConflict: () => null, ownNode: () => ({}) },
+    config: { ipam: null },
     api: { markNetworkAvailable: succeed },
     readinessFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
     env: { ...testEnv(), scheduler },

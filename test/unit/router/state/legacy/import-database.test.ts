@@ -10,11 +10,14 @@ import { type Cidr, parseCidr } from '../../../../../lib/core/ip.js';
 import { type Logger, silentLogger } from '../../../../../lib/core/log.js';
 import { type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.js';
 import { checkLegacyDatabase } from '../../../../../router/state/legacy/check-database-after-import.js';
-import { importLegacyDatabase } from '../../../../../router/state/legacy/import-database.js';
+import {
+  importLegacyDatabase,
+  readStoredRange,
+} from '../../../../../router/state/legacy/import-database.js';
 import { StateStore } from '../../../../../router/state/state-store.js';
 import { IpamFileStore } from '../../../../../workloads/addresses/ipam-store.js';
 import { SeededRandom } from '../../../../sim/world/seeded-random.js';
-import { newHealth } from '../../../../support/env.js';
+import { newHealth, testEnv } from '../../../../support/env.js';
 import { legacyDatabase } from '../../../../support/original-database.js';
 
 const RANGE = parseCidr('10.36.0.0/16');
@@ -166,4 +169,16 @@ test('every start warns about a Weave Net 2 database that was created after the 
   assert.ok(await rig.start());
   execSync(/mv [^']+/.exec((await rig.start()) ?? '')?.[0] ?? 'false');
   assert.equal(await rig.start(), null);
+});
+
+test('the range of the previous router is read from its state, or from the Weave Net 2 database', async (t) => {
+  const rig = new Rig(t);
+  const read = () => readStoredRange({ dbPrefix: rig.prefix }, testEnv());
+  assert.equal(read(), null);
+  writeFileSync(`${rig.prefix}data.db`, legacyDatabase('small'));
+  assert.equal(read(), '10.36.0.0/16');
+  const store = rig.store();
+  store.update({ range: { cidr: '10.50.0.0/16', defaultSubnet: '10.50.1.0/24', isUsed: false } });
+  await store.flush();
+  assert.equal(read(), '10.50.0.0/16');
 });
