@@ -38,10 +38,10 @@ import { waitFor } from '../../support/wait.js';
 
 /** The test file that covers each section's `sh` blocks, keyed by section title prefix. */
 const TESTED_ELSEWHERE = {
-  'README.md, Run it on Kubernetes': 'cluster/life',
+  'README.md, Run it on Kubernetes': 'cluster/install',
   'docs/getting-started.md, Packages': 'e2e/router/debian-package',
   'docs/guides/docker.md, Podman': 'e2e/cni/podman',
-  'docs/guides/kubernetes.md': 'cluster/life',
+  'docs/guides/kubernetes.md': 'cluster/install',
   'docs/guides/operate.md': 'boot/service',
   'docs/guides/migration.md': 'interop/migration',
   'docs/guides/multicast.md': 'e2e/documents/multicast',
