@@ -71,8 +71,8 @@ class Terminal {
   }
 
   /**
-   * Runs a command, on the node if it contains `ssh`. `docker build` only checks its Dockerfile, and
-   * `docker save` prints the archive that the cluster's nodes have imported.
+   * Runs a command, on the node if it contains `ssh`. `docker build` only checks its arguments,
+   * and `docker save` prints the archive that the cluster's nodes have imported.
    */
   run(command: string): Promise<RunResult> {
     const archive = join(this.#placeholders['FOLDER'] ?? '', '../images/product.tar');
@@ -166,7 +166,7 @@ test("a kubeadm cluster moves from Flannel and keeps kubeadm's pod range", (t) =
   withCluster(t, { nodes: 2, podSubnet: KUBEADM_PODS, nftables: ['node-2'] }, async (fixture) => {
     const { cluster, programs, terminal, folder, step } = fixture;
     const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
-    /** Connects to a port of the pod's own node. The Service's only backend is on the other node. */
+    /** Connects to a port of the pod's own node. The only backend is on the other node. */
     const askOwnNode = async (pod: 'a' | 'b'): Promise<string> => {
       const [node, port] = pod === 'a' ? [first, NODE_PORTS.b] : [second, NODE_PORTS.a];
       return (await queryWebServer(inPod(cluster, pod), node.address, port)).by;

@@ -103,7 +103,8 @@ export class PodRange {
       },
       'record the pod range': async () => {
         // Check when a node joins, because it waits for the range if the ConfigMap was lost.
-        const now = `${membership.nodeCount()} ${Math.floor(env.clock.nowMs() / RECORD_INTERVAL_MS)}`;
+        const period = Math.floor(env.clock.nowMs() / RECORD_INTERVAL_MS);
+        const now = `${period} ${membership.nodeCount()}`;
         if (now === recordedAt || membership.ownNode() === undefined) return null;
         // The next check tries again. The membership controller reports an unreachable ConfigMap.
         if (await this.#record(() => range).catch(() => null)) recordedAt = now;
