@@ -250,34 +250,45 @@ test("a kubeadm cluster moves from Flannel and keeps kubeadm's pod range", (t) =
 
 const LIKE_K3S = { podSubnet: '10.42.0.0/16', serviceSubnet: '10.43.0.0/16', bare: ['node-1'] };
 
-test("each way to install works with k3s's ranges", (t) =>
-  withCluster(t, { nodes: 1, ...LIKE_K3S }, async ({ cluster, terminal, folder, step }) => {
-    const [node] = cluster.nodes as [ClusterNode];
-    const expectWorkingNetwork = async (name: string): Promise<void> => {
-      await cluster.waitRollout();
-      await cluster.apply([webPod(name, node), webService(name)]);
-      assert.match((await readyPods(cluster, [name])).get(name)?.status.podIP ?? '', /^10\.42\./);
-      const address = await cluster.kubectlOk('get', 'svc', name, '-o=jsonpath={.spec.clusterIP}');
-      await waitFor('the Service', LIMIT_MS, async () => {
-        return (await queryWebServer(inPod(cluster, name), address)).by === name;
+test("each way to install works with k3s's ranges and dual stack", (t) =>
+  withCluster(
+    t,
+    { nodes: 1, families: [4, 6], ...LIKE_K3S },
+    async ({ cluster, terminal, folder, step }) => {
+      const [node] = cluster.nodes as [ClusterNode];
+      const expectWorkingNetwork = async (name: string): Promise<void> => {
+        await cluster.waitRollout();
+        await cluster.apply([webPod(name, node), webService(name)]);
+        const { podIPs = [] } = (await readyPods(cluster, [name])).get(name)?.status ?? {};
+        assert.match(podIPs.map(({ ip }) => ip).join(), /^10\.42\..*,fd00:10:244::/);
+        assert.doesNotMatch(await statusOn(cluster, node), /kube-proxy/);
+        const address = await cluster.kubectlOk(
+          'get',
+          'svc',
+          name,
+          '-o=jsonpath={.spec.clusterIP}',
+        );
+        await waitFor('the Service', LIMIT_MS, async () => {
+          return (await queryWebServer(inPod(cluster, name), address)).by === name;
+        });
+      };
+
+      await step('without a registry', async () => {
+        await ctr(node, 'remove', BUILT_IMAGE);
+        await terminal.type(INSTALL.withoutRegistry);
+        await expectWorkingNetwork('imported');
       });
-    };
 
-    await step('without a registry', async () => {
-      await ctr(node, 'remove', BUILT_IMAGE);
-      await terminal.type(INSTALL.withoutRegistry);
-      await expectWorkingNetwork('imported');
-    });
+      await step('with kustomize', async () => {
+        writeFileSync(join(folder, 'kustomization.yaml'), terminal.fillIn(INSTALL.kustomize));
+        await terminal.type(/for: (.*)/.exec(INSTALL.kustomize)?.[1] ?? 'false');
+        await expectWorkingNetwork('kustomized');
+      });
 
-    await step('with kustomize', async () => {
-      writeFileSync(join(folder, 'kustomization.yaml'), terminal.fillIn(INSTALL.kustomize));
-      await terminal.type(/for: (.*)/.exec(INSTALL.kustomize)?.[1] ?? 'false');
-      await expectWorkingNetwork('kustomized');
-    });
-
-    await step('with Helm', async () => {
-      await terminal.type('kubectl delete --cascade=foreground -k FOLDER');
-      await terminal.type(INSTALL.helm);
-      await expectWorkingNetwork('charted');
-    });
-  }));
+      await step('with Helm', async () => {
+        await terminal.type('kubectl delete --cascade=foreground -k FOLDER');
+        await terminal.type(INSTALL.helm);
+        await expectWorkingNetwork('charted');
+      });
+    },
+  ));
