@@ -211,8 +211,20 @@ export interface PortSecurityReport {
   }[];
 }
 
+/** Another node of the Kubernetes cluster, as the API server describes it. */
+export interface ClusterNodeReport {
+  readonly Name: string;
+  /** The peer name of the node's router. It can be null or outdated for ten minutes after a join. */
+  readonly Peer: string | null;
+  /** The IP addresses at which this router dials the node. */
+  readonly Addresses: readonly string[];
+  /** Whether the node has an address that this router can dial, and that no other node has. */
+  readonly HasOwnAddress: boolean;
+}
+
 /** State of the Kubernetes pod network on this node. */
 export interface PodNetworkReport {
+  readonly Nodes?: readonly ClusterNodeReport[];
   /**
    * `second` if Weave Net is a secondary network that pods opt in to, or `only` if it is the
    * cluster's only pod network.

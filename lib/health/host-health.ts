@@ -5,11 +5,12 @@
 
 import type { HealthLevel, HostState } from '../api/host-state.js';
 import type {
+  ClusterNodeReport,
   ConnectionStatusReport,
   MembershipReport,
   RouterStatusReport,
 } from '../api/status-report.js';
-import { nameSuffixOf } from '../core/domain-name.js';
+import { nameSuffixOf, toDnsLabel } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem } from '../core/problem.js';
@@ -196,7 +197,11 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     ephemeral.has(name) && ABSENT_STATES.includes(state) && !routes.has(name ?? '');
   return [
     ...hosts.map(withSuggestedFix),
-    ...assessUnknownTargets(new Set(hosts.map(({ name }) => name)), local),
+    ...accountForNodes(
+      weaveNet?.PodNetwork?.Nodes ?? [],
+      hosts,
+      assessUnknownTargets(new Set(hosts.map(({ name }) => name)), local),
+    ),
   ].map((host) => (isAbsentEphemeral(host) ? { ...host, ...ok('absent') } : host));
 }
 
@@ -304,6 +309,47 @@ function assessUnknownTargets(hosts: ReadonlySet<string | null>, local: LocalSta
     const assessment = assessConnection(connection, `${HOST_AREA}/${nickname}`, local);
     return { name, nickname, connection, ...assessment };
   });
+}
+
+/**
+ * Corrects the unknown targets of a Kubernetes node. The private address of a node at another site
+ * never answers, or belongs to another machine, so it is omitted once the node has its own entry in
+ * `hosts`. A node without an address of its own gets an entry here until it connects.
+ */
+function accountForNodes(
+  nodes: readonly ClusterNodeReport[],
+  hosts: readonly HostHealth[],
+  targets: readonly HostHealth[],
+): HostHealth[] {
+  const byPeer = new Map(nodes.map((node) => [node.Peer, node]));
+  const byLabel = new Map(nodes.map((node) => [toDnsLabel(node.Name), node]));
+  const nodeOf = ({ name, nickname }: HostHealth) =>
+    byPeer.get(name) ??
+    byLabel.get(toDnsLabel(nickname.replace(`-${nameSuffixOf(`${name}`)}`, '')));
+  const others = hosts.filter(({ state }) => state !== 'self');
+  const listed = new Set(others.map(nodeOf));
+  const reached = new Set(others.filter(({ state }) => !ABSENT_STATES.includes(state)).map(nodeOf));
+  const isExplained = ({ name, connection }: HostHealth): boolean => {
+    const address = parseTargetHost(connection?.Address ?? '');
+    const owners = nodes.filter(({ Addresses }) => Addresses.includes(address));
+    // Keep an answer, such as a wrong password, because it may say why the node is absent.
+    const isUnanswered = /^$|^tcp-/.test(connection?.ErrorCode ?? '');
+    const hasEntry = (node: ClusterNodeReport): boolean =>
+      reached.has(node) || (isUnanswered && (listed.has(node) || !node.HasOwnAddress));
+    return name === null && owners.length > 0 && owners.every(hasEntry);
+  };
+  const missing = nodes.filter((node) => !node.HasOwnAddress && !listed.has(node));
+  return [
+    ...targets.filter((target) => !isExplained(target)),
+    ...missing.map(({ Name: nickname }): HostHealth => {
+      const text =
+        "the node has not connected, and its address is missing, is another node's too, or is in another IP family";
+      const fix =
+        "if it is behind NAT, check that it reaches a public node on port 6783; otherwise, set its kubelet's --node-ip";
+      const problem = HOST_UNREACHABLE.create(`${HOST_AREA}/${nickname}`, text, fix);
+      return { name: null, nickname, connection: null, state: 'unreachable', problem };
+    }),
+  ];
 }
 
 /** Classifies an established connection by its loss, latency and encryption. */

@@ -9,6 +9,7 @@ import {
 } from '../../../lib/api/network-policy-endpoints.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Ip } from '../../../lib/core/ip.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import type { KubernetesClient } from '../client/client.js';
 import { podAt } from './compiler/explain-connection.js';
 import { applyMeshPortBlock, type Connection, doubtNodeLocalDns } from './explain-node-effects.js';
@@ -20,6 +21,7 @@ import {
   explainConnectionBetweenEndpoints,
   isInPodRange,
   nodeAt,
+  nodesAt,
   resolveEndpoints,
   withdrawVerdict,
 } from './explain-verdicts.js';
@@ -68,6 +70,11 @@ async function explainAddresses(
 ): Promise<PolicyExplanationReply> {
   const { cluster, podSubnet, isSecondNetwork } = context;
   const { source, target, port } = connection;
+  const shared = [source, target].find((address) => nodesAt(cluster, address).length > 1);
+  if (shared !== undefined) {
+    const line = `unknown: several nodes have the address ${shared}; ask about the address in a Node's annotation ${BRIDGE_ADDRESS_ANNOTATION} instead`;
+    return { allowed: null, lines: [line] };
+  }
   const explainDirect = () =>
     applyMeshPortBlock(
       context,

@@ -242,10 +242,14 @@ export function explainDrop(
   };
 }
 
-/** Returns the node that has the given node address or bridge address, or null if there is none. */
+/** Returns the nodes that have a node address or bridge address. Two homes may use the same one. */
+export const nodesAt = (cluster: ClusterState, address: Ip): Node[] =>
+  [...cluster.nodes.values()].filter(
+    (node) => node.bridgeAddresses.includes(address) || node.addresses.includes(address),
+  );
+
+/** Returns the node that an address identifies, or null if it belongs to none or to several. */
 export function nodeAt(cluster: ClusterState, address: Ip): Node | null {
-  for (const node of cluster.nodes.values()) {
-    if (node.bridgeAddresses.includes(address) || node.addresses.includes(address)) return node;
-  }
-  return null;
+  const [node = null, rival] = nodesAt(cluster, address);
+  return rival === undefined ? node : null;
 }

@@ -5,6 +5,7 @@
  */
 
 import * as z from 'zod';
+import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
@@ -43,6 +44,9 @@ const configMapSchema = z.looseObject({
 });
 const serviceRangesSchema = z.object({
   items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
+});
+const endpointSlicesSchema = z.object({
+  items: z.array(z.object({ endpoints: z.array(z.object({ addresses: z.array(z.string()) })) })),
 });
 const uidSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
 const secretSchema = z.looseObject({
@@ -135,6 +139,18 @@ export class ClusterApi {
     );
     const items = found === null ? [] : serviceRangesSchema.parse(found).items;
     return items.flatMap(({ spec }) => spec.cidrs);
+  }
+
+  /** Returns the addresses that the API servers advertise in the `kubernetes` Service. */
+  async apiServerAddresses(): Promise<readonly Ip[]> {
+    const value = await this.#client.requestJson({
+      method: 'GET',
+      path: '/apis/discovery.k8s.io/v1/namespaces/default/endpointslices',
+      query: new URLSearchParams({ fieldSelector: 'metadata.name=kubernetes' }),
+      permission: 'list endpointslices',
+    });
+    const endpoints = endpointSlicesSchema.parse(value).items.flatMap((item) => item.endpoints);
+    return endpoints.flatMap(({ addresses: [address = ''] }) => parseIpOrNull(address) ?? []);
   }
 
   /**

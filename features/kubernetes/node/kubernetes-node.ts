@@ -15,6 +15,7 @@ import type { Environment } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import { MembershipFeature } from './membership-feature.js';
 import type { NodeComponents } from './node-components.js';
+import { maintainHostsFile } from './node-hosts-file.js';
 import { rotationError } from './password-secret-sync.js';
 import { ROUTER_STARTING } from './readiness-file.js';
 import { RolloutFeature } from './rollout-feature.js';
@@ -101,7 +102,8 @@ export class KubernetesNode {
     return {
       report: async () => {
         await this.#runningFeatures?.membership.refreshProblems();
-        return { extendedFields: { PodNetwork: this.#reportPods(pods) } };
+        const nodes = this.#components.membership.reportNodes();
+        return { extendedFields: { PodNetwork: { ...this.#reportPods(pods), Nodes: nodes } } };
       },
     };
   }
@@ -132,6 +134,7 @@ export class KubernetesNode {
     membership.start(name);
     this.#rollout.start(env);
     setup.start(pods);
+    maintainHostsFile(components);
     return {
       stop: async () => {
         this.#runningFeatures = null;

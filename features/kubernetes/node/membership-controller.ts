@@ -6,12 +6,14 @@
  * Each node puts the following load on the API server:
  *
  * - One list request for nodes, followed by a watch that is renewed every five minutes.
+ * - One request for the API servers' addresses, if the control plane runs on nodes.
  * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
  *
  * For each deleted node, one of the other nodes sends five additional requests. Failed requests are
  * retried with a backoff that grows from one second to one minute.
  */
 
+import type { ClusterNodeReport } from '../../../lib/api/status-report.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
@@ -187,14 +189,40 @@ export class ClusterMembershipController {
       );
     }
     if (!this.#nodes.isComplete) return null;
+    await waitAtMost(this.#loadApiServerAddresses(), timeoutMs);
     const peers = this.#nodes.peers(this.#options.nodeName);
     this.#dialTargetsKey = peers.join();
     return peers;
   }
 
-  /** Returns the names of the nodes that have no address to which the local router can connect. */
-  unreachableNodes(): readonly string[] {
-    return this.#nodes.unreachableNodes(this.#options.nodeName);
+  /** Asks for the API servers' addresses until they are known. Returns false if it must retry. */
+  async #loadApiServerAddresses(): Promise<boolean> {
+    const nodes = this.#nodes;
+    if (!nodes.hasControlPlane || nodes.apiServerAddresses.length > 0) return true;
+    try {
+      nodes.apiServerAddresses = await this.#deps.api.apiServerAddresses();
+    } catch (error) {
+      const fields = { error: errorText(error) };
+      this.#deps.env.log.warn("failed to read the API server's addresses; retrying", fields);
+    }
+    return nodes.apiServerAddresses.length > 0;
+  }
+
+  /** Returns the other nodes that the router is expected to reach. */
+  reportNodes(): readonly ClusterNodeReport[] {
+    const { nodeName, connectsToNodes } = this.#options;
+    const peers = new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
+    return (connectsToNodes ? this.#nodes.otherNodes(nodeName) : []).map((node) => ({
+      Name: node.name,
+      Peer: peers.get(node.name) ?? null,
+      Addresses: node.addresses,
+      HasOwnAddress: node.hasOwnAddress,
+    }));
+  }
+
+  /** Returns the state of each node by name, or null if the nodes have not been listed yet. */
+  nodeStates(): ReadonlyMap<string, NodeState> | null {
+    return this.#nodes.isComplete ? this.#nodes.states : null;
   }
 
   /**
@@ -208,12 +236,9 @@ export class ClusterMembershipController {
     return this.#nodes.uids.size;
   }
 
-  /**
-   * Returns the number of routers in the cluster, including nodes whose addresses are not known
-   * yet.
-   */
-  routerCount(): number {
-    return this.#nodes.routerCount(this.#options.nodeName);
+  /** See `NodeList.ipamInitMode`. */
+  ipamInitMode(): string {
+    return this.#nodes.ipamInitMode(this.#options.nodeName);
   }
 
   /**
@@ -344,6 +369,8 @@ export class ClusterMembershipController {
 
   async #updateTargets(): Promise<void> {
     const { log } = this.#deps.env;
+    const isLoaded = await this.#loadApiServerAddresses();
+    if (!isLoaded && this.#router !== null) this.#scheduleTargetUpdate(TARGETS_RETRY_MS);
     const peers = this.#nodes.peers(this.#options.nodeName);
     const targets = peers.join();
     if (targets === this.#dialTargetsKey || this.#router === null) return;

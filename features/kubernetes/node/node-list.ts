@@ -1,6 +1,7 @@
 /**
  * Tracks the cluster's nodes and the addresses at which their routers can be reached. InternalIP is
- * preferred to ExternalIP, and IPv4 to IPv6.
+ * preferred to ExternalIP, and IPv4 to IPv6. A node that may be at another site is also dialled at
+ * its public addresses. One connection is enough, because the mesh then finds the other nodes.
  * Source: docs/weave-net-2/kubernetes.md 6.
  */
 import * as z from 'zod';
@@ -24,7 +25,9 @@ const nodeSchema = z.object({
     labels: z.record(z.string(), z.unknown()).nullish(),
     annotations: z.object({ [BRIDGE_ADDRESS_ANNOTATION]: z.string().optional() }).nullish(),
   }),
-  spec: z.object({ podCIDRs: z.array(z.string()).nullish() }).nullish(),
+  spec: z
+    .object({ podCIDRs: z.array(z.string()).nullish(), providerID: z.string().nullish() })
+    .nullish(),
   status: z
     .object({
       addresses: z.array(z.object({ type: z.string(), address: z.string() })).nullish(),
@@ -41,6 +44,7 @@ type NodeObject = z.infer<typeof nodeSchema>;
  */
 const NO_NETWORK = /NetworkPluginNotReady|network plugin is not ready/;
 const OS_LABEL = 'kubernetes.io/os';
+const CONTROL_PLANE_LABEL = 'node-role.kubernetes.io/control-plane';
 /**
  * The labels that identify virtual nodes, such as those of AWS Fargate. Weave Net's DaemonSet does
  * not run on nodes with these labels.
@@ -55,7 +59,18 @@ interface KnownNode {
   readonly addresses: readonly Ip[];
   /** Whether the node runs a router. Windows and virtual nodes don't. */
   readonly hasRouter: boolean;
+  readonly isControlPlane: boolean;
+  /** The scheme of the node's provider ID, such as `aws`. Empty without a cloud provider. */
+  readonly provider: string;
   readonly state: NodeState;
+}
+
+interface OtherNode {
+  readonly name: string;
+  /** The addresses to dial. Empty if the node has no usable address. */
+  readonly addresses: readonly Ip[];
+  /** Whether the node has a usable address that no other node has. Two homes may use the same. */
+  readonly hasOwnAddress: boolean;
 }
 
 /**
@@ -96,6 +111,11 @@ export class NodeList implements ReflectorSink {
    */
   #nodes = new Map<string, KnownNode>();
   #isComplete = false;
+  /**
+   * The addresses that the API servers advertise, or none if they are unknown. Without a cloud
+   * provider, nothing else reveals the public address of a control-plane node behind 1:1 NAT.
+   */
+  apiServerAddresses: readonly Ip[] = [];
 
   /** @param onChange Called when a node is added, removed or recreated, or its addresses change. */
   constructor(onChange: () => void) {
@@ -109,6 +129,14 @@ export class NodeList implements ReflectorSink {
 
   get uids(): NodeUids {
     return new Map([...this.#nodes].map(([name, { state }]) => [name, state.uid]));
+  }
+
+  get states(): ReadonlyMap<string, NodeState> {
+    return new Map([...this.#nodes].map(([name, { state }]) => [name, state]));
+  }
+
+  get hasControlPlane(): boolean {
+    return [...this.#nodes.values()].some(({ isControlPlane }) => isControlPlane);
   }
 
   /** Returns a node's state, or undefined if there is no such node. */
@@ -127,41 +155,50 @@ export class NodeList implements ReflectorSink {
 
   /** Returns the addresses of the other nodes' routers. IPv6 addresses are enclosed in brackets. */
   peers(localNodeName: string): readonly string[] {
-    return this.#otherNodes(localNodeName)
-      .flatMap(({ address }) => address ?? [])
-      .map((ip) => (isIpv6(ip) ? `[${ip}]` : ip))
-      .sort();
-  }
-
-  /** Returns the names of the nodes that have no address which this node can dial. */
-  unreachableNodes(localNodeName: string): readonly string[] {
-    const others = this.#otherNodes(localNodeName).filter(({ address }) => address === null);
-    return others.map(({ name }) => name).sort();
+    const ips = new Set(this.otherNodes(localNodeName).flatMap(({ addresses }) => addresses));
+    return [...ips].map((ip) => (isIpv6(ip) ? `[${ip}]` : ip)).sort();
   }
 
   /**
-   * Returns the number of nodes that run a router, including this node. Unreachable nodes are
-   * counted too. Otherwise, nodes that cannot reach each other would each assume that they are the
-   * only node.
+   * Returns the `--ipalloc-init` mode for a router that has no IPAM ring yet.
+   *
+   * A new node in a working cluster only observes. Otherwise, new nodes in one home that cannot
+   * reach the others would form a majority, and divide the range a second time. The majority
+   * counts unreachable nodes too, or each of them would assume that it is the only node.
    */
-  routerCount(localNodeName: string): number {
-    return this.#otherNodes(localNodeName).length + 1;
+  ipamInitMode(localNodeName: string): string {
+    const isWorking = ({ state }: KnownNode) => state.isReady && state.bridgeAddress !== null;
+    const isNew = this.stateOf(localNodeName)?.bridgeAddress == null;
+    if (isNew && [...this.#nodes.values()].some(isWorking)) return 'observer';
+    return `consensus=${this.otherNodes(localNodeName).length + 1}`;
   }
 
   /**
-   * Returns the other nodes that run a router, each with the address to connect to, or null if it
-   * has no usable address. An address that the local node also has is not usable. For example, all
-   * nodes in VirtualBox may report the same NAT address.
+   * Returns the other nodes that run a router. An address that the local node also has is not
+   * usable. Nodes of one cloud provider do not dial each other's ExternalIP, because traffic on
+   * that path may be billed.
    */
-  #otherNodes(localNodeName: string): { readonly name: string; readonly address: Ip | null }[] {
-    const localAddresses = this.#nodes.get(localNodeName)?.addresses ?? [];
-    const families = new Set(localAddresses.length === 0 ? FAMILIES : localAddresses.map(ipFamily));
-    return [...this.#nodes].flatMap(([name, { addresses, hasRouter }]) => {
-      if (name === localNodeName || !hasRouter) return [];
-      const address = addresses.find(
-        (ip) => families.has(ipFamily(ip)) && !localAddresses.includes(ip),
-      );
-      return [{ name, address: address ?? null }];
+  otherNodes(localNodeName: string): readonly OtherNode[] {
+    const { addresses: local = [], provider: localProvider } = this.#nodes.get(localNodeName) ?? {};
+    const families = new Set(local.length === 0 ? FAMILIES : local.map(ipFamily));
+    const isUsable = (ip: Ip): boolean => families.has(ipFamily(ip)) && !local.includes(ip);
+    const all = [...this.#nodes.values()];
+    const sorted = all.map(({ addresses }) => addresses[0]).sort();
+    const shared = new Set(sorted.filter((ip, index) => ip === sorted[index + 1]));
+    const unlisted = this.apiServerAddresses.filter(
+      (ip) => isUsable(ip) && !all.some(({ state }) => state.internalIps.includes(ip)),
+    );
+    return [...this.#nodes].flatMap(([name, node]) => {
+      if (name === localNodeName || !node.hasRouter) return [];
+      const usable = node.addresses.filter(isUsable);
+      const isSameCloud = node.provider !== '' && node.provider === localProvider;
+      const external = usable.filter((ip) => !isSameCloud && !node.state.internalIps.includes(ip));
+      const addresses = [usable[0], external[0], ...(node.isControlPlane ? unlisted : [])];
+      return {
+        name,
+        addresses: [...new Set(addresses.filter((ip) => ip !== undefined))],
+        hasOwnAddress: usable.length > 0 && !shared.has(node.addresses[0]),
+      };
     });
   }
 
@@ -185,13 +222,13 @@ export class NodeList implements ReflectorSink {
   }
 
   /**
-   * Stores a node. Returns true if the node is new, if its UID or addresses have changed, or if it
-   * has become able or unable to run a router.
+   * Stores a node. Returns true if the node is new, if its UID, role or addresses have changed, or
+   * if it has become able or unable to run a router.
    */
   #upsert(object: unknown): boolean {
     const parsed = nodeSchema.safeParse(object);
     if (!parsed.success) return false;
-    const { metadata } = parsed.data;
+    const { metadata, spec } = parsed.data;
     const internalIps = nodeAddresses(parsed.data, 'InternalIP');
     const external = nodeAddresses(parsed.data, 'ExternalIP');
     const addresses = [...internalIps, ...external];
@@ -201,10 +238,13 @@ export class NodeList implements ReflectorSink {
     const known = this.#nodes.get(metadata.name);
     const families = (internalIps.length === 0 ? external : internalIps).map(ipFamily);
     const state = { ...parseNodeState(parsed.data), families, internalIps };
-    this.#nodes.set(metadata.name, { addresses, hasRouter, state });
+    const isControlPlane = CONTROL_PLANE_LABEL in labels;
+    const [provider = ''] = spec?.providerID?.split(':') ?? [];
+    this.#nodes.set(metadata.name, { addresses, hasRouter, isControlPlane, provider, state });
     return (
       known?.addresses.join() !== addresses.join() ||
       known.hasRouter !== hasRouter ||
+      known.isControlPlane !== isControlPlane ||
       known.state.uid !== state.uid
     );
   }

@@ -12,7 +12,6 @@ import { DEFAULT_SOCKET_PATH } from '../../../lib/api/default-addresses-and-path
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { RouterClient } from '../../../lib/api/router-client.js';
 import { errorText } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
 import { listLocalAddresses } from '../../../lib/sys/netlink/rtnetlink.js';
 import { KubernetesClient } from '../client/client.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
@@ -37,8 +36,6 @@ import { waitForNetworkPassword } from './wait-for-password.js';
 const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */
 const PEERS_TIMEOUT_MS = 10_000;
-/** Maximum number of node names in one log line. */
-const MAX_NAMED_NODES = 20;
 
 /**
  * Prepares the node, and resolves when the router may start.
@@ -146,7 +143,6 @@ export async function prepareNode(
   if (needsNodeList && peers === null) {
     log.warn('the node list is unavailable; connecting to the peers from the previous run');
   }
-  logUnreachableNodes(membership, log);
   await nodeWatcher.stop();
   if (kubernetes.isSecondNetwork && !isRestart && config.ipam !== null) {
     const serviceCidrs = await api.serviceRanges().catch(() => []);
@@ -162,8 +158,7 @@ export async function prepareNode(
   secondNetwork?.listen();
   if (peers !== null) {
     environmentVariables['KUBE_PEERS'] = peers.join(' ');
-    environmentVariables['IPALLOC_INIT'] =
-      processEnv['IPALLOC_INIT'] || `consensus=${membership.routerCount()}`;
+    environmentVariables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || membership.ipamInitMode();
   }
   const created = {
     client,
@@ -255,15 +250,4 @@ async function standBy(
     await sleep(STANDBY_POLL_MS);
   }
   log.warn('the replacement router failed; restarting the router in this pod', { reason });
-}
-
-function logUnreachableNodes(member: ClusterMembershipController, log: Logger): void {
-  const nodes = member.unreachableNodes();
-  if (nodes.length === 0) return;
-  const message =
-    "cannot connect to some nodes because their address is missing, is the same as this node's, or is in a different IP family; set their addresses with the kubelet's --node-ip option";
-  log.warn(message, {
-    nodes: nodes.slice(0, MAX_NAMED_NODES).join(' '),
-    count: nodes.length,
-  });
 }

@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import type { ClusterNodeReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
 import {
   assessHostHealth,
@@ -97,6 +97,47 @@ function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
   assert.deepEqual(more, []);
   return other as HostHealth;
 }
+
+/** Returns the hosts with a problem, on a Kubernetes node whose other node is at 192.168.1.2. */
+function findNodeFaults(neighbours: readonly Neighbour[], node: Partial<ClusterNodeReport> = {}) {
+  const report = reportOf(neighbours);
+  const home = { Name: 'home.example.org', Peer: null, Addresses: ['192.168.1.2'] };
+  const Nodes = [{ ...home, HasOwnAddress: true, ...node }];
+  const PodNetwork = { Role: 'only', Pods: 0, Waiting: 0, Runtime: '', Nodes } as const;
+  const WeaveNet = { ...(report.WeaveNet ?? assert.fail()), PodNetwork };
+  return assessHostHealth({ ...report, WeaveNet }).flatMap(({ nickname, problem }) =>
+    problem === null ? [] : nickname,
+  );
+}
+
+const target = { nickname: '', isUnknown: true, address: '192.168.1.2:6783', ...refused };
+const stranger = { ...target, code: 'wrong-password' };
+
+test("a Kubernetes node's private address is a problem only while nothing else reports on that node", () => {
+  const home = { nickname: 'home', isRelayed: true };
+  assert.deepEqual(findNodeFaults([target]), [target.address]);
+  assert.deepEqual(findNodeFaults([target, { ...home, nickname: 'other' }]), [target.address]);
+  assert.deepEqual(findNodeFaults([target, home]), []);
+  assert.deepEqual(findNodeFaults([stranger, home]), []);
+  assert.deepEqual(findNodeFaults([target, { ...home, nickname: 'home-0101' }]), []);
+  const renamed = [target, { ...home, nickname: 'renamed' }];
+  assert.deepEqual(findNodeFaults(renamed, { Peer: '82:00:00:00:01:01' }), []);
+  const absent = { nickname: 'home', absent: 60 };
+  assert.deepEqual(findNodeFaults([target, absent]), ['home']);
+  assert.deepEqual(findNodeFaults([stranger, absent]), ['home', target.address]);
+  const configured = { ...target, address: '192.168.1.9:6783' };
+  assert.deepEqual(findNodeFaults([configured, home]), [configured.address]);
+});
+
+test('a Kubernetes node that shares its address is a problem until it has connected itself', () => {
+  const shared = { HasOwnAddress: false };
+  const neighbour = { nickname: 'neighbour', address: target.address, ...established };
+  for (const connections of [[], [target], [neighbour]]) {
+    assert.deepEqual(findNodeFaults(connections, shared), ['home.example.org']);
+    const home = { nickname: 'home', isRelayed: true };
+    assert.deepEqual(findNodeFaults([...connections, home], shared), []);
+  }
+});
 
 test('a host with only a direct link is a warning, and one without says that it needs a public host', () => {
   const report = reportOf([

@@ -137,6 +137,25 @@ test("a Service's addresses are evaluated as its backend and target port", async
   }
 });
 
+test('an address that nodes in two homes share is not taken for either node', async () => {
+  const { cluster, admit, explain, verdict } = createWorld();
+  const metadata = { name: 'n3', annotations: { [BRIDGE_ADDRESS_ANNOTATION]: '10.44.0.1' } };
+  const status = { addresses: [{ type: 'InternalIP', address: N2 }] };
+  const mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));
+  cluster.set('nodes', parsed(parseNode({ metadata, status }, mapping)));
+  admit(CLIENT);
+  const { allowed, lines, sourceNode } = await explain('n3', 'x/far', '8080');
+  assert.deepEqual([allowed, sourceNode], [null, undefined]);
+  assert.match(lines.join(), /several nodes have the address 192.0.2.2/);
+  assert.equal(await verdict('x/client', N2, '30080'), null);
+  const fromBridges = () =>
+    Promise.all(['10.40.0.1', '10.44.0.1'].map((from) => verdict(from, 'x/near', '8080')));
+  admit(block(N2));
+  assert.deepEqual(await fromBridges(), [true, true]);
+  admit(block('10.44.0.1'));
+  assert.deepEqual(await fromBridges(), [false, true]);
+});
+
 test('a port of another node is checked before translation for egress, and after source NAT for ingress', async () => {
   const { serve, admit, limitEgress, verdict, explain } = createWorld();
   const whoIsSeen = async (from: string, port: string): Promise<string[]> => {

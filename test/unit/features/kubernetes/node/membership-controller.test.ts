@@ -47,6 +47,37 @@ test('a restarted router is given the nodes that were added since the pod starte
   }
 });
 
+test("the API server's address is dialled once it can be read, and is then not requested again", async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const replies = [new Error('refused'), [], ['203.0.113.1']];
+  const apiServerAddresses = async () => {
+    const reply = replies.shift() ?? ['203.0.113.99'];
+    if (reply instanceof Error) throw reply;
+    return reply;
+  };
+  const deps = {
+    api: { readRecord: () => new Promise(() => {}), apiServerAddresses },
+    env: { clock: systemClock, random: { float: () => 0 }, log: silentLogger },
+  } as unknown as ClusterMembershipDeps;
+  const options = { nodeName: 'home', connectsToNodes: true, otherPeers: [] };
+  const controller = new ClusterMembershipController(options, deps);
+  const labels = { 'node-role.kubernetes.io/control-plane': '' };
+  const addresses = [{ type: 'InternalIP', address: '10.0.0.4' }];
+  const sink = controller.watchedResources[0]?.sink;
+  sink?.replaceAll([{ metadata: { name: 'cloud', labels }, status: { addresses } }]);
+  assert.deepEqual(await controller.peers(1_000), ['10.0.0.4']);
+  const dialled: (readonly string[])[] = [];
+  const connect = async (peers: readonly string[]) => dialled.push(peers);
+  controller.join(A, { connect, removePeer: async () => ({ addresses: 0 }) }, null);
+  for (let round = 0; round < 4; round++) {
+    t.mock.timers.tick(10_000);
+    await new Promise(setImmediate);
+    if (round === 2) sink?.set({ metadata: { name: 'new' } });
+  }
+  controller.leave();
+  assert.deepEqual(dialled, [['10.0.0.4', '203.0.113.1']]);
+});
+
 const A = '7a:00:00:00:00:0a';
 const B = '7a:00:00:00:00:0b';
 const OWN_ADDRESS = '192.0.2.1';

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { NodeList } from '../../../../../features/kubernetes/node/node-list.js';
+import { parseIp } from '../../../../../lib/core/ip.js';
 
 const address = (type: string, text: string) => ({ type, address: text });
 const node = (name: string, ...addresses: object[]) => ({
@@ -18,7 +19,10 @@ function nodeList(): { readonly list: NodeList; readonly seen: { changes: number
   return { list: new NodeList(onChange), seen };
 }
 
-test('other nodes are dialled at their internal address if they have one, preferring IPv4 to IPv6', () => {
+const undialled = (list: NodeList, local: string): string[] =>
+  list.otherNodes(local).flatMap(({ name, addresses }) => (addresses.length === 0 ? name : []));
+
+test('other nodes are dialled at one internal and one external address, preferring IPv4 to IPv6', () => {
   const { list } = nodeList();
   assert.equal(list.isComplete, false);
   list.replaceAll([
@@ -29,9 +33,15 @@ test('other nodes are dialled at their internal address if they have one, prefer
     { metadata: { name: 'e' } },
   ]);
   assert.equal(list.isComplete, true);
-  assert.deepEqual(list.peers('a'), ['198.51.100.12', '203.0.113.6', '[fd00::1234]']);
+  assert.deepEqual(list.peers('a'), [
+    '198.51.100.12',
+    '203.0.113.5',
+    '203.0.113.6',
+    '203.0.113.7',
+    '[fd00::1234]',
+  ]);
   assert.deepEqual(list.peers('b'), ['198.51.100.11', '203.0.113.6', '203.0.113.7']);
-  assert.deepEqual(list.unreachableNodes('a'), ['e']);
+  assert.deepEqual(undialled(list, 'a'), ['e']);
   assert.deepEqual([...list.uids.keys()], ['a', 'b', 'c', 'd', 'e']);
   const families = [...'abcde'].map((name) => list.stateOf(name)?.families.join());
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
@@ -46,14 +56,14 @@ test('a node that shares no IP family with this node is counted in the cluster s
     node('none', address('Hostname', 'none')),
   ]);
   assert.deepEqual(list.peers('a'), ['198.51.100.12']);
-  assert.deepEqual(list.unreachableNodes('a'), ['ipv6', 'none']);
+  assert.deepEqual(undialled(list, 'a'), ['ipv6', 'none']);
   assert.deepEqual(list.peers('ipv6'), ['[fd00::2]']);
   assert.deepEqual(list.peers('none'), ['198.51.100.11', '198.51.100.12', '[fd00::1]']);
   for (const name of ['a', 'ipv6', 'unknown']) {
     const others = name === 'unknown' ? 4 : 3;
     assert.equal(
-      list.routerCount(name),
-      others + 1,
+      list.ipamInitMode(name),
+      `consensus=${others + 1}`,
       'otherwise each node could start its own network',
     );
   }
@@ -72,7 +82,7 @@ test('Windows, virtual-kubelet and Fargate nodes are not dialled and do not coun
     labelled('aws', { 'eks.amazonaws.com/compute-type': 'fargate' }),
   ]);
   assert.deepEqual(list.peers('a'), []);
-  assert.equal(list.routerCount('a'), 1);
+  assert.equal(list.ipamInitMode('a'), 'consensus=1');
   // These nodes are still listed, so they are not mistaken for deleted nodes.
   assert.equal(list.uids.size, 4);
 });
@@ -82,9 +92,62 @@ test('a node with the same address as the local node counts towards the cluster 
   const nat = address('InternalIP', '10.0.2.15');
   list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
   assert.deepEqual(list.peers('a'), ['10.0.3.1']);
-  assert.deepEqual(list.unreachableNodes('a'), ['b']);
-  assert.equal(list.routerCount('a'), 3, 'otherwise both would claim the whole pod range');
-  assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
+  assert.deepEqual(undialled(list, 'a'), ['b']);
+  assert.equal(
+    list.ipamInitMode('a'),
+    'consensus=3',
+    'otherwise both would claim the whole pod range',
+  );
+  assert.deepEqual(list.peers('c'), ['10.0.2.15']);
+  const own = list.otherNodes('c').map(({ hasOwnAddress }) => hasOwnAddress);
+  assert.deepEqual(own, [false, false]);
+  assert.equal(list.otherNodes('a').at(-1)?.hasOwnAddress, true);
+});
+
+test('nodes of one cloud provider do not dial each other at their external addresses', () => {
+  const { list } = nodeList();
+  const vm = (name: string, number: number, providerID: string): object => ({
+    ...node(
+      name,
+      address('InternalIP', `10.0.0.${number}`),
+      address('ExternalIP', `203.0.113.${number}`),
+    ),
+    spec: { providerID },
+  });
+  list.replaceAll([
+    vm('a', 1, 'aws:///zone/i-1'),
+    vm('b', 2, 'aws:///zone/i-2'),
+    vm('c', 3, 'gce://c'),
+  ]);
+  assert.deepEqual(list.peers('a'), ['10.0.0.2', '10.0.0.3', '203.0.113.3']);
+});
+
+test("a control-plane node is also dialled at the API server's address, unless a node has that address", () => {
+  const { list } = nodeList();
+  const labels = { 'node-role.kubernetes.io/control-plane': '' };
+  const home = node('home', address('InternalIP', '10.0.0.4'));
+  list.replaceAll([home, node('other', address('InternalIP', '10.0.0.5'))]);
+  list.apiServerAddresses = [parseIp('203.0.113.1')];
+  assert.deepEqual(list.peers('home'), ['10.0.0.5'], 'a managed control plane runs no router');
+  list.set({ ...home, metadata: { name: 'cloud', labels } });
+  assert.deepEqual(list.peers('home'), ['10.0.0.5', '203.0.113.1']);
+  assert.deepEqual(list.peers('cloud'), ['10.0.0.5']);
+  list.apiServerAddresses = [parseIp('10.0.0.5')];
+  assert.deepEqual(undialled(list, 'home'), ['cloud']);
+});
+
+test('new nodes cannot divide the address range again while an older node is working', () => {
+  const { list } = nodeList();
+  const older = (name: string, status: string): object => ({
+    metadata: { name, annotations: { 'weave-net/bridge-address': '10.32.0.1' } },
+    status: { conditions: [{ type: 'Ready', status }] },
+  });
+  list.replaceAll([older('cloud', 'True'), node('home-1'), node('home-2')]);
+  assert.equal(list.ipamInitMode('home-1'), 'observer');
+  assert.equal(list.ipamInitMode('cloud'), 'consensus=3');
+  // An uninstallation leaves the annotation behind, and a new installation needs the votes.
+  list.set(older('cloud', 'False'));
+  assert.equal(list.ipamInitMode('home-1'), 'consensus=3');
 });
 
 test('a node with several addresses is dialled at the first one', () => {
@@ -105,7 +168,7 @@ test('does not report a non-Linux node as a peer or as unreachable', () => {
     { metadata: { name: 'later', labels } },
   ]);
   assert.deepEqual(list.peers('a'), []);
-  assert.deepEqual(list.unreachableNodes('a'), []);
+  assert.deepEqual(undialled(list, 'a'), []);
   // The node is still listed, so it is not mistaken for a deleted node.
   assert.ok(list.uids.has('w'));
 });

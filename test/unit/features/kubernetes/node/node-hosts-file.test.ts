@@ -1,0 +1,37 @@
+/** Tests the hosts file through which the API server finds the kubelets. */
+import assert from 'node:assert/strict';
+import { existsSync, linkSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { updateHostsFile } from '../../../../../features/kubernetes/node/node-hosts-file.js';
+import { parseIp } from '../../../../../lib/core/ip.js';
+
+const node = (internalIp: string, bridgeAddress: string | null) => ({
+  internalIps: [parseIp(internalIp)],
+  bridgeAddress,
+});
+
+test('an existing hosts file follows the bridge addresses of the nodes, and keeps its inode', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'hosts-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const [path, mounted] = [join(folder, 'hosts'), join(folder, 'mounted')];
+  const nodes = new Map([
+    ['cloud', node('10.0.0.4', '10.32.0.1')],
+    ['home', node('192.168.1.2', '10.40.0.1')],
+    ['new', node('192.168.1.2', null)],
+    ['hostile', node('192.168.1.3', '10.44.0.1 cloud\n10.44.0.1')],
+  ]);
+  await updateHostsFile(path, 'cloud', nodes);
+  assert.ok(!existsSync(path));
+  writeFileSync(path, '');
+  linkSync(path, mounted);
+  const withoutHome = '127.0.0.1 localhost\n::1 localhost\n10.0.0.4 cloud\n';
+  await updateHostsFile(path, 'cloud', nodes);
+  // The file must stay as it is while the API server is starting after a reboot.
+  await updateHostsFile(path, 'cloud', null);
+  assert.equal(readFileSync(mounted, 'utf8'), `${withoutHome}10.40.0.1 home\n`);
+  nodes.delete('home');
+  await updateHostsFile(path, 'cloud', nodes);
+  assert.equal(readFileSync(mounted, 'utf8'), withoutHome);
+});
