@@ -214,7 +214,7 @@ export interface PortSecurityReport {
 /** Another node of the Kubernetes cluster, as the API server describes it. */
 export interface ClusterNodeReport {
   readonly Name: string;
-  /** The peer name of the node's router. It can be null or outdated for ten minutes after a join. */
+  /** The peer name of the node's router. It may be null or stale for ten minutes after a join. */
   readonly Peer: string | null;
   /** The IP addresses at which this router dials the node. */
   readonly Addresses: readonly string[];

@@ -16,7 +16,7 @@ import { type RunOptions, type RunResult, run } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { ControlPlane, type ControlPlaneHost } from './control-plane.js';
 import { buildImages } from './images.js';
-import { addHomeLan, addLan, GATEWAY_NUMBER, NETWORKS } from './networks.js';
+import { addHomeLan, addLan, GATEWAY_NUMBER, type Lan, NETWORKS } from './networks.js';
 import { ClusterNode } from './node.js';
 import { findProgram, type Programs, searchPath } from './programs.js';
 
@@ -40,6 +40,8 @@ export interface ClusterOptions {
   readonly serviceSubnet?: string;
   /** kubeadm's `apiServer.extraArgs`, by flag name without the dashes. */
   readonly apiServerArgs?: Readonly<Record<string, string>>;
+  /** Top-level fields that replace those of kubeadm's ClusterConfiguration. */
+  readonly clusterConfiguration?: object;
   /**
    * Whether the control plane runs on node-1, and stops and boots with it. That Node then has
    * kubeadm's control plane labels, but no taint.
@@ -50,6 +52,11 @@ export interface ClusterOptions {
    * the address 192.168.N.N, and its router has 198.51.100.N. Only IPv4 is supported.
    */
   readonly behindNat?: readonly string[];
+  /**
+   * Chooses the LAN of node N, for other kinds of NAT. `addRouter` creates a machine at
+   * 198.51.100.N, and returns its network namespace.
+   */
+  readonly lanOf?: (number: number, addRouter: () => string) => Lan;
   /** Names of nodes that run kube-proxy in nftables mode. The rest use iptables mode. */
   readonly nftables?: readonly string[];
   /** Names of nodes without any CNI plugin. */
@@ -118,17 +125,25 @@ export class Cluster {
     const lan = addLan(lab, this.#netns, networks);
     const subnets = (ipv4: string, ipv6: string): string =>
       families.map((family) => (family === 4 ? ipv4 : ipv6)).join();
+    const lans = Array.from({ length: options.nodes + (options.spares ?? 0) }, (_, index) => {
+      const number = index + 1;
+      const addNat = (): string => this.addMachine(`nat-${number}`, NETWORKS[4].host(number));
+      return options.behindNat?.includes(`node-${number}`)
+        ? addHomeLan(lab, addNat(), (n) => `192.168.${number}.${n}` as Ip)
+        : (options.lanOf?.(number, addNat) ?? lan);
+    });
     const isOnNode = options.controlPlaneOnNode ?? false;
     const host: ControlPlaneHost = {
       exec: (argv) => (isOnNode ? this.#firstNode.exec(argv) : this.run(argv)),
       start: (argv, label) => (isOnNode ? this.#firstNode : this).start(argv, label),
     };
     this.#controlPlane = new ControlPlane(join(lab.folder, 'kubernetes'), host, {
-      address: isOnNode ? (networks[0]?.host(1) as Ip) : this.address,
+      address: isOnNode ? (lans[0]?.networks[0]?.host(1) as Ip) : this.address,
       nodeName: isOnNode ? 'node-1' : null,
       podSubnet: podSubnet === undefined ? '' : subnets(podSubnet, 'fd00:10:244::/56'),
       serviceSubnet: subnets(serviceSubnet, 'fd00:10:96::/112'),
       apiServerArgs: options.apiServerArgs ?? {},
+      clusterConfiguration: options.clusterConfiguration ?? {},
       maxPods: options.maxPods ?? 110,
     });
     const imageFolder = join(lab.folder, 'images');
@@ -136,14 +151,13 @@ export class Cluster {
       options.nodes === 0
         ? []
         : [...buildImages(imageFolder, programs), ...(options.images?.(imageFolder) ?? [])];
-    const machines = Array.from({ length: options.nodes + (options.spares ?? 0) }, (_, index) => {
+    const machines = lans.map((nodeLan, index) => {
       const number = index + 1;
       const name = `node-${number}`;
-      const addNat = (): string => this.addMachine(`nat-${number}`, NETWORKS[4].host(number));
       return new ClusterNode(lab, programs, {
         name,
         number,
-        lan: options.behindNat?.includes(name) ? addHomeLan(lab, addNat(), number) : lan,
+        lan: nodeLan,
         controlPlane: this.#controlPlane,
         images,
         proxyMode: options.nftables?.includes(name) ? 'nftables' : 'iptables',

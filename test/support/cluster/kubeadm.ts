@@ -20,6 +20,7 @@ export interface KubeadmSettings {
   readonly podSubnet: string;
   readonly serviceSubnet: string;
   readonly apiServerArgs: Readonly<Record<string, string>>;
+  readonly clusterConfiguration: { readonly controlPlaneEndpoint?: string };
   readonly maxPods: number;
 }
 
@@ -51,6 +52,7 @@ export function initConfiguration(settings: KubeadmSettings, kubernetesVersion: 
       // Nothing would restart a component that exits because it has lost its lease.
       controllerManager: extraArgs({ 'leader-elect': 'false' }),
       scheduler: extraArgs({ 'leader-elect': 'false' }),
+      ...settings.clusterConfiguration,
     },
     {
       apiVersion: 'kubelet.config.k8s.io/v1beta1',
@@ -77,8 +79,9 @@ export function initConfiguration(settings: KubeadmSettings, kubernetesVersion: 
   return documents.map((document) => stringify(document)).join('---\n');
 }
 
-export function joinConfiguration({ address }: KubeadmSettings): string {
-  const apiServerEndpoint = formatEndpoint({ ip: address, port: 6443 });
+export function joinConfiguration({ address, clusterConfiguration }: KubeadmSettings): string {
+  const apiServerEndpoint =
+    clusterConfiguration.controlPlaneEndpoint ?? formatEndpoint({ ip: address, port: 6443 });
   return stringify({
     apiVersion: KUBEADM_API,
     kind: 'JoinConfiguration',

@@ -39,10 +39,10 @@ export function addLan(lab: Lab, netns: string, networks: readonly ClusterNetwor
 }
 
 /**
- * Turns a machine into a home router for the LAN 192.168.NUMBER.0/24. It masquerades, keeps source
- * ports where it can, and drops unsolicited packets before conntrack records them.
+ * Turns a machine into a home router for a LAN with the given addresses. It masquerades, keeps
+ * source ports where it can, and drops unsolicited packets before conntrack records them.
  */
-export function addHomeLan(lab: Lab, netns: string, number: number): Lan {
+export function addHomeLan(lab: Lab, netns: string, host: ClusterNetwork['host']): Lan {
   lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
   lab.nft(
     netns,
@@ -52,5 +52,5 @@ export function addHomeLan(lab: Lab, netns: string, number: number): Lan {
       chain through { type filter hook forward priority 0; iifname eth0 ct state new drop; }
     }`,
   );
-  return addLan(lab, netns, [{ ...NETWORKS[4], host: (n) => `192.168.${number}.${n}` as Ip }]);
+  return addLan(lab, netns, [{ ...NETWORKS[4], host }]);
 }

@@ -89,7 +89,9 @@ export function addProgram(root: string, path: string): void {
   copyFileSync(path, target);
   // Ignore the exit code, because ldd fails on static binaries such as busybox-static.
   const listing = spawnSync('ldd', [path], { encoding: 'utf8' }).stdout;
-  for (const [library] of listing.matchAll(/\/\S+\.so\S*/g)) {
+  // A position-independent Go binary has no libraries, but needs the loader, which ldd omits.
+  const loader = /statically linked/.test(listing) ? spawnSync('ldd', ['/bin/sh']).stdout : '';
+  for (const [library] of (listing + loader).matchAll(/\/\S+\.so\S*/g)) {
     if (existsSync(join(root, library))) continue;
     mkdirSync(join(root, dirname(library)), { recursive: true });
     copyFileSync(library, join(root, library));
