@@ -6,10 +6,10 @@
  * loader. The new paths must not be longer than the old ones.
  */
 import { existsSync } from 'node:fs';
-import { mkdir, readFile } from 'node:fs/promises';
-import { basename, join } from 'node:path';
+import { mkdir } from 'node:fs/promises';
+import { join } from 'node:path';
 import { BUNDLED_LIBC_DIRECTORY } from '../../../lib/api/cni-conflist.js';
-import { replaceFile } from '../../../lib/core/io/replace-file.js';
+import { installBinary } from './install-binary.js';
 
 /**
  * The directory on the host into which the image's glibc libraries are copied. The path is fixed,
@@ -41,37 +41,32 @@ const LIBRARIES = [
 const HOST_LOADER_FILES = ['/etc/ld.so.cache', '/etc/ld.so.preload'];
 
 /**
- * The number of bytes at the start of an ELF binary that are searched for the interpreter path.
- * Source: elf(5).
- */
-const MAX_HEADER_BYTES = 4096;
-
-/**
- * Installs the bundled glibc on the host and patches a binary to use it. Returns false if the
- * binary is not linked against glibc, or if the image has no glibc.
- * @param program The binary's contents. It is patched in place to avoid copying 100 MB.
+ * Installs the bundled glibc on the host, and a copy of this process's Node binary that uses it.
+ * Returns false if the image has no glibc.
+ * @param target The path of the copy. An existing file is kept.
  * @param cniBinDirectory The host's `/opt/cni/bin`, as mounted in this container.
  */
-export async function patchBinaryForBundledLibc(
-  program: Buffer,
+export async function installNodeWithBundledLibc(
+  target: string,
   cniBinDirectory: string,
 ): Promise<boolean> {
-  const header = program.subarray(0, MAX_HEADER_BYTES);
-  const source = SOURCES.find(({ loader }) => header.includes(`${loader}\0`));
-  if (source === undefined || !existsSync(join(source.folder, 'libc.so.6'))) return false;
-  const folder = join(cniBinDirectory, BUNDLED_LIBC_DIRECTORY);
-  await mkdir(folder, { recursive: true, mode: 0o755 });
-  const libraries = LIBRARIES.map((name) => join(source.folder, name));
-  for (const path of [source.loader, ...libraries]) {
-    const isLoader = path === source.loader;
-    const content = await readFile(path);
-    if (isLoader) patchSearchPath(content, source.folder);
-    const target = join(folder, isLoader ? LOADER : basename(path));
-    const installed = await readFile(target).catch(() => null);
-    if (installed?.equals(content) !== true) await replaceFile(target, content, 0o755);
-  }
-  const text = join(HOST_LIBRARY_DIRECTORY, LOADER).padEnd(source.loader.length, '\0');
-  header.write(text, header.indexOf(`${source.loader}\0`), 'latin1');
+  const source = SOURCES.find(
+    ({ loader, folder }) => existsSync(loader) && existsSync(join(folder, 'libc.so.6')),
+  );
+  if (source === undefined) return false;
+  const { loader, folder } = source;
+  const directory = join(cniBinDirectory, BUNDLED_LIBC_DIRECTORY);
+  await mkdir(directory, { recursive: true, mode: 0o755 });
+  // The loader is about 200 kB long, so the patch sees all of it.
+  await installBinary(loader, join(directory, LOADER), (start) => patchSearchPath(start, folder));
+  for (const name of LIBRARIES) await installBinary(join(folder, name), join(directory, name));
+  if (existsSync(target)) return true;
+  await installBinary(process.execPath, target, (start) => {
+    // The interpreter path follows the program headers. Source: elf(5).
+    const at = start.indexOf(`${loader}\0`);
+    const path = join(HOST_LIBRARY_DIRECTORY, LOADER).padEnd(loader.length, '\0');
+    if (at >= 0) start.write(path, at, 'latin1');
+  });
   return true;
 }
 

@@ -19,9 +19,10 @@ import {
 } from '../../../lib/api/cni-conflist.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import { patchBinaryForBundledLibc } from './bundled-libc.js';
+import { installNodeWithBundledLibc } from './bundled-libc.js';
 import type { CniDirectories } from './cni-directories.js';
 import type { HostCommandRunner } from './host-command-runner.js';
+import { installBinary } from './install-binary.js';
 
 const DIGEST_CHARS = 16;
 const NODE_SHEBANG = /^#!.*\bnode$/m;
@@ -131,17 +132,15 @@ export class CniPluginDirectory {
     // Test the binary by running it without arguments. With empty stdin, Node exits with status 0.
     const testNode = (path: string) => this.#testRun(() => this.#hostRunner.runFile(path, {}));
     const runError = await testNode(process.execPath);
-    const content = await readFile(process.execPath);
     if (runError === null) {
-      await replaceFile(join(this.path, NODE_FILE), content, 0o755);
+      await installBinary(process.execPath, join(this.path, NODE_FILE));
       return NODE_FILE;
     }
     // The binary does not run with the host's libraries, so switch to the glibc from this image. Do
     // this even if a patched binary is already installed, because the copied libraries may have
     // been deleted.
-    const isAdapted = await patchBinaryForBundledLibc(content, this.#cniBinDirectory);
     const path = join(this.path, `${NODE_FILE}${BUNDLED_LIBC_SUFFIX}`);
-    if (isAdapted && !existsSync(path)) await replaceFile(path, content, 0o755);
+    const isAdapted = await installNodeWithBundledLibc(path, this.#cniBinDirectory);
     const bundledError = isAdapted ? await testNode(path) : 'not available';
     if (bundledError === null) return basename(path);
     await rm(path, { force: true });
@@ -178,10 +177,7 @@ export class CniPluginDirectory {
       const isBundled = target?.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX) ?? false;
       if (!isBundled && existsSync(join(this.path, name))) continue;
       const fileName = `${CNI_REFERENCE_PLUGIN_FILE_PREFIX}${name}`;
-      const path = join(this.path, fileName);
-      const content = await readFile(join(source, name));
-      const installed = await readFile(path).catch(() => null);
-      if (installed?.equals(content) !== true) await replaceFile(path, content, 0o755);
+      await installBinary(join(source, name), join(this.path, fileName));
       await this.#link(name, fileName);
     }
   }

@@ -38,10 +38,12 @@ const temporaryFor = (path: string): string => `${path}.new`;
 /**
  * Atomically replaces a file, creating its directory if needed. Resolves once the new content is on
  * disk. Calls for the same file must not overlap.
+ * @param content The content, or its chunks. Each chunk is synced before the next is read, because
+ *   dirty pages count towards a cgroup's memory limit and cannot be reclaimed promptly.
  */
 export async function replaceFile(
   path: string,
-  content: string | Uint8Array,
+  content: string | Uint8Array | AsyncIterable<Uint8Array>,
   mode = 0o600,
 ): Promise<void> {
   const directory = dirname(path);
@@ -52,8 +54,11 @@ export async function replaceFile(
   try {
     // Set the mode explicitly, because `open` applies the umask.
     await file.chmod(mode);
-    await file.writeFile(content);
-    await file.sync().catch(allowUnsynced);
+    const isWhole = typeof content === 'string' || content instanceof Uint8Array;
+    for await (const chunk of isWhole ? [content] : content) {
+      await file.writeFile(chunk);
+      await file.sync().catch(allowUnsynced);
+    }
   } finally {
     await file.close();
   }
