@@ -216,10 +216,10 @@ spec:
             - name: WEAVE_PASSWORD
               valueFrom:
                 secretKeyRef: { name: weave-password, key: password, optional: true }
-          # There is deliberately no livenessProbe, because restarting a slow router would not help;
-          # /livez is available if you want one. The probes are specific to this pod, because two
-          # pods share the host's addresses during an update. The startup probe runs often, since a
-          # rollout waits for it.
+          # The container restarts a hung router itself. A livenessProbe would also fail whenever the
+          # node or its runtime is slow. The probes are specific to this pod, because two pods share
+          # the host's addresses during an update. The startup probe runs often, since a rollout
+          # waits for it.
           startupProbe:
             exec: &ready
               command:

@@ -131,6 +131,8 @@ export class KubernetesNode {
     const membership = new MembershipFeature(components, router);
     const setup = new SetupFeature(components, router);
     this.#runningFeatures = { membership, setup };
+    components.watchdog.isAlive = () =>
+      this.#runningFeatures === null || router.reporter.health.checkLiveness().ok;
     membership.start(name);
     this.#rollout.start(env);
     setup.start(pods);

@@ -10,6 +10,7 @@ import type { NodeFileManager } from './node-file-manager.js';
 import type { PodRange, PodRangeDeps } from './pod-range.js';
 import type { ReadinessFile } from './readiness-file.js';
 import type { NodeConfig } from './router-services.js';
+import type { WatchdogResponder } from './watchdog-responder.js';
 
 export interface NodeDeps {
   readonly processEnv: Environment;
@@ -34,6 +35,7 @@ export interface NodeComponents extends Pick<NodeDeps, 'processEnv' | 'env'> {
   readonly readinessFile: ReadinessFile;
   /** The pod range of the cluster. A second network does not use it. */
   readonly podRange: PodRange;
+  readonly watchdog: WatchdogResponder;
   /**
    * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
    * Net is the cluster's primary network.

@@ -32,6 +32,7 @@ import { waitForCondition } from './set-up-node.js';
 import { StaleStateCheck } from './stale-state-check.js';
 import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby-failover-monitor.js';
 import { waitForNetworkPassword } from './wait-for-password.js';
+import { WatchdogResponder } from './watchdog-responder.js';
 
 const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */
@@ -46,6 +47,7 @@ export async function prepareNode(
   kubernetes: KubernetesConfig,
   { processEnv, env, readConfig, readStoredRange }: NodeDeps,
 ): Promise<KubernetesNode> {
+  const watchdog = new WatchdogResponder();
   const { log } = env;
   const { nodeName, connectsToNodes, passwordSecret } = kubernetes;
   // During a rolling update, the previous Weave Net pod may still be running on this node. This
@@ -167,6 +169,7 @@ export async function prepareNode(
     membership,
     readinessFile,
     podRange,
+    watchdog,
     secondNetwork,
     environmentVariables,
   };

@@ -35,9 +35,13 @@ export interface NodeRouterServices {
     /**
      * The router's health checks. `checkReadiness` returns the same result as `/readyz`.
      * `checkLocalReadiness` reports only problems on this host, not those that other hosts could
-     * cause.
+     * cause. `checkLiveness` returns the same result as `/livez`.
      */
-    readonly health: { checkReadiness(): Promise<ProbeResult>; checkLocalReadiness(): ProbeResult };
+    readonly health: {
+      checkReadiness(): Promise<ProbeResult>;
+      checkLocalReadiness(): ProbeResult;
+      checkLiveness(): ProbeResult;
+    };
   };
 }
 

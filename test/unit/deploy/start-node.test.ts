@@ -16,13 +16,18 @@ const LIMIT_MS = 20_000;
 /**
  * Runs start-node.sh with the shell script `router` as a fake router. Each start is recorded in
  * `$F/starts`, and the fake router writes its readiness to `$F/weave`.
+ * @param edits Replacements in the script, which shorten the watchdog's limits.
  */
-function startNode(t: TestContext, router: string) {
+function startNode(t: TestContext, router: string, edits: Record<string, string> = {}) {
   const folder = mkdtempSync(join(tmpdir(), 'start-node-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const text = readFileSync(join(projectRoot, 'deploy/kubernetes/home/start-node.sh'), 'utf8');
   const script = join(folder, 'start-node.sh');
-  writeFileSync(script, text.replaceAll('/run/ready', folder));
+  const edited = Object.entries(edits).reduce((result, [from, to]) => {
+    assert.ok(result.includes(from), from);
+    return result.replace(from, to);
+  }, text);
+  writeFileSync(script, edited.replaceAll('/run/ready', folder));
   writeFileSync(join(folder, 'weaver'), `#!/bin/sh\necho "$@" >> $F/starts\n${router}`);
   chmodSync(join(folder, 'weaver'), 0o755);
   const env = {
@@ -30,7 +35,8 @@ function startNode(t: TestContext, router: string) {
     F: folder,
   };
   const log = join(folder, 'log');
-  const stdio = ['ignore', 'ignore', openSync(log, 'w')] as const;
+  const output = openSync(log, 'w');
+  const stdio = ['ignore', output, output] as const;
   const child = spawn('sh', [script, '--no-fastdp'], { env, stdio: [...stdio], timeout: LIMIT_MS });
   const starts = (): readonly string[] =>
     readFileSync(join(folder, 'starts'), 'utf8').trim().split('\n');
@@ -66,4 +72,44 @@ test('start-node.sh forwards SIGTERM to the router and waits for it to exit', as
   const { ended, starts } = startNode(t, `${READY}; ${slow}`);
   assert.equal(await ended, 0);
   assert.deepEqual(starts(), ['--kubernetes --no-fastdp', 'ended']);
+});
+
+const FAST = { 'sleep 5': 'sleep 0.05' };
+/** Makes the fake router exit with code 7 when it is started again. */
+const ONCE = `[ -e $F/ran ] && { ${STARTING}; exit 7; }; : > $F/ran; ${READY}`;
+const SPIN = 'while :; do :; done';
+
+for (const [hang, command] of Object.entries({
+  'is stopped': 'kill -STOP $$',
+  'is blocked': 'exec sleep 30',
+  'is in an endless loop': SPIN,
+})) {
+  test(`start-node.sh restarts a router that ${hang}`, async (t) => {
+    const edits = { ...FAST, '-lt 1000': '-lt 20' };
+    const { ended, starts, log } = startNode(t, `${ONCE}; ${command}`, edits);
+    assert.equal(await ended, 7);
+    assert.equal(starts().length, 2);
+    assert.match(log(), /killed the router, because it has not responded/);
+  });
+}
+
+test('start-node.sh spares a router that responds, even if it is not ready', async (t) => {
+  const respond = 'until rm $F/watchdog 2> /dev/null; do sleep 0.01; done';
+  const router = `${STARTING}; for _ in $(seq 10); do ${respond}; done; exit 7`;
+  assert.equal(await startNode(t, router, { 'sleep 5': 'sleep 0.15' }).ended, 7);
+});
+
+test('start-node.sh spares a silent router that is runnable but has had little CPU time', async (t) => {
+  // The loop ends after about twenty checks.
+  const router = `(sleep 1; : > $F/done) & until [ -e $F/done ]; do :; done; exit 7`;
+  assert.equal(await startNode(t, `${STARTING}; ${router}`, FAST).ended, 7);
+});
+
+test('start-node.sh lets a stopped router handle SIGTERM', async (t) => {
+  const router = `trap 'echo ended >> $F/starts; exit 0' TERM; script=$PPID
+    (until grep -q stopped /proc/$$/status; do sleep 0.01; done; kill -TERM $script) &
+    kill -STOP $$; while :; do sleep 0.05; done`;
+  const { ended, starts } = startNode(t, `${READY}; ${router}`);
+  assert.equal(await ended, 0);
+  assert.equal(starts().at(-1), 'ended');
 });

@@ -276,10 +276,10 @@ spec:
                   name: {{ printf "%q" .Values.passwordSecret.name }}
                   key: {{ printf "%q" .Values.passwordSecret.key }}
                   optional: true
-          # There is deliberately no livenessProbe, because restarting a slow router would not help;
-          # /livez is available if you want one. The probes are specific to this pod, because two
-          # pods share the host's addresses during an update. The startup probe runs often, since a
-          # rollout waits for it.
+          # The container restarts a hung router itself. A livenessProbe would also fail whenever the
+          # node or its runtime is slow. The probes are specific to this pod, because two pods share
+          # the host's addresses during an update. The startup probe runs often, since a rollout
+          # waits for it.
           startupProbe:
             exec: &ready
               command:
