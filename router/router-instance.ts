@@ -332,7 +332,13 @@ export class RouterInstance {
     if (cluster !== null) await this.#addFeature('network policies', policies)?.start(cluster);
 
     const podIpFamilies = () => kubernetes?.podFamilies ?? FAMILIES;
-    const cni = createCniFeature(config, { ...shared, ...workloads, podIpFamilies, kubernetes });
+    const cni = createCniFeature(config, {
+      ...shared,
+      ...workloads,
+      podIpFamilies,
+      kubernetes,
+      policies,
+    });
     this.#addFeature('CNI service', cni);
     this.#addFeature('pod network report', kubernetes?.podNetwork(cni) ?? null);
     this.#addFeature('installation', this.#deps.installation);

@@ -6,6 +6,11 @@ export const WATCH_FAILED = defineWarning('watch-failed', {
   advice: "check that this node reaches the API server, and that Weave Net's RBAC roles are intact",
 });
 
+export const PODS_BLOCKED = defineFault('pods-blocked', {
+  meaning: 'This node is not ready for new pods. Running pods keep their network.',
+  advice: 'remove that cause, and waiting pods will start automatically',
+});
+
 export const CNI_NOT_IN_USE = defineWarning('cni-not-in-use', {
   meaning: 'The container runtime does not attach new pods to Weave Net.',
   advice: "check the files in this node's CNI configuration directory",

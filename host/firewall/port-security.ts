@@ -8,11 +8,10 @@
 import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import type { PortSecurityReport } from '../../lib/api/status-report.js';
 import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
+import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { NftSetElementInfo } from '../../lib/core/nftables-types.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload } from '../linux/link-state.js';
@@ -43,11 +42,6 @@ export interface PortSecurityOptions {
   readonly allowsIpv6Routers: boolean;
 }
 
-/**
- * A warning is raised once a pod's port has been blocked for this many consecutive checks. Checks
- * run every five seconds.
- */
-const CLOSED_WARNING_CHECKS = 12;
 /** How long a port stays blocked after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
 
@@ -59,8 +53,8 @@ export class PortSecurity {
   readonly #managedTables: ManagedNftTables<PortSecurityRuleState>;
   /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
-  /** The number of consecutive checks that found a pod's bridge port blocked, by port. */
-  #blockedCheckCounts: ReadonlyMap<string, number> = new Map();
+  /** The callback that ends `waitUntilOpen`, by port. */
+  readonly #openWaiters = new Map<string, () => void>();
   /**
    * The names of the bridge ports that were added since the last `reconcile` call. The next call
    * may receive an interface list that predates these ports, and must not treat them as deleted.
@@ -108,9 +102,7 @@ export class PortSecurity {
     });
     this.#managedTables.handleSynced();
     const what = 'the port security rules, which stop workloads from spoofing source addresses';
-    deps.env.health.watch(
-      () => this.#managedTables.findFailure('firewall/ports', what) ?? this.#findIsolatedPods(),
-    );
+    deps.env.health.watch(() => this.#managedTables.findFailure('firewall/ports', what));
   }
 
   /**
@@ -185,8 +177,28 @@ export class PortSecurity {
     const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
     if (closed.length === 0) return;
     for (const port of closed) this.#ports.set(port.name, { ...port, isClosed: false });
+    for (const { name } of closed) this.#openWaiters.get(name)?.();
     this.#managedTables.handleChange();
     this.onPortsChanged();
+  }
+
+  /**
+   * Waits until the kernel passes the traffic of a pod's port. Returns false if `openPorts` has not
+   * unblocked the port in time. Calls for the same port must not overlap.
+   * @throws {WeaveError} If the kernel rejects the update, or the router is stopping.
+   */
+  async waitUntilOpen(name: string, timeoutMs: number): Promise<boolean> {
+    if (!this.#isInstalled || !this.#ports.has(name)) return true;
+    if (this.#ports.get(name)?.isClosed) {
+      await waitAtMost(
+        new Promise<void>((resolve) => this.#openWaiters.set(name, resolve)),
+        timeoutMs,
+      );
+      this.#openWaiters.delete(name);
+    }
+    const isOpen = this.#ports.get(name)?.isClosed === false;
+    await this.#managedTables.settle();
+    return isOpen;
   }
 
   /**
@@ -201,10 +213,6 @@ export class PortSecurity {
     const gone = [...this.#ports.keys()].filter((name) => !present.has(name) && !recent.has(name));
     for (const name of gone) this.#ports.delete(name);
     if (gone.length > 0) this.onPortsChanged();
-    const closed = [...this.#ports.values()].filter(({ isClosed }) => isClosed);
-    this.#blockedCheckCounts = new Map(
-      closed.map(({ name }) => [name, (this.#blockedCheckCounts.get(name) ?? 0) + 1]),
-    );
     const flooding = this.#findFloodingPorts(present);
     await this.#settle();
     if (flooding.length > 0) this.#blockTemporarily(flooding);
@@ -347,16 +355,6 @@ export class PortSecurity {
         ...dropped('routers', 'ipv6-router'),
       ],
     };
-  }
-
-  #findIsolatedPods(): Problem | null {
-    const count = [...this.#blockedCheckCounts].filter(
-      ([name, checks]) => checks >= CLOSED_WARNING_CHECKS && this.#ports.get(name)?.isClosed,
-    ).length;
-    if (count === 0) return null;
-    const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;
-    const text = `${pods} been isolated for more than a minute, waiting for network policies to be applied`;
-    return OPERATION_FAILED.create('pods/isolated', text, "run 'weave status npc' for details");
   }
 }
 

@@ -2,6 +2,7 @@
 
 import { dirname, join } from 'node:path';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import { derivePodVethName } from '../../host/linux/interface-names.js';
 import {
   CniErrorCode,
   type CniReply,
@@ -44,6 +45,8 @@ export interface CniServiceDeps {
   readonly podIpFamilies: () => readonly Family[];
   /** The Kubernetes node, which may delay new pods, or null outside Kubernetes. */
   readonly kubernetes: { podDelayReason(): Promise<string | null> } | null;
+  /** The network policies, which isolate a new pod at first, or null if they are disabled. */
+  readonly policies: { admitPod(portName: string): Promise<string | null> } | null;
   readonly workloads: Pick<
     WorkloadRegistryRunner,
     'registry' | 'expectWorkload' | 'addSpec' | 'setRoutes'
@@ -108,6 +111,7 @@ export class CniService {
         });
         workloads.setRoutes(ident, routes.map(toStoredRoute));
       },
+      admit: async (ident) => (await deps.policies?.admitPod(derivePodVethName(ident))) ?? null,
       onIgnoredField: (field) => this.#logIgnoredField(field),
     });
     const directory = join(dirname(options.dbPrefix), 'cni');

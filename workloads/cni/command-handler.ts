@@ -103,6 +103,11 @@ export interface CniCommandHandlerDeps {
   readonly isReady: () => boolean;
   /** Called after a pod has been attached to the bridge. */
   readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
+  /**
+   * Waits until an attached pod may send and receive. Returns null if it may, or otherwise the
+   * reason why it would stay isolated.
+   */
+  readonly admit: (ident: string) => Promise<string | null>;
   /** Called for each configuration field that is ignored. */
   readonly onIgnoredField: (field: string) => void;
 }
@@ -159,7 +164,7 @@ export class CniCommandHandler {
         this.counters.adds += 1;
         return plugin === 'weave-ipam'
           ? await this.#allocate(attachment, signal)
-          : await this.#add(attachment, signal);
+          : await this.#addAndAdmit(attachment, signal);
       case 'DEL':
         this.counters.deletes += 1;
         await this.#delete(attachment);
@@ -244,6 +249,18 @@ export class CniCommandHandler {
       `cannot assign ${cidrs.map(formatCidr).join(' and ')}: a pod can only have one IPv4 address and the IPv6 address derived from it`,
       'request only the IPv4 address',
     );
+  }
+
+  /** Attaches a pod, and removes it again if it would stay isolated. */
+  async #addAndAdmit(attachment: AttachmentRequest, signal: AbortSignal) {
+    const result = await this.#add(attachment, signal);
+    const reason = await this.#deps.admit(attachment.ident);
+    if (reason === null) return result;
+    // If the connection has closed, the plugin may be repeating this ADD with the next router.
+    signal.throwIfAborted();
+    await this.#delete(attachment);
+    // The plugin does not retry this code, so the kubelet shows the reason before it tries again.
+    throw new CniError(CniErrorCode.failed, "cannot apply this pod's network policies", reason);
   }
 
   async #add({ request, config, ident }: AttachmentRequest, signal: AbortSignal) {

@@ -59,6 +59,9 @@ export interface KubernetesApiRequest {
 
 export class KubernetesClient {
   readonly #connectionConfig: ApiServerConnectionConfig;
+  /** The arguments with which `kubectl delete pod` selects this pod. */
+  readonly #ownPod: string;
+  #isTokenRejected = false;
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
   /**
@@ -67,6 +70,17 @@ export class KubernetesClient {
    */
   constructor(env: Readonly<Record<string, string | undefined>>) {
     this.#connectionConfig = loadApiServerConnectionConfig(env);
+    const { POD_NAMESPACE: namespace = 'kube-system', POD_NAME: name = 'POD' } = env;
+    this.#ownPod = `-n ${namespace} ${name}`;
+  }
+
+  /**
+   * The advice for a rejected token, or undefined if the latest response accepted the token. The
+   * kubelet takes up to 48 minutes to renew a token whose ServiceAccount has been recreated.
+   */
+  get tokenAdvice(): string | undefined {
+    if (!this.#isTokenRejected) return undefined;
+    return `the API server rejects this pod's token; to get a new one, run 'kubectl delete pod ${this.#ownPod}'`;
   }
 
   /** The API server's URL, for display. */
@@ -99,6 +113,7 @@ export class KubernetesClient {
     // Enable TCP keepalive. Otherwise, a watch request to a dead server would hang for minutes.
     response.socket.setKeepAlive(true, 15_000);
     const status = response.statusCode ?? 0;
+    this.#isTokenRejected = status === 401;
     if (status >= 200 && status < 300) return response;
     throw new KubernetesApiError(
       status,

@@ -110,6 +110,7 @@ export class ResourceWatcher {
         WATCH_FAILED.create(
           `API server/${kind}`,
           `failed to watch ${kind}, so this node does not follow changes to them: ${reason}`,
+          this.client.tokenAdvice,
         ),
       ),
     );

@@ -50,7 +50,7 @@ export interface NetworkPolicyFeatureDeps {
  */
 export interface NetworkPolicyFeature
   extends RouterFeature,
-    Pick<PolicyService, 'watchedResources' | 'fault' | 'podAddresses'> {
+    Pick<PolicyService, 'watchedResources' | 'fault' | 'podAddresses' | 'admitPod'> {
   /**
    * Starts enforcing network policies. Call this before any pod can be added. The caller must
    * already be watching the resources listed in `kinds`, and passes that watch as `source`.
@@ -123,6 +123,7 @@ export async function createNetworkPolicyFeature(
     watchedResources: service.watchedResources,
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),
+    admitPod: (portName) => service.admitPod(portName),
     start: async (source) => {
       await service.start({ network: host, hostDeps }, source);
       env.scheduler.every(1000, 'network policies', () => service.check());

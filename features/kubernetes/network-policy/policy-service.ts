@@ -30,9 +30,11 @@ import { errorText } from '../../../lib/core/errors.js';
 import { type Cidr, type Ip, ipFromBytes } from '../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { ReportMetrics } from '../../../lib/core/metrics.js';
+import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
 import type { KubernetesApiRequest, KubernetesClient } from '../client/client.js';
 import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.js';
+import { PODS_BLOCKED, WATCH_FAILED } from '../problems.js';
 import { ClusterObjectLoader } from './cluster-object-loader.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from './compiler/bridge-filter-table.js';
 import type { PodPort as PolicyPort } from './compiler/cluster-objects.js';
@@ -70,6 +72,18 @@ const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
 /** Timeout for each request of a scan. It is short because `weave npc explain` waits for a scan. */
 const SCAN_TIMEOUT_MS = 2000;
 
+/**
+ * How long a CNI ADD waits for the pod's policies. It covers the hold-down of a reused address, and
+ * is short because the kubelet shows no reason, and cannot delete the pod, until the ADD has ended.
+ */
+const ADMISSION_TIMEOUT_MS = 15_000;
+/** How long a refused pod is remembered. The kubelet tries again well within this time. */
+const REFUSAL_MEMORY_MS = 60_000;
+const POD_UNKNOWN =
+  'the API server has not reported a new pod, or its namespace, to the router on this node';
+const POD_UNKNOWN_ADVICE =
+  "check that this node reaches the API server, and that 'kubectl get pods -A' lists the pod; a static pod needs its mirror pod";
+
 export interface PolicyOptions {
   readonly version: string;
   /** This host's node name in the API server. */
@@ -100,7 +114,7 @@ export interface PolicyHostServices {
 /** The API server watch that supplies the cluster's objects. */
 export interface PolicyClusterWatch
   extends Pick<ResourceWatcher, 'isSynced' | 'failures' | 'failureCount'> {
-  readonly client: Pick<KubernetesClient, 'server' | 'requestJson'>;
+  readonly client: Pick<KubernetesClient, 'server' | 'requestJson' | 'tokenAdvice'>;
 }
 
 export class PolicyService {
@@ -140,6 +154,8 @@ export class PolicyService {
   #wasSynced = false;
   /** Whether a new pod's port is waiting only for the hold-down of a reused address to end. */
   #hasHeldDownPorts = false;
+  /** When the current series of refused pods began and was last extended. */
+  #refusals: { readonly firstMs: number; readonly lastMs: number } | null = null;
 
   constructor(
     options: PolicyOptions,
@@ -185,6 +201,7 @@ export class PolicyService {
     env.health.watch(() =>
       this.#rulesError === null ? null : PROTECTION_FAILED.create('policies', this.#rulesError),
     );
+    env.health.watch(() => this.#findBlockedPods());
     const registry = new Registry();
     this.registerMetrics(registry);
     this.metrics = cacheResult(() => registry.metrics(), METRICS_CACHE_TTL_MS, clock);
@@ -305,6 +322,41 @@ export class PolicyService {
     if (error !== null || phase === 'enforcing') return error;
     const [failure] = this.#clusterWatch?.failures ?? [];
     return `the cluster state has not been synced yet${failure ? `: ${failure.reason}` : ''}`;
+  }
+
+  /**
+   * Waits until a new pod's policies are applied and its bridge port is open. Returns null if they
+   * are, or otherwise the reason why the pod would stay isolated.
+   * @throws {WeaveError} If the kernel rejects the update, or the router is stopping.
+   */
+  async admitPod(portName: string): Promise<string | null> {
+    if (await this.#host?.network.portSecurity.waitUntilOpen(portName, ADMISSION_TIMEOUT_MS)) {
+      this.#refusals = null;
+      return null;
+    }
+    const lastMs = this.#env.clock.nowMs();
+    this.#refusals = { firstMs: this.#recentRefusals?.firstMs ?? lastMs, lastMs };
+    const problem = this.#findBlockedPods();
+    return problem === null ? (this.fault() ?? POD_UNKNOWN) : formatProblem(problem);
+  }
+
+  get #recentRefusals() {
+    const ageMs = this.#env.clock.nowMs() - (this.#refusals?.lastMs ?? 0);
+    return ageMs < REFUSAL_MEMORY_MS ? this.#refusals : null;
+  }
+
+  #findBlockedPods(): Problem | null {
+    const create = (cause: string, advice: string): Problem =>
+      PODS_BLOCKED.create('pods/policies', `new pods are refused because ${cause}`, advice);
+    const failure = this.#clusterWatch?.failures.find(({ kind }) => kind === 'pods');
+    if (failure !== undefined) {
+      const advice = this.#clusterWatch?.client.tokenAdvice ?? WATCH_FAILED.advice;
+      return create(`the router cannot watch pods: ${failure.reason}`, advice);
+    }
+    // A single refusal is normal for a pod that is deleted during its ADD, so wait for a retry.
+    const { firstMs = 0, lastMs = 0 } = this.#recentRefusals ?? {};
+    const isRepeated = lastMs - firstMs >= ADMISSION_TIMEOUT_MS;
+    return isRepeated && this.fault() === null ? create(POD_UNKNOWN, POD_UNKNOWN_ADVICE) : null;
   }
 
   /** Returns the output of `weave status npc`. */

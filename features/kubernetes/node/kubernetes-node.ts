@@ -83,7 +83,7 @@ export class KubernetesNode {
   async podDelayReason(): Promise<string | null> {
     const { nodeFiles, secondNetwork } = this.#components;
     if (secondNetwork !== null || !(await nodeFiles).isAwaitingSetup()) return null;
-    const reason = await this.#runningFeatures?.setup.notReadyReason();
+    const reason = await this.#runningFeatures?.setup.delayReason();
     return reason ?? 'check the log of the Weave Net pod on this node';
   }
 

@@ -58,6 +58,8 @@ export interface NodeSetupDeps {
   };
   readonly log: Logger;
   readonly sleep: (ms: number) => Promise<void>;
+  /** Called with a description of what the setup is currently waiting for. */
+  readonly onWait?: (description: string) => void;
 }
 
 /**
@@ -114,13 +116,14 @@ export function explainMissingQuorum(ipam: IpamStatusReport | null): string | nu
 
 /** Waits until it is safe for the router to allocate addresses to pods. */
 export async function waitUntilSafeToAllocate(
-  deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
+  deps: Pick<NodeSetupDeps, 'log' | 'sleep' | 'onWait'> & {
     readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
     readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListedReason' | 'nameConflict'>;
   },
 ): Promise<void> {
-  const { router, cluster } = deps;
-  await waitForCondition('the router is ready', deps, () => router.notReadyReason());
+  const { router, cluster, log, sleep } = deps;
+  // A router that is not ready reports that problem itself.
+  await waitForCondition('the router is ready', { log, sleep }, () => router.notReadyReason());
   // Wait until this node is listed in the `weave-net` ConfigMap. Other nodes need that entry in
   // order to reclaim this node's addresses if it is deleted.
   await waitForCondition(
@@ -144,7 +147,7 @@ export async function waitUntilSafeToAllocate(
  */
 export async function waitForCondition(
   description: string,
-  { log, sleep }: Pick<NodeSetupDeps, 'log' | 'sleep'>,
+  { log, sleep, onWait }: Pick<NodeSetupDeps, 'log' | 'sleep' | 'onWait'>,
   probe: () => Promise<string | null>,
   { attempts }: { readonly attempts: number } = { attempts: Number.POSITIVE_INFINITY },
 ): Promise<void> {
@@ -153,6 +156,7 @@ export async function waitForCondition(
     const reason = await probe().catch(errorText);
     if (reason === null) return;
     if (reason !== last) log.info('waiting', { until: description, reason });
+    onWait?.(`waiting until ${description}: ${reason}`);
     last = reason;
     await sleep(CONDITION_WAIT_MS);
   }
@@ -160,10 +164,11 @@ export async function waitForCondition(
 
 async function retryStep<T>(
   description: string,
-  { log, sleep }: NodeSetupDeps,
+  { log, sleep, onWait }: NodeSetupDeps,
   step: () => Promise<T>,
 ): Promise<T> {
   let last = '';
+  onWait?.(`trying to ${description}`);
   for (let waitMs = RETRY_BACKOFF.firstMs; ; waitMs = nextBackoffMs(RETRY_BACKOFF, waitMs)) {
     try {
       return await step();
@@ -171,6 +176,7 @@ async function retryStep<T>(
       const text = errorText(error);
       const fields = { step: description, code: errorCode(error), error: text };
       if (text !== last) log.warn('node setup step failed; retrying', fields);
+      onWait?.(`failed to ${description}: ${text}`);
       last = text;
       await sleep(waitMs);
     }

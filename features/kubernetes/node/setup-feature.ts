@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/limits.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
 import { WeaveError } from '../../../lib/core/errors.js';
+import { PODS_BLOCKED } from '../problems.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import type { RunningComponents } from './node-components.js';
@@ -17,6 +18,8 @@ import { watchCheck } from './watch-check.js';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
+/** A setup that takes longer than this is reported as a problem. */
+const STUCK_AFTER_MS = 10_000;
 
 export class SetupFeature {
   readonly #components: RunningComponents;
@@ -29,6 +32,11 @@ export class SetupFeature {
   readonly #sleep = (ms: number): Promise<void> =>
     sleep(ms, undefined, { signal: this.#aborter.signal });
   #isSetUp = false;
+  /** What the setup is waiting for, or null if it is finished or waits only for the router. */
+  #wait: string | null = null;
+  readonly #onWait = (description: string): void => {
+    this.#wait = description;
+  };
 
   constructor(components: RunningComponents, router: NodeRouterServices) {
     this.#components = components;
@@ -36,7 +44,14 @@ export class SetupFeature {
   }
 
   start(pods: PodCniOperations): void {
-    const { scheduler } = this.#components.env;
+    const { client, env } = this.#components;
+    const { clock, health, scheduler } = env;
+    const stuckAtMs = clock.nowMs() + STUCK_AFTER_MS;
+    health.watch(() => {
+      if (this.#wait === null || clock.nowMs() < stuckAtMs) return null;
+      const text = `node setup has not finished: ${this.#wait}`;
+      return PODS_BLOCKED.create('pods/setup', text, client.tokenAdvice);
+    });
     scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
     this.#setUp(pods).catch((error: unknown) => {
       if (!this.#aborter.signal.aborted) throw error;
@@ -48,8 +63,13 @@ export class SetupFeature {
     this.#components.secondNetwork?.end();
   }
 
+  /** Returns what the setup is waiting for, or null if that is unknown. */
+  async delayReason(): Promise<string | null> {
+    return (await this.#notReadyReason()) ?? this.#wait;
+  }
+
   /** Returns why the router is not ready, or null if it is. */
-  async notReadyReason(): Promise<string | null> {
+  async #notReadyReason(): Promise<string | null> {
     const { ok, text } = await this.#router.reporter.health.checkReadiness();
     return ok ? null : text;
   }
@@ -64,7 +84,7 @@ export class SetupFeature {
       ? health.checkLocalReadiness()
       : await health.checkReadiness();
     if (readinessFile.isStandby || this.#aborter.signal.aborted) return;
-    if (ok) readinessFile.write(this.#isSetUp ? null : 'the node is being set up');
+    if (ok) readinessFile.write(this.#isSetUp ? null : (this.#wait ?? 'the node is being set up'));
     else readinessFile.write(text);
   }
 
@@ -72,6 +92,7 @@ export class SetupFeature {
     const { secondNetwork } = this.#components;
     if (secondNetwork === null) await this.#setUpPrimary();
     else await this.#setUpSecondary(secondNetwork, pods);
+    this.#wait = null;
     this.#isSetUp = true;
     await this.#updateReadiness();
   }
@@ -80,7 +101,13 @@ export class SetupFeature {
   async #setUpSecondary(second: SecondNetworkController, pods: PodCniOperations): Promise<void> {
     const { membership, env } = this.#components;
     const { health, log, scheduler } = env;
-    await waitUntilSafeToAllocate({ router: this, cluster: membership, log, sleep: this.#sleep });
+    await waitUntilSafeToAllocate({
+      router: { notReadyReason: () => this.#notReadyReason() },
+      cluster: membership,
+      log,
+      sleep: this.#sleep,
+      onWait: this.#onWait,
+    });
     log.info('the second network is ready for pods');
     const host = await this.#components.nodeFiles;
     this.#aborter.signal.throwIfAborted();
@@ -93,11 +120,13 @@ export class SetupFeature {
   async #setUpPrimary(): Promise<void> {
     const router = this.#router;
     const { signal } = this.#aborter;
-    const notReadyReason = () => this.notReadyReason();
+    const notReadyReason = () => this.#notReadyReason();
     const { kubernetes, api, membership, env } = this.#components;
     const { health, log, scheduler } = env;
     const { nodeName } = kubernetes;
+    this.#onWait('waiting for the container runtime to name its CNI directories');
     const host = await this.#components.nodeFiles;
+    this.#wait = null;
     const networkAvailable = async (address: string): Promise<void> => {
       if (membership.ownNode() === undefined)
         throw new WeaveError(
@@ -132,6 +161,7 @@ export class SetupFeature {
       },
       log,
       sleep: this.#sleep,
+      onWait: this.#onWait,
     });
     const maintenance = new NodeMaintenance({
       host,

@@ -91,12 +91,14 @@ e2e('the problems of network policies clear, whichever call has failed', [], asy
     env: { KUBE_API: cluster.api(0).url, HOSTNAME: host.nickname },
   });
   await router.start();
+  cluster.put('pods', cluster.podObject('db', 0, ''));
   cluster.put('pods', cluster.podObject('db', 0, (await cluster.attachOnly('db', 0)).ip));
   cluster.isolate('db');
   const runtime = new CniRuntime(host);
   const pod = runtime.pod('web');
   const env = { CNI_ARGS: 'K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_UID=uid-web' };
   const addPod = async (): Promise<void> => {
+    cluster.put('pods', cluster.podObject('web', 0, ''));
     const { exitCode, result } = await runtime.call('ADD', pod, {}, env);
     if (exitCode === 0 && result !== null)
       return cluster.put('pods', cluster.podObject('web', 0, addressOf(result)));

@@ -121,7 +121,10 @@ e2e(
     await cluster.startRouter(0, ['--expect-npc', ...range]);
     const a = await cluster.addPod('a', 0);
     const old = await cluster.addPod('old', 0);
-    for (const name of ['b', 'c', 'd']) await cluster.attachOnly(name, 0);
+    for (const name of ['b', 'c', 'd']) {
+      cluster.put('pods', cluster.podObject(name, 0, ''));
+      await cluster.attachOnly(name, 0);
+    }
     // The kernel tracks connections only while a rule requires conntrack.
     const ports = [{ protocol: 'UDP', port: 80 }];
     cluster.isolate('old', { policyTypes: ['Ingress'], ingress: [{ ports }] });
@@ -174,7 +177,7 @@ e2e('network policies stay enforced while a new router takes over', ['setpriv'],
 });
 
 e2e(
-  'new pods stay isolated while the router may not list ClusterNetworkPolicy objects',
+  'new pods are refused while the router may not list ClusterNetworkPolicy objects',
   ['setpriv'],
   async (lab) => {
     const cluster = new PolicyRouters(lab, 1);
@@ -192,14 +195,16 @@ e2e(
       LIMIT_MS,
       async () => (await cluster.phase(0)) === 'waiting',
     );
-    const late = await cluster.addPod('late', 0);
-    await holdFor(1000);
-    await cluster.waitForReachability(a, late, { 80: false });
+    await assert.rejects(
+      cluster.addPod('refused', 0),
+      /not allowed to list clusternetworkpolicies/,
+    );
     await cluster.waitForReachability(a, b, { 80: true });
     const { stdout } = await host.weave('doctor');
     assert.match(stdout, /not ready: .*not allowed to list clusternetworkpolicies/);
 
     api.forbidden = null;
-    await cluster.waitForReachability(a, late, { 80: true });
+    await cluster.settled();
+    await cluster.waitForReachability(a, await cluster.addPod('late', 0), { 80: true });
   },
 );

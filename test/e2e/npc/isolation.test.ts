@@ -27,7 +27,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { FINE_INTERVAL_MS, holdFor, secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { holdFor, secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
 /** Time allowed for frames that are still in flight. */
@@ -266,15 +266,13 @@ e2e('randomly generated frames cannot bypass a network policy', [], async (lab) 
 });
 
 e2e(
-  'a new pod is isolated until its network policies are loaded, regardless of startup order',
+  'a new pod is isolated, and its ADD does not succeed, until its policies are loaded, regardless of startup order',
   [],
   async (lab) => {
     const cluster = new PolicyRouters(lab, 1);
     // Simulate a reboot, where pods start before the API server is reachable.
     cluster.setApi(false);
     await cluster.startRouter(0);
-    const mallory = await cluster.addPod('mallory', 0);
-    const early = await cluster.addPod('early', 0);
     const reaches = async (from: TestPod, to: TestPod): Promise<boolean> => {
       const [mark = 0, second = 0] = cluster.marks(2);
       await from.raw.frames([
@@ -285,19 +283,31 @@ e2e(
       const seen = await to.raw.seen();
       return seen.has(mark) || seen.has(second);
     };
-    assert.equal(await reaches(mallory, early), false, 'before any rule');
+    const [first, second] = await Promise.all([
+      cluster.attachBlocked('first', 0),
+      cluster.attachBlocked('second', 0),
+    ]);
+    assert.equal(await reaches(first, second), false, 'before any rule');
+    for (const { added, pod } of [first, second]) {
+      assert.match((await added).result?.details ?? '', /cannot watch pods: .*ECONNREFUSED/);
+      assert.doesNotMatch((await lab.exec(pod.netns, ['ip', 'link'])).stdout, /eth0/);
+    }
     cluster.setApi(true);
-    await waitFor('the pod to become reachable', LIMIT_MS, () => reaches(mallory, early));
+    await cluster.settled();
+    const mallory = await cluster.addPod('mallory', 0);
+    const early = await cluster.addPod('early', 0);
+    assert.equal(await reaches(mallory, early), true, 'as soon as the ADD has succeeded');
 
     // The API server has not reported this pod yet.
-    const unknown = await cluster.attach('unknown', 0);
+    const unknown = await cluster.attachBlocked('unknown', 0);
     assert.equal(await reaches(mallory, unknown), false, 'an unknown pod is isolated');
     assert.equal(await reaches(unknown, mallory), false, 'an unknown pod is isolated');
     cluster.put('pods', cluster.podObject('unknown', 0, ''));
-    await waitFor('the pod to become reachable', LIMIT_MS, () => reaches(mallory, unknown));
+    assert.equal((await unknown.added).exitCode, 0);
+    assert.equal(await reaches(mallory, unknown), true);
 
     // The pod stays isolated while the router is down and while it restarts.
-    const later = await cluster.attach('later', 0);
+    const later = await cluster.attachBlocked('later', 0);
     await cluster.host(0).stopRouter('SIGKILL');
     assert.equal(
       await reaches(mallory, later),
@@ -313,30 +323,10 @@ e2e(
     );
     assert.equal(await reaches(mallory, early), true, 'existing pods stay reachable');
     cluster.put('pods', cluster.podObject('later', 0, ''));
-    await waitFor('the pod to become reachable', LIMIT_MS, () => reaches(mallory, later));
+    assert.equal((await later.added).exitCode, 0);
+    assert.equal(await reaches(mallory, later), true);
   },
 );
-
-/** Returns the time in milliseconds from the end of CNI ADD until the pod's port is unblocked. */
-async function timeToOpen(cluster: PolicyRouters, name: string): Promise<number> {
-  cluster.put('pods', cluster.podObject(name, 0, ''));
-  const { netns } = cluster.host(0);
-  const pod = await cluster.attachOnly(name, 0);
-  const startedMs = performance.now();
-  const argv = ['nft', 'list', 'set', 'bridge', 'weave-ports', 'closed'];
-  await waitFor(
-    'an open port',
-    LIMIT_MS,
-    async () => {
-      const { stdout } = await cluster.lab.exec(netns, argv);
-      return !stdout.includes('elements');
-    },
-    FINE_INTERVAL_MS,
-  );
-  const tookMs = performance.now() - startedMs;
-  await cluster.detachOnly(pod, 0);
-  return tookMs;
-}
 
 e2e("frames that exceed a port's rate limit are counted in the metrics", [], async (lab) => {
   const cluster = await PolicyRouters.start(lab, []);
@@ -372,13 +362,6 @@ e2eWithSharedFixture(
     return await PolicyRouters.start(lab);
   },
   {
-    'a new pod is unblocked once its policies are applied': async (cluster, _lab, t) => {
-      const times: number[] = [];
-      for (let index = 0; index < 7; index++) times.push(await timeToOpen(cluster, `pod${index}`));
-      times.sort((a, b) => a - b);
-      const shown = times.map((ms) => ms.toFixed(0)).join(' ');
-      t.diagnostic(`open after ${shown} ms; median ${times[3]?.toFixed(0)} ms`);
-    },
     'a pod cannot hijack the IP or MAC address of another pod': async (cluster, lab) => {
       const mallory = await cluster.addPod('attacker', 0);
       const near = await cluster.addPod('near', 0);

@@ -97,6 +97,8 @@ export class KubernetesApi {
   #bookmarks: NodeJS.Timeout | null = null;
   /** Resource kind for which requests fail with 403. */
   forbidden: ApiKind | null = null;
+  /** Whether every new request fails with 401, as after the ServiceAccount has been recreated. */
+  rejectsTokens = false;
   /** Number of upcoming PATCH requests to reject with 403. */
   patchRefusals = 0;
   readonly patches: SeenPatch[] = [];
@@ -244,6 +246,10 @@ export class KubernetesApi {
 
   #answer(request: IncomingMessage, body: string, response: ServerResponse): void {
     if (this.isSilent) return;
+    if (this.rejectsTokens) {
+      fail(response, 401, 'Unauthorized');
+      return;
+    }
     const { pathname, searchParams } = new URL(request.url ?? '', 'http://localhost');
     const [, , group, version, resource] = pathname.split('/');
     if (group === POLICY_GROUP && this.#answerPolicyGroup(version, resource, response)) return;

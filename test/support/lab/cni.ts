@@ -25,6 +25,7 @@ export interface CniResult {
   readonly routes?: readonly { readonly dst: string; readonly gw?: string }[];
   readonly code?: number;
   readonly msg?: string;
+  readonly details?: string;
 }
 
 export interface CniResponse {

@@ -451,6 +451,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/rollout-coordinator.ts while',
     'features/kubernetes/node/rollout-feature.ts waitForReplacement',
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
+    'host/firewall/port-security.ts waitUntilOpen #openWaiters',
     'lib/core/io/wait-at-most.ts waitAtMost',
     'router/peers/wait-for-initial-connections.ts waitForInitialConnections',
     'router/upgrade/dry-run.ts untilReady',

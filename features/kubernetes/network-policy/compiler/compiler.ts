@@ -193,7 +193,9 @@ export class PolicyCompiler {
       this.#cluster.ports === null
         ? null
         : this.#portRules(subjects, [...interfaces, ...orphanedPorts]);
-    const portsToOpen = interfaces.filter(({ isClosed }) => isClosed);
+    // Cluster policies block a pod whose namespace is unknown, so its ADD must not succeed yet.
+    const isKnown = (ns: string) => !hasClusterPolicies || this.#cluster.namespaces.has(`/${ns}`);
+    const portsToOpen = this.#interfaces(isKnown).filter(({ isClosed }) => isClosed);
     return {
       allowMulticast,
       localTrafficMatch: null,
@@ -287,10 +289,10 @@ export class PolicyCompiler {
     return before.filter(({ name }) => !known.has(name));
   }
 
-  /** Returns the bridge ports of all local pods. */
-  #interfaces(): readonly PodPort[] {
-    return [...this.#compiledNamespaces.values()].flatMap(({ localPods }) =>
-      localPods.flatMap(({ interfaces }) => interfaces),
+  /** Returns the bridge ports of the local pods, by default in all namespaces. */
+  #interfaces(isIncluded = (_namespace: string) => true): readonly PodPort[] {
+    return [...this.#compiledNamespaces].flatMap(([namespace, { localPods }]) =>
+      isIncluded(namespace) ? localPods.flatMap(({ interfaces }) => interfaces) : [],
     );
   }
 

@@ -9,7 +9,7 @@ import type { NetworkPolicyReport } from '../../../../features/kubernetes/networ
 import { PolicyEndpoints } from '../../../../lib/api/network-policy-endpoints.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
-import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';
+import { addressOf, type CniResponse, CniRuntime, type Pod } from '../../lab/cni.js';
 import type { Host } from '../../lab/host.js';
 import type { Lab } from '../../lab/lab.js';
 import { switchedHosts } from '../../lab/topologies.js';
@@ -149,11 +149,32 @@ export class PolicyRouters {
     } as unknown as StoredObject;
   }
 
-  /**
-   * Attaches a pod through CNI and starts its agents, without registering it with the API server.
-   */
+  /** Attaches a pod through CNI and starts its agents. The API server must already have the pod. */
   async attach(name: string, node: number): Promise<TestPod> {
-    const { pod, ip, mac } = await this.attachOnly(name, node);
+    return await this.#startAgents(name, node, await this.attachOnly(name, node));
+  }
+
+  /**
+   * Starts an ADD that has to wait for the pod's policies, and starts the pod's agents as soon as
+   * its interface has an address. `added` resolves when the ADD ends.
+   */
+  async attachBlocked(
+    name: string,
+    node: number,
+  ): Promise<TestPod & { readonly added: Promise<CniResponse> }> {
+    const { pod, added } = this.#startAdd(name, node);
+    const [, mac = '', ip = ''] = await waitFor(`the interface of ${name}`, LIMIT_MS, async () => {
+      const { stdout } = await this.lab.exec(pod.netns, ['ip', 'address', 'show', 'eth0']);
+      return /link\/ether (\S+).* inet ([\d.]+)/s.exec(stdout);
+    });
+    return { ...(await this.#startAgents(name, node, { pod, ip, mac })), added };
+  }
+
+  async #startAgents(
+    name: string,
+    node: number,
+    { pod, ip, mac }: Pick<TestPod, 'pod' | 'ip' | 'mac'>,
+  ): Promise<TestPod> {
     const raw = new PodAgent(this.lab, pod.netns, { device: 'eth0' });
     const plain = new PodAgent(this.lab, pod.netns, { isUnprivileged: true });
     await Promise.all([raw.ready, plain.ready]);
@@ -162,14 +183,19 @@ export class PolicyRouters {
 
   /** Attaches a pod through CNI without starting agents in it. */
   async attachOnly(name: string, node: number): Promise<Pick<TestPod, 'pod' | 'ip' | 'mac'>> {
+    const { pod, added } = this.#startAdd(name, node);
+    const answer = await added;
+    if (answer.exitCode !== 0 || answer.result === null) throw new Error(JSON.stringify(answer));
+    const mac = answer.result.interfaces?.[1]?.mac ?? '';
+    return { pod, ip: addressOf(answer.result), mac };
+  }
+
+  #startAdd(name: string, node: number) {
     const runtime = this.#runtimes[node] as CniRuntime;
     const pod = runtime.pod(name);
     const args = [`K8S_POD_NAMESPACE=${NAMESPACE}`, `K8S_POD_NAME=${name}`, 'IgnoreUnknown=1'];
     const env = { CNI_ARGS: [...args, `K8S_POD_UID=uid-${name}`].join(';') };
-    const answer = await runtime.call('ADD', pod, {}, env);
-    if (answer.exitCode !== 0 || answer.result === null) throw new Error(JSON.stringify(answer));
-    const mac = answer.result.interfaces?.[1]?.mac ?? '';
-    return { pod, ip: addressOf(answer.result), mac };
+    return { pod, added: runtime.call('ADD', pod, {}, env) };
   }
 
   async detachOnly({ pod }: Pick<TestPod, 'pod'>, node: number): Promise<void> {

@@ -41,7 +41,7 @@ test('a node stays ready when a read of its policy rules fails, and the next rea
   );
   const network = { nftTables: new NftTableManager(hostDeps), portSecurity: { ports: () => [] } };
   await service.start({ network, hostDeps } as unknown as PolicyHostServices, {
-    client: { server: '', requestJson: async () => null },
+    client: { server: '', requestJson: async () => null, tokenAdvice: undefined },
     isSynced: true,
     failures: [],
     failureCount: 0,

@@ -110,25 +110,22 @@ test('a new pod stays isolated until its bridge port is unblocked, even across a
   assert.equal(fixture.repairs, 0);
 });
 
-test('a pod that stays isolated for too long raises a warning that suggests weave status npc', async (t) => {
+test("the wait for a pod's port succeeds only once the kernel passes its traffic", async (t) => {
   const fixture = createFixture(t);
   if (fixture === null) return;
   const security = await fixture.start(new Set());
+  assert.equal(await security.waitUntilOpen('not-a-pod', 60_000), true);
   await security.add(FIRST);
-  await security.add(SECOND);
-  for (let i = 0; i < 11; i++) await security.reconcile(BOTH);
-  assert.deepEqual(problemLines(fixture.health), [], 'policies may take a moment');
-  await security.reconcile(BOTH);
-  assert.match(
-    problemLines(fixture.health).join(),
-    /^2 pods .* isolated .*'weave status npc' for details/,
-  );
-  security.openPorts((security.ports() ?? []).slice(0, 1));
-  await security.reconcile(BOTH);
-  assert.match(problemLines(fixture.health).join(), /^1 pod on this node has been isolated/);
+  assert.equal(await security.waitUntilOpen(FIRST.name, 10), false);
+  const opened = security.waitUntilOpen(FIRST.name, 60_000);
   security.openPorts(security.ports() ?? []);
-  await security.reconcile(BOTH);
-  assert.deepEqual(problemLines(fixture.health), []);
+  assert.equal(await opened, true);
+  assert.doesNotMatch(await fixture.table(), /priority -249/);
+  assert.equal(await security.waitUntilOpen(FIRST.name, 60_000), true, 'a repeated ADD');
+  await security.add(SECOND);
+  const deleted = security.waitUntilOpen(SECOND.name, 10);
+  await security.delete(SECOND.name);
+  assert.equal(await deleted, false);
 });
 
 test('the firewall rules of existing pods are left unchanged if startup fails with EMFILE', async (t) => {

@@ -20,6 +20,9 @@ class FakeHost implements PodNetworkOperations {
   families = FAMILIES;
   exposed: (Cidr | null)[] = [];
   failure: Error | null = null;
+  /** Why new pods would stay isolated, or null if they are admitted. */
+  isolationReason: string | null = null;
+  readonly connection = new AbortController();
   readonly ignored: string[] = [];
   routedElsewhere: Cidr[] = [];
   /** The highest number of concurrent `attach` calls seen. */
@@ -62,6 +65,7 @@ class FakeHost implements PodNetworkOperations {
     this.verbs = new CniCommandHandler({
       network: this,
       onConnected: () => {},
+      admit: async () => this.isolationReason,
       ipv6Mapping: this.ipv6Mapping,
       podIpFamilies: () => this.families,
       allocator: {
@@ -112,7 +116,7 @@ class FakeHost implements PodNetworkOperations {
       config: { cniVersion: '1.0.0', name: 'net', ...config },
       ...extra,
     };
-    return this.verbs.run(request, new AbortController().signal);
+    return this.verbs.run(request, this.connection.signal);
   }
 }
 
@@ -486,4 +490,21 @@ test('DEL and GC remove a pod even if settings that they do not need are invalid
     assert.deepEqual(await host.verbs.run({ ...pod, command, config }, signal), { result: null });
     assert.deepEqual([host.pods.size, host.held.size], [0, 0]);
   }
+});
+
+test('CNI ADD fails with the reason, and leaves nothing behind, if the pod would stay isolated', async () => {
+  const host = new FakeHost();
+  host.isolationReason = 'the API server is down';
+  assert.deepEqual(await host.call('ADD'), {
+    error: {
+      code: 100,
+      msg: "cannot apply this pod's network policies",
+      details: 'the API server is down',
+    },
+  });
+  assert.deepEqual([host.pods.size, host.held.size], [0, 0]);
+  // After a take-over, the interface belongs to the next router.
+  host.connection.abort();
+  assert.equal(codeOf(await host.call('ADD')), 100);
+  assert.deepEqual([host.pods.size, host.held.size], [1, 1]);
 });

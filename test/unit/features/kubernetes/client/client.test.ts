@@ -16,6 +16,7 @@ import {
   KubernetesClient,
 } from '../../../../../features/kubernetes/client/client.js';
 import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
+import { systemClock } from '../../../../../lib/core/clock.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';
 import { testEnv } from '../../../../support/env.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
@@ -171,4 +172,23 @@ test('a watch is closed after an event that cannot be parsed', async (t) => {
   t.after(() => watcher.stop());
   await waitFor('the relist', LIMIT_MS, () => lists > 1);
   assert.ok(response.destroyed);
+});
+
+test('a watch whose token is rejected advises deleting this pod, until a token is accepted', async (t) => {
+  const api = KubernetesApi.start({});
+  t.after(() => api.down());
+  api.rejectsTokens = true;
+  const pod = { POD_NAMESPACE: 'net', POD_NAME: 'weave-net-abcde' };
+  const client = new KubernetesClient({ KUBE_API: api.url, ...pod });
+  t.after(() => client.close());
+  const env = testEnv({ clock: systemClock });
+  const sink = { replaceAll() {}, set() {}, remove() {} };
+  const watcher = new ResourceWatcher(client, [{ path: '/api/v1/nodes', sink }], env);
+  watcher.start();
+  t.after(() => watcher.stop());
+  const line = await waitFor('the problem', LIMIT_MS, () => problemLines(env.health)[0]);
+  assert.match(line, /status 401.*run 'kubectl delete pod -n net weave-net-abcde'$/);
+  api.rejectsTokens = false;
+  await waitFor('the list', LIMIT_MS, () => watcher.isSynced);
+  assert.equal(client.tokenAdvice, undefined);
 });

@@ -1,6 +1,7 @@
-/** Tests how the policy service starts and stops. */
+/** Tests how the policy service starts and stops, and why it refuses pods. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import type { WatchFailure } from '../../../../../features/kubernetes/client/resource-watcher.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/bridge-filter-table.js';
 import {
   createNetworkPolicyFeature,
@@ -15,11 +16,16 @@ import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
 import { testEnv } from '../../../../support/env.js';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
+import { problemLines } from '../../../../support/problems.js';
 import { waitFor } from '../../../../support/wait.js';
 
 const createWatch = (isSynced: boolean) => ({
-  client: { server: '', requestJson: async () => null },
-  failures: [],
+  client: {
+    server: '',
+    requestJson: async () => null,
+    tokenAdvice: undefined as string | undefined,
+  },
+  failures: [] as WatchFailure[],
   failureCount: 0,
   isSynced,
 });
@@ -91,7 +97,9 @@ test("policies are applied when another feature's resource kind is the last to b
 
 /** Starts a synced service with the real table manager, on a kernel whose calls can fail. */
 async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read' | null }) {
-  const env = testEnv({ clock: { nowMs: () => Date.now(), wallMs: () => Date.now() } });
+  const world = { skippedMs: 0, isPortOpen: false, watch: createWatch(true) };
+  const nowMs = (): number => Date.now() + world.skippedMs;
+  const env = testEnv({ clock: { nowMs, wallMs: nowMs } });
   const call = (name: 'apply' | 'read'): string => {
     if (kernel.failing === name) throw new Error(`${name} failed`);
     return 'fingerprint';
@@ -103,11 +111,14 @@ async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read'
   };
   const nftTables = new NftTableManager({ nft, netns: {}, env } as never);
   const host = {
-    network: { nftTables, portSecurity: { ports: () => [] } },
+    network: {
+      nftTables,
+      portSecurity: { ports: () => [], waitUntilOpen: async () => world.isPortOpen },
+    },
     hostDeps: { sysctl: { read: () => null }, netns: {} },
   };
   const service = createService(env);
-  await service.start(host as unknown as PolicyHostServices, createWatch(true));
+  await service.start(host as unknown as PolicyHostServices, world.watch);
   t.after(() => service.stop());
   const verdicts = () => [
     env.health
@@ -117,7 +128,7 @@ async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read'
     service.fault(),
     /Status: (.*)/.exec(service.statusText())?.[1],
   ];
-  return { service, verdicts };
+  return { service, verdicts, world, problems: () => problemLines(env.health).join() };
 }
 
 const ENFORCING = ['', null, 'enforcing'];
@@ -128,9 +139,46 @@ test('the problem, the readiness and the status agree while the kernel rejects t
   await waitFor('the failure', 30_000, () => service.report().error !== null);
   const reason = 'the network policy rules could not be applied: apply failed';
   assert.deepEqual(verdicts(), ['protection-failed', reason, `NOT ENFORCING: ${reason}`]);
+  assert.equal(await service.admitPod('port'), reason);
   kernel.failing = null;
   await waitFor('the retry', 30_000, () => service.report().settled);
   assert.deepEqual(verdicts(), ENFORCING);
+});
+
+test('a refused pod and the status give the same cause and advice while pods cannot be watched', async (t) => {
+  const { service, verdicts, world, problems } = await startOnKernel(t, { failing: null });
+  await waitFor('the rules', 30_000, () => service.report().settled);
+  world.watch.failures = [{ kind: 'pods', reason: 'status 401' }];
+  world.watch.client.tokenAdvice = 'renew the token';
+  const text =
+    'new pods are refused because the router cannot watch pods: status 401; renew the token';
+  assert.equal(problems(), text);
+  assert.equal(await service.admitPod('port'), text);
+  assert.deepEqual(verdicts().slice(0, 2), ['pods-blocked', null], 'the router stays ready');
+  world.watch.failures = [];
+  assert.equal(problems(), '');
+});
+
+test('a pod that the API server never reports becomes a problem when it is refused again', async (t) => {
+  const { service, world, problems } = await startOnKernel(t, { failing: null });
+  await waitFor('the rules', 30_000, () => service.report().settled);
+  const refuseAfter = async (ms: number): Promise<void> => {
+    world.skippedMs += ms;
+    assert.match((await service.admitPod('port')) ?? '', /has not reported a new pod/);
+  };
+  await refuseAfter(0);
+  await refuseAfter(0);
+  assert.equal(problems(), '', 'the pods may have been deleted');
+  await refuseAfter(30_000);
+  assert.match(problems(), /has not reported a new pod.*mirror pod/);
+  world.skippedMs += 60_000;
+  assert.equal(problems(), '', 'the kubelet has given up');
+  await refuseAfter(0);
+  assert.equal(problems(), '');
+  await refuseAfter(30_000);
+  world.isPortOpen = true;
+  assert.equal(await service.admitPod('port'), null);
+  assert.equal(problems(), '');
 });
 
 test('disabling policies deletes only the tables that exist, because the kernel may lack the bridge family', async () => {

@@ -102,6 +102,18 @@ test('node setup retries a failed API server request with exponential backoff', 
   assert.equal(node.logged.filter((line) => line.includes('step-failed')).length, 1);
 });
 
+test('node setup names each step that it waits for, except for the router', async () => {
+  const node = new FakeNode({ ready: 1, nameConflict: 1, plugin: 1 });
+  const waits: string[] = [];
+  await setUpNode(OPTIONS, { ...node.deps, onWait: (text) => waits.push(text) });
+  assert.deepEqual(waits.slice(0, 4), [
+    'waiting until this node has a unique peer name: another node has this peer name',
+    'trying to assign an address to the bridge',
+    'trying to install the CNI plugin',
+    'failed to install the CNI plugin: plugin does not work',
+  ]);
+});
+
 test('node setup pauses while another node has the same peer name', async () => {
   const node = new FakeNode({ nameConflict: 1000 });
   await setUpNode(OPTIONS, node.deps);

@@ -1,4 +1,4 @@
-/** Tests that node setup ends with the router that started it. */
+/** Tests that node setup ends with its router, and is reported while it is stuck. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -8,11 +8,21 @@ import type { NodeRouterServices } from '../../../../../features/kubernetes/node
 import { SetupFeature } from '../../../../../features/kubernetes/node/setup-feature.js';
 import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
 import { testEnv } from '../../../../support/env.js';
+import { problemLines } from '../../../../support/problems.js';
+import { waitFor } from '../../../../support/wait.js';
 
-/** Runs a setup that waits for the container runtime, and lists what it starts after that wait. */
-async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Promise<string[]> {
+const succeed = async () => null;
+const HOST = {
+  conflistProblems: succeed,
+  installForMultus: succeed,
+  installPlugin: succeed,
+  writeConflist: succeed,
+  precedenceProblem: succeed,
+};
+
+/** Starts a setup, which waits for the container runtime until `resolveHost` is called. */
+async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
   const started: string[] = [];
-  const succeed = async () => null;
   let resolveHost = (_host: object): void => {};
   const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };
   const components = {
@@ -25,9 +35,10 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
     kubernetes: { nodeName: 'node1', exposeCidr: null },
     membership: { notListedReason: () => null, nameConflict: () => null, ownNode: () => ({}) },
     config: { ipam: null },
+    client: {},
     api: { markNetworkAvailable: succeed },
     readinessFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
-    env: { ...testEnv(), scheduler },
+    env: { ...env, scheduler },
   };
   const router = {
     reporter: {
@@ -45,17 +56,40 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
   setup.start({} as PodCniOperations);
   await settle();
   started.length = 0;
+  return { setup, started, resolveHost };
+}
+
+/** Lists what a setup starts after its wait for the container runtime. */
+async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Promise<string[]> {
+  const { setup, started, resolveHost } = await startSetup(isSecondNetwork);
   if (isStopped) setup.stop();
-  const checks = { conflistProblems: succeed, installForMultus: succeed };
-  resolveHost({
-    ...checks,
-    installPlugin: succeed,
-    writeConflist: succeed,
-    precedenceProblem: succeed,
-  });
+  resolveHost(HOST);
   await settle();
   return started;
 }
+
+test('a setup that is stuck is a problem, with the reason that a waiting pod is given', async (t) => {
+  let nowMs = 0;
+  const env = testEnv({ clock: { nowMs: () => nowMs, wallMs: () => nowMs } });
+  const { setup, started, resolveHost } = await startSetup(false, env);
+  t.after(() => setup.stop());
+  const problems = (): string => problemLines(env.health).join();
+  assert.equal(problems(), '', 'a normal start takes a moment');
+  nowMs = 10_000;
+  assert.match(problems(), /waiting for the container runtime/);
+  let isDiskFull = true;
+  const installPlugin = async (): Promise<void> => {
+    if (isDiskFull) throw new Error('the disk is full');
+  };
+  resolveHost({ ...HOST, installPlugin });
+  await settle();
+  const reason = 'failed to install the CNI plugin: the disk is full';
+  assert.ok(problems().startsWith(`node setup has not finished: ${reason}; `), problems());
+  assert.equal(await setup.delayReason(), reason);
+  isDiskFull = false;
+  await waitFor('the setup', 20_000, () => started.includes('ready'));
+  assert.doesNotMatch(problems(), /node setup/);
+});
 
 for (const isSecondNetwork of [false, true]) {
   test(`the setup of a ${isSecondNetwork ? 'second' : 'primary'} network starts nothing after the router has stopped`, async () => {

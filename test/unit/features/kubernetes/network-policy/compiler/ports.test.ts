@@ -7,7 +7,9 @@ import { test } from 'node:test';
 import type { PodPort } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
+import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
 import {
+  parseNamespace,
   parsePod,
   parsePolicy,
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
@@ -144,6 +146,22 @@ test("a new pod's traffic is unblocked once the network policy rules include the
   assert.deepEqual(compiler.compile().portsToOpen, closed);
   cluster.setPorts(closed.map((port) => ({ ...port, isClosed: false })));
   assert.deepEqual(compiler.compile().portsToOpen, []);
+});
+
+test("while cluster policies exist, a new pod's port stays closed until its namespace is known", () => {
+  const cluster = new ClusterState();
+  const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
+  const spec = { tier: 'Admin', priority: 1, subject: { namespaces: {} } };
+  const policy = parseClusterPolicy({ metadata: { name: 'all' }, spec });
+  const namespace = parseNamespace({ metadata: { name: 'x' } });
+  assert.ok(policy.ok && namespace.ok);
+  cluster.set('clusternetworkpolicies', policy.value);
+  addPod(cluster, 'a', '');
+  const closed = [port('p1', 'uid-a', '10.0.0.1', true)];
+  cluster.setPorts(closed);
+  assert.deepEqual(compiler.compile().portsToOpen, []);
+  cluster.set('namespaces', namespace.value);
+  assert.deepEqual(compiler.compile().portsToOpen, closed);
 });
 
 /** Returns the IPv4 addresses that are isolated for ingress. */
