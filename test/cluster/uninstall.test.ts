@@ -1,6 +1,7 @@
 /**
  * Installs and removes Weave Net on one node, first as the primary network with Helm and then as a
  * second network with kubectl. Afterwards, no object in the API may report that it is still there.
+ * Both times, a pod is still attached.
  *
  * @tools busybox iptables kubernetes openssl
  */
@@ -49,6 +50,12 @@ async function removePrimaryNetwork(cluster: Cluster, node: ClusterNode): Promis
   node.startPart('kubelet');
   await waitFor('the condition on the new Node', LIMIT_MS, isReported, 1000);
 
+  await cluster.apply([webPod('remaining', node, { hostPort: 18_080 })]);
+  await readyPods(cluster, ['remaining']);
+  const snapshot = async (): Promise<string> =>
+    (await node.exec(['sh', '-c', 'iptables-save; nft list ruleset; ip link'])).stdout;
+  assert.match(await snapshot(), /18080/);
+
   const refused = await cluster.runUninstallScript();
   assert.equal(refused.code, 1);
   assert.match(refused.stderr, /still installed/);
@@ -57,6 +64,7 @@ async function removePrimaryNetwork(cluster: Cluster, node: ClusterNode): Promis
   await cluster.helmOk('uninstall', '--wait');
   await cluster.finishUninstall();
   await assertRemoved(cluster);
+  assert.doesNotMatch(await snapshot(), /18080|weave|vethwe/);
 }
 
 async function removeSecondNetwork(cluster: Cluster, node: ClusterNode): Promise<void> {
@@ -107,6 +115,7 @@ test('after Weave Net is removed, no Node, pod or other object still reports it'
     const [node] = cluster.nodes as [ClusterNode];
     await removePrimaryNetwork(cluster, node);
     await installOtherNetwork([node], programs);
+    await cluster.kubectlOk('delete', 'pod', 'remaining', '--grace-period=1', '--timeout=90s');
     await removeSecondNetwork(cluster, node);
   });
 });
