@@ -81,28 +81,32 @@ async function install(cluster: Cluster, t: TestContext): Promise<void> {
   assert.match(await weave(cluster, second, 'doctor'), /No faults found\./);
 }
 
-/** Leaves one node halfway through an upgrade, with its old pod on standby, and returns it. */
-async function beginUpgrade(cluster: Cluster): Promise<ClusterNode> {
-  await setMinReadySeconds(cluster, 3600);
-  await cluster.kubectlOk('rollout', 'restart', ...SYSTEM, 'ds/weave-net');
-  const name = await until('two ready pods on one node', async () => {
-    const names = (await routerPods(cluster)).filter(isReady).map(({ spec }) => spec.nodeName);
-    return names.find((candidate, index) => names.indexOf(candidate) !== index);
-  });
-  return cluster.nodes.find((node) => node.name === name) as ClusterNode;
-}
-
-async function setMinReadySeconds(cluster: Cluster, minReadySeconds: number): Promise<void> {
-  const patch = JSON.stringify({ spec: { minReadySeconds } });
-  await cluster.kubectlOk('patch', ...SYSTEM, 'ds/weave-net', '-p', patch);
+/** Starts a copy of a node's Weave Net pod, so that the original goes on standby. */
+async function startReplacement(cluster: Cluster, node: ClusterNode): Promise<void> {
+  const text = await cluster.kubectlOk(
+    'get',
+    'pod',
+    ...SYSTEM,
+    await cluster.podOn(node),
+    '-ojson',
+  );
+  const { apiVersion, kind, spec } = JSON.parse(text);
+  const metadata = { namespace: 'kube-system', name: 'replacement' };
+  await cluster.apply([{ apiVersion, kind, metadata, spec }]);
+  await cluster.kubectlOk(
+    'wait',
+    ...SYSTEM,
+    'pod/replacement',
+    '--for=condition=Ready',
+    '--timeout=2m',
+  );
 }
 
 /** Freezes one node's router, while the other node has neither an API server nor a runtime. */
 async function freezeRouter(cluster: Cluster, t: TestContext): Promise<void> {
-  const healthy = await beginUpgrade(cluster);
-  const frozen = cluster.nodes.find((node) => node !== healthy) as ClusterNode;
-  const pod = frozen === cluster.nodes[0] ? 'a' : 'b';
-  const address = await addressOfReady(cluster, pod);
+  const [frozen, healthy] = cluster.nodes as [ClusterNode, ClusterNode];
+  const address = await addressOfReady(cluster, 'a');
+  await startReplacement(cluster, healthy);
   const before = await routerPids(healthy);
   assert.equal(before.length, 2, 'one router is on standby');
   await cluster.stopApiServer();
@@ -113,7 +117,7 @@ async function freezeRouter(cluster: Cluster, t: TestContext): Promise<void> {
     const frozenAtMs = performance.now();
     await frozen.exec(['sh', '-c', `kill -STOP ${pid}`]);
     await until('a new router', async () => (await routerPids(frozen)).some((it) => it !== pid));
-    await until('traffic', async () => (await ask(healthy, address)) === pod);
+    await until('traffic', async () => (await ask(healthy, address)) === 'a');
     const tookMs = Math.round(performance.now() - frozenAtMs);
     t.diagnostic(`traffic resumed ${tookMs} ms after the router was frozen`);
     assert.ok(tookMs < RESTART_LIMIT_MS);
@@ -122,8 +126,13 @@ async function freezeRouter(cluster: Cluster, t: TestContext): Promise<void> {
   } finally {
     await healthy.exec(['pkill', '-CONT', '-x', 'containerd']);
     await cluster.startApiServer();
-    await setMinReadySeconds(cluster, 5);
   }
+  const log = await cluster.kubectlOk(
+    'logs',
+    ...SYSTEM,
+    await until('the pod', () => cluster.podOn(frozen)),
+  );
+  assert.match(log, /killed the router/);
 }
 
 async function rejectToken(cluster: Cluster, t: TestContext): Promise<void> {
@@ -152,6 +161,9 @@ async function rejectToken(cluster: Cluster, t: TestContext): Promise<void> {
   const address = await addressOfReady(cluster, 'late');
   await until('the new pod', async () => (await ask(second, address)) === 'late');
   assert.doesNotMatch(await weave(cluster, first, 'doctor'), /FAULT/);
+  // The other router needs a new token too.
+  await cluster.kubectlOk('delete', 'pod', ...SYSTEM, await cluster.podOn(second));
+  await until('the other router', () => cluster.podOn(second));
 }
 
 test('a Ready pod is reachable, and a router that cannot serve pods says so or is restarted', async (t) => {
@@ -183,15 +195,16 @@ test('a Ready pod is reachable, and a router that cannot serve pods says so or i
       }
       assert.doesNotMatch(await cluster.kubectlOk('get', 'events'), /FailedCreatePodSandBox/);
     });
-    await step('a frozen router is restarted within a minute, and no other router is', (it) =>
-      freezeRouter(cluster, it),
-    );
     await step('an upgrade works within the memory limit', async () => {
+      await cluster.kubectlOk('rollout', 'restart', ...SYSTEM, 'ds/weave-net');
       await cluster.waitRollout();
       await assertStartedOnce(cluster);
     });
     await step('a router whose token is rejected refuses pods, and its advice works', (it) =>
       rejectToken(cluster, it),
+    );
+    await step('a frozen router is restarted within a minute, and no other router is', (it) =>
+      freezeRouter(cluster, it),
     );
   });
 });
