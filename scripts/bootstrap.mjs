@@ -165,7 +165,6 @@ const SOAK_TESTS = {
   hosts: 'test/soak/hosts.js',
   homes: 'test/soak/homes.js',
   wire: 'test/soak/wire.js',
-  cluster: 'test/soak/cluster.js',
 };
 
 const START_HELP = `npm start [-- OPTION...]
@@ -222,6 +221,7 @@ const RELEASE_HELP = `npm run release [-- OPTION...]
 const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP, release: RELEASE_HELP };
 
 const [name, ...others] = rest;
+const chaos = rest.includes('--cluster') ? 'test/chaos/cluster/run.js' : 'test/chaos/run.js';
 const asksHelp = rest.some((arg) => arg === '--help' || arg === '-h');
 if (asksHelp && Object.hasOwn(HELP, verb)) {
   console.log(HELP[verb]);
@@ -237,7 +237,7 @@ if (asksHelp) {
   // The help text of the other commands comes from their compiled programs. Build the project in
   // order to print it, but do not install any system tools.
   await installAndBuild();
-  const programs = { chaos: 'test/chaos/run.js', bench: 'bench/run.js', soak: 'test/soak/run.js' };
+  const programs = { chaos, bench: 'bench/run.js', soak: 'test/soak/run.js' };
   runBuilt(programs[verb] ?? 'deploy/package/build.js', rest);
 } else if (verb === 'start') {
   // If the user types `npm start --demo` instead of `npm start -- --demo`, npm passes the option as
@@ -276,7 +276,7 @@ if (asksHelp) {
 } else if (verb === 'chaos') {
   installTools({ ...RUN_TOOLS, ...CHAOS_TOOLS });
   await installAndBuild();
-  runBuilt('test/chaos/run.js', rest);
+  runBuilt(chaos, rest);
 } else if (verb === 'bench' && Object.hasOwn(BENCHMARKS, name ?? '')) {
   const [program, tools] = BENCHMARKS[name];
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...tools });

@@ -24,7 +24,8 @@ const HELP = `npm run chaos [-- OPTION...]
   --ignore REGEXP      Ignore matching violations, to search past a known fault.
   --inspect            After a failure, open a shell while the hosts still exist.
   --shell              Only open a shell in an empty lab.
-  --checkout DIR       Test the router of another built clone.`;
+  --checkout DIR       Test the router of another built clone.
+  --cluster            Test a Kubernetes cluster instead. Add --help for its options.`;
 
 const { values } = parseProgramOptions({
   options: {

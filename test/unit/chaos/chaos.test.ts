@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { TIMERS as CLUSTER_TIMERS } from '../../chaos/cluster/recovery.js';
 import { generateScenario, isOutageSeed } from '../../chaos/generator.js';
 import { LIMITS } from '../../chaos/limits.js';
 import { createModel, hostById } from '../../chaos/model.js';
@@ -25,7 +26,7 @@ test('each exception in the model quotes a documented limit', () => {
 });
 
 test('each recovery limit quotes its timers, and names only operations that exist', () => {
-  const missing = Object.values(TIMERS).filter(
+  const missing = Object.values({ ...TIMERS, ...CLUSTER_TIMERS }).filter(
     (timer) => timer.length === 3 && isMissing(timer[1], timer[2]),
   );
   assert.deepEqual(missing, []);
@@ -37,7 +38,7 @@ test('each recovery limit quotes its timers, and names only operations that exis
 
 test('the model and the checks import no product code', () => {
   const files = readdirSync(join(projectRoot, 'test/chaos')).filter(
-    (name) => !['run.ts', 'resident-cli.ts'].includes(name),
+    (name) => !['run.ts', 'resident-cli.ts', 'cluster'].includes(name),
   );
   assert.deepEqual(
     files.filter((name) => read(`test/chaos/${name}`).includes("from '../../")),

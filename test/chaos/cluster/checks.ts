@@ -1,0 +1,166 @@
+/** The checks that must all pass together after each step. */
+import { readFileSync } from 'node:fs';
+import { isReady } from '../../support/cluster/cluster.js';
+import type { Stage } from '../settle.js';
+import { type Check, type Violation, violation } from '../violation.js';
+import { listPaths, type Path, TrafficJudge } from './expected-traffic.js';
+import { hasFault, isFollowing, isUp, type Model, NODES } from './model.js';
+import { addressesOf } from './probes.js';
+import type { Testbed } from './testbed.js';
+
+const DAEMON_SET = '/apis/apps/v1/namespaces/kube-system/daemonsets/weave-net';
+
+export interface Situation {
+  readonly testbed: Testbed;
+  readonly model: Model;
+  /** Returns the versions of the model that a node may still enforce once it has recovered. */
+  readonly versionsOf: (node: string) => readonly Model[];
+  /** The node on which to run `weave doctor`, which is too slow to run after every step. */
+  readonly doctorNode: string | null;
+}
+
+/** Turns a failed request into a violation, so that it is repeated like any other check. */
+const orViolation =
+  (kind: string, subject: string, check: Check): Check =>
+  () =>
+    check().catch((error: Error) => [violation(kind, subject, error.message)]);
+
+const unless = (isMet: boolean, kind: string, subject: string, detail: string): Violation[] =>
+  isMet ? [] : [violation(kind, subject, detail)];
+
+/** Checks that the pods and routers of every node that follows the API server are Ready. */
+async function checkPods({ testbed, model }: Situation): Promise<Violation[]> {
+  await testbed.updateApiPods(model);
+  testbed.updateRunningPods(model);
+  const { apiPods, readyPods, machines } = testbed;
+  const pods = model.pods.flatMap(({ id, node }) => {
+    const { status } = apiPods.find(({ metadata }) => metadata.annotations?.['id'] === id) ?? {};
+    const address = machines.find((machine) => machine.id === id)?.address;
+    const isMet = !isFollowing(model, node) || (readyPods.has(id) && status?.podIP === address);
+    return unless(isMet, 'pod-not-ready', id, `it has ${address}; its status has ${status?.podIP}`);
+  });
+  if (hasFault(model, 'upgrading')) return pods;
+  const routers = NODES.filter((node) => isFollowing(model, node)).flatMap((node) => {
+    const states = apiPods
+      .filter(({ metadata, spec }) => spec.nodeName === node && /^weave-net/.test(metadata.name))
+      .map((pod) => pod.status.containerStatuses?.[0]?.state?.waiting?.reason ?? isReady(pod));
+    return unless(states.join() === 'true', 'router-not-ready', node, `Ready: ${states}`);
+  });
+  return [...pods, ...routers];
+}
+
+async function checkRollout({ testbed, model }: Situation): Promise<Violation[]> {
+  if (model.faults.length > 0) return [];
+  const { metadata, status } = JSON.parse(await testbed.api('GET', DAEMON_SET)) as {
+    metadata: { generation: number };
+    status: { observedGeneration: number; updatedNumberScheduled?: number };
+  };
+  const count = status.updatedNumberScheduled ?? 0;
+  const isDone = status.observedGeneration === metadata.generation && count === NODES.length;
+  return unless(isDone, 'rollout-unfinished', 'weave-net', `${count} nodes are up to date`);
+}
+
+function listTrafficChecks({ testbed, model, versionsOf }: Situation): Check[] {
+  const { machines, readyPods, prober } = testbed;
+  const judge = new TrafficJudge(machines, versionsOf);
+  const check = async (path: Path): Promise<Violation[]> => {
+    const { kind, title, from, address, port, backends } = path;
+    const mustAnswer = judge.mustAnswer(path, model, readyPods);
+    let { receiver, isAnswered } = await prober.probe(path);
+    // A single loss would otherwise start the whole round again.
+    if (mustAnswer && receiver === null) ({ receiver, isAnswered } = await prober.probe(path));
+    const detail = `${from.address} to ${address}:${port}, received by ${receiver ?? 'no pod'}`;
+    if (receiver !== null && judge.judge(path, receiver) === 'denied') {
+      return [violation(`not-blocked:${kind}`, title, detail)];
+    }
+    if (receiver !== null && !backends.some(({ id }) => id === receiver)) {
+      return [violation(`wrong-receiver:${kind}`, title, detail)];
+    }
+    return unless(isAnswered || !mustAnswer, `unreachable:${kind}`, title, detail);
+  };
+  return listPaths(model, machines).map((path) => () => check(path));
+}
+
+/** Checks that a node holds exactly the addresses and bridge ports of its pods. */
+async function checkAllocations({ testbed }: Situation, node: string): Promise<Violation[]> {
+  const { owned } = JSON.parse(await testbed.askRouter(node, '/ip')) as {
+    owned: { addrs: string[] }[] | null;
+  };
+  const held = (owned ?? []).flatMap(({ addrs }) => addrs.map((cidr) => cidr.split('/')[0])).sort();
+  const pods = testbed.machines.filter((pod) => pod.kind === 'pod' && pod.node === node);
+  const bridge = addressesOf(testbed.netnsOf(node), 'weave');
+  const used = [...bridge, ...pods.map(({ address }) => address)].sort();
+  const devices = readFileSync(`/proc/${testbed.routersOn(node)[0]}/net/dev`, 'utf8');
+  const ports = devices.match(/vethwepl/g)?.length ?? 0;
+  return [
+    ...unless(`${held}` === `${used}`, 'address-leak', node, `holds ${held}, but uses ${used}`),
+    ...unless(ports === pods.length, 'port-leak', node, `${ports} ports, ${pods.length} pods`),
+  ];
+}
+
+async function checkRangeOwners({ testbed }: Situation, node: string): Promise<Violation[]> {
+  const text = await testbed.askRouter(node, '/status/ipam');
+  return unless(!text.includes('unreachable'), 'range-leak', node, text);
+}
+
+/** Returns whether a node must report that all is well, or null if either answer is right. */
+function expectHealthy(model: Model, node: string): boolean | null {
+  if (model.faults.length === 0) return true;
+  const isBroken =
+    hasFault(model, 'off') ||
+    hasFault(model, 'api-down') ||
+    hasFault(model, 'blocked', node) ||
+    hasFault(model, 'revoked', node);
+  return isBroken ? false : null;
+}
+
+function listHealthChecks({ testbed, model }: Situation, node: string): Check[] {
+  const expected = expectHealthy(model, node);
+  if (expected === null) return [];
+  return [
+    orViolation('router-silent', node, async () => {
+      const [summary = ''] = (await testbed.askRouter(node, '/status')).trim().split('\n\n');
+      const kind = expected ? 'status-false-alarm' : 'status-false-ok';
+      return unless(summary.startsWith('OK:') === expected, kind, node, summary);
+    }),
+  ];
+}
+
+function listDoctorChecks({ testbed, model, doctorNode: node }: Situation): Check[] {
+  const expected = node === null || !isUp(model, node) ? null : expectHealthy(model, node);
+  if (node === null || expected === null) return [];
+  return [
+    async () => {
+      const { stdout, stderr } = await testbed.runDoctor(node);
+      const problems = `${stdout.replaceAll(/^ok .*\n/gm, '')}${stderr}`.trim();
+      const kind = expected ? 'doctor-false-alarm' : 'doctor-false-ok';
+      return unless((problems === 'No faults found.') === expected, kind, node, problems);
+    },
+  ];
+}
+
+export function listStages(situation: Situation): Stage[] {
+  const { model } = situation;
+  const onNodes = (
+    isChecked: (node: string) => boolean,
+    check: (situation: Situation, node: string) => Promise<Violation[]>,
+  ): Check[] =>
+    NODES.filter(isChecked).map((node) =>
+      orViolation('router-silent', node, () => check(situation, node)),
+    );
+  return [
+    () =>
+      [checkPods, checkRollout].map((check) =>
+        orViolation('api-server-silent', 'the cluster', () => check(situation)),
+      ),
+    () => [
+      ...onNodes((node) => isFollowing(model, node), checkAllocations),
+      ...onNodes(() => model.faults.length === 0, checkRangeOwners),
+      ...NODES.filter((node) => isUp(model, node)).flatMap((node) =>
+        listHealthChecks(situation, node),
+      ),
+    ],
+    () => listTrafficChecks(situation),
+    () => listDoctorChecks(situation),
+  ];
+}

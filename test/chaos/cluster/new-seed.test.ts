@@ -1,0 +1,23 @@
+/**
+ * Runs the cluster mode of the chaos test on a new seed for `npm run verify`. See ../README.md.
+ *
+ * @tools busybox iptables kubernetes openssl
+ */
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { requirePrograms } from '../../support/cluster/programs.js';
+import { requireTun } from '../../support/requirements.js';
+
+const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
+
+test('thirty minutes of chaos on a Kubernetes cluster find no violation', (t) => {
+  if (requirePrograms(t) === null || !requireTun(t)) return;
+  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '30'], {
+    encoding: 'utf8',
+    maxBuffer: 1e8,
+  });
+  assert.equal(status, 0, `${stdout}${stderr}`);
+  t.diagnostic(stdout);
+});

@@ -1,0 +1,454 @@
+/** The steps of the cluster mode, and the choice of the next one. */
+import { existsSync } from 'node:fs';
+import { setTimeout as delay } from 'node:timers/promises';
+import { manifestText } from '../../support/cluster/cluster.js';
+import { NETWORKS } from '../../support/cluster/networks.js';
+import {
+  type Labels,
+  NAMESPACES,
+  type PeerText,
+  type PortText,
+} from '../../support/policies/model/specification.js';
+import type { Random } from '../random.js';
+import { type Violation, violation } from '../violation.js';
+import { type Fault, hasFault, isFollowing, isUp, type Model, NODES, type Pod } from './model.js';
+import {
+  podObject,
+  podsPath,
+  policiesPath,
+  policyObject,
+  serviceObject,
+  servicesPath,
+} from './objects.js';
+import { HUNG_ROUTER_MS, type Timer } from './recovery.js';
+import { orElse } from './router-logs.js';
+import type { Testbed } from './testbed.js';
+
+const MAX_PODS = 9;
+const MIN_PODS = 4;
+const MAX_SERVICES = 3;
+const MAX_POLICIES = 4;
+/** How long a pod is given to become Ready on a node that need not start it. */
+const DOUBTFUL_START_MS = 5000;
+
+export interface Action {
+  readonly title: string;
+  /** The timers that the recovery can wait for, one after another. */
+  readonly timers: readonly Timer[];
+  /** The nodes whose traffic the step may interrupt. */
+  readonly interrupts?: readonly string[];
+  run(testbed: Testbed): Promise<unknown>;
+  /** Returns what went wrong while the step ran, apart from the general checks. */
+  review?(testbed: Testbed): Promise<Violation[]>;
+}
+
+interface Operation {
+  readonly weight: number;
+  /** Whether the operation changes objects in the API server, or breaks or repairs something. */
+  readonly kind: 'object' | 'fault' | 'repair';
+  /** Updates the model, and returns what to do. Returns null if that is impossible now. */
+  plan(model: Model, random: Random): Action | null;
+}
+
+const API_SERVICE = '10.96.0.1';
+const RECONNECT: readonly Timer[] = ['redial', 'pathProbe', 'gossip'];
+const RESTART: readonly Timer[] = ['containerBackoff', 'readinessProbe', ...RECONNECT];
+const BOOT: readonly Timer[] = [...RESTART, 'sandboxRetry', 'holdDown'];
+
+const operation =
+  (kind: Operation['kind']) =>
+  (weight: number, plan: Operation['plan']): Operation => ({ weight, kind, plan });
+const change = operation('object');
+const fault = operation('fault');
+
+/** Defines an operation that ends the latest fault, if that is of the given kind. */
+const repair = (kind: Fault['kind'], plan: (node: string, model: Model) => Action, weight = 30) =>
+  operation('repair')(weight, (model) => {
+    const last = model.faults.pop();
+    return last?.kind === kind ? plan(last.node, model) : null;
+  });
+
+/** Defines an operation that begins a lasting fault in a healthy cluster. */
+const lasting = (kind: Fault['kind'], weight: number, plan: (node: string) => Action) =>
+  fault(weight, (model, random) => {
+    const node = random.pick(NODES);
+    return model.faults.push({ kind, node }) === 1 ? plan(node) : null;
+  });
+
+/** Defines an operation on a node that is up. */
+const onNode = (weight: number, plan: (node: string, model: Model) => Action | null) =>
+  fault(weight, (model, random) => {
+    const node = pickNode(model, random);
+    return isUp(model, node) ? plan(node, model) : null;
+  });
+
+/** Picks a node, and prefers one that has a fault. */
+function pickNode({ faults: [first] }: Model, random: Random): string {
+  return first !== undefined && random.chance(0.5) ? first.node : random.pick(NODES);
+}
+
+function takeRandom<T>(items: T[], random: Random): T {
+  return items.splice(random.below(items.length), 1)[0] as T;
+}
+
+const upTo = <T>(limit: number, random: Random, create: () => T): T[] =>
+  Array.from({ length: random.below(limit + 1) }, create);
+
+const randomLabels = (random: Random): Labels => ({ x: random.pick(['1', '2']) });
+const randomNamespace = (random: Random): string => random.pick(['a', 'a', 'b']);
+const randomSelector = (random: Random) =>
+  random.chance(0.3) ? {} : { matchLabels: randomLabels(random) };
+
+function randomPeer(random: Random): PeerText {
+  const node = `${NETWORKS[4].host(1 + random.below(NODES.length))}/32`;
+  return random.pick<PeerText>([
+    { podSelector: randomSelector(random) },
+    { namespaceSelector: randomSelector(random) },
+    { podSelector: randomSelector(random), namespaceSelector: randomSelector(random) },
+    { ipBlock: random.pick([{ cidr: node }, { cidr: '0.0.0.0/0', except: [node] }]) },
+  ]);
+}
+
+const PORTS: readonly PortText[] = [
+  ...[{ port: 80 }, { port: 'web' }, { protocol: 'UDP' }],
+  { port: 81, endPort: 32_767 },
+];
+
+const describePod = ({ id, namespace, name, node, labels }: Pod): string =>
+  `${id} (${namespace}/${name} x=${labels['x']} on ${node})`;
+
+/** @param former A deleted pod whose name the new one takes, as in a StatefulSet. */
+function createPod(model: Model, random: Random, node: string, former?: Pod): Action {
+  const id = `p${++model.serial}`;
+  const { name = id, namespace = randomNamespace(random) } = former ?? {};
+  const labels = randomLabels(random);
+  const pod = { id, name, namespace, node, labels, web: random.pick([80, 81]) };
+  model.pods.push(pod);
+  return {
+    title: describePod(pod),
+    timers: ['holdDown', 'gossip'],
+    async run(testbed) {
+      await testbed.api('POST', podsPath(namespace), podObject(pod, testbed.lab.prefix));
+      if (!isFollowing(model, node) && !hasFault(model, 'off', node))
+        await delay(DOUBTFUL_START_MS);
+    },
+  };
+}
+
+const deletePod = (testbed: Testbed, { namespace, name }: Pod, gracePeriodSeconds: number) =>
+  testbed.api('DELETE', `${podsPath(namespace)}/${name}`, { gracePeriodSeconds });
+
+const together = (actions: readonly Action[]): Action => ({
+  title: actions.map(({ title }) => title).join(', '),
+  timers: actions[0]?.timers ?? [],
+  run: (testbed) => Promise.all(actions.map((action) => action.run(testbed))),
+});
+
+function signalRouters(testbed: Testbed, node: string, signal: NodeJS.Signals): number[] {
+  const pids = testbed.routersOn(node);
+  for (const pid of pids) sendSignal(pid, signal);
+  return pids;
+}
+
+const sendSignal = (pid: number, signal: NodeJS.Signals): boolean =>
+  orElse(() => process.kill(pid, signal), false);
+
+/** Returns the seconds until frozen processes have ended. If they don't, it lets them continue. */
+async function timeEnd(pids: readonly number[]): Promise<number | null> {
+  const startedMs = performance.now();
+  while (performance.now() - startedMs < HUNG_ROUTER_MS) {
+    if (!pids.some((pid) => existsSync(`/proc/${pid}`))) {
+      return (performance.now() - startedMs) / 1000;
+    }
+    await delay(200);
+  }
+  for (const pid of pids) sendSignal(pid, 'SIGCONT');
+  return null;
+}
+
+export const OPERATIONS: Readonly<Record<string, Operation>> = {
+  'create-pod': change(14, (model, random) =>
+    model.pods.length < MAX_PODS ? createPod(model, random, pickNode(model, random)) : null,
+  ),
+  'create-pods': change(4, (model, random) =>
+    model.pods.length + NODES.length <= MAX_PODS
+      ? together(NODES.map((node) => createPod(model, random, node)))
+      : null,
+  ),
+  'delete-pod': change(14, (model, random) => {
+    if (model.pods.length <= MIN_PODS) return null;
+    const pod = takeRandom(model.pods, random);
+    // With 0, the pod leaves the API server before its sandbox is gone.
+    const seconds = random.below(2);
+    const title = `${describePod(pod)}, grace period ${seconds} s`;
+    return { title, timers: [], run: (testbed) => deletePod(testbed, pod, seconds) };
+  }),
+  'recreate-pod': change(8, (model, random) => {
+    if (model.pods.length === 0) return null;
+    const former = takeRandom(model.pods, random);
+    const node = random.chance(0.5) ? former.node : pickNode(model, random);
+    const action = createPod(model, random, node, former);
+    return {
+      ...action,
+      title: `${describePod(former)} as ${action.title}`,
+      run: (testbed) => deletePod(testbed, former, 0).then(() => action.run(testbed)),
+    };
+  }),
+  'relabel-pod': change(10, (model, random) => {
+    if (model.pods.length === 0) return null;
+    const pod = random.pick(model.pods);
+    pod.labels = { x: pod.labels['x'] === '1' ? '2' : '1' };
+    const path = `${podsPath(pod.namespace)}/${pod.name}`;
+    const patch = { metadata: { labels: pod.labels } };
+    return { title: describePod(pod), timers: [], run: (bed) => bed.api('PATCH', path, patch) };
+  }),
+  'relabel-namespace': change(3, ({ namespaceLabels }, random) => {
+    const index = random.below(namespaceLabels.length);
+    const labels = { x: namespaceLabels[index]?.['x'] === '1' ? '2' : '1' };
+    namespaceLabels[index] = labels;
+    const path = `/api/v1/namespaces/${NAMESPACES[index]}`;
+    return {
+      title: `${NAMESPACES[index]} x=${labels.x}`,
+      timers: [],
+      run: (testbed) => testbed.api('PATCH', path, { metadata: { labels } }),
+    };
+  }),
+  'create-service': change(8, (model, random) => {
+    if (model.services.length >= MAX_SERVICES || model.pods.length === 0) return null;
+    const { namespace, labels: selector } = random.pick(model.pods);
+    const number = ++model.serial;
+    const type = random.pick(['ClusterIP', 'Cluster', 'Local']);
+    const service = {
+      ...{ name: `s${number}`, namespace, selector },
+      protocol: random.pick(['TCP', 'TCP', 'UDP'] as const),
+      address: `10.96.${1 + (number >> 8)}.${number & 255}`,
+      nodePort: type === 'ClusterIP' ? null : 30_000 + (number % 2700),
+      isLocal: type === 'Local',
+    };
+    model.services.push(service);
+    const kind = type === 'ClusterIP' ? type : `NodePort ${type}`;
+    return {
+      title: `${service.name} (${service.protocol} ${kind} for x=${selector['x']} in ${namespace})`,
+      timers: [],
+      run: (testbed) => testbed.api('POST', servicesPath(namespace), serviceObject(service)),
+    };
+  }),
+  'delete-service': change(4, ({ services }, random) => {
+    if (services.length === 0) return null;
+    const { name, namespace } = takeRandom(services, random);
+    const path = `${servicesPath(namespace)}/${name}`;
+    return { title: name, timers: [], run: (testbed) => testbed.api('DELETE', path) };
+  }),
+  'add-policy': change(14, (model, random) => {
+    if (model.policies.length >= MAX_POLICIES) return null;
+    const peers = () => upTo(2, random, () => randomPeer(random));
+    const ports = () => upTo(2, random, () => random.pick(PORTS));
+    const policyTypes = random.pick([['Ingress'], ['Ingress'], ['Egress'], ['Ingress', 'Egress']]);
+    const rules = (type: string): number => (policyTypes.includes(type) ? 2 : 0);
+    const policy = {
+      name: `q${++model.serial}`,
+      namespace: randomNamespace(random),
+      podSelector: randomSelector(random),
+      policyTypes,
+      ingress: upTo(rules('Ingress'), random, () => ({ from: peers(), ports: ports() })),
+      egress: upTo(rules('Egress'), random, () => ({ to: peers(), ports: ports() })),
+    };
+    model.policies.push(policy);
+    return {
+      title: JSON.stringify(policy).replaceAll(/"|,?"\w+":\[\]/g, ''),
+      timers: [],
+      run: (testbed) => testbed.api('POST', policiesPath(policy.namespace), policyObject(policy)),
+    };
+  }),
+  'remove-policy': change(6, ({ policies }, random) => {
+    if (policies.length === 0) return null;
+    const { name, namespace } = takeRandom(policies, random);
+    const path = `${policiesPath(namespace)}/${name}`;
+    return { title: name, timers: [], run: (testbed) => testbed.api('DELETE', path) };
+  }),
+  'remove-all-policies': change(3, ({ policies }) => {
+    if (policies.splice(0).length === 0) return null;
+    return {
+      title: '',
+      timers: [],
+      run: (testbed) => Promise.all(['a', 'b'].map((n) => testbed.api('DELETE', policiesPath(n)))),
+    };
+  }),
+
+  'kill-router': onNode(5, (node) => ({
+    title: node,
+    timers: RESTART,
+    interrupts: [node],
+    run: async (testbed) => signalRouters(testbed, node, 'SIGKILL'),
+  })),
+  'pause-router': onNode(2, (node) => ({
+    title: `${node} for 7 s`,
+    timers: RECONNECT,
+    interrupts: [node],
+    async run(testbed) {
+      const pids = signalRouters(testbed, node, 'SIGSTOP');
+      await delay(7000);
+      for (const pid of pids) sendSignal(pid, 'SIGCONT');
+    },
+  })),
+  'delete-router-pod': onNode(2, (node, { faults }) => {
+    const run = (testbed: Testbed) => testbed.deleteRouterPods(node);
+    return faults.length > 0 ? null : { title: node, timers: RECONNECT, interrupts: [node], run };
+  }),
+  'restart-containerd': onNode(2, (node) => ({
+    title: node,
+    timers: ['readinessProbe'],
+    run: (testbed) => testbed.node(node).crashRuntime(),
+  })),
+  'reboot-node': onNode(2, (node, { faults }) => {
+    const run = async (testbed: Testbed): Promise<void> => {
+      await testbed.node(node).powerOff();
+      await testbed.node(node).boot();
+    };
+    return faults.length > 0 ? null : { title: node, timers: BOOT, interrupts: [node], run };
+  }),
+
+  'power-off': lasting('off', 3, (node) => ({
+    title: node,
+    timers: ['pathTimeout', 'pathProbe'],
+    run: (testbed) => testbed.node(node).powerOff(),
+  })),
+  'power-on': repair(
+    'off',
+    (node) => ({ title: node, timers: BOOT, run: (testbed) => testbed.node(node).boot() }),
+    15,
+  ),
+  'replace-node': repair(
+    'off',
+    (node, model) => {
+      model.pods = model.pods.filter((pod) => pod.node !== node);
+      return {
+        title: node,
+        timers: [...BOOT, 'deletedNode'],
+        async run(testbed) {
+          const { cluster } = testbed;
+          await cluster.kubectlOk('delete', 'node', node);
+          const onNode = `--field-selector=spec.nodeName=${node}`;
+          await cluster.kubectlOk('delete', 'pods', '-A', onNode, '--force', '--wait=false');
+          testbed.node(node).replace();
+          await testbed.node(node).boot();
+        },
+      };
+    },
+    15,
+  ),
+
+  'freeze-router': lasting('frozen', 2, (node) => ({
+    title: node,
+    timers: [],
+    async run(testbed) {
+      testbed.frozenRouter = timeEnd(signalRouters(testbed, node, 'SIGSTOP'));
+    },
+  })),
+  'await-restart': repair(
+    'frozen',
+    (node) => ({
+      title: node,
+      timers: BOOT,
+      run: (testbed) => testbed.frozenRouter,
+      review: async (testbed) =>
+        (await testbed.frozenRouter) === null
+          ? [violation('hung-router', node, 'the frozen router was not restarted in a minute')]
+          : [],
+    }),
+    12,
+  ),
+
+  'block-api': lasting('blocked', 2, (node) => {
+    const chains = ['input', 'output'].map(
+      (hook) =>
+        `chain ${hook} { type filter hook ${hook} priority 0; ct original ip daddr ${API_SERVICE} drop; };`,
+    );
+    return {
+      title: `for the router of ${node}`,
+      timers: ['keepalive', 'apiRequest'],
+      run: (testbed) => testbed.shell(node, `nft 'table ip chaos { ${chains.join(' ')} }'`),
+    };
+  }),
+  'unblock-api': repair('blocked', (node) => ({
+    title: node,
+    timers: ['apiRequest', 'watchRetry', 'sandboxRetry'],
+    run: (testbed) => testbed.shell(node, 'nft delete table ip chaos'),
+  })),
+
+  'recreate-account': lasting('revoked', 2, (node) => ({
+    title: `and break the watches of ${node}`,
+    timers: [],
+    async run(testbed) {
+      await testbed.api('DELETE', '/api/v1/namespaces/kube-system/serviceaccounts/weave-net');
+      await testbed.cluster.apply(manifestText('base/weave-net.yaml').split('\n---\n')[0] ?? '');
+      // An open watch outlives its token for up to five minutes, and a new one does while the API
+      // server has the token in its cache.
+      await delay(11_000);
+      await testbed.shell(node, `ss --kill --tcp dst ${API_SERVICE}`);
+    },
+  })),
+  'renew-tokens': repair('revoked', () => ({
+    title: 'by deleting all Weave Net pods',
+    timers: BOOT,
+    interrupts: NODES,
+    run: (testbed) => testbed.deleteRouterPods(),
+  })),
+
+  'stop-api': fault(1.5, (model) => {
+    if (hasFault(model, 'api-down')) return null;
+    model.faults.push({ kind: 'api-down', node: NODES[0] as string });
+    return { title: '', timers: ['keepalive'], run: ({ cluster }) => cluster.stopApiServer() };
+  }),
+  'start-api': repair(
+    'api-down',
+    () => ({
+      title: '',
+      timers: ['informerRetry', 'sandboxRetry'],
+      run: ({ cluster }) => cluster.startApiServer(),
+    }),
+    8,
+  ),
+
+  'start-upgrade': lasting('upgrading', 3, () => ({
+    title: '',
+    timers: [],
+    run: ({ cluster }) => cluster.kubectlOk('rollout', 'restart', '-nkube-system', 'ds/weave-net'),
+  })),
+  'finish-upgrade': repair(
+    'upgrading',
+    () => ({
+      title: '',
+      // The work of starting a router is done three times.
+      timers: ['minReady', ...RESTART, ...RECONNECT, ...RECONNECT],
+      run: async () => {},
+    }),
+    10,
+  ),
+};
+
+export interface Step extends Action {
+  readonly operation: string;
+  /** The model after the step. */
+  readonly model: Model;
+}
+
+/** Plans a step without changing `before`. Returns null if the operation is impossible now. */
+export function planStep(name: string, before: Model, random: Random): Step | null {
+  const { kind, plan } = OPERATIONS[name] as Operation;
+  if (kind === 'object' && hasFault(before, 'api-down')) return null;
+  const model = structuredClone(before);
+  const action = plan(model, random);
+  return action && { ...action, operation: name, model };
+}
+
+/** Picks the next step by weight. With `isEnding`, it picks only among those that end a fault. */
+export function pickStep(before: Model, random: Random, isEnding = false): Step {
+  const lots = Object.entries(OPERATIONS).flatMap(([name, { weight, kind }]) =>
+    isEnding && kind !== 'repair' ? [] : Array<string>(2 * weight).fill(name),
+  );
+  for (;;) {
+    const step = planStep(random.pick(lots), before, random);
+    if (step !== null) return step;
+  }
+}

@@ -1,0 +1,42 @@
+/** How long the cluster may take to match the model after each step. */
+import { underLoad } from '../../support/wait.js';
+import { TIMERS as HOST_TIMERS } from '../recovery.js';
+
+const { gossip, redial, pathTimeout, pathProbe } = HOST_TIMERS;
+
+/**
+ * The timers that a recovery can wait for, each with its seconds. Those of Weave Net also have their
+ * source, and a unit test checks that it still contains the quoted words.
+ */
+export const TIMERS = {
+  ...{ gossip, redial, pathTimeout, pathProbe },
+  holdDown: [5, 'features/kubernetes/network-policy/README.md', '5 s after the address was'],
+  watchRetry: [30, 'features/kubernetes/client/reflector.ts', '{ firstMs: 200, maxMs: 30_000 }'],
+  // Node then sends ten probes, one each second.
+  keepalive: [25, 'features/kubernetes/client/client.ts', 'setKeepAlive(true, 15_000)'],
+  apiRequest: [30, 'features/kubernetes/client/client.ts', 'CALL_TIMEOUT_MS = 30_000'],
+  maintenance: [30, 'features/kubernetes/node/setup-feature.ts', 'INTERVAL_MS = 30_000'],
+  deletedNode: [60, 'features/kubernetes/node/README.md', 'One minute after the deletion'],
+  // Each of the three nodes waits for it in turn.
+  minReady: [15, 'deploy/kubernetes/base/weave-net.yaml', 'minReadySeconds: 5'],
+  readinessProbe: [10, 'deploy/kubernetes/base/weave-net.yaml', 'periodSeconds: 10'],
+  // The API server caches a successful authentication.
+  tokenCache: [10],
+  // The kubelet retries a failed sandbox after 10 to 15 s.
+  sandboxRetry: [15],
+  // The kubelet restarts a container after 10 s, and after 20 s the next time.
+  containerBackoff: [20],
+  // The watches of the kubelet, kube-proxy and the controllers back off for 30 to 60 s.
+  informerRetry: [60],
+} as const;
+
+export type Timer = keyof typeof TIMERS;
+
+/** The time within which a router that hangs must have been ended. */
+export const HUNG_ROUTER_MS = 60_000;
+/** The time allowed for the work itself on an idle machine. Unlike a timer, it grows with load. */
+const WORK_MS = 10_000;
+
+/** Returns how long a check may keep failing, at the current load. */
+export const recoveryLimitMs = (timers: readonly Timer[]): number =>
+  timers.reduce((sum, timer) => sum + TIMERS[timer][0] * 1000, underLoad(WORK_MS));
