@@ -1,6 +1,7 @@
 /** The checks that must all pass together after each step. */
 import { readFileSync } from 'node:fs';
 import { isReady } from '../../support/cluster/cluster.js';
+import { createRandom } from '../random.js';
 import type { Stage } from '../settle.js';
 import { type Check, type Violation, violation } from '../violation.js';
 import { listPaths, type Path, TrafficJudge } from './expected-traffic.js';
@@ -79,6 +80,26 @@ function listTrafficChecks({ testbed, model, versionsOf }: Situation): Check[] {
     return unless(isAnswered || !mustAnswer, `unreachable:${kind}`, title, detail);
   };
   return listPaths(model, machines).map((path) => () => check(path));
+}
+
+/** Checks on a sample of paths that `weave npc explain` never contradicts the model. */
+function listExplainChecks({ testbed, model, versionsOf }: Situation): Check[] {
+  if (model.faults.length > 0) return [];
+  const judge = new TrafficJudge(testbed.machines, versionsOf);
+  const paths = listPaths(model, testbed.machines);
+  const random = createRandom(model.serial + paths.length);
+  return NODES.map((node) => {
+    const path = random.pick(paths);
+    return orViolation('router-silent', node, async () => {
+      const port = `${path.port}/${path.protocol}`;
+      const query = new URLSearchParams({ from: path.from.address, to: path.address, port });
+      const reply = await testbed.askRouter(node, `/npc/explain?${query}`);
+      const { allowed, lines } = JSON.parse(reply) as { allowed: boolean | null; lines: string[] };
+      const verdicts = path.backends.map(({ id }) => judge.judge(path, id));
+      const isMet = allowed === null || !verdicts.includes(allowed ? 'denied' : 'allowed');
+      return unless(isMet, `explain-disagrees:${path.kind}`, path.title, lines.join('\n'));
+    });
+  });
 }
 
 /** Checks that a node holds exactly the addresses and bridge ports of its pods. */
@@ -161,6 +182,6 @@ export function listStages(situation: Situation): Stage[] {
       ),
     ],
     () => listTrafficChecks(situation),
-    () => listDoctorChecks(situation),
+    () => [...listExplainChecks(situation), ...listDoctorChecks(situation)],
   ];
 }

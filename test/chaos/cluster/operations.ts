@@ -52,8 +52,7 @@ interface Operation {
 
 const API_SERVICE = '10.96.0.1';
 const RECONNECT: readonly Timer[] = ['redial', 'pathProbe', 'gossip'];
-const RESTART: readonly Timer[] = ['containerBackoff', 'readinessProbe', ...RECONNECT];
-const BOOT: readonly Timer[] = [...RESTART, 'sandboxRetry', 'holdDown'];
+const BOOT: readonly Timer[] = [...RECONNECT, 'sandboxRetry', 'holdDown'];
 
 const operation =
   (kind: Operation['kind']) =>
@@ -275,9 +274,10 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     };
   }),
 
-  'kill-router': onNode(5, (node) => ({
+  'kill-router': onNode(5, (node, { faults }) => ({
     title: node,
-    timers: RESTART,
+    // Only a router that was ready is restarted inside its container.
+    timers: faults.length === 0 ? RECONNECT : ['containerBackoff', ...RECONNECT],
     interrupts: [node],
     run: async (testbed) => signalRouters(testbed, node, 'SIGKILL'),
   })),
@@ -324,7 +324,7 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
       model.pods = model.pods.filter((pod) => pod.node !== node);
       return {
         title: node,
-        timers: [...BOOT, 'deletedNode'],
+        timers: [...BOOT, 'reclaimRetry'],
         async run(testbed) {
           const { cluster } = testbed;
           await cluster.kubectlOk('delete', 'node', node);
@@ -349,7 +349,7 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     'frozen',
     (node) => ({
       title: node,
-      timers: BOOT,
+      timers: ['readinessProbe', ...BOOT],
       run: (testbed) => testbed.frozenRouter,
       review: async (testbed) =>
         (await testbed.frozenRouter) === null
@@ -372,7 +372,7 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
   }),
   'unblock-api': repair('blocked', (node) => ({
     title: node,
-    timers: ['apiRequest', 'watchRetry', 'sandboxRetry'],
+    timers: ['apiRequest', 'watchRetry', 'admission', 'sandboxRetry'],
     run: (testbed) => testbed.shell(node, 'nft delete table ip chaos'),
   })),
 
@@ -419,8 +419,8 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     'upgrading',
     () => ({
       title: '',
-      // The work of starting a router is done three times.
-      timers: ['minReady', ...RESTART, ...RECONNECT, ...RECONNECT],
+      // The three nodes take turns.
+      timers: ['minReady', ...RECONNECT, ...RECONNECT, ...RECONNECT],
       run: async () => {},
     }),
     10,

@@ -15,13 +15,12 @@ export const TIMERS = {
   // Node then sends ten probes, one each second.
   keepalive: [25, 'features/kubernetes/client/client.ts', 'setKeepAlive(true, 15_000)'],
   apiRequest: [30, 'features/kubernetes/client/client.ts', 'CALL_TIMEOUT_MS = 30_000'],
-  maintenance: [30, 'features/kubernetes/node/setup-feature.ts', 'INTERVAL_MS = 30_000'],
-  deletedNode: [60, 'features/kubernetes/node/README.md', 'One minute after the deletion'],
+  admission: [15, 'features/kubernetes/network-policy/README.md', 'It fails after 15 s.'],
+  // A replacement polls until another node has given up its reservation of the old ranges.
+  reclaimRetry: [60, 'features/kubernetes/node/address-range-reclaimer.ts', 'maxMs: 60_000'],
   // Each of the three nodes waits for it in turn.
   minReady: [15, 'deploy/kubernetes/base/weave-net.yaml', 'minReadySeconds: 5'],
   readinessProbe: [10, 'deploy/kubernetes/base/weave-net.yaml', 'periodSeconds: 10'],
-  // The API server caches a successful authentication.
-  tokenCache: [10],
   // The kubelet retries a failed sandbox after 10 to 15 s.
   sandboxRetry: [15],
   // The kubelet restarts a container after 10 s, and after 20 s the next time.
