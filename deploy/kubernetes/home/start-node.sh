@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs a node's router and restarts it immediately after a crash or a hang, avoiding the kubelet's
-# backoff. If the router exits before it is ready, or keeps crashing, the script exits so that the
-# kubelet reports the failure.
+# backoff. If the router exits before the pod has ever been ready, or keeps crashing, the script
+# exits so that the kubelet reports the failure.
 #
 #   start-node.sh [OPTION...]   runs weaver with these options
 #   start-node.sh uninstall     removes everything from this host
@@ -52,7 +52,7 @@ for _ in 1 2 3 4 5 6 7 8 9; do
   [ "$is_stopping" ] && exit 0
   # A router that rejects its settings never writes a state. Exit so that its error is the last line
   # in the log.
-  { read -r _; read -r state; } 2> /dev/null < /run/ready/weave
-  [ "$state" = ok ] || exit $code
+  { read -r _; read -r _; read -r _; read -r history; } 2> /dev/null < /run/ready/weave
+  [ "$history" = was-ready ] || exit $code
 done
 exit $code

@@ -55,7 +55,7 @@ export async function prepareNode(
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
   const runningRouter = new RouterClient(createHttpTransport([socket]));
   const readinessFile = new ReadinessFile();
-  const wasReady = readinessFile.isReady;
+  const { wasReady } = readinessFile;
   // Detect whether the router is restarting after a crash, in which case the slow startup checks
   // are skipped. The readiness file survives container restarts, so it shows whether this pod was
   // ready and active before.

@@ -4,11 +4,12 @@
  * during an update. A broken new pod could make the old pod look unready, and the DaemonSet
  * controller would then delete the old pod.
  *
- * The file has three lines:
+ * The file has four lines:
  *
  * 1. The expiry time, as host uptime in seconds, so that a hung router becomes unready.
  * 2. `ok`, or the reason why the pod is not ready.
  * 3. `standby` if another router has taken over.
+ * 4. `was-ready` if the pod has ever been ready.
  *
  * The volume outlives the container, so the pod's next process can read the file.
  */
@@ -24,6 +25,7 @@ export const ROUTER_STARTING = 'the router is starting';
 const PATH = '/run/ready/weave';
 const READY = 'ok';
 const STANDBY = 'standby';
+const WAS_READY = 'was-ready';
 /**
  * How long the readiness file stays valid after it is written, in seconds. This is several times
  * the interval between writes.
@@ -34,12 +36,14 @@ export class ReadinessFile {
   readonly #path: string;
   #state: string;
   #isStandby: boolean;
+  #wasReady: boolean;
 
   constructor(path = PATH) {
     this.#path = path;
-    const [, state = '', standby] = (readTextOrNull(path) ?? '').split('\n');
+    const [, state = '', standby, wasReady] = (readTextOrNull(path) ?? '').split('\n');
     this.#state = state;
     this.#isStandby = standby === STANDBY;
+    this.#wasReady = wasReady === WAS_READY;
   }
 
   /**
@@ -48,6 +52,14 @@ export class ReadinessFile {
    */
   get isReady(): boolean {
     return this.#state === READY;
+  }
+
+  /**
+   * Whether the pod has ever been ready. A restarted router cannot become ready without the API
+   * server, although it carries the node's traffic.
+   */
+  get wasReady(): boolean {
+    return this.#wasReady;
   }
 
   /** Whether another pod's router has taken over from this one. */
@@ -61,6 +73,7 @@ export class ReadinessFile {
    */
   write(problem: string | null): void {
     this.#state = problem ?? READY;
+    this.#wasReady ||= problem === null;
     this.#isStandby = false;
     this.refresh();
   }
@@ -82,6 +95,7 @@ export class ReadinessFile {
   refresh(): void {
     const validUntil = Math.floor(uptimeSeconds()) + VALID_S;
     const lines = [validUntil, this.#state.replaceAll('\n', ' '), this.#isStandby ? STANDBY : ''];
+    if (this.#wasReady) lines.push(WAS_READY);
     try {
       mkdirSync(dirname(this.#path), { recursive: true });
       // Replace the file atomically, so that the probe never finds it empty.

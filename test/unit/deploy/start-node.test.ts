@@ -44,7 +44,7 @@ function startNode(t: TestContext, router: string, edits: Record<string, string>
   return { starts, ended, log: () => readFileSync(log, 'utf8') };
 }
 
-const READY = 'printf "99\\nok\\n" > $F/weave';
+const READY = 'printf "99\\nok\\n\\nwas-ready\\n" > $F/weave';
 const STARTING = 'printf "99\\nthe router is starting\\n" > $F/weave';
 
 test('start-node.sh restarts a router that crashes after becoming ready, up to a limit', async (t) => {
@@ -52,6 +52,13 @@ test('start-node.sh restarts a router that crashes after becoming ready, up to a
   assert.equal(await ended, 128 + 9);
   assert.equal(starts().length, 9);
   assert.equal(starts()[0], '--kubernetes --no-fastdp');
+});
+
+test('start-node.sh restarts a router that is not ready, if its pod has been', async (t) => {
+  const state = 'printf "99\\nthe API server is down\\n\\nwas-ready\\n" > $F/weave';
+  const { ended, starts } = startNode(t, `${state}; kill -KILL $$`);
+  await ended;
+  assert.equal(starts().length, 9);
 });
 
 test('start-node.sh exits if the router fails before becoming ready', async (t) => {

@@ -51,3 +51,15 @@ test('after a restart, the process reads from the readiness file whether it was 
   next().write('the router is starting');
   assert.deepEqual(state(next()), [false, false]);
 });
+
+test('the readiness file records that the pod was ready, however often the router restarts', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-ready-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const next = (): ReadinessFile => new ReadinessFile(join(folder, 'weave'));
+  next().write('the router is starting');
+  assert.equal(next().wasReady, false);
+  next().write(null);
+  next().write('the router is starting');
+  next().write('the cluster state has not been synced yet');
+  assert.equal(next().wasReady, true);
+});
