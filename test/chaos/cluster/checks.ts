@@ -129,6 +129,7 @@ function expectHealthy(model: Model, node: string): boolean | null {
   if (model.faults.length === 0) return true;
   const isBroken =
     hasFault(model, 'off') ||
+    hasFault(model, 'unplugged') ||
     hasFault(model, 'api-down') ||
     hasFault(model, 'blocked', node) ||
     hasFault(model, 'revoked', node);

@@ -31,7 +31,7 @@ export interface Service {
 
 /** A condition that lasts while other steps happen. */
 export interface Fault {
-  readonly kind: 'off' | 'frozen' | 'blocked' | 'revoked' | 'api-down' | 'upgrading';
+  readonly kind: 'off' | 'unplugged' | 'frozen' | 'blocked' | 'revoked' | 'api-down' | 'upgrading';
   /** The affected node. For `revoked`, it is the one whose watches have been broken. */
   readonly node: string;
 }
@@ -62,7 +62,7 @@ export const hasFault = ({ faults }: Model, kind: Fault['kind'], node?: string):
 
 /** Reports whether a node must carry traffic. */
 export const isUp = (model: Model, node: string): boolean =>
-  !hasFault(model, 'off', node) && !hasFault(model, 'frozen', node);
+  (['off', 'unplugged', 'frozen'] as const).every((kind) => !hasFault(model, kind, node));
 
 /** Reports whether a node must apply changes in the API server, and start new pods. */
 export const isFollowing = (model: Model, node: string): boolean =>

@@ -35,6 +35,8 @@ export interface Action {
   readonly title: string;
   /** The timers that the recovery can wait for, one after another. */
   readonly timers: readonly Timer[];
+  /** A timer that the step leaves running, which can delay the next steps. */
+  readonly lingering?: Timer;
   /** The nodes whose traffic the step may interrupt. */
   readonly interrupts?: readonly string[];
   run(testbed: Testbed): Promise<unknown>;
@@ -165,6 +167,16 @@ async function timeEnd(pids: readonly number[]): Promise<number | null> {
   return null;
 }
 
+/** Drops the packets that match, as they enter and leave a node. */
+function dropPackets(testbed: Testbed, node: string, entering: string, leaving = entering) {
+  const chains = Object.entries({ prerouting: entering, postrouting: leaving }).map(
+    ([hook, match]) => `chain ${hook} { type filter hook ${hook} priority 0; ${match} drop; };`,
+  );
+  return testbed.shell(node, `nft 'table ip chaos { ${chains.join(' ')} }'`);
+}
+
+const STOP_DROPPING = 'nft delete table ip chaos';
+
 export const OPERATIONS: Readonly<Record<string, Operation>> = {
   'create-pod': change(14, (model, random) =>
     model.pods.length < MAX_PODS ? createPod(model, random, pickNode(model, random)) : null,
@@ -274,10 +286,32 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     };
   }),
 
-  'kill-router': onNode(5, (node, { faults }) => ({
+  'interrupt-pods': change(6, (model, random) => {
+    const node = random.pick(NODES);
+    if (model.faults.length > 0 || model.pods.length >= MAX_PODS) return null;
+    const former = model.pods.find((pod) => pod.node === node);
+    model.pods = model.pods.filter((pod) => pod !== former);
+    const creation = together([createPod(model, random, node), createPod(model, random, node)]);
+    const event = random.pick(['kill-router', 'kill-router', 'restart-containerd', 'delete-pod']);
+    const deleted = event === 'delete-pod' ? model.pods.pop() : undefined;
+    const delayMs = random.below(2000);
+    return {
+      title: `${creation.title} start, ${former?.id ?? 'no pod'} ends, ${event} after ${delayMs} ms`,
+      timers: ['admission', ...BOOT],
+      interrupts: event === 'kill-router' ? [node] : [],
+      async run(testbed) {
+        await Promise.all([creation.run(testbed), former && deletePod(testbed, former, 0)]);
+        await delay(delayMs);
+        if (deleted !== undefined) await deletePod(testbed, deleted, 0);
+        else if (event === 'kill-router') signalRouters(testbed, node, 'SIGKILL');
+        else await testbed.node(node).crashRuntime();
+      },
+    };
+  }),
+
+  'kill-router': onNode(4, (node) => ({
     title: node,
-    // Only a router that was ready is restarted inside its container.
-    timers: faults.length === 0 ? RECONNECT : ['containerBackoff', ...RECONNECT],
+    timers: RECONNECT,
     interrupts: [node],
     run: async (testbed) => signalRouters(testbed, node, 'SIGKILL'),
   })),
@@ -359,21 +393,28 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     12,
   ),
 
-  'block-api': lasting('blocked', 2, (node) => {
-    const chains = ['input', 'output'].map(
-      (hook) =>
-        `chain ${hook} { type filter hook ${hook} priority 0; ct original ip daddr ${API_SERVICE} drop; };`,
-    );
-    return {
-      title: `for the router of ${node}`,
-      timers: ['keepalive', 'apiRequest'],
-      run: (testbed) => testbed.shell(node, `nft 'table ip chaos { ${chains.join(' ')} }'`),
-    };
-  }),
+  unplug: lasting('unplugged', 2, (node) => ({
+    title: node,
+    timers: ['pathTimeout', 'pathProbe'],
+    run: (testbed) => dropPackets(testbed, node, 'iifname eth0', 'oifname eth0'),
+  })),
+  'plug-in': repair('unplugged', (node) => ({
+    title: node,
+    timers: ['informerRetry', 'podStatus', ...BOOT],
+    lingering: 'informerRetry',
+    run: (testbed) => testbed.shell(node, STOP_DROPPING),
+  })),
+
+  'block-api': lasting('blocked', 2, (node) => ({
+    title: `for the router of ${node}`,
+    timers: ['keepalive', 'apiRequest'],
+    run: (testbed) => dropPackets(testbed, node, `ct original ip daddr ${API_SERVICE}`),
+  })),
   'unblock-api': repair('blocked', (node) => ({
     title: node,
     timers: ['apiRequest', 'watchRetry', 'admission', 'sandboxRetry'],
-    run: (testbed) => testbed.shell(node, 'nft delete table ip chaos'),
+    lingering: 'apiRequest',
+    run: (testbed) => testbed.shell(node, STOP_DROPPING),
   })),
 
   'recreate-account': lasting('revoked', 2, (node) => ({
@@ -404,7 +445,8 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     'api-down',
     () => ({
       title: '',
-      timers: ['informerRetry', 'sandboxRetry'],
+      timers: ['informerRetry', 'podStatus', 'sandboxRetry'],
+      lingering: 'informerRetry',
       run: ({ cluster }) => cluster.startApiServer(),
     }),
     8,

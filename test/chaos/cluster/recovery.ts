@@ -25,6 +25,8 @@ export const TIMERS = {
   sandboxRetry: [15],
   // The kubelet restarts a container after 10 s, and after 20 s the next time.
   containerBackoff: [20],
+  // The kubelet corrects the status of pods that the node controller marked as not ready.
+  podStatus: [10],
   // The watches of the kubelet, kube-proxy and the controllers back off for 30 to 60 s.
   informerRetry: [60],
 } as const;
@@ -34,7 +36,7 @@ export type Timer = keyof typeof TIMERS;
 /** The time within which a router that hangs must have been ended. */
 export const HUNG_ROUTER_MS = 60_000;
 /** The time allowed for the work itself on an idle machine. Unlike a timer, it grows with load. */
-const WORK_MS = 10_000;
+const WORK_MS = 6000;
 
 /** Returns how long a check may keep failing, at the current load. */
 export const recoveryLimitMs = (timers: readonly Timer[]): number =>

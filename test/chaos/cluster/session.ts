@@ -32,7 +32,8 @@ export class Session {
   readonly #history: { readonly model: Model; readonly untilMs: number }[] = [];
   /** The time before which each node is known to have applied all changes. */
   readonly #syncedMs = new Map<string, number>();
-  #apiStartedMs = -Infinity;
+  /** The time at which each timer that an earlier step left running ends. */
+  readonly #lingering = new Map<Timer, number>();
 
   constructor(testbed: Testbed, model: Model) {
     this.#testbed = testbed;
@@ -54,7 +55,9 @@ export class Session {
     );
     const actionMs = performance.now() - startedMs;
     const timers = [...this.#backgroundTimers(), ...step.timers];
-    if (operation === 'start-api') this.#apiStartedMs = performance.now();
+    if (step.lingering !== undefined) {
+      this.#lingering.set(step.lingering, performance.now() + TIMERS[step.lingering][0] * 1000);
+    }
     const named = NODES.find((node) => step.title.includes(node));
     const stages = listStages({
       testbed,
@@ -84,11 +87,11 @@ export class Session {
 
   /** Returns the timers that earlier steps have left running. */
   #backgroundTimers(): Timer[] {
-    const isApiNew = performance.now() - this.#apiStartedMs < TIMERS.informerRetry[0] * 1000;
-    return [
-      ...(isApiNew ? (['informerRetry'] as const) : []),
-      ...(hasFault(this.model, 'upgrading') ? (['redial', 'sandboxRetry'] as const) : []),
-    ];
+    const running = [...this.#lingering].filter(([, endMs]) => endMs > performance.now());
+    // A pod that has never been ready lets its container exit if its router is killed.
+    const upgrade: Timer[] = ['redial', 'containerBackoff', 'sandboxRetry'];
+    const isUpgrading = hasFault(this.model, 'upgrading');
+    return [...running.map(([timer]) => timer), ...(isUpgrading ? upgrade : [])];
   }
 
   #versionsOf(node: string): Model[] {
