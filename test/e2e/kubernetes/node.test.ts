@@ -67,10 +67,13 @@ e2e(
     api.down();
     // Match only this network namespace, because the test machine may run its own router.
     const kill = 'pkill -KILL -x weaver --ns $$ --nslist net';
-    assert.equal((await lab.exec(h1.netns, ['sh', '-c', kill])).code, 0);
-    await waitFor('the router to be ready again', LIMIT_MS, async () => {
-      return (await h1.api('GET', '/readyz').catch(() => null))?.status === 200;
-    });
+    // The second crash is that of a router which has not been able to make the pod ready.
+    for (let crashes = 0; crashes < 2; crashes += 1) {
+      assert.equal((await lab.exec(h1.netns, ['sh', '-c', kill])).code, 0);
+      await waitFor('the router to be ready again', LIMIT_MS, async () => {
+        return (await h1.api('GET', '/readyz').catch(() => null))?.status === 200;
+      });
+    }
     api.up();
     await waitFor('the old pod to restart its router', LIMIT_MS, () => networksIn(old) === 2);
     assert.ok(old.running());
