@@ -7,6 +7,7 @@ import { createRandom } from '../random.js';
 import { type Violation, violation } from '../violation.js';
 import { listPaths, type Path, TrafficJudge } from './expected-traffic.js';
 import { isUp, type Model, NODES } from './model.js';
+import type { Step } from './operations.js';
 import { addressesOf } from './probes.js';
 import { orElse } from './router-logs.js';
 import type { Testbed } from './testbed.js';
@@ -37,6 +38,7 @@ export class Monitor {
   #streams: readonly Stream[] = [];
   /** The machines for which `#judge` and `#forbidden` were computed. */
   #machinesKey = '';
+  #newNode: string | undefined;
   #ticks = 0;
 
   /** @param versionsOf Returns all versions of the model that a node may be enforcing. */
@@ -48,10 +50,11 @@ export class Monitor {
     this.#timer = setInterval(() => this.#tick(), TICK_MS);
   }
 
-  /** Call this before a step runs. `interrupted` lists the nodes whose traffic may stop. */
-  beginStep(model: Model, interrupted: readonly string[]): void {
-    const nodes = NODES.filter((node) => isUp(this.#model, node) && !interrupted.includes(node));
+  /** Call this before a step runs. */
+  beginStep({ model, interrupts = [], newNode }: Step): void {
+    const nodes = NODES.filter((node) => isUp(this.#model, node) && !interrupts.includes(node));
     this.#model = model;
+    this.#newNode = newNode;
     this.#machinesKey = '';
     this.longestPauseMs = 0;
     this.#update();
@@ -107,8 +110,13 @@ export class Monitor {
     this.#machinesKey = key;
     const judge = new TrafficJudge(machines, this.#versionsOf);
     this.#judge = judge;
-    this.#forbidden = listPaths(this.#model, machines).filter((path) =>
-      path.backends.some(({ id }) => judge.judge(path, id) === 'denied'),
+    // The guide states this limit (`newNodeExcept` in ../limits.ts).
+    const hasExcept = JSON.stringify(this.#model.policies).includes('"except"');
+    const isExempt = ({ from, via }: Path): boolean =>
+      hasExcept && (via ?? from).id === this.#newNode;
+    this.#forbidden = listPaths(this.#model, machines).filter(
+      (path) =>
+        !isExempt(path) && path.backends.some(({ id }) => judge.judge(path, id) === 'denied'),
     );
     const owners = new Map<string, string>();
     for (const { id, kind, address, netns } of machines) {

@@ -48,7 +48,7 @@ export class Session {
     const startedMs = performance.now();
     this.#history.push({ model: this.model, untilMs: startedMs });
     this.model = model;
-    this.#monitor.beginStep(model, step.interrupts ?? []);
+    this.#monitor.beginStep(step);
     const failures = await step.run(testbed).then(
       () => step.review?.(testbed) ?? [],
       (error: Error) => [violation('step-failed', operation, error.message)],
