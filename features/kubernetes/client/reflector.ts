@@ -57,6 +57,8 @@ const REWATCH_MS = 100;
  * requested timeout.
  */
 const HEALTHY_MS = 10_000;
+/** How long the list after a broken watch may take before the break is reported. */
+const RELIST_GRACE_MS = 10_000;
 /**
  * How long to wait before listing a resource type again after finding that it is not installed in
  * the cluster.
@@ -87,6 +89,8 @@ export class Reflector {
   /** The backoff after consecutive failed list requests, and after consecutive broken watches. */
   readonly #backoffMs = { list: 0, watch: 0 };
   #failure: string | null = null;
+  /** The reason and time of a broken watch that was not reported, until the next list has ended. */
+  #unreportedBreak: { readonly reason: string; readonly atMs: number } | null = null;
   #failureCount = 0;
   #isSynced = false;
   /** Whether the sink has been given the empty list of a resource type that is not installed. */
@@ -109,6 +113,12 @@ export class Reflector {
   /** Why the sink's objects may be out of date, or null if the watch is working. */
   get failure(): string | null {
     return this.#failure;
+  }
+
+  /** Returns `failure`, or why the watch broke if the list that follows it is overdue. */
+  failureAt(nowMs: number): string | null {
+    const { reason = null, atMs = nowMs } = this.#unreportedBreak ?? {};
+    return this.#failure ?? (nowMs - atMs >= RELIST_GRACE_MS ? reason : null);
   }
 
   get failureCount(): number {
@@ -150,6 +160,7 @@ export class Reflector {
     this.#backoffMs.list = 0;
     this.#isSynced = true;
     this.#isKindMissing = false;
+    this.#unreportedBreak = null;
     this.#resourceVersion = page.resourceVersion;
     this.#watchAt(nowMs);
     this.#sink.replaceAll(objects);
@@ -167,6 +178,7 @@ export class Reflector {
     this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
     if (!this.#isKindMissing) this.#sink.replaceAll([]);
     this.#isKindMissing = true;
+    this.#unreportedBreak = null;
     this.#failure = null;
   }
 
@@ -215,8 +227,9 @@ export class Reflector {
     this.#listAt(nowMs + withJitter(this.#backoffMs[request], this.#random()));
     // Don't report the first broken watch as a failure. Load balancers routinely drop connections,
     // and resource versions routinely expire. If there is a real outage, the next list request will
-    // fail.
-    if (isWatch && previousMs === 0) return;
+    // fail or hang.
+    this.#unreportedBreak = isWatch && previousMs === 0 ? { reason, atMs: nowMs } : null;
+    if (this.#unreportedBreak !== null) return;
     this.#failure = reason;
     this.#failureCount += 1;
   }

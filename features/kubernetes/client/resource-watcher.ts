@@ -93,9 +93,10 @@ export class ResourceWatcher {
 
   /** The resource kinds whose objects may be out of date. */
   get failures(): readonly WatchFailure[] {
-    return this.#loops.flatMap(({ resource, reflector: { failure } }) =>
-      failure === null ? [] : { kind: resourceName(resource.path), reason: failure },
-    );
+    return this.#loops.flatMap(({ resource, reflector }) => {
+      const reason = reflector.failureAt(this.#env.clock.nowMs());
+      return reason === null ? [] : { kind: resourceName(resource.path), reason };
+    });
   }
 
   /** The number of list and watch requests that have failed. */

@@ -164,3 +164,14 @@ test('the Kubernetes reflector treats a resource type as empty until the API ser
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
   assert.deepEqual(r.sinkCalls, ['all 0', 'all 2']);
 });
+
+test('reports a broken watch while the list that follows it hangs', () => {
+  const r = watching();
+  const brokenMs = r.nowMs;
+  r.reflector.handleFailure('read ETIMEDOUT', brokenMs);
+  r.next();
+  assert.equal(r.reflector.failureAt(brokenMs + 9000), null);
+  assert.equal(r.reflector.failureAt(brokenMs + 10_000), 'read ETIMEDOUT');
+  r.reflector.handlePage(page(1), brokenMs + 20_000);
+  assert.equal(r.reflector.failureAt(brokenMs + 20_000), null);
+});
