@@ -133,7 +133,12 @@ export class ControlPlane {
   }
 
   #startPart(name: Component, argv: readonly string[]): void {
-    this.#parts.set(name, this.#host.start(this.#withFolder(argv), name));
+    const part = this.#host.start(this.#withFolder(argv), name);
+    this.#parts.set(name, part);
+    // The scheduler exits if a pod is recreated on another node while its watch is down. It expects
+    // the kubelet to restart it.
+    if (name !== 'kube-scheduler' || this.settings.nodeName !== null) return;
+    void part.ended.then((code) => code === 1 && this.#startPart(name, argv));
   }
 
   #kubectl(...args: string[]): Promise<string> {
