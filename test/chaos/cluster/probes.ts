@@ -39,7 +39,7 @@ export const addressesOf = (netns: string, device: string): string[] =>
 export class Prober {
   /** The receiver of each outstanding datagram, which counts even if its reply is lost. */
   readonly #receivers = new Map<string, string | null>();
-  readonly #datagramsSent = new Map<string, number>();
+  #datagramsSent = 0;
   count = 0;
 
   /** Answers probes in a pod, and returns a function that stops doing so. */
@@ -86,7 +86,7 @@ export class Prober {
           socket.on('data', finish).on('error', () => finish());
           return;
         }
-        const socket = withNetns(from.netns, () => openUdpSocket(this.#nextSourcePort(from)));
+        const socket = withNetns(from.netns, () => openUdpSocket(this.#nextSourcePort()));
         close = () => void socket.close();
         this.#receivers.set(label, null);
         socket.on('message', (data, sender) => sender.address === address && finish(data));
@@ -98,10 +98,11 @@ export class Prober {
     });
   }
 
-  /** A random port could match the conntrack entry of an earlier probe, and pass as established. */
-  #nextSourcePort({ id }: Machine): number {
-    const count = (this.#datagramsSent.get(id) ?? 0) + 1;
-    this.#datagramsSent.set(id, count);
-    return SOURCE_PORTS.first + (count % SOURCE_PORTS.count);
+  /**
+   * A repeated port could match the conntrack entry of an earlier probe, and pass as established.
+   * All machines share one sequence, because masquerading gives a node's pods the same address.
+   */
+  #nextSourcePort(): number {
+    return SOURCE_PORTS.first + (this.#datagramsSent++ % SOURCE_PORTS.count);
   }
 }

@@ -5,8 +5,8 @@ import { TIMERS as HOST_TIMERS } from '../recovery.js';
 const { gossip, redial, pathTimeout, pathProbe } = HOST_TIMERS;
 
 /**
- * The timers that a recovery can wait for, each with its seconds. Those of Weave Net also have their
- * source, and a unit test checks that it still contains the quoted words.
+ * The timers that a recovery can wait for, each with its seconds. Those of Weave Net also have
+ * their source, and a unit test checks that it still contains the quoted words.
  */
 export const TIMERS = {
   ...{ gossip, redial, pathTimeout, pathProbe },

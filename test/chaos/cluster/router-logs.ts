@@ -1,4 +1,4 @@
-/** Collects the logs of all Weave Net containers, because the kubelet deletes them with their pod. */
+/** Collects the logs of all Weave Net containers before the kubelet deletes them. */
 import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterNode } from '../../support/cluster/node.js';

@@ -16,7 +16,7 @@ import { Session, type StepResult } from './session.js';
 import { Testbed } from './testbed.js';
 
 const HELP = `npm run chaos -- --cluster [OPTION...]
-  Runs random operations and faults on one Kubernetes cluster, and compares the results with a model.
+  Runs random operations and faults on a Kubernetes cluster, and checks them against a model.
 
   --minutes N          Start no step after this time, except to end faults (default: 10).
   --seed N             The seed of the steps (default: random).

@@ -54,7 +54,7 @@ export class Testbed {
   readonly prober = new Prober();
   /** All pods, as the API server last listed them. */
   apiPods: readonly ApiPod[] = [];
-  /** Resolves with the seconds for which the last frozen router existed, or null if it still does. */
+  /** Resolves with the seconds until the last frozen router ended, or null if it did not. */
   frozenRouter: Promise<number | null> = Promise.resolve(0);
   readonly #hosts: readonly Machine[];
   readonly #running = new Map<string, { machine: Machine; pid: number; close(): void }>();
