@@ -31,7 +31,7 @@ const MAX_POLICIES = 4;
 /** How long a pod is given to become Ready on a node that need not start it. */
 const DOUBTFUL_START_MS = 5000;
 
-export interface Action {
+interface Action {
   readonly title: string;
   /** The timers that the recovery can wait for, one after another. */
   readonly timers: readonly Timer[];

@@ -129,8 +129,8 @@ export class ClusterNode {
   }
 
   /**
-   * Boots the node and starts containerd, kube-proxy and the kubelet. A new or replaced machine runs
-   * `kubeadm join`, which needs the API server and fails if a Node with this name is still Ready.
+   * Boots the node and starts containerd, kube-proxy and the kubelet. A new or replaced machine
+   * runs `kubeadm join`, which needs the API server and fails if a Node with this name is Ready.
    */
   async boot(): Promise<void> {
     await this.#bootWithoutKubelet();
