@@ -182,7 +182,7 @@ export class ClusterNode {
     this.startPart('kube-proxy');
   }
 
-  /** Boots this machine with another node's name and credentials, but does not start the kubelet. */
+  /** Boots this machine with another node's name and credentials, without starting the kubelet. */
   async bootAs(other: ClusterNode): Promise<void> {
     this.#nodeName = other.name;
     for (const path of Object.values(JOINED)) {
