@@ -91,7 +91,10 @@ export class PodRange {
    * Returns the periodic checks for the range that the router uses. Run them only once the node is
    * set up, so that a wrong setting is not saved and a rollback can undo it.
    */
-  checks({ universe, ipv6Range }: IpamConfig): Readonly<Record<string, NodeCheck>> {
+  checks({
+    universe,
+    ipv6Range,
+  }: Pick<IpamConfig, 'universe' | 'ipv6Range'>): Readonly<Record<string, NodeCheck>> {
     const { membership, env } = this.#deps;
     const pods = [universe, new Ipv4ToIpv6Mapping(ipv6Range).range ?? []].flat();
     const range = pods.map(formatCidr).join();

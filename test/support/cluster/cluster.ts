@@ -5,7 +5,7 @@
  *
  *   gateway 198.51.100.100 ── br0 ┬─ node-1 198.51.100.1    and/or 2001:db8:51::/64
  *                                 ├─ node-2 198.51.100.2
- *                                 └─ NAT 198.51.100.3 ── node-3 192.168.3.3    with `behindNat`
+ *                                 └─ NAT 198.51.100.3 ── node-3    with `lanOf`
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -16,7 +16,7 @@ import { type RunOptions, type RunResult, run } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { ControlPlane, type ControlPlaneHost } from './control-plane.js';
 import { buildImages } from './images.js';
-import { addHomeLan, addLan, GATEWAY_NUMBER, type Lan, NETWORKS } from './networks.js';
+import { addLan, GATEWAY_NUMBER, type Lan, NETWORKS } from './networks.js';
 import { ClusterNode } from './node.js';
 import { findProgram, type Programs, searchPath } from './programs.js';
 
@@ -38,8 +38,6 @@ export interface ClusterOptions {
   readonly podSubnet?: string;
   /** kubeadm's IPv4 `serviceSubnet`. Defaults to kubeadm's 10.96.0.0/12. */
   readonly serviceSubnet?: string;
-  /** kubeadm's `apiServer.extraArgs`, by flag name without the dashes. */
-  readonly apiServerArgs?: Readonly<Record<string, string>>;
   /** Top-level fields that replace those of kubeadm's ClusterConfiguration. */
   readonly clusterConfiguration?: object;
   /**
@@ -48,12 +46,7 @@ export interface ClusterOptions {
    */
   readonly controlPlaneOnNode?: boolean;
   /**
-   * Names of nodes that are each behind their own home router, and cannot be dialled. Node N has
-   * the address 192.168.N.N, and its router has 198.51.100.N. Only IPv4 is supported.
-   */
-  readonly behindNat?: readonly string[];
-  /**
-   * Chooses the LAN of node N, for other kinds of NAT. `addRouter` creates a machine at
+   * Chooses the LAN of node N, to put it behind NAT. `addRouter` creates a machine at
    * 198.51.100.N, and returns its network namespace.
    */
   readonly lanOf?: (number: number, addRouter: () => string) => Lan;
@@ -128,9 +121,7 @@ export class Cluster {
     const lans = Array.from({ length: options.nodes + (options.spares ?? 0) }, (_, index) => {
       const number = index + 1;
       const addNat = (): string => this.addMachine(`nat-${number}`, NETWORKS[4].host(number));
-      return options.behindNat?.includes(`node-${number}`)
-        ? addHomeLan(lab, addNat(), (n) => `192.168.${number}.${n}` as Ip)
-        : (options.lanOf?.(number, addNat) ?? lan);
+      return options.lanOf?.(number, addNat) ?? lan;
     });
     const isOnNode = options.controlPlaneOnNode ?? false;
     const host: ControlPlaneHost = {
@@ -142,7 +133,6 @@ export class Cluster {
       nodeName: isOnNode ? 'node-1' : null,
       podSubnet: podSubnet === undefined ? '' : subnets(podSubnet, 'fd00:10:244::/56'),
       serviceSubnet: subnets(serviceSubnet, 'fd00:10:96::/112'),
-      apiServerArgs: options.apiServerArgs ?? {},
       clusterConfiguration: options.clusterConfiguration ?? {},
       maxPods: options.maxPods ?? 110,
     });

@@ -19,7 +19,6 @@ export interface KubeadmSettings {
   /** Comma-separated CIDRs. `podSubnet` may be empty. */
   readonly podSubnet: string;
   readonly serviceSubnet: string;
-  readonly apiServerArgs: Readonly<Record<string, string>>;
   readonly clusterConfiguration: { readonly controlPlaneEndpoint?: string };
   readonly maxPods: number;
 }
@@ -29,7 +28,7 @@ const extraArgs = (args: Readonly<Record<string, string>>): object => ({
 });
 
 export function initConfiguration(settings: KubeadmSettings, kubernetesVersion: string): string {
-  const { address, nodeName, podSubnet, serviceSubnet, apiServerArgs, maxPods } = settings;
+  const { address, nodeName, podSubnet, serviceSubnet, maxPods } = settings;
   const documents = [
     {
       apiVersion: KUBEADM_API,
@@ -48,7 +47,6 @@ export function initConfiguration(settings: KubeadmSettings, kubernetesVersion: 
       // conda-forge's etcd is too old for the command line that kubeadm generates.
       etcd: { external: { endpoints: [ETCD_URL] } },
       dns: { imageRepository: 'lab.test', imageTag: '1' },
-      apiServer: extraArgs(apiServerArgs),
       // Nothing would restart a component that exits because it has lost its lease.
       controllerManager: extraArgs({ 'leader-elect': 'false' }),
       scheduler: extraArgs({ 'leader-elect': 'false' }),

@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { NodeFileManager } from '../../../../features/kubernetes/node/node-file-manager.js';
+import { PodRange } from '../../../../features/kubernetes/node/pod-range.js';
 import { JoinService } from '../../../../features/membership/join-service.js';
 import { MembershipStore } from '../../../../features/membership/membership-store.js';
 import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
@@ -17,6 +18,7 @@ import { savePendingJoin } from '../../../../lib/api/join/io/pending-join.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { systemClock } from '../../../../lib/core/clock.js';
 import { HostKey } from '../../../../lib/core/crypto/host-key.js';
+import { parseCidr } from '../../../../lib/core/ip.js';
 import { silentLogger as log } from '../../../../lib/core/log.js';
 import { peerNameFromNumber } from '../../../../lib/core/peer-name.js';
 import { systemRandom as random } from '../../../../lib/sys/random.js';
@@ -105,6 +107,9 @@ async function writeAll(dbPrefix: string): Promise<void> {
   });
   await host.saveRegistration({ peerName: '', configMapUid: '', clusterId: null });
   await host.saveBridgeAddresses([]);
+  const podRange = new PodRange(dbPrefix, { env: testEnv() } as never);
+  const ipam = { universe: parseCidr('10.32.0.0/12'), ipv6Range: null };
+  await podRange.checks(ipam)['save the pod range']?.();
 }
 
 test('the router refuses to start, and changes nothing, if a state file has a newer schema version', async (t) => {
