@@ -21,6 +21,8 @@ const UNIVERSE = '10.32.0.0/12';
 const RANGE = cidrToRange(parseIpv4Cidr(UNIVERSE));
 const ADMINS = [1, 2] as PeerName[];
 const PEAK_WORKERS = 4;
+/** Each admin also has two spare subnets, which take up to two entries each. */
+const MAX_ENTRIES = 10 * PEAK_WORKERS + 4 * ADMINS.length;
 
 /** Lets workers join, lose power and be reclaimed, and checks the size of the admins' state. */
 function churn(workerCount: number, areEphemeral: boolean): void {
@@ -57,7 +59,7 @@ function churn(workerCount: number, areEphemeral: boolean): void {
     for (const admin of ADMINS) {
       const { allocator, disk } = rig.get(admin);
       const ringEntries = allocator.status(rig.nowMs).entries.length;
-      assert.ok(ringEntries <= 10 * PEAK_WORKERS, `${ringEntries} entries after ${i} workers`);
+      assert.ok(ringEntries <= MAX_ENTRIES, `${ringEntries} entries after ${i} workers`);
       const [gossip] = allocator.completeState().encode();
       assert.ok((gossip?.length ?? Infinity) < 3_000 && JSON.stringify(disk).length < 5_000);
     }
@@ -67,7 +69,7 @@ function churn(workerCount: number, areEphemeral: boolean): void {
   assert.deepEqual([summary, owners.map(({ peer }) => peer)], ['ready', ADMINS]);
 }
 
-test('the ring and the stored state stop growing while ephemeral workers come and go', () => {
+test('the ring and the stored state stay small while ephemeral workers come and go', () => {
   churn(searchSize(40, 10_000), true);
 });
 
