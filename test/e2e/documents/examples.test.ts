@@ -41,6 +41,7 @@ const TESTED_ELSEWHERE = {
   'README.md, Run it on Kubernetes': 'cluster/install',
   'docs/getting-started.md, Packages': 'e2e/router/debian-package',
   'docs/guides/docker.md, Podman': 'e2e/cni/podman',
+  'docs/guides/home-and-cloud.md': 'cluster/home-and-cloud',
   'docs/guides/kubernetes.md': 'cluster/install',
   'docs/guides/operate.md': 'boot/service',
   'docs/guides/migration.md': 'interop/migration',
