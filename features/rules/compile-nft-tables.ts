@@ -298,7 +298,7 @@ function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
     }));
   }
   return evaluator.networksOf(from).map((cidr) => {
-    const peer = { kind: 'block', cidr, except: [], exceptNodes: null } as const;
+    const peer = { kind: 'block', cidr, except: [] } as const;
     return { family: ipFamily(cidr.address), peer, ...rest };
   });
 }

@@ -24,11 +24,10 @@ export interface Rule {
         readonly kind: 'block';
         readonly cidr: Cidr;
         readonly except: readonly Cidr[];
-        /**
-         * The name of the nftables set that holds the bridge addresses of the nodes in `except`.
-         * The rule does not match these addresses either. Null if `except` is empty.
-         */
-        readonly exceptNodes: string | null;
+        /** The names of sets whose addresses are excluded too. */
+        readonly exceptSets?: readonly string[];
+        /** The name of a set that must also contain the address. */
+        readonly within?: string;
       }
     | null;
   readonly protocol: Protocol | null;
@@ -73,7 +72,8 @@ export function renderRule(rule: Rule, direction: Direction, verdict: string): s
     );
     if (peer.except.length > 0)
       parts.push(`${field} != { ${peer.except.map(formatCidr).join(', ')} }`);
-    if (peer.exceptNodes !== null) parts.push(`${field} != @${peer.exceptNodes}`);
+    for (const set of peer.exceptSets ?? []) parts.push(`${field} != @${set}`);
+    if (peer.within !== undefined) parts.push(`${field} @${peer.within}`);
   }
   const name = protocol?.toLowerCase();
   if (endpoints !== null) parts.push(`${ip} daddr . ${name} dport @${endpoints}`);

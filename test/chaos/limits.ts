@@ -61,7 +61,6 @@ export const LIMITS = {
   ],
   mayBeCutOff: ['docs/guides/membership.md', 'has lost all of several ephemeral hosts says so'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
-  newNodeExcept: ['docs/guides/kubernetes.md', 'an `except` does not exclude that node'],
 } as const;
 
 export type Limit = keyof typeof LIMITS;

@@ -63,8 +63,8 @@ export class PodAddressExchange {
   readonly #applied = new Map<PeerName, PodPortsRecord>();
   #localPorts: readonly PortOwnership[] = [];
   #published: Uint8Array = WITHDRAWN;
-  /** The cluster state's revisions at the last call of `handleClusterChange`. */
-  #revisions = '';
+  /** The nodes' revision at the last call of `handleClusterChange`. */
+  #nodesRevision = -1;
 
   constructor(deps: PodAddressExchangeDeps) {
     this.#deps = deps;
@@ -96,12 +96,11 @@ export class PodAddressExchange {
     this.#updatePodRanges();
   }
 
-  /** Updates the pod ranges if the nodes or the cluster policies have changed. */
+  /** Updates the pod ranges if the nodes have changed. */
   handleClusterChange(): void {
-    const { nodesRevision, clusterPoliciesRevision } = this.#deps.cluster;
-    const revisions = `${nodesRevision} ${clusterPoliciesRevision}`;
-    if (revisions !== this.#revisions) this.#updatePodRanges();
-    this.#revisions = revisions;
+    const { cluster } = this.#deps;
+    if (cluster.nodesRevision !== this.#nodesRevision) this.#updatePodRanges();
+    this.#nodesRevision = cluster.nodesRevision;
   }
 
   /** Publishes this node's pod ports. `ports` is null if the router does not track them. */
@@ -167,8 +166,7 @@ export class PodAddressExchange {
   #updatePodRanges(): void {
     const { mesh, cluster, ipv6Mapping, onChange } = this.#deps;
     if (mesh.ranges === null) return;
-    // Only cluster policies need to tell pods from the workloads of hosts outside the cluster.
-    const ranges = cluster.clusterPolicies.size === 0 ? [] : mesh.ranges.list();
+    const ranges = mesh.ranges.list();
     const podRanges: { start: number; end: number }[] = [];
     for (const { token, size, peer } of ranges) {
       if (this.#isOutsideCluster(peer)) continue;

@@ -148,10 +148,18 @@ export class TrafficJudge {
   }
 
   #judgeAt(pod: Machine, direction: Direction, connection: ModelConnection): Verdict {
+    const peer = direction === 'Ingress' ? connection.from : connection.to;
+    const isPod = this.#machines.some(({ kind, address }) => kind === 'pod' && address === peer);
     // A router that does not know its pod yet must neither start it nor let it communicate.
     const verdicts = this.#worldsOf(pod.node ?? '', direction)
       .filter(({ pods }) => pods.some(({ ips }) => ips.includes(pod.address)))
-      .map((world) => allowed(world, connection));
+      .flatMap((world) => {
+        // An `except` that contains a node also excludes the pods that the router does not know.
+        const isUnknown = !world.pods.some(({ ips }) => ips.includes(peer));
+        const mayBeExcluded =
+          isPod && isUnknown && JSON.stringify(world.policies).includes('"except"');
+        return [allowed(world, connection), ...(mayBeExcluded ? [false] : [])];
+      });
     if (!verdicts.includes(true)) return 'denied';
     return verdicts.includes(false) ? 'unspecified' : 'allowed';
   }

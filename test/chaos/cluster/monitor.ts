@@ -38,7 +38,6 @@ export class Monitor {
   #streams: readonly Stream[] = [];
   /** The machines for which `#judge` and `#forbidden` were computed. */
   #machinesKey = '';
-  #newNode: string | undefined;
   #ticks = 0;
 
   /** @param versionsOf Returns all versions of the model that a node may be enforcing. */
@@ -51,10 +50,9 @@ export class Monitor {
   }
 
   /** Call this before a step runs. */
-  beginStep({ model, interrupts = [], newNode }: Step): void {
+  beginStep({ model, interrupts = [] }: Step): void {
     const nodes = NODES.filter((node) => isUp(this.#model, node) && !interrupts.includes(node));
     this.#model = model;
-    this.#newNode = newNode;
     this.#machinesKey = '';
     this.longestPauseMs = 0;
     this.#update();
@@ -110,13 +108,8 @@ export class Monitor {
     this.#machinesKey = key;
     const judge = new TrafficJudge(machines, this.#versionsOf);
     this.#judge = judge;
-    // The guide states this limit (`newNodeExcept` in ../limits.ts).
-    const hasExcept = JSON.stringify(this.#model.policies).includes('"except"');
-    const isExempt = ({ from, via }: Path): boolean =>
-      hasExcept && (via ?? from).id === this.#newNode;
-    this.#forbidden = listPaths(this.#model, machines).filter(
-      (path) =>
-        !isExempt(path) && path.backends.some(({ id }) => judge.judge(path, id) === 'denied'),
+    this.#forbidden = listPaths(this.#model, machines).filter((path) =>
+      path.backends.some(({ id }) => judge.judge(path, id) === 'denied'),
     );
     const owners = new Map<string, string>();
     for (const { id, kind, address, netns } of machines) {

@@ -37,8 +37,6 @@ interface Action {
   readonly timers: readonly Timer[];
   /** A timer that the step leaves running, which can delay the next steps. */
   readonly lingering?: Timer;
-  /** A node that the step adds. */
-  readonly newNode?: string;
   /** The nodes whose traffic the step may interrupt. */
   readonly interrupts?: readonly string[];
   run(testbed: Testbed): Promise<unknown>;
@@ -361,7 +359,6 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
       return {
         title: node,
         timers: [...BOOT, 'reclaimRetry'],
-        newNode: node,
         async run(testbed) {
           const { cluster } = testbed;
           await cluster.kubectlOk('delete', 'node', node);

@@ -162,7 +162,7 @@ export function buildBroadcastSet(subnet: Cidr | undefined): NamedSet {
 const LINK_SCOPE_MATCHES: readonly Rule[] = [
   ...LINK_SCOPE_RANGES.map((cidr) => ({
     family: ipFamily(cidr.address),
-    peer: { kind: 'block', cidr, except: [], exceptNodes: null } as const,
+    peer: { kind: 'block', cidr, except: [] } as const,
   })),
   { family: null, peer: { kind: 'broadcast' } as const },
   { family: 4, peer: { kind: 'set', set: BROADCAST_SET } } as const,

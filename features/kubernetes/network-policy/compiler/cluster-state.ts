@@ -146,7 +146,7 @@ export class ClusterState {
     return this.#namespacesRevision;
   }
 
-  /** A counter that increases whenever a node or its addresses change. */
+  /** A counter that increases whenever a node, its addresses or the pod ranges change. */
   get nodesRevision(): number {
     return this.#nodesRevision;
   }
@@ -209,6 +209,7 @@ export class ClusterState {
   setPodRanges(ranges: readonly Cidr[]): boolean {
     if (isDeepStrictEqual(ranges, this.#podRanges)) return false;
     this.#podRanges = ranges;
+    this.#nodesRevision = ++this.#lastRevision;
     for (const pod of this.#apiPods.values()) this.#refreshPod(pod);
     return true;
   }

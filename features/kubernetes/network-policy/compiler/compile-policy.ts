@@ -9,6 +9,7 @@ import {
   type Cidr,
   FAMILIES,
   type Family,
+  formatCidr,
   getAddressBitLength,
   getCidrBounds,
   type Ip,
@@ -57,7 +58,7 @@ export interface NftSetDefinition {
    * Returns the set elements for a node. This method is defined only for sets that contain the
    * addresses of nodes rather than pod addresses.
    */
-  elementsOfNode?(node: Node, family: Family): readonly string[];
+  elementsOfNode?(node: Node, family: Family, podRanges: readonly Cidr[]): readonly string[];
 }
 
 export interface CompiledPolicy {
@@ -117,6 +118,9 @@ export const podRangeSetName = (family: Family): string => `pod-ranges${family}`
 
 const EVERYTHING: LabelSelector = { requirements: [], key: '' };
 
+const allPods = (): NftSetDefinition =>
+  selectedPods('', { kind: 'pods', namespaces: EVERYTHING, pods: EVERYTHING });
+
 /**
  * Compiles the conditions under which a rule might match a peer that is an unknown pod. Such a peer
  * has an address in the pod ranges that belongs to no node, and to no pod in a known namespace.
@@ -126,10 +130,7 @@ export function compileUnknownPodMatches(
   direction: Direction,
   sources: Map<string, NftSetDefinition>,
 ): Rule[] {
-  const identified = [
-    selectedPods('', { kind: 'pods', namespaces: EVERYTHING, pods: EVERYTHING }),
-    selectedNodes(EVERYTHING),
-  ];
+  const identified = [allPods(), selectedNodes(EVERYTHING)];
   for (const source of identified) sources.set(source.hash, source);
   // A named port of an unknown destination could have any number.
   const matches = portMatches(ports).map((port) =>
@@ -182,9 +183,8 @@ function matchPeer(
     const except = normaliseExceptions(cidr, peer.except);
     if (except === null) return [];
     const family = ipFamily(cidr.address);
-    const exceptNodes =
-      except.length === 0 ? null : nodeSet(family, except.map(wholeBlock), sources);
-    return [{ family, peer: { kind: 'block', cidr, except, exceptNodes } }];
+    if (except.length === 0) return [{ family, peer: { kind: 'block', cidr, except } }];
+    return matchBlockWithExceptions(cidr, except, sources);
   }
   const source = peer.kind === 'nodes' ? selectedNodes(peer.nodes) : selectedPods(namespace, peer);
   sources.set(source.hash, source);
@@ -192,6 +192,37 @@ function matchPeer(
     family,
     peer: { kind: 'set', set: source.nameOf(family) },
   }));
+}
+
+/**
+ * Compiles an ipBlock that has exceptions. An exception that contains a node must also exclude the
+ * node's bridge address, which may be unpublished or outdated. Such an exception therefore excludes
+ * the pod ranges as a whole. A second match readmits the known pods, and `matchNodes` the nodes.
+ */
+function matchBlockWithExceptions(
+  cidr: Cidr,
+  except: readonly Cidr[],
+  sources: Map<string, NftSetDefinition>,
+): PeerMatch[] {
+  const family = ipFamily(cidr.address);
+  const nodes = nodesIn(family, except.map(wholeBlock));
+  const ranges: NftSetDefinition = {
+    ...nodes,
+    hash: `${nodes.hash}-ranges`,
+    type: 'range',
+    nameOf: (setFamily) => `${nodes.nameOf(setFamily)}-ranges`,
+    elementsOfNode: (node, setFamily, podRanges) =>
+      setFamily === family && nodes.includes(node)
+        ? podRanges.filter(({ address }) => ipFamily(address) === family).map(formatCidr)
+        : [],
+  };
+  const pods = allPods();
+  for (const source of [nodes, ranges, pods]) sources.set(source.hash, source);
+  const block = { kind: 'block', cidr, except } as const;
+  return [
+    { family, peer: { ...block, exceptSets: [nodes.nameOf(family), ranges.nameOf(family)] } },
+    { family, peer: { ...block, within: pods.nameOf(family) } },
+  ];
 }
 
 /** Defines the set of all addresses of the selected nodes, including their bridge addresses. */
@@ -245,20 +276,20 @@ function matchNodes(
         peer.kind === 'block' && ipFamily(peer.cidr.address) === family,
     );
     if (blocks.length === 0) return [];
-    return [{ family, peer: { kind: 'set', set: nodeSet(family, blocks, sources) } }];
+    const nodes = nodesIn(family, blocks);
+    sources.set(nodes.hash, nodes);
+    return [{ family, peer: { kind: 'set', set: nodes.nameOf(family) } }];
   });
 }
 
 /**
  * Defines an nftables set that contains the bridge address of every node whose node IP address is
- * in one of the given ipBlocks. The definition is added to `sources`, and the set's name is
- * returned. All ipBlocks must belong to `family`.
+ * in one of the given ipBlocks. All ipBlocks must belong to `family`.
  */
-function nodeSet(
+function nodesIn(
   family: Family,
   blocks: readonly IpBlockPeer[],
-  sources: Map<string, NftSetDefinition>,
-): string {
+): NftSetDefinition & { includes(node: Node): boolean } {
   const hash = hashForNftName(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
   const spans = blocks.map(({ cidr, except }) => ({
     span: getCidrBounds(cidr),
@@ -273,20 +304,18 @@ function nodeSet(
         contains(span, address) && !except.some((excluded) => contains(excluded, address)),
     );
   };
-  const source: NftSetDefinition = {
+  const includes = ({ addresses }: Node): boolean => ofFamily(addresses, family).some(isIn);
+  return {
     hash,
+    includes,
     type: 'address',
     namespaces: null,
     podsKey: `nodes ${hash}`,
     nameOf: (setFamily) => `${NODE_SET_NAME_PREFIX}${setFamily}-${hash}`,
     elementsOf: () => [],
-    elementsOfNode: ({ addresses, bridgeAddresses }, setFamily) =>
-      setFamily === family && ofFamily(addresses, family).some(isIn)
-        ? ofFamily(bridgeAddresses, family)
-        : [],
+    elementsOfNode: (node, setFamily) =>
+      setFamily === family && includes(node) ? ofFamily(node.bridgeAddresses, family) : [],
   };
-  sources.set(hash, source);
-  return source.nameOf(family);
 }
 
 function portMatches(ports: readonly PolicyPort[] | null): PortMatch[] {

@@ -150,7 +150,7 @@ export class PolicyCompiler {
   #namespacesRevision = -1;
   /**
    * The cached elements of the nftables sets that contain node addresses, keyed by
-   * `NftSetDefinition.hash`. The cache is cleared when any node changes.
+   * `NftSetDefinition.hash`. The cache is cleared when any node or the pod ranges change.
    */
   #nodeElementCache = new Map<string, Elements>();
   #nodesRevision = -1;
@@ -478,13 +478,13 @@ export class PolicyCompiler {
   }
 
   #nodeElements(source: NftSetDefinition): Elements {
-    const { nodes, nodesRevision } = this.#cluster;
+    const { nodes, nodesRevision, podRanges } = this.#cluster;
     if (this.#nodesRevision !== nodesRevision) this.#nodeElementCache = new Map();
     this.#nodesRevision = nodesRevision;
     const known = this.#nodeElementCache.get(source.hash);
     if (known !== undefined) return known;
     const elements = perFamily((family) =>
-      [...nodes.values()].flatMap((node) => source.elementsOfNode?.(node, family) ?? []),
+      [...nodes.values()].flatMap((node) => source.elementsOfNode?.(node, family, podRanges) ?? []),
     );
     this.#nodeElementCache.set(source.hash, elements);
     return elements;

@@ -4,9 +4,9 @@
  */
 
 import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.js';
-import { cidrContains, ipFamily, parseCidr } from '../../../../lib/core/ip.js';
+import { cidrContains, type Ip, ipFamily, parseCidr } from '../../../../lib/core/ip.js';
 import type { RuleAction } from './cluster-objects.js';
-import type { ClusterPolicyChain, OrderedRule, Ruleset } from './ruleset.js';
+import type { ClusterPolicyChain, NamedSet, OrderedRule, Ruleset } from './ruleset.js';
 
 /** A check that a connection can undergo. `toNode` is the egress check towards the pod's node. */
 export type Checkpoint = Direction | 'toNode';
@@ -68,6 +68,11 @@ export function evaluateConnection(
   return { isAllowed, steps };
 }
 
+function setContains(set: NamedSet | undefined, address: Ip): boolean {
+  if (set?.type !== 'range') return set?.elements.has(address) === true;
+  return [...set.elements].some((range) => cidrContains(parseCidr(range), address));
+}
+
 /** Reports whether a single rule matches a connection. */
 function ruleMatches(
   ruleset: Ruleset,
@@ -78,17 +83,15 @@ function ruleMatches(
   const other = direction === 'ingress' ? attempt.from : attempt.to;
   const { peer, ports, endpoints } = rule;
   if (rule.family !== null && rule.family !== ipFamily(other)) return false;
-  if (peer?.kind === 'set' && !ruleset.sets.get(peer.set)?.elements.has(other)) return false;
+  const isIn = (set: string): boolean => setContains(ruleset.sets.get(set), other);
+  if (peer?.kind === 'set' && !isIn(peer.set)) return false;
   if (peer?.kind === 'broadcast') return false;
-  if (peer?.kind === 'unknown-pod') {
-    const ranges = [...(ruleset.sets.get(peer.ranges)?.elements ?? [])];
-    if (!ranges.some((range) => cidrContains(parseCidr(range), other))) return false;
-    if (peer.known.some((set) => ruleset.sets.get(set)?.elements.has(other))) return false;
-  }
+  if (peer?.kind === 'unknown-pod' && (!isIn(peer.ranges) || peer.known.some(isIn))) return false;
   if (peer?.kind === 'block') {
     if (!cidrContains(peer.cidr, other)) return false;
     if (peer.except.some((except) => cidrContains(except, other))) return false;
-    if (ruleset.sets.get(peer.exceptNodes ?? '')?.elements.has(other)) return false;
+    if (peer.exceptSets?.some(isIn)) return false;
+    if (peer.within !== undefined && !isIn(peer.within)) return false;
   }
   if (rule.protocol !== null && rule.protocol !== attempt.protocol) return false;
   if (ports?.every(([first, last]) => attempt.port < first || attempt.port > last)) return false;

@@ -12,6 +12,7 @@ import { isConnectionAllowed } from '../../../../../../features/kubernetes/netwo
 import {
   isPolicyForSecondNetwork,
   parseMultiNetworkPolicy,
+  parseNamespace,
   parseNode,
   parsePod,
   parsePolicy,
@@ -104,6 +105,27 @@ test("a node listed in an ipBlock exception is denied, even if the block contain
   const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
   assert.ok(!isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
   assert.ok(isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+});
+
+test('an exception excludes a node whose bridge address is unpublished or outdated', () => {
+  const cluster = clusterWith({ cidr: '0.0.0.0/0', except: ['192.0.2.2/32'] });
+  const compiler = new PolicyCompiler(cluster, 'n1', { allowMulticast: true });
+  const admits = (from: string): boolean =>
+    isConnectionAllowed(compiler.compile(), 'ingress', { ...attempt, from: parseIp(from) });
+  const namespace = parseNamespace({ metadata: { name: 'x' } });
+  assert.ok(namespace.ok);
+  cluster.set('namespaces', namespace.value);
+  putNode(cluster, 'n3', '192.0.2.3', '10.40.0.1');
+  cluster.setPodRanges([parseCidr('10.32.0.0/13')]);
+  assert.ok(admits('10.36.0.1'), 'the exception contains no node');
+  for (const published of [undefined, '10.36.0.99']) {
+    putNode(cluster, 'n2', '192.0.2.2', published);
+    assert.ok(!admits('10.36.0.1'));
+  }
+  assert.ok(admits('10.44.0.1'), 'a host outside the cluster');
+  cluster.setPodRanges([parseCidr('10.32.0.0/12')]);
+  assert.ok(!admits('10.44.0.1'));
+  assert.ok(['10.32.5.5', '10.40.0.1', '198.51.100.1'].every(admits), 'a pod, a node, a client');
 });
 
 test('an IPv6 ipBlock matches a node by its IPv6 bridge address', () => {
