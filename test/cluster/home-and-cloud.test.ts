@@ -341,6 +341,8 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       await expectAdmitted([podThree, block(CLOUD_IP)], ['pod three', 'node-1']);
       await expectAdmitted([block('192.168.1.2')], ['node-2', 'node-3']);
       await expectAdmitted([block(await bridgeOf(three))], ['node-3']);
+      const ipBlock = { cidr: '0.0.0.0/0', except: [`${await bridgeOf(three)}/32`] };
+      await expectAdmitted([{ ipBlock }], ['pod one', 'pod three', 'node-1', 'node-2']);
     });
 
     await check('the status and the doctor find no problems on any node', async () => {

@@ -284,7 +284,8 @@ function matchNodes(
 
 /**
  * Defines an nftables set that contains the bridge address of every node whose node IP address is
- * in one of the given ipBlocks. All ipBlocks must belong to `family`.
+ * in one of the given ipBlocks, unless an exception of that block contains either address. All
+ * ipBlocks must belong to `family`.
  */
 function nodesIn(
   family: Family,
@@ -295,26 +296,30 @@ function nodesIn(
     span: getCidrBounds(cidr),
     except: except.filter(({ address }) => ipFamily(address) === family).map(getCidrBounds),
   }));
-  const contains = ([first, last]: readonly [bigint, bigint], address: bigint): boolean =>
-    first <= address && address <= last;
-  const isIn = (ip: Ip): boolean => {
+  const contains = ([first, last]: readonly [bigint, bigint], ip: Ip): boolean => {
     const [address] = getCidrBounds({ address: ip, prefixLength: getAddressBitLength(ip) });
-    return spans.some(
-      ({ span, except }) =>
-        contains(span, address) && !except.some((excluded) => contains(excluded, address)),
-    );
+    return first <= address && address <= last;
   };
-  const includes = ({ addresses }: Node): boolean => ofFamily(addresses, family).some(isIn);
+  const blocksOf = ({ addresses }: Node) =>
+    spans.filter(({ span, except }) =>
+      ofFamily(addresses, family).some(
+        (ip) => contains(span, ip) && !except.some((excluded) => contains(excluded, ip)),
+      ),
+    );
+  const admits = (node: Node, bridge: Ip): boolean =>
+    blocksOf(node).some(({ except }) => !except.some((excluded) => contains(excluded, bridge)));
   return {
     hash,
-    includes,
+    includes: (node) => blocksOf(node).length > 0,
     type: 'address',
     namespaces: null,
     podsKey: `nodes ${hash}`,
     nameOf: (setFamily) => `${NODE_SET_NAME_PREFIX}${setFamily}-${hash}`,
     elementsOf: () => [],
     elementsOfNode: (node, setFamily) =>
-      setFamily === family && includes(node) ? ofFamily(node.bridgeAddresses, family) : [],
+      setFamily === family
+        ? ofFamily(node.bridgeAddresses, family).filter((bridge) => admits(node, bridge))
+        : [],
   };
 }
 

@@ -43,7 +43,7 @@ const putNode = (
   return cluster.set('nodes', parsed.value);
 };
 
-function clusterWith(ipBlock: object): ClusterState {
+function clusterWith(...ipBlocks: object[]): ClusterState {
   const cluster = new ClusterState();
   const pod = parsePod({
     metadata: { namespace: 'x', name: 'web' },
@@ -52,7 +52,7 @@ function clusterWith(ipBlock: object): ClusterState {
   });
   const policy = parsePolicy({
     metadata: { namespace: 'x', name: 'nodes' },
-    spec: { podSelector: {}, ingress: [{ from: [{ ipBlock }] }] },
+    spec: { podSelector: {}, ingress: [{ from: ipBlocks.map((ipBlock) => ({ ipBlock })) }] },
   });
   assert.ok(pod.ok && policy.ok);
   cluster.set('pods', pod.value);
@@ -105,6 +105,22 @@ test("a node listed in an ipBlock exception is denied, even if the block contain
   const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
   assert.ok(!isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
   assert.ok(isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+});
+
+test('an exception that contains a bridge address excludes it, unless another block admits the node', () => {
+  const admitted = (...ipBlocks: object[]): string[] => {
+    const cluster = clusterWith(...ipBlocks);
+    putNode(cluster, 'n2', '192.168.1.2', '10.36.0.1');
+    putNode(cluster, 'n3', '192.168.1.2', '10.40.0.1');
+    const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
+    return ['10.36.0.1', '10.40.0.1'].filter((from) =>
+      isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp(from) }),
+    );
+  };
+  const allExcept = (cidr: string) => ({ cidr: '0.0.0.0/0', except: [cidr] });
+  assert.deepEqual(admitted(allExcept('10.36.0.1/32')), ['10.40.0.1']);
+  assert.deepEqual(admitted(allExcept('10.0.0.0/8')), []);
+  assert.equal(admitted(allExcept('10.0.0.0/8'), { cidr: '192.168.1.0/24' }).length, 2);
 });
 
 test('an exception excludes a node whose bridge address is unpublished or outdated', () => {
