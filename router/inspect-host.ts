@@ -26,7 +26,7 @@ export async function inspectHost(context: RouterInstanceContext): Promise<HostF
     engines,
     choosePeerName: (bridgeMac) => chooseName(context, bridgeMac),
   });
-  if (ipam !== null) await checkRangeOverlap(ipam, found.host);
+  if (ipam !== null) await checkRangeOverlap(ipam, found.host, config.kubernetes !== null);
   return found;
 }
 

@@ -30,6 +30,8 @@ interface FixParameters {
   readonly host: string;
   readonly port: number;
   readonly membership: MembershipState;
+  /** The name of the Kubernetes node at this address, if there is one. */
+  readonly node?: string | undefined;
 }
 
 interface ConnectionErrorExplanation {
@@ -40,7 +42,7 @@ interface ConnectionErrorExplanation {
    * Builds advice that replaces the kind's. The quoted commands must work when pasted.
    * test/support/remedies.ts checks each one.
    */
-  readonly fix?: (parameters: FixParameters) => string;
+  readonly fix?: (parameters: FixParameters) => string | undefined;
 }
 
 /**
@@ -106,7 +108,13 @@ export const adviseMergingSides = (hosts: string): string =>
  * single peer's refusal is never `NOT_A_MEMBER`, which stands for the verdict of the whole network.
  */
 export const CONNECTION_ERRORS = {
-  'tcp-econnrefused': { kind: ROUTER_STOPPED, message: 'no router is running on that host' },
+  'tcp-econnrefused': {
+    kind: ROUTER_STOPPED,
+    message: 'no router is running on that host',
+    fix: ({ node }) =>
+      node &&
+      `check the Weave Net pod of ${node} with 'kubectl -n kube-system get pods -l name=weave-net -o wide'`,
+  },
   'tcp-etimedout': { kind: HOST_UNREACHABLE, message: 'no reply to TCP connection attempts' },
   // The kernel also reports this error when a host on the same LAN does not answer ARP requests.
   'tcp-ehostunreach': { kind: HOST_UNREACHABLE, message: 'no route to host' },
@@ -121,8 +129,10 @@ export const CONNECTION_ERRORS = {
   'tcp-overlay-address': {
     kind: CONNECTION_FAILED,
     message: "the peer's address is routed to the overlay network",
-    fix: () =>
-      "connect to the peer's underlay address instead, or set an --ipalloc-range on all hosts that does not overlap their underlay addresses",
+    fix: ({ node }) =>
+      node === undefined
+        ? "connect to the peer's underlay address instead, or set an --ipalloc-range on all hosts that does not overlap their underlay addresses"
+        : `move the network of ${node} out of the pod range, or set another IPALLOC_RANGE and restart all pods`,
   },
   unresolvable: {
     kind: HOST_NOT_FOUND,
@@ -359,6 +369,7 @@ export function explainConnectionFault(
   subject: string,
   membership: MembershipState,
   localPort: number,
+  node?: string,
 ): Problem {
   const { Address, State, Info, Outbound, Peer, ErrorCode: error = null } = connection;
   const code =
@@ -372,10 +383,13 @@ export function explainConnectionFault(
     code === 'unresolvable' || code === 'lookup-failed' ? Address : parseTargetHost(Address);
   const port = getPeerUdpPort(connection, localPort);
   // If no router has ever responded at this address, the address may just be an outdated entry in
-  // the user's peer list. In that case, also suggest `weave forget`.
+  // the user's peer list. In that case, also suggest removing that entry.
   const isUnknown = Outbound && Peer === null && /^tcp-/.test(code);
-  const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
-  const { fix, ...problem } = explainConnectionError(code, subject, { host, port, membership });
+  const removal =
+    node === undefined ? `${forget(host, port)} here` : `'kubectl delete node ${node}'`;
+  const orForget = `; if that host no longer exists, run ${removal}`;
+  const parameters = { host, port, membership, node };
+  const { fix, ...problem } = explainConnectionError(code, subject, parameters);
   return {
     ...problem,
     message: `${problem.message}${reason === null ? '' : ` (${reason})`}`,

@@ -187,7 +187,10 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     );
     if (problem === null || !isUnexplained || !healthyNicknames.has(nickname)) return host;
     const message = `${problem.message}; another host has the same nickname`;
-    const fix = `${problem.fix?.text}. If the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
+    const condition = weaveNet?.PodNetwork
+      ? 'A replaced Kubernetes node is removed automatically. If a host outside the cluster'
+      : 'If the host';
+    const fix = `${problem.fix?.text}. ${condition} was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
     return { ...host, problem: { ...problem, message, fix: { text: fix, command: null } } };
   };
   const ephemeral = new Set<string | null>(
@@ -280,9 +283,14 @@ function assessConnection(
   if (connection.State === 'connecting' || connection.State === 'waiting') {
     return { state: 'connecting', problem: CONNECTING.create(subject, 'not connected yet') };
   }
+  const owners = (local.report.WeaveNet?.PodNetwork?.Nodes ?? []).filter(({ Addresses }) =>
+    Addresses.includes(parseTargetHost(connection.Address)),
+  );
+  // Never name a node that may be the wrong one, because the advice can be to delete it.
+  const node = owners.length === 1 ? owners[0]?.Name : undefined;
   return {
     state: connection.ErrorCode === 'tcp-econnrefused' ? 'stopped' : 'unreachable',
-    problem: explainConnectionFault(connection, subject, local.membership, localPort),
+    problem: explainConnectionFault(connection, subject, local.membership, localPort, node),
   };
 }
 

@@ -98,17 +98,18 @@ function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
   return other as HostHealth;
 }
 
-/** Returns the hosts with a problem, on a Kubernetes node whose other node is at 192.168.1.2. */
-function findNodeFaults(neighbours: readonly Neighbour[], node: Partial<ClusterNodeReport> = {}) {
+/** Assesses the hosts on a Kubernetes node whose other node is at 192.168.1.2. */
+function assessOnNode(neighbours: readonly Neighbour[], node: Partial<ClusterNodeReport> = {}) {
   const report = reportOf(neighbours);
   const home = { Name: 'home.example.org', Peer: null, Addresses: ['192.168.1.2'] };
   const Nodes = [{ ...home, HasOwnAddress: true, ...node }];
   const PodNetwork = { Role: 'only', Pods: 0, Waiting: 0, Runtime: '', Nodes } as const;
   const WeaveNet = { ...(report.WeaveNet ?? assert.fail()), PodNetwork };
-  return assessHostHealth({ ...report, WeaveNet }).flatMap(({ nickname, problem }) =>
-    problem === null ? [] : nickname,
-  );
+  return assessHostHealth({ ...report, WeaveNet });
 }
+
+const findNodeFaults = (...args: Parameters<typeof assessOnNode>): string[] =>
+  assessOnNode(...args).flatMap(({ nickname, problem }) => (problem === null ? [] : nickname));
 
 const target = { nickname: '', isUnknown: true, address: '192.168.1.2:6783', ...refused };
 const stranger = { ...target, code: 'wrong-password' };
@@ -127,6 +128,21 @@ test("a Kubernetes node's private address is a problem only while nothing else r
   assert.deepEqual(findNodeFaults([stranger, absent]), ['home', target.address]);
   const configured = { ...target, address: '192.168.1.9:6783' };
   assert.deepEqual(findNodeFaults([configured, home]), [configured.address]);
+});
+
+test('the advice about a Kubernetes node uses the tools of Kubernetes', () => {
+  const adviceFor = (...neighbours: Neighbour[]): string =>
+    assessOnNode(neighbours).find(({ problem }) => problem)?.problem?.fix?.text ?? '';
+  for (const code of ['tcp-econnrefused', 'tcp-etimedout', 'tcp-overlay-address']) {
+    const advice = adviceFor({ ...target, code });
+    assert.match(advice, /no longer exists, run 'kubectl delete node home\.example\.org'$/);
+    assert.doesNotMatch(advice, /weave launch|weave forget|--ipalloc/);
+  }
+  assert.match(adviceFor({ ...target, address: '192.168.1.9:6783' }), /weave launch.*weave forget/);
+  assert.match(
+    adviceFor({ nickname: 'home', absent: 60 }, { nickname: 'home', ...established }),
+    /node is removed automatically/,
+  );
 });
 
 test('a Kubernetes node that shares its address is a problem until it has connected itself', () => {
