@@ -32,6 +32,8 @@ const SUCCESSOR_WAIT_MS = 2_000;
 const SUCCESSOR_POLL_MS = 200;
 /** How long to wait before checking again whether a blocked update can continue. */
 const BLOCKED_RETRY_MS = 5_000;
+/** How long the old and the new pod may both be ready before the controller is reminded. */
+const REMINDER_MS = 10_000;
 
 const describeBlock = (reason: string, fix?: string): Problem =>
   UPDATE_BLOCKED.create('router', `the update of this node is blocked: ${reason}`, fix);
@@ -60,8 +62,8 @@ export class RolloutCoordinator {
   readonly #env: Pick<Env, 'clock' | 'log'>;
   /** The names of the unscheduled Weave Net pods that were created for this node. */
   readonly #pendingPods = new Set<string>();
-  /** Whether this node's Weave Net pods have the label that the anti-affinity rule selects. */
-  #areLabelsRestored = false;
+  /** When `#finishUpdate` must run next. Infinity once this pod is the only one on its node. */
+  #finishAtMs = Number.NEGATIVE_INFINITY;
   /** Why the last step made no progress and when to repeat it, or null if it was not blocked. */
   #block: { readonly problem: Problem; readonly retryAtMs: number } | null = null;
 
@@ -128,7 +130,7 @@ export class RolloutCoordinator {
     const { nodeName, podName } = this.#options;
     const successor = this.#pendingPods.size === 0 ? undefined : await this.#findSuccessor();
     if (successor === undefined) {
-      if (!this.#areLabelsRestored) await this.#restoreLabels();
+      if (this.#env.clock.nowMs() >= this.#finishAtMs) await this.#finishUpdate();
       return null;
     }
     const { routers, shortages, shortagesAlone } = await this.#checkCapacity(successor);
@@ -199,7 +201,7 @@ export class RolloutCoordinator {
    * label must be removed from both pods, because pod anti-affinity is symmetric.
    */
   async #admit(successor: RolloutPod, routers: readonly RolloutPod[]): Promise<void> {
-    this.#areLabelsRestored = false;
+    this.#finishAtMs = Number.NEGATIVE_INFINITY;
     // Update the new pod first, because only a change to a running pod makes the scheduler retry.
     for (const { name, isExclusive } of [successor, ...routers]) {
       if (isExclusive) await this.#api.setAntiAffinityLabel(name, false);
@@ -210,13 +212,25 @@ export class RolloutCoordinator {
    * Restores the anti-affinity labels that `#admit` removed, once the new pod has been scheduled.
    * If a pod were deleted without this label, the scheduler could take up to five minutes to retry
    * its pending replacement.
+   *
+   * The DaemonSet controller has one `minReadySeconds` timer for all pods. If two nodes are updated
+   * at almost the same time, it misses the second deadline, and the rollout stalls until any pod
+   * changes. Removing and restoring this pod's label is such a change.
    */
-  async #restoreLabels(): Promise<void> {
-    for (const pod of await this.#api.listPodsOnNode(this.#options.nodeName)) {
-      if (this.#isRouter(pod) && !pod.isExclusive)
-        await this.#api.setAntiAffinityLabel(pod.name, true);
+  async #finishUpdate(): Promise<void> {
+    const { nodeName, podName } = this.#options;
+    const { clock } = this.#env;
+    const routers = (await this.#api.listPodsOnNode(nodeName)).filter((pod) => this.#isRouter(pod));
+    const running = routers.filter(({ isTerminating }) => !isTerminating);
+    const readyByMs = clock.wallMs() - REMINDER_MS;
+    const isStalled =
+      running.filter(({ readySinceMs }) => (readySinceMs ?? Infinity) <= readyByMs).length > 1;
+    if (isStalled) await this.#api.setAntiAffinityLabel(podName, false);
+    for (const { name, isExclusive } of routers) {
+      if (!isExclusive || (isStalled && name === podName))
+        await this.#api.setAntiAffinityLabel(name, true);
     }
-    this.#areLabelsRestored = true;
+    this.#finishAtMs = running.length > 1 ? clock.nowMs() + REMINDER_MS : Infinity;
   }
 
   #isRouter({ hasRouterLabel, namespace }: RolloutPod): boolean {

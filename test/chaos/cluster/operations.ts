@@ -462,7 +462,7 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     () => ({
       title: '',
       // The three nodes take turns.
-      timers: ['minReady', ...RECONNECT, ...RECONNECT, ...RECONNECT],
+      timers: ['minReady', 'rolloutReminder', ...RECONNECT, ...RECONNECT, ...RECONNECT],
       run: async () => {},
     }),
     10,

@@ -20,6 +20,8 @@ export const TIMERS = {
   reclaimRetry: [60, 'features/kubernetes/node/address-range-reclaimer.ts', 'maxMs: 60_000'],
   // Each of the three nodes waits for it in turn.
   minReady: [15, 'deploy/kubernetes/base/weave-net.yaml', 'minReadySeconds: 5'],
+  // A stall must last this long, and is checked this often.
+  rolloutReminder: [20, 'features/kubernetes/node/rollout-coordinator.ts', 'REMINDER_MS = 10_000'],
   readinessProbe: [10, 'deploy/kubernetes/base/weave-net.yaml', 'periodSeconds: 10'],
   // The kubelet retries a failed sandbox after 10 to 15 s.
   sandboxRetry: [15],

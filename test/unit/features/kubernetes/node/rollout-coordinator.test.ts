@@ -109,7 +109,7 @@ test('during a rolling update, the new pod may start alongside the old pod if th
 });
 
 test('a router restores the anti-affinity label on its scheduled replacement pod, and ignores pods for other nodes', async () => {
-  const admitted = router('next', { isExclusive: false });
+  const admitted = router('next', { isExclusive: false, conditions: [] });
   const { writes } = await pollOnce(2, [router('old'), admitted, successor({ node: 'node-2' })]);
   assert.deepEqual(writes, ['next exclusive:true']);
 });
@@ -174,4 +174,13 @@ test('a terminating router pod waits for its replacement only if the node has ro
     assert.equal(await rollout.shutDown(), isWaiting);
     assert.deepEqual(writes, expected);
   }
+});
+
+test('a router changes its pod while the controller overlooks that two pods are ready on the node', async () => {
+  const stalled = setUp(2, [router('old'), router('standby')]);
+  for (let polls = 0; polls < 25; polls++) await stalled.rollout.poll();
+  const reminder = ['old exclusive:null', 'old exclusive:true'];
+  assert.deepEqual(stalled.writes, [...reminder, ...reminder]);
+  for (const other of [{ conditions: readyFor(1) }, { deletionTimestamp: 'now' }])
+    assert.deepEqual((await pollOnce(2, [router('old'), router('new', other)])).writes, []);
 });
