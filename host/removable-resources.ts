@@ -19,6 +19,7 @@ import {
 import {
   ALLOW_RULES_NFT_TABLE,
   BRIDGE_PORT_NFT_TABLE,
+  DOCKER_NFT_TABLE,
   DOCKER_PLUGIN_SOCKET_PATHS,
   EXIT_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
@@ -97,6 +98,7 @@ const TABLES: readonly NftTableName[] = [
   { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE },
   { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
+  { family: 'bridge', name: DOCKER_NFT_TABLE },
 ];
 
 /**

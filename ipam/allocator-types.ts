@@ -473,6 +473,8 @@ export interface IpamStatus {
   readonly entries: readonly {
     readonly token: Ipv4;
     readonly size: number;
+    /** The free addresses that the owner last reported for the whole ring entry. */
+    readonly free: number;
     readonly peer: PeerName;
     readonly nickname: string;
     readonly known: boolean;

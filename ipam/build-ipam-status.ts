@@ -67,6 +67,7 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
       peer: range.peer,
       nickname: peers.nicknameOf(range.peer),
       known: peers.knownPeers.has(range.peer),
+      free: range.free,
       version: range.version,
     })),
     owners: listOwners(inputs, nowMs),

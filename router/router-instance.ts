@@ -248,6 +248,7 @@ export class RouterInstance {
     const docker = await createDockerFeature(config, {
       ...shared,
       ...workloads,
+      mesh,
       hasRemoteNames: isSynced,
       linger: this.context.linger,
     });

@@ -4,9 +4,10 @@
  * gratuitous ARP and registering DNS names.
  */
 
+import { basename } from 'node:path/posix';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
 import { formatCidr } from '../../lib/core/ip.js';
@@ -14,20 +15,27 @@ import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { NameService } from '../../workloads/names/name-service.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
-import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
-import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
+import type { DockerEndpointConfig, DockerEngineClient, DockerNetwork } from './engine-client.js';
+import type {
+  DockerLease,
+  DockerLeases,
+  EndpointDnsSettings,
+  LeaseOwnerContainer,
+} from './leases.js';
 import type { ConfiguredContainer } from './resolver/resolver-manager.js';
 import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.js';
 
 export interface ContainerNetworkConfiguratorDeps {
   readonly engines: Pick<
     DockerEngineClient,
-    'responsiveSockets' | 'network' | 'aliases' | 'labels'
+    'responsiveSockets' | 'network' | 'endpoints' | 'labels'
   >;
   readonly leases: DockerLeases;
   readonly veths: Pick<KernelVethManager, 'finishSetup'>;
   readonly host: Pick<HostNetwork, 'attachments'>;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  /** Reports whether an address is on an open network. Closed networks carry only IPv4. */
+  readonly isOpen: (lease: DockerLease) => boolean;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expectWorkload' | 'containerState'> & {
     readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
   };
@@ -81,7 +89,6 @@ export class ContainerNetworkConfigurator {
     pending: readonly DockerLease[],
   ): Promise<PromiseSettledResult<void>[]> {
     const { engines, host, workloads } = this.#deps;
-    const networkProject = parseComposeProject(network.Labels ?? {}) ?? undefined;
     const attachments = await host.attachments();
     return await Promise.allSettled(
       Object.entries(network.Containers ?? {}).map(async ([id, { Name: name, EndpointID }]) => {
@@ -91,9 +98,7 @@ export class ContainerNetworkConfigurator {
         if (lease === undefined || !isContainerId(id) || workloads.containerState(id) === 'stopped')
           return;
         const replica = parseComposeReplica(await engines.labels(engine, id)) ?? undefined;
-        const project = replica?.project ?? networkProject;
-        const container = { id, name, engine, replica, project };
-        await this.#setUp(lease, container, attachments, network.Name, project !== networkProject);
+        await this.#setUp(lease, { id, name, engine, replica }, attachments);
       }),
     );
   }
@@ -119,10 +124,8 @@ export class ContainerNetworkConfigurator {
     lease: DockerLease,
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
-    networkName: string,
-    isOnSharedNetwork: boolean,
   ): Promise<void> {
-    const { engines, leases, veths, names } = this.#deps;
+    const { engines, leases, veths, names, isOpen } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
     // The container can leave the network during any await, and its address can then be reused.
@@ -136,13 +139,12 @@ export class ContainerNetworkConfigurator {
     const isKnown = before?.id === container.id;
     if (!isKnown) leases.update(cidr.address, { container });
     this.#registerPort(container.id, port, attachments);
-    const present = await veths.finishSetup(attachment, container.id, cidr);
-    const aliases =
-      (await engines.aliases(container.engine, container.id)).get(endpoint.network) ?? [];
+    const present = await veths.finishSetup(attachment, container.id, isOpen(lease) ? cidr : null);
+    const config = (await engines.endpoints(container.engine, container.id)).get(endpoint.network);
     if (hasLeft()) return;
     // Docker adds the container's short ID to the aliases.
     const shortId = container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
-    const chosen = aliases.filter((alias) => alias !== shortId);
+    const chosen = config?.aliases.filter((alias) => alias !== shortId) ?? [];
     const valid = [container.name, ...chosen].flatMap(validName);
     // If the container was renamed, remove its old name from DNS, because another container may now
     // use that name.
@@ -152,13 +154,14 @@ export class ContainerNetworkConfigurator {
       : null;
     const cidrs = this.#configuredCidrs(present, [formatCidr(cidr)]);
     try {
-      await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container);
+      await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container.replica);
     } finally {
       // The container can resolve other names even if its own could not be registered.
-      const { netnsPath } = attachment;
-      const network = { id: endpoint.network, name: networkName };
       const { sandbox } = endpoint;
-      this.#deps.onConfigured({ container, sandbox, netnsPath, isOnSharedNetwork, network });
+      const dns = toDnsSettings([container.name, ...chosen, shortId], config);
+      if (leases.findByEndpoint(endpoint.id)?.endpoint?.sandbox === sandbox)
+        leases.update(cidr.address, { endpoint: { ...endpoint, dns } });
+      this.#deps.onConfigured({ container, sandbox, netnsPath: attachment.netnsPath });
     }
     if (hasLeft()) return names?.handleWorkloadDetached(container.id, [formatCidr(cidr)]);
     this.#configuredEndpoints.add(endpoint.id);
@@ -202,6 +205,29 @@ export class ContainerNetworkConfigurator {
       await names?.handleWorkloadAttached(id, cidrs, spec.names, former);
     });
   }
+}
+
+function toDnsSettings(
+  names: readonly string[],
+  { hostname, links, priority }: Omit<DockerEndpointConfig, 'aliases'> = {
+    hostname: '',
+    links: [],
+    priority: 0,
+  },
+): EndpointDnsSettings {
+  const all = [...names, hostname].filter((name) => name !== '');
+  return {
+    names: [...new Set(all.map((name) => name.toLowerCase()))],
+    links: links.map((link) => {
+      // The engine may also write a link as `/TARGET:/CONTAINER/ALIAS`.
+      const [target = '', alias = target] = link
+        .toLowerCase()
+        .split(':')
+        .map((part) => basename(part));
+      return [alias, target];
+    }),
+    priority,
+  };
 }
 
 function validName(text: string): string[] {

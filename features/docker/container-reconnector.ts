@@ -22,7 +22,7 @@ export interface PendingContainerReconnect {
 export interface ContainerReconnectorDeps {
   readonly engines: Pick<
     DockerEngineClient,
-    'responsiveSockets' | 'container' | 'network' | 'connect' | 'disconnect' | 'aliases'
+    'responsiveSockets' | 'container' | 'network' | 'connect' | 'disconnect' | 'endpoints'
   >;
   readonly env: Env;
   /** Persists the pending reconnections, and resolves when they are on disk. */
@@ -104,7 +104,7 @@ export class ContainerReconnector {
     const { engine, container, network, aliases } = reconnection;
     try {
       // The user may have reconnected the container or deleted the network in the meantime.
-      const isConnected = (await engines.aliases(engine, container.id)).has(network);
+      const isConnected = (await engines.endpoints(engine, container.id)).has(network);
       if (!isConnected && (await engines.network(engine, network)) !== null) {
         await engines.connect(engine, network, container.id, { aliases });
       }

@@ -13,9 +13,12 @@ import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
-import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
+import { formatCidr, type Ip, parseCidr, parseIp, stripPrefixLength } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import type { AddressService } from '../../workloads/addresses/address-service.js';
+import type { ContainerDirectory } from '../../workloads/containers/container-directory.js';
 import type { NameService } from '../../workloads/names/name-service.js';
 import type { ContainerEvent } from '../../workloads/registry/container-engine-api.js';
 import type {
@@ -32,7 +35,7 @@ import { EndpointMonitor } from './endpoint-monitor.js';
 import { type DockerContainerConfig, DockerEngineClient } from './engine-client.js';
 import { EngineOutageMonitor } from './engine-outage-monitor.js';
 import { IpamDriver } from './ipam-driver.js';
-import { type DockerLease, DockerLeases } from './leases.js';
+import { type DockerLease, DockerLeases, getAllocatedAddress } from './leases.js';
 import { ProxiedContainers, WAIT_ENTRY_POINT } from './legacy/proxied-containers.js';
 import {
   createLegacyRouterWarning,
@@ -41,6 +44,7 @@ import {
 } from './legacy/router-container-warning.js';
 import { NetworkDriver } from './network-driver.js';
 import { DockerNetworkManager } from './network-manager.js';
+import { NetworkCoordinator } from './networks/network-coordinator.js';
 import type { DockerConfig } from './options.js';
 import { createPluginListener, type PluginCounters } from './plugin-request-handler.js';
 import { ReservationMatcher } from './reservation-matcher.js';
@@ -55,6 +59,9 @@ export interface DockerServiceOptions {
 }
 
 export interface DockerServiceDeps {
+  readonly name: PeerName;
+  readonly mesh: Pick<Mesh, 'records' | 'findPeer'>;
+  readonly containers: Pick<ContainerDirectory, 'find'>;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly connector: WorkloadConnector;
@@ -83,6 +90,7 @@ export class DockerService implements WorkloadListener {
   readonly #ipamDriver: IpamDriver;
   readonly #networkDriver: NetworkDriver;
   readonly #networkManager: DockerNetworkManager;
+  readonly #coordinator: NetworkCoordinator;
   readonly #configurator: ContainerNetworkConfigurator;
   readonly #endpointMonitor: EndpointMonitor;
   readonly #proxiedContainers: ProxiedContainers;
@@ -111,19 +119,18 @@ export class DockerService implements WorkloadListener {
     this.#options = options;
     this.#deps = deps;
     const { config, bridge, engineSockets } = options;
-    const { host, hostDeps, connector, workloads, ipam, names } = deps;
+    const { host, hostDeps, connector, workloads, ipam, names, mesh, containers } = deps;
     const workloadStore = deps.workloadStore.section(dockerStateSection);
     const { env } = deps;
     env.health.watch(() => this.#legacyRouter && createLegacyRouterWarning(this.#legacyRouter));
     const onChange = (): void => workloadStore.markDirty();
-    this.#leases = new DockerLeases(
-      heldLeases(workloadStore.loaded.leases, ipam),
-      env.clock,
-      () => {
-        onChange();
-        this.#resolvers.handleLeasesChanged();
-      },
-    );
+    const onNetworkChange = (): void => {
+      onChange();
+      this.#coordinator.handleLocalChange();
+      this.#resolvers.handleLeasesChanged();
+    };
+    const stored = heldLeases(workloadStore.loaded.leases, ipam);
+    this.#leases = new DockerLeases(stored, env.clock, onNetworkChange);
     workloadStore.registerProvider('leases', () => this.#leases.list().map(storedLease));
     const engines = new DockerEngineClient(engineSockets);
     this.#engines = engines;
@@ -132,9 +139,22 @@ export class DockerService implements WorkloadListener {
     this.#networkManager = new DockerNetworkManager(
       { ...config, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
       workloadStore.loaded.networks,
-      { engines, onChange, env },
+      { engines, onChange: onNetworkChange, env },
     );
     workloadStore.registerProvider('networks', () => this.#networkManager.list());
+    const coordinator = new NetworkCoordinator({
+      localPeer: deps.name,
+      records: mesh.records,
+      leases: this.#leases,
+      networks: this.#networkManager,
+      ipam,
+      host,
+      findHostName: (peer) => mesh.findPeer(peer)?.nickname ?? null,
+      hasRemoteRecords: deps.hasRemoteNames,
+      env,
+    });
+    this.#coordinator = coordinator;
+    const isOpen = (lease: DockerLease): boolean => coordinator.getKind(lease) === 'open';
     this.#deferredStarts = new DeferredStarts(workloadStore.loaded.failedStarts, {
       engines,
       isStopping: () => this.#isStopping,
@@ -158,6 +178,7 @@ export class DockerService implements WorkloadListener {
         isWatched,
         deferredStarts: this.#deferredStarts,
       }),
+      chooseSubnet: (token, signal) => coordinator.chooseSubnet(token, signal),
       findForeignNetwork: async (subnet) =>
         await this.#networkManager.findForeign(
           await engines.responsiveSockets(),
@@ -170,15 +191,19 @@ export class DockerService implements WorkloadListener {
     });
     this.#resolvers = new ResolverManager({
       leases: this.#leases,
+      networks: this.#networkManager,
+      directory: coordinator.directory,
+      isOpen,
+      hasStopped: ({ origin, containerId }) =>
+        containers.find(origin, containerId)?.health === 'stopped',
       netns: hostDeps.netns,
       names,
       hasRemoteNames: deps.hasRemoteNames,
       linger: deps.linger,
       hasOtherNetworks: async ({ engine, id }) =>
-        [...(await engines.aliases(engine, id)).keys()].some(
+        [...(await engines.endpoints(engine, id)).keys()].some(
           (network) => !this.#networkManager.has(network),
         ),
-      ipv6Mapping: hostDeps.ipv6Mapping,
       env,
     });
     this.#configurator = new ContainerNetworkConfigurator({
@@ -189,6 +214,7 @@ export class DockerService implements WorkloadListener {
       host,
       workloads,
       names,
+      isOpen,
       ipv6Mapping: hostDeps.ipv6Mapping,
     });
     this.#endpointMonitor = new EndpointMonitor({
@@ -214,6 +240,7 @@ export class DockerService implements WorkloadListener {
       isEngineStandalone: () => engines.isStandalone(),
       veths: this.#veths,
       networks: this.#networkManager,
+      coordinator,
       env,
     });
   }
@@ -237,6 +264,7 @@ export class DockerService implements WorkloadListener {
     const stops = [
       scheduler.every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
         if (this.#networkManager.consumeRecentDeletion()) await this.#prepareNetworks();
+        if (this.#coordinator.isWaiting) this.#coordinator.updateRules();
         await this.#configurator.setUpPending();
       }),
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () =>
@@ -278,6 +306,7 @@ export class DockerService implements WorkloadListener {
     this.#stopChecks();
     await Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close()));
     await this.#resolvers.stop();
+    await this.#coordinator.stop();
   }
 
   /**
@@ -310,19 +339,23 @@ export class DockerService implements WorkloadListener {
 
   /**
    * Gives a container a new address by reconnecting it to its Docker network. Returns the new
-   * address, or null if `address` does not belong to a connected Docker container.
+   * address, or null if `allocated` does not belong to a connected Docker container.
    * @throws {WeaveError} If the container cannot be reconnected.
    */
-  async renumber(address: Ip): Promise<string | null> {
-    const { endpoint, container, isReleased } = this.#leases.findByAddress(address) ?? {};
+  async renumber(allocated: Ip): Promise<string | null> {
+    const held = this.#leases.findByAllocatedAddress(allocated);
+    if (held === null) return null;
+    const { endpoint, container, isReleased } = held;
+    const { address } = held.cidr;
     // If the address is only reserved for a stopped container, cancel the reservation. Otherwise
     // the container would get the same conflicting address when it restarts.
-    if (isReleased === true) await this.#ipamDriver.dropLease(address);
-    if (endpoint == null || container == null) return null;
+    if (isReleased) await this.#ipamDriver.dropLease(address);
+    if (endpoint === null || container === null) return null;
     const { network } = endpoint;
     for (const socket of await this.#engines.responsiveSockets()) {
       if ((await this.#engines.container(socket, container.id)) === null) continue;
-      const aliases = (await this.#engines.aliases(socket, container.id)).get(network) ?? [];
+      const aliases =
+        (await this.#engines.endpoints(socket, container.id)).get(network)?.aliases ?? [];
       // Free the old address while the container is disconnected. Otherwise, the container would
       // get the same address when it reconnects.
       const release = (): Promise<void> => this.#ipamDriver.dropLease(address);
@@ -513,8 +546,15 @@ export class DockerService implements WorkloadListener {
  */
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored
-    .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))
-    .filter(({ cidr: { address } }) => ipam === null || ipam.client.findOwner(address) === address);
+    .map(({ cidr, allocatedAs, ...lease }) => ({
+      ...lease,
+      cidr: parseCidr(cidr),
+      ...(allocatedAs !== undefined && { allocatedAs: parseIp(allocatedAs) }),
+    }))
+    .filter((lease) => {
+      const address = getAllocatedAddress(lease);
+      return ipam === null || ipam.client.findOwner(address) === address;
+    });
 
 const storedLease = ({ leasedAtMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
   ...lease,

@@ -98,7 +98,7 @@ function explainLostLease({ target }: AttachedWorkload): Problem {
   const id = target.slice(0, SHORT_CONTAINER_ID_LENGTH);
   return WORKLOAD_SETTINGS_LOST.create(
     `docker/${id}`,
-    `the DNS names of container ${id} are missing from the router's saved state, so access rules may block it`,
+    `the networks and DNS names of container ${id} are missing from the router's saved state, so it may be blocked`,
     `to register them again, run 'docker restart ${id}'`,
   );
 }

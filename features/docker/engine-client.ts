@@ -45,10 +45,12 @@ const network = z.object({
   Name: z.string(),
   Driver: z.string(),
   Options: z.record(z.string(), z.string()).nullish(),
-  Labels: z.record(z.string(), z.string()).nullish(),
+  Internal: z.boolean().optional(),
   IPAM: z.object({
     Driver: z.string().optional(),
-    Config: z.array(z.object({ Subnet: z.string().optional() })).nullish(),
+    Config: z
+      .array(z.object({ Subnet: z.string().optional(), Gateway: z.string().optional() }))
+      .nullish(),
   }),
   /**
    * The running containers on the network, keyed by container ID. Docker includes this field when a
@@ -81,11 +83,17 @@ const creation = z.object({
   }),
 });
 const inspection = z.object({
+  Config: z.object({ Hostname: z.string().optional() }).optional(),
   NetworkSettings: z.object({
     Networks: z
       .record(
         z.string(),
-        z.object({ NetworkID: z.string(), Aliases: z.array(z.string()).nullish() }),
+        z.object({
+          NetworkID: z.string(),
+          Aliases: strings,
+          Links: strings,
+          GwPriority: z.number().optional(),
+        }),
       )
       .nullish(),
   }),
@@ -102,6 +110,15 @@ export interface DockerNetworkSpec {
 
 export interface DockerEndpointSpec {
   readonly aliases?: readonly string[];
+}
+
+/** A container's settings on one network. */
+export interface DockerEndpointConfig {
+  readonly aliases: readonly string[];
+  readonly hostname: string;
+  /** Each link has the form `TARGET` or `TARGET:ALIAS`. */
+  readonly links: readonly string[];
+  readonly priority: number;
 }
 
 export interface ListedContainer {
@@ -335,14 +352,21 @@ export class DockerEngineClient {
     return (await inspectContainer([socket], container))?.labels ?? {};
   }
 
-  /** Returns a container's network aliases, keyed by network ID. */
-  async aliases(
+  /** Returns a container's settings on each of its networks, keyed by network ID. */
+  async endpoints(
     socket: string,
     container: string,
-  ): Promise<ReadonlyMap<string, readonly string[]>> {
-    const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
-    const networks = Object.values(response.data?.NetworkSettings.Networks ?? {});
-    return new Map(networks.map(({ NetworkID, Aliases }) => [NetworkID, Aliases ?? []]));
+  ): Promise<ReadonlyMap<string, DockerEndpointConfig>> {
+    const { data } = inspection.safeParse(await get(socket, `/containers/${container}/json`));
+    const hostname = data?.Config?.Hostname ?? '';
+    return new Map(
+      Object.values(data?.NetworkSettings.Networks ?? {}).map(
+        ({ NetworkID, Aliases, Links, GwPriority = 0 }) => [
+          NetworkID,
+          { aliases: Aliases ?? [], hostname, links: Links ?? [], priority: GwPriority },
+        ],
+      ),
+    );
   }
 
   /** Lists all containers, newest first. The engine answers even if some of them are locked. */

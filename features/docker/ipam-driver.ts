@@ -21,14 +21,30 @@ import {
   isIpv6,
   parseIp,
 } from '../../lib/core/ip.js';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
-import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from './address-pool.js';
-import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
+import {
+  type AddressPool,
+  createAddressPool,
+  createPoolToken,
+  findTokenInPoolId,
+  formatAutomaticPoolId,
+  formatPoolId,
+  parsePoolId,
+} from './address-pool.js';
+import {
+  type DockerLease,
+  type DockerLeases,
+  getAllocatedAddress,
+  type LeaseOwnerContainer,
+} from './leases.js';
 import {
   createBridgeDriverError,
   createIpv6PoolError,
+  createNeedsSubnetError,
   createOutsideRangeError,
 } from './network-advice.js';
+import { toAllocatedAddress } from './networks/automatic-subnets.js';
 import type { ReservationMatcher } from './reservation-matcher.js';
 
 /**
@@ -53,6 +69,8 @@ export interface IpamDriverDeps {
   readonly allocator: DockerAddressAllocator | null;
   readonly leases: DockerLeases;
   readonly reservations: Pick<ReservationMatcher, 'match'>;
+  /** Returns the subnet for the next container on the network that has this token. */
+  readonly chooseSubnet: (token: string, signal: AbortSignal) => Promise<Cidr>;
   /** Finds a network that takes a subnet from this driver, but has another network driver. */
   readonly findForeignNetwork: (
     subnet: Cidr,
@@ -82,9 +100,9 @@ const GATEWAY = 'com.docker.network.gateway';
 /** The option in which Docker 29 and later send the name of the requesting container. */
 const ENDPOINT_NAME = 'com.docker.network.endpoint.name';
 /**
- * The pool reported for a network that was created without a subnet. Docker rejects any other pool
- * that overlaps a route of the host, as the default subnet does, and asks again forever. The real
- * subnet is in the pool ID, and each address carries its prefix length.
+ * The pool reported for a network that was created without a subnet. Docker does not check it
+ * against the host's routes. The real subnet is chosen later, and each address carries its prefix
+ * length.
  * Source: libnetwork, ipams/remote/remote.go.
  */
 const UNSPECIFIED_POOL = '0.0.0.0/0';
@@ -119,10 +137,16 @@ export class IpamDriver {
 
   requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
     if (V6) throw createIpv6PoolError();
-    const pool = createAddressPool(Pool, SubPool, this.#requireAllocator.defaultSubnet);
+    if (this.#deps.allocator === null) throw createIpamOffError();
+    if (Pool === '') {
+      const token = createPoolToken();
+      const Data = { [GATEWAY]: `${token}/0` };
+      return { PoolID: formatAutomaticPoolId(token), Pool: UNSPECIFIED_POOL, Data };
+    }
+    const pool = createAddressPool(Pool, SubPool);
     const PoolID = formatPoolId(pool);
-    const subnet = Pool === '' ? UNSPECIFIED_POOL : formatCidr(pool.subnet);
-    if (Pool !== '' && this.#newPools.size < MAX_NEW_POOLS) this.#newPools.set(PoolID, subnet);
+    const subnet = formatCidr(pool.subnet);
+    if (this.#newPools.size < MAX_NEW_POOLS) this.#newPools.set(PoolID, subnet);
     // Docker allocates a gateway address unless the driver supplies one. The overlay needs no
     // gateway, so supply the subnet's network address as a placeholder.
     return { PoolID, Pool: subnet, Data: { [GATEWAY]: subnet } };
@@ -142,8 +166,10 @@ export class IpamDriver {
    * @throws {RequestError} If the address is invalid or in use, or if the request times out.
    */
   async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
-    const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
     const signal = this.#deps.timeoutSignal(REQUEST_TIMEOUT_MS);
+    if (Address !== '' && findTokenInPoolId(PoolID) !== null)
+      throw createNeedsSubnetError('a fixed IP address', this.#requireAllocator.universe);
+    const pool = await this.#findPool(PoolID, signal);
     const isGateway = Options['RequestAddressType'] === GATEWAY;
     const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID, pool));
     if (Address === '') {
@@ -169,6 +195,15 @@ export class IpamDriver {
     return formatCidr(cidr);
   }
 
+  async #findPool(id: string, signal: AbortSignal): Promise<AddressPool> {
+    const { defaultSubnet, universe } = this.#requireAllocator;
+    const token = findTokenInPoolId(id);
+    if (token === null) return parsePoolId(id, defaultSubnet);
+    const subnet = await this.#deps.chooseSubnet(token, signal);
+    const allocatedFrom = { ...subnet, address: toAllocatedAddress(subnet.address, universe) };
+    return { subnet, range: subnet, allocatedFrom };
+  }
+
   /**
    * Reports whether the engine is still creating the pool's network.
    * @throws {RequestError} If the network was created with the bridge driver.
@@ -190,23 +225,25 @@ export class IpamDriver {
     // IPv6 addresses need no release. Each one is derived from an IPv4 address, and only the IPv4
     // address is allocated.
     if (isIpv6(address)) return;
-    const pool = parsePoolId(PoolID, this.#requireAllocator.defaultSubnet);
-    if (isPlaceholderGateway(pool, address)) return;
+    const { defaultSubnet, universe } = this.#requireAllocator;
+    const token = findTokenInPoolId(PoolID);
+    if (address === (token ?? parsePoolId(PoolID, defaultSubnet).subnet.address)) return;
     // The request names no container. An engine deletes an endpoint before it releases the address,
     // so a request for the address of a live endpoint is a late one from the previous owner.
     const { leases, isAddressPresent } = this.#deps;
     if (leases.findByAddress(address)?.endpoint != null && (await isAddressPresent(address)))
       return;
-    await this.release(address);
+    await this.release(address, token === null ? address : toAllocatedAddress(address, universe));
   }
 
-  async release(address: Ip): Promise<void> {
+  /** @param allocated The address under which the allocator knows it, in case it has no lease. */
+  async release(address: Ip, allocated = address): Promise<void> {
     const { leases, onReleased } = this.#deps;
     const lease = leases.findByAddress(address);
     if (lease === null) {
       // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
       // it, or if the saved leases were lost. Free the address in the allocator anyway.
-      await this.#free(address);
+      await this.#free(allocated);
       return;
     }
     if (!lease.isReleased) onReleased(lease);
@@ -216,8 +253,10 @@ export class IpamDriver {
 
   /** Deletes the lease on an address and returns the address to the allocator. */
   async dropLease(address: Ip): Promise<void> {
-    this.#deps.leases.drop(address);
-    await this.#free(address);
+    const { leases } = this.#deps;
+    const allocated = leases.findByAddress(address)?.allocatedAs ?? address;
+    leases.drop(address);
+    await this.#free(allocated);
   }
 
   /**
@@ -254,6 +293,8 @@ export class IpamDriver {
   }
 
   async #free(address: Ip): Promise<void> {
+    // The address may by now stand for one in an automatic subnet, or the other way round.
+    if (this.#deps.leases.findByAllocatedAddress(address) !== null) return;
     await this.#deps.allocator?.client.freeIfOwnedBy(address, address);
   }
 
@@ -279,10 +320,7 @@ export class IpamDriver {
   get #requireAllocator(): DockerAddressAllocator {
     const { allocator } = this.#deps;
     if (allocator !== null) return allocator;
-    throw new RequestError(
-      'ipam-off',
-      'address allocation is disabled on the Weave Net router; start the router with --ipalloc-range',
-    );
+    throw createIpamOffError();
   }
 
   async #leaseExactAddress(cidr: Cidr, signal: AbortSignal): Promise<void> {
@@ -320,26 +358,37 @@ export class IpamDriver {
   ): Promise<Cidr> {
     const { leases, reservations } = this.#deps;
     const { client, universe } = this.#requireAllocator;
-    if (!cidrsOverlap(pool.range, universe)) throw createOutsideRangeError(pool.range, universe);
+    const source = pool.allocatedFrom ?? pool.range;
+    if (!cidrsOverlap(source, universe)) throw createOutsideRangeError(pool.range, universe);
     const matches = await reservations.match(leases.listInRange(pool.range), name);
     // Choose a reservation and take it without awaiting in between, because a concurrent request
     // may want the same one.
-    const previous = matches.find(({ cidr: { address }, container }) => {
-      const now = leases.findByAddress(address);
-      const isUnchanged = now?.isReleased === true && now.container?.id === container?.id;
-      return isUnchanged && client.findOwner(address) === address;
+    const previous = matches.find((lease) => {
+      const now = leases.findByAddress(lease.cidr.address);
+      const isUnchanged = now?.isReleased === true && now.container?.id === lease.container?.id;
+      const allocated = getAllocatedAddress(lease);
+      return (
+        isUnchanged && cidrContains(source, allocated) && client.findOwner(allocated) === allocated
+      );
     });
-    const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
+    const allocated = previous
+      ? getAllocatedAddress(previous)
+      : (await this.#allocate(pool, signal)).address;
+    const offset = toIpv4(pool.range.address) - toIpv4(source.address);
+    const address = formatIpv4((toIpv4(allocated) + offset) as Ipv4);
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
-    leases.use(cidr);
+    leases.use(cidr, { allocatedAs: pool.allocatedFrom && allocated });
     return cidr;
   }
 
-  async #allocate(range: Cidr, signal: AbortSignal): Promise<Cidr> {
+  async #allocate(
+    { range, allocatedFrom = range }: AddressPool,
+    signal: AbortSignal,
+  ): Promise<Cidr> {
     const { leases, timeoutSignal } = this.#deps;
     const { log } = this.#deps.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
-      const request = { ...ANONYMOUS_OWNER, subnet: range };
+      const request = { ...ANONYMOUS_OWNER, subnet: allocatedFrom };
       return (await this.#requireAllocator.client.allocate(request, { signal })).cidr;
     };
     if (leases.findReclaimable(range) !== null) {
@@ -384,6 +433,12 @@ export class IpamDriver {
 /** Reports whether an address is the placeholder gateway that `requestPool` returns. */
 const isPlaceholderGateway = ({ subnet }: AddressPool, address: Ip): boolean =>
   address === subnet.address;
+
+const createIpamOffError = (): RequestError =>
+  new RequestError(
+    'ipam-off',
+    'address allocation is disabled on the Weave Net router; start the router with --ipalloc-range',
+  );
 
 const inUse = (cidr: Cidr, owner: string): RequestError =>
   new RequestError(

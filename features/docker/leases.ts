@@ -37,6 +37,18 @@ export interface DockerEndpoint {
   readonly sandbox: string;
   /** Whether the container's multicast route uses this interface. */
   readonly hasMulticastRoute: boolean;
+  /** Absent until the container has been set up, and after it has left the network. */
+  readonly dns?: EndpointDnsSettings | undefined;
+}
+
+/** The part of a container's settings on one network that decides names. All are in lower case. */
+export interface EndpointDnsSettings {
+  /** The container's name, followed by its aliases, its short ID and its hostname. */
+  readonly names: readonly string[];
+  /** Each link's alias and the name of its target. */
+  readonly links: readonly (readonly [string, string])[];
+  /** A container searches its network with the highest priority first. */
+  readonly priority: number;
 }
 
 export interface LeaseOwnerContainer {
@@ -47,15 +59,12 @@ export interface LeaseOwnerContainer {
   readonly engine: string;
   /** Absent if Compose did not create the container. */
   readonly replica?: ComposeReplica | undefined;
-  /**
-   * The Compose project in which the container's short names resolve: its own, or else that of its
-   * network. Absent if neither belongs to a project.
-   */
-  readonly project?: string | undefined;
 }
 
 export interface DockerLease {
   readonly cidr: Cidr;
+  /** The allocated address that stands for `cidr`, if that is in an automatic subnet. */
+  readonly allocatedAs?: Ip | undefined;
   readonly isReleased: boolean;
   /**
    * The Docker endpoint that uses the address. Null if the endpoint has not been created yet, or if
@@ -87,6 +96,10 @@ export const getOwnerKey = ({
 }: Pick<LeaseOwnerContainer, 'id' | 'replica'>): string =>
   replica?.number == null ? id : `${replica.project}/${replica.service}/${replica.number}`;
 
+/** Returns the address under which the allocator knows a lease. */
+export const getAllocatedAddress = (lease: Pick<DockerLease, 'cidr' | 'allocatedAs'>): Ip =>
+  lease.allocatedAs ?? lease.cidr.address;
+
 export class DockerLeases {
   /**
    * The leases, keyed by address and ordered from least to most recently changed. The size of the
@@ -114,6 +127,10 @@ export class DockerLeases {
 
   findByAddress(address: Ip): DockerLease | null {
     return this.#leases.get(address) ?? null;
+  }
+
+  findByAllocatedAddress(address: Ip): DockerLease | null {
+    return this.list().find((lease) => getAllocatedAddress(lease) === address) ?? null;
   }
 
   findByEndpoint(id: string): DockerLease | null {
@@ -169,11 +186,16 @@ export class DockerLeases {
   }
 
   /** Marks an address as in use, creating its lease if necessary. */
-  use(cidr: Cidr, { isExternal = false, isFixed = false } = {}): void {
+  use(
+    cidr: Cidr,
+    origin: Partial<Pick<DockerLease, 'isExternal' | 'isFixed' | 'allocatedAs'>> = {},
+  ): void {
+    const { isExternal = false, isFixed = false, allocatedAs } = origin;
     const container = this.findByAddress(cidr.address)?.container ?? null;
     const leasedAtMs = this.#clock.nowMs();
     this.#set({
       cidr,
+      allocatedAs,
       isReleased: false,
       endpoint: null,
       container,

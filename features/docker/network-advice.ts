@@ -30,35 +30,66 @@ export const createIpv6PoolError = (): RequestError =>
     "IPv6 pools are not supported, because each container's IPv6 address is derived from its IPv4 address; create the network without --ipv6, or remove 'enable_ipv6', the IPv6 subnet and each 'ipv6_address' from the Compose file",
   );
 
+const REMOVE_SUBNET =
+  "In a Compose file, remove the network's 'config', and with 'docker network create', omit --subnet. Weave Net then chooses a subnet.";
+
 export function createOutsideRangeError(wanted: Cidr, universe: Cidr): RequestError {
-  const subnet = suggestSubnet(universe, 1);
   const lines = [
-    `cannot allocate an address from ${formatCidr(wanted)}, which is outside Weave Net's range ${formatCidr(universe)}. Give every container on this network a fixed address, or choose a subnet within the range. ${RECREATE}`,
-    'In a Compose file, give the network this line, and move any fixed addresses into the subnet:',
-    formatIpamLine(subnet),
-    `With 'docker network create', pass --subnet=${subnet}`,
+    `cannot allocate an address from ${formatCidr(wanted)}, which is outside Weave Net's range ${formatCidr(universe)}. ${RECREATE}`,
+    REMOVE_SUBNET,
+    'If you need fixed addresses, give one to every container, or move them into a subnet within the range.',
+    ...describeSubnetSetting(universe),
   ];
   return new RequestError('pool-outside-range', lines.join('\n'));
 }
 
-export function createOverlapError(first: Cidr, second: Cidr, universe: Cidr): RequestError {
-  const subnets = [suggestSubnet(universe, 1), suggestSubnet(universe, 2)];
-  const lines = [
-    `a container cannot join two networks whose subnets overlap (${formatCidr(first)} and ${formatCidr(second)}). The network "weave" and every network without a subnet use the default subnet. ${RECREATE}`,
-    'In a Compose file, give each network its own subnet, with one of these lines:',
-    ...subnets.map(formatIpamLine),
-    `With 'docker network create', pass --subnet=${subnets.join(' or --subnet=')}`,
-  ];
-  return new RequestError('subnets-overlap', lines.join('\n'));
+/** @param what A setting of a container that an automatic subnet does not allow. */
+export function createNeedsSubnetError(what: string, universe: Cidr): RequestError {
+  const text = `${what} needs a network with its own subnet. ${RECREATE}`;
+  return new RequestError('subnet-missing', [text, ...describeSubnetSetting(universe)].join('\n'));
 }
 
-const formatIpamLine = (subnet: string): string =>
-  `    ipam: { driver: weavemesh, config: [{ subnet: ${subnet} }] }`;
+export const createOverlapError = (first: Cidr, second: Cidr): RequestError =>
+  new RequestError(
+    'subnets-overlap',
+    `a container cannot join two networks whose subnets overlap (${formatCidr(first)} and ${formatCidr(second)}). ${RECREATE}\n${REMOVE_SUBNET}`,
+  );
 
-/** Divides the allocation range into up to 16 subnets, and returns the nth from the end. */
-function suggestSubnet(universe: Cidr, nth: number): string {
+export const createSubnetTakenError = (
+  subnet: Cidr,
+  other: { readonly network: string; readonly subnet: Cidr },
+  host: string,
+): RequestError =>
+  new RequestError(
+    'subnets-overlap',
+    `the subnet ${formatCidr(subnet)} overlaps that of the network ${other.network} on ${host} (${formatCidr(other.subnet)}). Use the same name if it is the same network, or else another subnet. ${RECREATE}\n${REMOVE_SUBNET}`,
+  );
+
+export const createOpenInternalError = (): RequestError =>
+  new RequestError(
+    'option-invalid',
+    `an internal network cannot have the default subnet, which is open to all hosts and workloads.\n${REMOVE_SUBNET}`,
+  );
+
+/** @param network The network's name, or null if the engine did not reveal it. */
+export const createNoSubnetError = (network: string | null): RequestError =>
+  new RequestError(
+    'subnet-unavailable',
+    network === null
+      ? "cannot choose a subnet, because Docker did not answer a request for the network's name; start the container again"
+      : `no subnet is available for the network ${network}, because all are in use or belong to unreachable hosts; remove unused networks with 'docker network prune', or check the hosts with 'weave status ipam'`,
+  );
+
+const describeSubnetSetting = (universe: Cidr, subnet = suggestSubnet(universe)): string[] => [
+  'In a Compose file, give the network this line, with a subnet that no other network has:',
+  `    ipam: { driver: weavemesh, config: [{ subnet: ${subnet} }] }`,
+  `With 'docker network create', pass --subnet=${subnet}`,
+];
+
+/** Divides the allocation range into up to 16 subnets, and returns the last. */
+function suggestSubnet(universe: Cidr): string {
   const prefixLength = Math.min(universe.prefixLength + 4, 30);
   const end = toIpv4(universe.address) + 2 ** (32 - universe.prefixLength);
-  const start = Math.max(end - nth * 2 ** (32 - prefixLength), toIpv4(universe.address));
+  const start = Math.max(end - 2 ** (32 - prefixLength), toIpv4(universe.address));
   return `${formatIpv4(start as Ipv4)}/${prefixLength}`;
 }

@@ -8,13 +8,26 @@
  * Source: docs/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
 
-import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.js';
 import type { Env } from '../../lib/core/env.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.js';
 import type { IpamDriver } from './ipam-driver.js';
-import type { DockerEndpoint, DockerLeases } from './leases.js';
-import { createDockerIpamError, createOverlapError } from './network-advice.js';
+import type { DockerEndpoint, DockerLease, DockerLeases } from './leases.js';
+import {
+  createDockerIpamError,
+  createNeedsSubnetError,
+  createOpenInternalError,
+  createOverlapError,
+} from './network-advice.js';
+import {
+  MTU_OPTION,
+  MULTICAST_OPTION,
+  type NetworkSettingsStore,
+  parseNetworkOptions,
+} from './network-settings.js';
+import { deriveMac } from './networks/isolation-rules.js';
+import type { NetworkCoordinator } from './networks/network-coordinator.js';
+import type { EndpointVethManager } from './veth-manager.js';
 
 export interface NetworkDriverDeps {
   readonly leases: DockerLeases;
@@ -25,45 +38,21 @@ export interface NetworkDriverDeps {
   readonly isEngineStandalone: () => Promise<boolean>;
   readonly veths: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
+  readonly coordinator: Pick<
+    NetworkCoordinator,
+    'getKind' | 'assertSubnetIsOwn' | 'waitUntilIsolated'
+  >;
   readonly env: Env;
-}
-
-/** Manages the veth pairs between the bridge and containers. */
-export interface EndpointVethManager {
-  /**
-   * Creates an endpoint's veth pair, and returns the MAC address of the container's end.
-   * @param mac The MAC address to use, or null for a random one.
-   * @param mtu The MTU, which is capped at the bridge's. Null selects the bridge's MTU.
-   * @throws {RequestError} `interface-foreign`
-   */
-  create(endpoint: string, mac: string | null, mtu: number | null): Promise<string>;
-  /**
-   * Returns the temporary name of the container-side veth interface. The engine renames the
-   * interface when it moves it into the container.
-   */
-  containerVethName(endpoint: string): string;
-  /** Removes an endpoint's veth pair, if it exists. */
-  remove(endpoint: string): Promise<void>;
-}
-
-export interface DockerNetworkSettings {
-  readonly hasMulticast: boolean;
-  /** The network's MTU, or null to use the bridge's MTU. */
-  readonly mtu: number | null;
-}
-
-/** Stores the user's settings for each Docker network. */
-export interface NetworkSettingsStore {
-  /** Returns a network's settings, or null if the network is unknown. */
-  get(network: string): DockerNetworkSettings | null;
-  set(network: string, settings: DockerNetworkSettings): void;
-  delete(network: string): void;
 }
 
 export interface DockerCreateNetworkRequest {
   readonly NetworkID: string;
   readonly Options: Readonly<Record<string, unknown>>;
-  readonly IPv4Data: readonly { readonly AddressSpace: string; readonly Pool: string }[];
+  readonly IPv4Data: readonly {
+    readonly AddressSpace: string;
+    readonly Pool: string;
+    readonly Gateway: string;
+  }[];
 }
 
 export interface DockerEndpointRequest {
@@ -79,17 +68,11 @@ export interface DockerInterfaceAddresses {
 /** The address spaces of Docker's built-in IPAM driver. */
 const DOCKER_ADDRESS_SPACES = ['LocalDefault', 'GlobalDefault'];
 const USER_OPTIONS = 'com.docker.network.generic';
-export const MULTICAST_OPTION = 'works.weave.multicast';
-/**
- * The name of the network option that sets the MTU. Docker's built-in drivers use the same name.
- */
-const MTU_OPTION = 'com.docker.network.driver.mtu';
+const INTERNAL_OPTION = 'com.docker.network.internal';
 /** The prefix of the interface name in the container. The engine appends a number. */
 const INTERFACE_PREFIX = 'ethwe';
 /** The libnetwork route type for a directly connected route, which has no next hop. */
 const ROUTE_TYPE_CONNECTED = 1;
-const TRUE = /^(|1|t|true)$/i;
-const FALSE = /^(0|f|false)$/i;
 
 export class NetworkDriver {
   readonly #deps: NetworkDriverDeps;
@@ -107,14 +90,18 @@ export class NetworkDriver {
     { NetworkID, Options, IPv4Data }: DockerCreateNetworkRequest,
     scope: 'local' | 'global',
   ): Promise<void> {
-    const { universe, isEngineStandalone } = this.#deps;
+    const { universe, isEngineStandalone, coordinator } = this.#deps;
     const usesDockerIpam = IPv4Data.some((data) =>
       DOCKER_ADDRESS_SPACES.includes(data.AddressSpace),
     );
     if (usesDockerIpam && universe !== null && (scope === 'local' || (await isEngineStandalone())))
       throw createDockerIpamError();
     const given = Object(Options[USER_OPTIONS] ?? {}) as Readonly<Record<string, unknown>>;
-    const settings = parseNetworkOptions(given);
+    const isInternal = Options[INTERNAL_OPTION] === true;
+    const isOpen = ({ Pool }: { Pool: string }): boolean =>
+      coordinator.getKind({ cidr: parseCidr(Pool) }) === 'open';
+    if (isInternal && IPv4Data.some(isOpen)) throw createOpenInternalError();
+    const settings = { ...parseNetworkOptions(given, IPv4Data[0]?.Gateway), isInternal };
     for (const option of Object.keys(given)) {
       if (option === MULTICAST_OPTION || option === MTU_OPTION) continue;
       this.#deps.env.log.warn('ignoring an unknown Docker network option', { option });
@@ -138,7 +125,7 @@ export class NetworkDriver {
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
   ): Promise<{ readonly MacAddress?: string }> {
-    const { leases, ipam, veths, networks } = this.#deps;
+    const { leases, ipam, veths, networks, coordinator } = this.#deps;
     if (wanted === null) {
       const text =
         'the request has no Interface field; create the network with an IPAM driver, such as weavemesh';
@@ -151,19 +138,37 @@ export class NetworkDriver {
     try {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
-      const mac = await veths.create(EndpointID, given ?? (cidr && deriveMac(cidr)), mtu);
+      const own = cidr && leases.findByAddress(cidr.address);
+      if (own !== null) await coordinator.assertSubnetIsOwn(NetworkID, own);
+      const mac = await veths.create(
+        EndpointID,
+        own === null ? given : this.#chooseMac(own, given),
+        mtu,
+      );
       if (cidr !== null) {
         const endpoint = { id: EndpointID, network: NetworkID };
         leases.update(cidr.address, {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
       }
+      await coordinator.waitUntilIsolated();
       // The engine rejects a response that includes a field that the engine has already set.
       return given === null ? { MacAddress: mac } : {};
     } catch (error) {
+      await this.deleteEndpoint(EndpointID);
       if (cidr !== null && !isAllocated) await ipam.release(cidr.address);
       throw error;
     }
+  }
+
+  /** @throws {RequestError} `subnet-missing` if the isolation rules would drop the given address. */
+  #chooseMac(lease: DockerLease, given: string | null): string {
+    const { coordinator, universe } = this.#deps;
+    const kind = coordinator.getKind(lease);
+    const derived = deriveMac(kind, lease.cidr.address);
+    if (kind === 'automatic' && universe !== null && (given ?? derived).toLowerCase() !== derived)
+      throw createNeedsSubnetError('a fixed MAC address', universe);
+    return given ?? derived;
   }
 
   /** Removes an endpoint, if it exists. */
@@ -204,17 +209,17 @@ export class NetworkDriver {
 
   /** Fails with advice where Docker would fail with a route conflict. */
   #assertNoOverlap(id: string, sandbox: string): void {
-    const { leases, universe } = this.#deps;
+    const { leases } = this.#deps;
     const joining = leases.findByEndpoint(id);
-    if (joining === null || universe === null || sandbox === '') return;
+    if (joining === null || sandbox === '') return;
     for (const { cidr, endpoint } of leases.list()) {
       if (endpoint?.sandbox === sandbox && endpoint.id !== id && cidrsOverlap(cidr, joining.cidr))
-        throw createOverlapError(networkOf(cidr), networkOf(joining.cidr), universe);
+        throw createOverlapError(networkOf(cidr), networkOf(joining.cidr));
     }
   }
 
   leave(id: string): void {
-    this.#updateEndpoint(id, { sandbox: '', hasMulticastRoute: false });
+    this.#updateEndpoint(id, { sandbox: '', hasMulticastRoute: false, dns: undefined });
   }
 
   #updateEndpoint(id: string, change: Partial<DockerEndpoint>): void {
@@ -223,55 +228,4 @@ export class NetworkDriver {
     if (lease?.endpoint == null) return;
     leases.update(lease.cidr.address, { endpoint: { ...lease.endpoint, ...change } });
   }
-}
-
-/**
- * Parses the driver options of `docker network create`.
- * @throws {RequestError} `option-invalid`
- */
-export const parseNetworkOptions = (
-  given: Readonly<Record<string, unknown>>,
-): DockerNetworkSettings => ({
-  hasMulticast: parseMulticast(given[MULTICAST_OPTION]),
-  mtu: parseMtu(given[MTU_OPTION]),
-});
-
-function parseMtu(value: unknown): number | null {
-  const text = String(value ?? 0);
-  // An MTU of 0 selects the default, as it does for Docker's bridge driver.
-  if (text === '0') return null;
-  const mtu = /^\d{1,5}$/.test(text) ? Number(text) : 0;
-  if (mtu >= MIN_BRIDGE_MTU) return mtu;
-  const shown = JSON.stringify(text.slice(0, 64));
-  throw new RequestError(
-    'option-invalid',
-    `unrecognized value ${shown} for option ${MTU_OPTION}; expected ${MIN_BRIDGE_MTU} or more`,
-  );
-}
-
-/**
- * Parses the value of the `works.weave.multicast` network option. A missing option means false, and
- * an empty string means true.
- * @throws {RequestError} `option-invalid`
- */
-function parseMulticast(value: unknown): boolean {
-  if (value === undefined) return false;
-  const text = String(value);
-  if (TRUE.test(text)) return true;
-  if (FALSE.test(text)) return false;
-  const shown = JSON.stringify(text.slice(0, 64));
-  throw new RequestError(
-    'option-invalid',
-    `unrecognized value ${shown} for option ${MULTICAST_OPTION}; expected true or false`,
-  );
-}
-
-/**
- * Derives a MAC address from an IPv4 address, so that ARP caches stay valid when a container
- * restarts.
- */
-function deriveMac({ address }: Cidr): string {
-  const bytes = address.split('.').map(Number);
-  // The first byte, 0x0e, makes this a locally administered unicast address.
-  return [0x0e, 0x77, ...bytes].map((byte) => byte.toString(16).padStart(2, '0')).join(':');
 }

@@ -14,7 +14,8 @@ import {
   MULTICAST_OPTION,
   type NetworkSettingsStore,
   parseNetworkOptions,
-} from './network-driver.js';
+} from './network-settings.js';
+import { toPublishedName } from './networks/network-entry.js';
 import type { DockerConfig } from './options.js';
 
 const DEFAULT_NETWORK = 'weave';
@@ -129,15 +130,39 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     const failures = new Map<string, string>();
     for (const socket of sockets) {
       try {
-        for (const { Id, Options } of await this.#listNetworks(socket)) {
-          if (!this.#networks.has(Id)) this.set(Id, parseNetworkOptions(Options ?? {}));
-        }
+        await this.#load(socket);
         await this.#createDefault(socket);
       } catch (error) {
         failures.set(socket, errorText(error));
       }
     }
     this.#failures = failures;
+  }
+
+  /**
+   * Finds a network and its name, asking the engines if necessary. Returns null if no engine that
+   * answers has such a network.
+   */
+  async identify(
+    matches: (id: string, settings: DockerNetworkSettings) => boolean,
+  ): Promise<{ readonly id: string; readonly name: string } | null> {
+    const find = () =>
+      this.list().flatMap(([id, settings]) =>
+        settings.name !== null && matches(id, settings) ? { id, name: settings.name } : [],
+      )[0] ?? null;
+    if (find() === null) {
+      const sockets = await this.#deps.engines.responsiveSockets();
+      await Promise.allSettled(sockets.map((socket) => this.#load(socket)));
+    }
+    return find();
+  }
+
+  async #load(socket: string): Promise<void> {
+    for (const { Id, Name, Internal, Options, IPAM } of await this.#listNetworks(socket)) {
+      const known = this.get(Id) ?? parseNetworkOptions(Options ?? {}, IPAM.Config?.[0]?.Gateway);
+      if (known.name === null)
+        this.set(Id, { ...known, name: toPublishedName(Name), isInternal: Internal === true });
+    }
   }
 
   async #createDefault(socket: string): Promise<void> {

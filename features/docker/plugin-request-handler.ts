@@ -64,7 +64,7 @@ const createNetwork = z.object({
   NetworkID,
   Options: options,
   IPv4Data: z
-    .array(z.object({ AddressSpace: text, Pool: text }))
+    .array(z.object({ AddressSpace: text, Pool: text, Gateway: text }))
     .nullish()
     .transform((value) => value ?? []),
 });

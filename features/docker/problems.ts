@@ -11,6 +11,12 @@ export const DOCKER_ENGINE_UNREACHABLE = defineWarning('docker-engine-unreachabl
   advice: "start Docker, for example with 'systemctl start docker'",
 });
 
+export const DOCKER_NETWORK_CONFLICT = defineFault('docker-network-conflict', {
+  meaning: 'One Docker network has different subnets on two hosts, or two networks share a subnet.',
+  advice:
+    'recreate one of the networks, so that each name has the same subnet on all hosts, or none is set, and no two subnets overlap',
+});
+
 export const DOCKER_START_FAILED = defineWarning('docker-start-failed', {
   meaning: 'A container that was waiting for the router failed to start.',
   advice: "fix the cause, and then run 'docker start CONTAINER'",

@@ -5,6 +5,7 @@ import type { WorkloadStoreSectionSpec } from '../../workloads/registry/workload
 /** The stored form of `DockerLease` in leases.ts. */
 const lease = z.object({
   cidr: z.string(),
+  allocatedAs: z.ipv4().optional(),
   isReleased: z.boolean(),
   endpoint: z
     .object({
@@ -12,6 +13,13 @@ const lease = z.object({
       network: z.string(),
       sandbox: z.string(),
       hasMulticastRoute: z.boolean(),
+      dns: z
+        .object({
+          names: z.array(z.string()).readonly(),
+          links: z.array(z.tuple([z.string(), z.string()]).readonly()).readonly(),
+          priority: z.number(),
+        })
+        .optional(),
     })
     .nullable(),
   container: z
@@ -22,14 +30,20 @@ const lease = z.object({
       replica: z
         .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
         .optional(),
-      project: z.string().optional(),
     })
     .nullable(),
   isExternal: z.boolean(),
   isFixed: z.boolean().optional(),
   expiresAtMs: z.number().optional(),
 });
-const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });
+const network = z.object({
+  hasMulticast: z.boolean(),
+  mtu: z.number().nullable(),
+  name: z.string().nullable().default(null),
+  isInternal: z.boolean().default(false),
+  token: z.string().nullable().default(null),
+  subnet: z.cidrv4().nullable().default(null),
+});
 const schema = z.object({
   leases: z.array(lease),
   /** The settings of each Docker network, keyed by network ID. */
@@ -56,5 +70,5 @@ export type StoredLease = Readonly<z.infer<typeof lease>>;
 export const dockerStateSection: WorkloadStoreSectionSpec<z.infer<typeof schema>> = {
   schema,
   empty: { leases: [], networks: [], reconnections: [], failedStarts: [] },
-  leasedAddresses: ({ leases }) => leases.map(({ cidr }) => cidr),
+  leasedAddresses: ({ leases }) => leases,
 };

@@ -15,7 +15,6 @@ import {
   MULTICAST_ROUTE,
   type WorkloadConnector,
 } from '../../workloads/registry/workload-connector.js';
-import type { EndpointVethManager } from './network-driver.js';
 
 /** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;
@@ -26,6 +25,24 @@ const ID_CHARS = 8;
  */
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
 const LEGACY_ID_CHARS = 9;
+
+/** Manages the veth pairs between the bridge and containers. */
+export interface EndpointVethManager {
+  /**
+   * Creates an endpoint's veth pair, and returns the MAC address of the container's end.
+   * @param mac The MAC address to use, or null for a random one.
+   * @param mtu The MTU, which is capped at the bridge's. Null selects the bridge's MTU.
+   * @throws {RequestError} `interface-foreign`
+   */
+  create(endpoint: string, mac: string | null, mtu: number | null): Promise<string>;
+  /**
+   * Returns the temporary name of the container-side veth interface. The engine renames the
+   * interface when it moves it into the container.
+   */
+  containerVethName(endpoint: string): string;
+  /** Removes an endpoint's veth pair, if it exists. */
+  remove(endpoint: string): Promise<void>;
+}
 
 type KernelVethManagerDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'ipv6Mapping'> & {
   readonly connector: WorkloadConnector;
@@ -81,8 +98,8 @@ export class KernelVethManager implements EndpointVethManager {
   /**
    * Finishes configuring an interface after Docker has moved it into the container. It sets the
    * alias of the bridge port, which `weave ps` reads. It then tunes the container's neighbour
-   * cache, adds the IPv6 address that is derived from `leased`, and announces the container's
-   * addresses to the network. Returns the interface's addresses.
+   * cache, adds the IPv6 address that is derived from `leased` unless that is null, and announces
+   * the container's addresses to the network. Returns the interface's addresses.
    *
    * Docker must not learn of the IPv6 address. It would add it to /etc/hosts, and the many entry
    * points that use `$(hostname -i)` would get two addresses.
@@ -90,7 +107,7 @@ export class KernelVethManager implements EndpointVethManager {
   async finishSetup(
     { portName, netnsPath, interfaceName, cidrs }: AttachedWorkload,
     alias: string,
-    leased: Cidr,
+    leased: Cidr | null,
   ): Promise<readonly string[]> {
     const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
     ip.change(netns.host, [{ setLink: portName, alias }]);
@@ -100,7 +117,7 @@ export class KernelVethManager implements EndpointVethManager {
       const needsIpv6 =
         !present.some(({ address }) => isIpv6(address)) &&
         (ip.link(inside, interfaceName)?.mtu ?? 0) >= IPV6_MIN_MTU;
-      const derived = needsIpv6 ? ipv6Mapping.toIpv6(leased) : null;
+      const derived = needsIpv6 && leased !== null ? ipv6Mapping.toIpv6(leased) : null;
       let addresses = derived === null ? present : [...present, derived];
       sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, addresses));
       try {

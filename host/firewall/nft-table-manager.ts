@@ -130,7 +130,7 @@ export class ManagedNftTables<State> {
     });
     // The tables may have changed while the watcher was stopped, so check them again.
     if (this.phase === 'enforcing') this.#enforcer.handleExternalChange(this.#clock.nowMs());
-    else this.#enforcer.handleTablesFound(this.#tablesExist(), this.#clock.nowMs());
+    else this.#enforcer.handleTablesFound(this.tablesExist(), this.#clock.nowMs());
     this.#drive();
   }
 
@@ -182,7 +182,8 @@ export class ManagedNftTables<State> {
     return OPERATION_FAILED.create(`firewall/${name}`, text);
   }
 
-  #tablesExist(): boolean {
+  /** Reports whether the kernel has any of the tables, which a previous router may have left. */
+  tablesExist(): boolean {
     try {
       return this.#read() !== '';
     } catch {

@@ -46,6 +46,8 @@ export const PEER_LEAVE_VERSION_INCREMENT = 100;
 export interface OwnedRange extends AddressRange {
   readonly peer: PeerName;
   readonly version: number;
+  /** The free addresses that the owner last reported for the whole entry. */
+  readonly free: number;
 }
 
 /** Increments a version, saturating at the 32-bit maximum. */
@@ -403,10 +405,10 @@ export class Ring {
   #computeRanges(): OwnedRange[] {
     const ranges: OwnedRange[] = [];
     const wrapped: OwnedRange[] = [];
-    for (const [i, { peer, version }] of this.#entries.entries()) {
+    for (const [i, { peer, version, free }] of this.#entries.entries()) {
       const [head, rest] = this.#partsOf(i);
-      if (head !== undefined) ranges.push({ start: head.start, end: head.end, peer, version });
-      if (rest !== undefined) wrapped.push({ start: rest.start, end: rest.end, peer, version });
+      if (head !== undefined) ranges.push({ ...head, peer, version, free });
+      if (rest !== undefined) wrapped.push({ ...rest, peer, version, free });
     }
     return [...wrapped, ...ranges];
   }

@@ -35,6 +35,8 @@ export const OVERSIZED_NFLOG_GROUP = 22351;
  * rules.
  */
 export const ALLOW_RULES_NFT_TABLE = 'weave-rules';
+/** The nftables table that closes Docker networks to each other (family bridge). */
+export const DOCKER_NFT_TABLE = 'weave-docker';
 
 /**
  * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.

@@ -1,5 +1,5 @@
 /**
- * Reads the labels that Docker Compose and podman-compose put on containers and networks.
+ * Reads the labels that Docker Compose and podman-compose put on containers.
  * Source: Compose Specification, "labels".
  */
 import { MAX_LABEL_CHARS } from './domain-name.js';
@@ -15,7 +15,7 @@ export interface ComposeReplica {
   readonly number: number | null;
 }
 
-/** Returns the project of a container or network as a DNS label, or null if it has none. */
+/** Returns the project of a container as a DNS label, or null if it has none. */
 export function parseComposeProject(labels: Labels): string | null {
   const name = labels['com.docker.compose.project'] ?? '';
   if (name === '') return null;

@@ -38,6 +38,7 @@ export const HOST_RECORD_TYPE = {
   absent: 129,
   containers: 130,
   rollCall: 131,
+  dockerNetworks: 132,
   versionLimit: 140,
 } as const;
 
@@ -66,6 +67,7 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   absent: 'admin',
   containers: 'member',
   rollCall: 'admin',
+  dockerNetworks: 'member',
   versionLimit: 'member',
 };
 export type RecordAuthority = 'member' | 'admin';

@@ -8,34 +8,42 @@ import {
   type ExistingAllocation,
   type IpamSnapshot,
 } from '../../ipam/allocator-types.js';
-import { type Cidr, type Ip, parseCidr } from '../../lib/core/ip.js';
+import { type Cidr, type Ip, parseCidr, parseIp } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { MAX_WORKLOAD_ADDRESSES } from '../registry/workload-connector.js';
+import type { LeasedAddress } from '../registry/workload-store.js';
 
 export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
   readonly portSecurity: Pick<PortSecurity, 'addressesByPort'>;
 };
 
-type StoredOwners = ReadonlyMap<Ip, { readonly ident: string; readonly watched: boolean }>;
+interface StoredOwner {
+  readonly ident: string;
+  readonly watched: boolean;
+  /** The address to claim instead of the one on the interface. */
+  readonly allocatedAs?: Ip;
+}
+type StoredOwners = ReadonlyMap<Ip, StoredOwner>;
 
 /**
  * Returns the owner of each allocated address, according to the state that was saved on disk.
  * @param snapshot The allocator's stored state, or null if there is none.
- * @param leased The CIDRs that were allocated to container engines. These stay allocated when a
+ * @param leased The addresses that were allocated to container engines. These stay allocated when a
  *   container exits, because the engine may reuse them.
  */
 export const getStoredAddressOwners = (
   snapshot: IpamSnapshot | null,
-  leased: readonly string[],
+  leased: readonly LeasedAddress[],
 ): StoredOwners =>
   new Map([
-    ...leased.map((text): [Ip, { ident: string; watched: boolean }] => {
-      const { address } = parseCidr(text);
-      return [address, { ident: address, watched: false }];
+    ...leased.map(({ cidr, allocatedAs }): [Ip, StoredOwner] => {
+      const { address } = parseCidr(cidr);
+      const allocated = parseIp(allocatedAs ?? address);
+      return [address, { ident: allocated, watched: false, allocatedAs: allocated }];
     }),
     ...(snapshot?.owned ?? []).flatMap(({ ident, watched, cidrs }) =>
-      cidrs.map(([address]): [Ip, { ident: string; watched: boolean }] => [
+      cidrs.map(([address]): [Ip, StoredOwner] => [
         formatIpv4(address as Ipv4),
         { ident, watched },
       ]),
@@ -81,7 +89,8 @@ export async function findExistingAllocations(
       if (owner === undefined && ++unrecorded > MAX_WORKLOAD_ADDRESSES) continue;
       const { ident, watched } = owner ?? { ident: found, watched: true };
       if (ident !== found && present.has(ident)) continue;
-      claims.push({ ident, cidr: toIpv4Cidr(cidr), watched });
+      const address = owner?.allocatedAs ?? cidr.address;
+      claims.push({ ident, cidr: toIpv4Cidr({ ...cidr, address }), watched });
       // A workload does not become another workload by configuring that workload's address.
       const isOwnPort = ident === found || ident === (portOwners.get(portName) ?? ident);
       if (isOwnPort) ports.set(ident, portName);

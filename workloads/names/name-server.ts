@@ -97,11 +97,15 @@ export class NameServer {
     await this.#redirectClients([]);
   }
 
+  get ttlSeconds(): number {
+    return this.#options.config.ttlSeconds;
+  }
+
   /** Creates a view of the zone for an IPv4 client that chooses its own replicas. */
   createZone(select: ReplicaSelector): LocalDnsZone {
     const { domain, table: nameTable } = this.#names;
     return new LocalDnsZone(
-      { domain, ttlSeconds: this.#options.config.ttlSeconds, hidesDerivedIpv6: true },
+      { domain, ttlSeconds: this.ttlSeconds, hidesDerivedIpv6: true },
       { nameTable, overlayNetworks: () => this.#networks, selectReplicas: select },
     );
   }

@@ -16,6 +16,7 @@ import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import {
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
@@ -48,7 +49,6 @@ import type { DnsConfig } from './options.js';
 import { VmDnsNameRegistrar } from './vm-name-registrar.js';
 import {
   type PreviousContainerNames,
-  type ProjectEndpoint,
   WorkloadDnsNameRegistrar,
 } from './workload-name-registrar.js';
 
@@ -353,7 +353,7 @@ export class NameService implements DnsNameOperations {
     cidrs: readonly string[],
     names: readonly string[],
     former: PreviousContainerNames | null = null,
-    endpoint: ProjectEndpoint = {},
+    endpoint?: ComposeReplica,
   ): Promise<boolean> {
     await this.#deps.localContainers.refresh(id);
     const changed = await this.#workloadRegistrar.handleAttached(

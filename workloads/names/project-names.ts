@@ -1,5 +1,5 @@
 /**
- * Derives the DNS names of a container that belongs to a Compose project, or is on its network.
+ * Derives the DNS names of a container that belongs to a Compose project.
  * Every name by which Docker would resolve the container becomes NAME.PROJECT.DOMAIN, so that two
  * projects can each have a service `db`.
  */

@@ -26,12 +26,6 @@ export interface PreviousContainerNames {
   readonly givenNames: readonly string[];
 }
 
-/** The Compose project of a container on a Docker network. See `LeaseOwnerContainer`. */
-export interface ProjectEndpoint {
-  readonly project?: string | undefined;
-  readonly replica?: ComposeReplica | undefined;
-}
-
 interface WorkloadName {
   readonly hostname: string;
   /** Whether reverse lookups prefer the workload's other names to this one. */
@@ -65,15 +59,15 @@ export class WorkloadDnsNameRegistrar {
    *   container name or hostname.
    * @param former The container's names before it was renamed. Those that no longer apply are
    *   removed.
-   * @param endpoint The project of a container on one of the Docker plugin's networks. `given` then
-   *   holds its container name and network aliases.
+   * @param endpoint The replica that a Compose container on one of the Docker plugin's networks is.
+   *   `given` then holds its container name and network aliases.
    */
   async handleAttached(
     id: string,
     cidrs: readonly string[],
     given: readonly string[],
     former: PreviousContainerNames | null = null,
-    endpoint: ProjectEndpoint = {},
+    endpoint?: ComposeReplica,
   ): Promise<boolean> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
     const current = this.#listNames(container, given, endpoint);
@@ -91,7 +85,7 @@ export class WorkloadDnsNameRegistrar {
     return names.detectChange(() => {
       // Some addresses were attached with DNS registration disabled. Remove any records that an
       // earlier attach created for those addresses.
-      for (const { hostname } of this.#listNames(container, [], {}))
+      for (const { hostname } of this.#listNames(container, []))
         this.#remove({ hostname, containerId: id }, cidrsWithoutDns);
       for (const name of current) this.#register(name, id, named);
       const kept = new Set(current.map(({ hostname }) => canonicalizeDomainName(hostname)));
@@ -109,36 +103,35 @@ export class WorkloadDnsNameRegistrar {
 
   /** Returns the main DNS name derived from a container, or null if there is none. */
   async nameOf(target: string): Promise<string | null> {
-    const names = this.#listNames(await this.#inspect(target), [], {});
+    const names = this.#listNames(await this.#inspect(target), []);
     return (names.find(({ isAutomatic }) => !isAutomatic) ?? names[0])?.hostname ?? null;
   }
 
   #listNames(
     inspected: ContainerInfo | null,
     given: readonly string[],
-    endpoint: ProjectEndpoint,
+    endpoint?: ComposeReplica,
   ): readonly WorkloadName[] {
     const { domain } = this.#deps.names;
     // Do not name a container that has exited. Its interface can remain on the bridge for a few
     // seconds after the exit.
     const container = inspected?.isRunning === true ? inspected : null;
-    const replica = endpoint.replica ?? parseComposeReplica(container?.labels ?? {});
-    const project = replica?.project ?? endpoint.project;
+    const replica = endpoint ?? parseComposeReplica(container?.labels ?? {});
     // The names that Compose passes to the engine are not choices of a name outside the project.
     const chosen = given
-      .filter((name) => endpoint.replica === undefined || !isSingleLabel(name))
+      .filter((name) => endpoint === undefined || !isSingleLabel(name))
       .map((name) => (isSingleLabel(name) ? `${name}${domain}` : name))
       .map((hostname) => ({ hostname, isAutomatic: false }));
     const global = [...this.#deriveGlobalNames(container, replica), ...chosen];
-    if (project === undefined) return global;
+    if (replica === null) return global;
     const hasChosenName = global.some(
       ({ hostname, isAutomatic }) => !isAutomatic && this.#deps.names.isInLocalDomain(hostname),
     );
-    const aliases = endpoint.project === undefined ? [] : given;
-    const scoped = [replica?.service, container?.name, container?.hostname, ...aliases];
+    const aliases = endpoint === undefined ? [] : given;
+    const scoped = [replica.service, container?.name, container?.hostname, ...aliases];
     return global.concat(
       scoped.flatMap((name) => {
-        const hostname = name ? qualifyInProject(name, project, domain) : null;
+        const hostname = name ? qualifyInProject(name, replica.project, domain) : null;
         const isAutomatic = hasChosenName || name !== container?.name;
         return hostname === null ? [] : { hostname, isAutomatic };
       }),

@@ -95,8 +95,15 @@ export interface WorkloadStoreSectionSpec<State extends object = object> {
   readonly schema: z.ZodType<State> & Pick<z.ZodObject, 'shape'>;
   /** The initial values of the feature's keys, used if `workloads.json` does not exist yet. */
   readonly empty: State;
-  /** Returns the addresses, in CIDR notation, that the feature has leased to a container engine. */
-  leasedAddresses?(state: State): readonly string[];
+  /** Returns the addresses that the feature has leased to a container engine. */
+  leasedAddresses?(state: State): readonly LeasedAddress[];
+}
+
+export interface LeasedAddress {
+  /** The address on the container's interface, in CIDR notation. */
+  readonly cidr: string;
+  /** The address under which the allocator knows it, if that is another one. */
+  readonly allocatedAs?: string | undefined;
 }
 
 /** Gives a feature access to its section of `workloads.json`. */
@@ -203,7 +210,7 @@ export class WorkloadStore {
    * Returns the addresses that were allocated to container engines, according to the file that was
    * loaded at startup.
    */
-  leasedAddresses(): readonly string[] {
+  leasedAddresses(): readonly LeasedAddress[] {
     return this.#sections.flatMap((section) => section.leasedAddresses?.(this.loaded) ?? []);
   }
 

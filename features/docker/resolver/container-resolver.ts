@@ -8,7 +8,7 @@ import type { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
 import { listenForDnsOverTcp } from '../../../dns/io/tcp-listener.js';
 import { type DnsSocketListener, listenForDnsOverUdp } from '../../../dns/io/udp-listener.js';
-import { listRawRecords, parseDnsQuery, type Rcode } from '../../../dns/parse-query.js';
+import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.js';
 import type { NetnsHandle } from '../../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
 import type { Clock } from '../../../lib/core/clock.js';
@@ -113,12 +113,13 @@ export class ContainerResolver {
     const name = parsed.kind === 'query' ? parsed.query.name : null;
     if (name !== null) {
       await this.#holdUntilKnown(name);
-      // A short name could mean another project's service. The client will ask again.
+      // A short name could be one of the container's links. The client will ask again.
       if (zone.client.id === null && isSingleLabel(name)) return reply(null);
       const local = await this.#findOnOtherNetworks(name, message, transport);
       if (local !== null) return reply(local);
     }
-    const forward = () => this.#forward(name ?? '', message, transport);
+    const forward = async () =>
+      (await this.#askDocker(message, transport, FORWARD_TIMEOUT_MS)) ?? 'SERVFAIL';
     await server.handleQuery(message, { ...client, container: { zone, forward } });
   }
 
@@ -144,8 +145,7 @@ export class ContainerResolver {
 
   /**
    * Returns Docker's answer if a short name is on the overlay and also on one of the container's
-   * other networks. As with Weave Net 2, the local container wins. In a project, both are the same
-   * service.
+   * other networks. As with Weave Net 2, the local container wins.
    */
   async #findOnOtherNetworks(
     name: string,
@@ -153,19 +153,11 @@ export class ContainerResolver {
     transport: DnsTransport,
   ): Promise<Buffer | null> {
     const { zone, pending, hasOtherNetworks } = this.#deps;
-    const mayConflict = zone.client.project === null && isSingleLabel(name) && zone.has(name);
+    const mayConflict = isSingleLabel(name) && zone.has(name);
     if (!mayConflict || !(await pending.run(this.#client, hasOtherNetworks))) return null;
     const answer = await this.#askDocker(message, transport, LOCAL_TIMEOUT_MS);
-    const addresses = answer === null ? [] : listAddresses(answer, DOCKER_TTL_SECONDS);
+    const addresses = answer === null ? [] : listAddresses(answer);
     return addresses.some((address) => !zone.isOverlayAddress(address)) ? answer : null;
-  }
-
-  async #forward(name: string, message: Buffer, transport: DnsTransport): Promise<Buffer | Rcode> {
-    const answer = await this.#askDocker(message, transport, FORWARD_TIMEOUT_MS);
-    if (answer === null) return 'SERVFAIL';
-    const { zone } = this.#deps;
-    const isForeign = listAddresses(answer).some((address) => zone.isOutsideProject(name, address));
-    return isForeign ? 'NXDOMAIN' : answer;
   }
 
   /** Returns the response of Docker's resolver, or null if there is none. */
@@ -186,12 +178,9 @@ export class ContainerResolver {
   }
 }
 
-/**
- * Returns the IPv4 and IPv6 addresses in a response. A malformed response has none.
- * @param ttlSeconds If given, records with another TTL are skipped.
- */
-function listAddresses(response: Buffer, ttlSeconds?: number): Ip[] {
+/** Returns the addresses of Docker's own containers in a response. A malformed one has none. */
+function listAddresses(response: Buffer): Ip[] {
   return (listRawRecords(response) ?? []).flatMap(({ type, ttl, data }) =>
-    data.length === ADDRESS_BYTES[type] && ttl === (ttlSeconds ?? ttl) ? ipFromBytes(data) : [],
+    data.length === ADDRESS_BYTES[type] && ttl === DOCKER_TTL_SECONDS ? ipFromBytes(data) : [],
   );
 }

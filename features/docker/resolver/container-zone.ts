@@ -1,10 +1,12 @@
 /**
- * Decides what a DNS name means to one container. In the Compose project `shop`, the name `db` is
- * `db.shop.weave.local` and nothing else. Outside projects, it is `db.weave.local`.
+ * Decides what a DNS name means to one container. As with Docker, a name belongs to a network, and
+ * the first of the container's networks that has the name provides the answer.
+ * Source: libnetwork, sandbox.go (`ResolveName`, `ResolveIP`).
  */
 
 import type {
   DnsZoneLookupResult,
+  DnsZoneRecord,
   LocalDnsZone,
   ReplicaSelector,
 } from '../../../dns/local-zone.js';
@@ -13,34 +15,50 @@ import type { DnsNameTable } from '../../../dns/name-table.js';
 import { isContainerId } from '../../../lib/core/container-types.js';
 import { isSingleLabel, isWithinDomain } from '../../../lib/core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
+import type { ListedNetworkEntry, NetworkDirectory } from '../networks/network-directory.js';
+
+/** One of the plugin's networks, as a container has joined it. */
+export interface JoinedNetwork {
+  readonly name: string;
+  readonly isOpen: boolean;
+  /** The container's address. */
+  readonly cidr: Cidr;
+  /** Each link's alias and the name of its target, in lower case. */
+  readonly links: readonly (readonly [string, string])[];
+}
 
 /** The container that sends the queries. */
 export interface DnsClientContainer {
   /** The container's ID, or null until the engine has identified it. */
   readonly id: string | null;
-  readonly project: string | null;
   /** Whether it comes from `docker compose run`, and so is not a replica of its service. */
   readonly isOneOff?: boolean;
-  /** The container's IPv4 and IPv6 addresses on the overlay, with their prefix lengths. */
-  readonly cidrs: readonly Cidr[];
-  /** The same addresses, by the name of their Docker network in lower case. */
-  readonly networks: ReadonlyMap<string, readonly Cidr[]>;
+  /** The networks, in the order in which they are searched. */
+  readonly networks: readonly JoinedNetwork[];
 }
 
 export interface ContainerZoneDeps {
   readonly domain: string;
+  readonly ttlSeconds: number;
   readonly table: Pick<DnsNameTable, 'lookUp'>;
+  readonly directory: Pick<NetworkDirectory, 'findByName' | 'findByAddress'>;
+  /** Reports whether a container has stopped, although its engine has not released its address. */
+  readonly hasStopped: (entry: ListedNetworkEntry) => boolean;
   /** Chooses the healthy entries of a name. */
   readonly selectReplicas: ReplicaSelector;
   /** Creates a view of the overlay's zone that answers with the entries that `select` chooses. */
   readonly createZone: (select: ReplicaSelector) => Pick<LocalDnsZone, 'resolve'>;
-  /** Returns the project of the local container that has an address, or null. */
-  readonly findProject: (address: Ip) => string | null;
 }
 
-/** All names are in lower case and end with a dot. */
+/** The meaning of a name: containers with their addresses, or else a name in the overlay's zone. */
+type Match = { readonly addresses: readonly DnsNameEntry[] } | { readonly fullName: string };
+
+const FORWARD = { kind: 'forward' } as const;
+const REVERSE_NAME = /^(\d+)\.(\d+)\.(\d+)\.(\d+)\.in-addr\.arpa\.$/;
+
+/** All queried names are in lower case and end with a dot. */
 export class ContainerZone {
-  client: DnsClientContainer = { id: null, project: null, cidrs: [], networks: new Map() };
+  client: DnsClientContainer = { id: null, networks: [] };
   readonly #deps: ContainerZoneDeps;
   readonly #zone: Pick<LocalDnsZone, 'resolve'>;
 
@@ -51,11 +69,16 @@ export class ContainerZone {
 
   /** Answers a query. The result `forward` means that Docker's resolver must answer it. */
   resolve(name: string, type: string): DnsZoneLookupResult {
-    const qualified = this.#qualify(name);
-    const answer =
-      qualified === null ? this.#resolveOnNetwork(name, type) : this.#zone.resolve(qualified, type);
-    if (answer === null)
-      return isSingleLabel(name) ? { kind: 'forward' } : this.#zone.resolve(name, type);
+    const match = this.#find(name);
+    if (match === null) {
+      if (isSingleLabel(name)) return FORWARD;
+      return this.#resolveReverse(name, type) ?? this.#zone.resolve(name, type);
+    }
+    if ('addresses' in match) {
+      const selected = type === 'A' || type === 'ANY' ? this.#select(match.addresses) : [];
+      return this.#answer('A', [...new Set(selected.map(({ data }) => data))]);
+    }
+    const answer = this.#zone.resolve(match.fullName, type);
     // The overlay's SOA record does not cover the name as it was queried.
     return answer.kind === 'answer' ? { ...answer, authorities: [] } : answer;
   }
@@ -66,82 +89,90 @@ export class ContainerZone {
   }
 
   has(name: string): boolean {
-    return this.#qualify(name) !== null || this.#lookUp(name).length > 0;
+    return this.#find(name) !== null || [...this.#deps.table.lookUp(name)].length > 0;
   }
 
   isOverlayAddress(address: Ip): boolean {
-    return this.client.cidrs.some((cidr) => cidrContains(cidr, address));
+    return this.client.networks.some(({ cidr }) => cidrContains(cidr, address));
   }
 
-  /**
-   * Returns whether an address that Docker's resolver found for a name is outside the client's
-   * project, or inside one if the client has none. Docker knows nothing of projects, so on a shared
-   * network it finds any project's `db`.
-   */
-  isOutsideProject(name: string, address: Ip): boolean {
-    const { project } = this.client;
-    if (!this.isOverlayAddress(address)) return false;
-    const owner = this.#deps.findProject(address);
-    if (owner === project) return false;
-    if (isSingleLabel(name) || this.#splitNetwork(name) !== null) return true;
-    // An alias can contain dots, but a public name can also point to a container.
-    return owner !== null && this.#lookUp(`${name}${owner}.${this.#deps.domain}`).length > 0;
-  }
-
-  /** Returns the full name of the workloads that a relative name denotes, or null if none exist. */
-  #qualify(name: string): string | null {
-    const { domain } = this.#deps;
-    const { project } = this.client;
-    if (isWithinDomain(name, domain)) return null;
-    if (project === null) {
-      const full = `${name}${domain}`;
-      return isSingleLabel(name) && this.#lookUp(full).length > 0 ? full : null;
-    }
-    // As with Docker, a service exists only for containers that share a network with it.
-    const full = `${name}${project}.${domain}`;
-    return this.#lookUp(full).some((entry) => this.#isReachable(entry)) ? full : null;
-  }
-
-  /** Answers a name in Docker's form `db.shop_default`. Returns null if there is no such name. */
-  #resolveOnNetwork(name: string, type: string): DnsZoneLookupResult | null {
-    const split = this.#splitNetwork(name);
-    const qualified = split && this.#qualify(split.relative);
-    if (split === null || qualified === null) return null;
-    const isOnNetwork = ({ data }: DnsNameEntry): boolean => {
-      const address = parseIpOrNull(data);
-      return address !== null && split.cidrs.some((cidr) => cidrContains(cidr, address));
-    };
-    if (!this.#lookUp(qualified).some(isOnNetwork)) return null;
-    const zone = this.#deps.createZone((entries) => this.#select(entries.filter(isOnNetwork)));
-    return zone.resolve(qualified, type);
-  }
-
-  /** Splits a name that ends with the name of one of the client's networks. */
-  #splitNetwork(name: string): { relative: string; cidrs: readonly Cidr[] } | null {
-    for (const [network, cidrs] of this.client.networks) {
-      if (name.endsWith(`.${network}.`))
-        return { relative: name.slice(0, -`${network}.`.length), cidrs };
+  /** Tries the name on each network, and then as `NAME.NETWORK`. Links come first. */
+  #find(name: string): Match | null {
+    if (isWithinDomain(name, this.#deps.domain)) return null;
+    const { networks } = this.client;
+    const attempts = [
+      ...networks.map((network) => ({ network, relative: name.slice(0, -1) })),
+      ...networks.flatMap((network) => {
+        const suffix = `.${network.name.toLowerCase()}.`;
+        return name.endsWith(suffix) ? { network, relative: name.slice(0, -suffix.length) } : [];
+      }),
+    ].map(({ network, relative }) => {
+      const target = network.links.findLast(([alias]) => alias === relative)?.[1];
+      return { network, relative: target ?? relative, isLink: target !== undefined };
+    });
+    attempts.sort((a, b) => Number(b.isLink) - Number(a.isLink));
+    for (const { network, relative } of attempts) {
+      const match = this.#findOnNetwork(network, relative);
+      if (match !== null) return match;
     }
     return null;
   }
 
+  /** Finds the network's containers, and the VMs and other workloads that share its subnet. */
+  #findOnNetwork(network: JoinedNetwork, relative: string): Match | null {
+    const { directory, table, domain, hasStopped } = this.#deps;
+    const fullName = `${relative}.${domain}`;
+    const others = (relative.includes('.') ? [] : [...table.lookUp(fullName)]).filter((entry) =>
+      this.#isOnNetwork(entry, network),
+    );
+    const containers = directory
+      .findByName(network.name, relative)
+      .filter((entry) => cidrContains(network.cidr, entry.subnet.address) && !hasStopped(entry))
+      .map(({ origin, containerId, address }): DnsNameEntry => {
+        const record = { hostname: fullName, type: 'A', data: `${address}` } as const;
+        return { ...record, origin, containerId, version: 0, tombstone: 0 };
+      });
+    if (containers.length === 0) return others.length === 0 ? null : { fullName };
+    return { addresses: [...containers, ...others.filter(({ type }) => type === 'A')] };
+  }
+
+  /** From an open network, addresses that are not a container's may be reachable by routing. */
+  #isOnNetwork({ type, containerId, data }: DnsNameEntry, network: JoinedNetwork): boolean {
+    const address = type === 'A' ? parseIpOrNull(data) : null;
+    if (address === null || (network.isOpen && !isContainerId(containerId))) return network.isOpen;
+    const owner = this.#deps.directory.findByAddress(address);
+    const isForeign = owner !== null && owner.kind !== 'open' && owner.network !== network.name;
+    return !isForeign && cidrContains(network.cidr, address);
+  }
+
+  /** Answers for a container on a closed network. Returns null for any other name. */
+  #resolveReverse(name: string, type: string): DnsZoneLookupResult | null {
+    const address = parseIpOrNull(REVERSE_NAME.exec(name)?.slice(1).reverse().join('.') ?? '');
+    const owner = address && this.#deps.directory.findByAddress(address);
+    if (owner === null || owner.kind === 'open') return null;
+    const isShared = this.client.networks.some((network) => network.name === owner.network);
+    const [containerName] = owner.names;
+    if (!isShared || containerName === undefined) return FORWARD;
+    return this.#answer('PTR', type === 'PTR' ? [`${containerName}.${owner.network}.`] : []);
+  }
+
+  #answer(type: 'A' | 'PTR', values: readonly string[]): DnsZoneLookupResult {
+    const common = { owner: null, type, class: 'IN', ttl: this.#deps.ttlSeconds };
+    const records = values.map((data) => ({ ...common, data }) as DnsZoneRecord);
+    const empty = { cnameChain: [], authorities: [], additionals: [] };
+    return { kind: 'answer', rcode: 'NOERROR', authoritative: true, records, ...empty };
+  }
+
   #select(entries: readonly DnsNameEntry[]): readonly DnsNameEntry[] {
-    const reachable = entries.filter((entry) => this.#isReachable(entry));
+    const reachable = entries.filter(({ containerId, data }) => {
+      const address = isContainerId(containerId) ? parseIpOrNull(data) : null;
+      return address === null || this.isOverlayAddress(address);
+    });
     const candidates = reachable.length > 0 ? reachable : entries;
     const healthy = this.#deps.selectReplicas(candidates);
     if (this.client.isOneOff) return healthy;
     const isClient = ({ containerId }: DnsNameEntry): boolean => containerId === this.client.id;
     // A replica that is not healthy yet may need all of its peers to form a quorum.
     return candidates.some(isClient) && !healthy.some(isClient) ? candidates : healthy;
-  }
-
-  /** Hosts do not route between overlay subnets. Other addresses may be in a routed LAN. */
-  #isReachable({ containerId, data }: DnsNameEntry): boolean {
-    const address = isContainerId(containerId) ? parseIpOrNull(data) : null;
-    return address === null || this.isOverlayAddress(address);
-  }
-
-  #lookUp(name: string): DnsNameEntry[] {
-    return [...this.#deps.table.lookUp(name)];
   }
 }

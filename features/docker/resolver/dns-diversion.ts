@@ -2,8 +2,7 @@
  * Diverts a container's DNS queries from Docker's resolver to the router, with nftables rules in
  * the container's own network namespace:
  *
- *   table ip weave-dns          127.0.0.11:53 ⇄ 127.0.0.11:6787, except from 127.0.0.12
- *   table ip weave-dns-guard    drops the queries for short names that were not diverted
+ *   table ip weave-dns    127.0.0.11:53 ⇄ 127.0.0.11:6787, except from 127.0.0.12
  *
  * The ports are rewritten without connection tracking. With NAT, a program that keeps one socket
  * for all of its queries, as nginx does, would stay with the resolver that it reached first.
@@ -20,7 +19,6 @@ import {
 } from '../../../lib/sys/netlink/netlink-event-socket.js';
 import {
   acceptVerdict,
-  dropVerdict,
   matchAfter,
   matchNetwork,
   matchProtocol,
@@ -39,15 +37,11 @@ export const FORWARDING_SOURCE = { ip: parseIp('127.0.0.12'), port: 0 };
 
 const NFPROTO_IPV4 = 2;
 const OUTPUT_HOOK = 3;
-/** Both chains run before connection tracking (-200), and before Docker's DNAT (-100). */
+/** The chain runs before connection tracking (-200), and before Docker's DNAT (-100). */
 const DIVERSION = { table: 'weave-dns', name: 'output', hook: OUTPUT_HOOK, priority: -300 };
-const GUARD = { table: 'weave-dns-guard', name: 'output', hook: OUTPUT_HOOK, priority: -290 };
 const UDP = { protocol: 17, checksumOffset: 6 };
 const TCP = { protocol: 6, checksumOffset: 16 };
 const PORT_OFFSETS = { source: 0, destination: 2 };
-/** The offset of the queried name in a datagram: after the UDP header and the DNS header. */
-const QUERY_NAME_OFFSET = 8 + 12;
-const MAX_LABEL_BYTES = 63;
 /** It must hold an error reply, which includes a copy of the rejected rule. */
 const REPLY_BUFFER_BYTES = 8192;
 
@@ -81,14 +75,6 @@ export class DnsDiversion {
 
   stop(): void {
     this.#commit(withoutTable(DIVERSION.table));
-  }
-
-  /**
-   * Sets whether short names fail to resolve while no router is running. Otherwise, they go to
-   * Docker's resolver, which answers with the containers of every project on a shared network.
-   */
-  setGuard(isEnabled: boolean): void {
-    this.#commit(isEnabled ? buildGuard() : withoutTable(GUARD.table));
   }
 
   close(): void {
@@ -127,25 +113,6 @@ function buildDiversion({
     ];
     batch.addRule(DIVERSION, rewrite('destination', DOCKER_RESOLVER.port, ROUTER_RESOLVER.port));
     batch.addRule(DIVERSION, rewrite('source', ROUTER_RESOLVER.port, DOCKER_RESOLVER.port));
-  }
-  return batch;
-}
-
-function buildGuard(): NftablesBatch {
-  const batch = withoutTable(GUARD.table).addTable(GUARD.table);
-  batch.addChain(GUARD).addRule(GUARD, acceptForwardedQueries());
-  const toDocker = (protocol: number): NftExpression[] =>
-    matchResolver(protocol, 'destination', DOCKER_RESOLVER.port);
-  // A name has no fixed offset in a TCP stream.
-  batch.addRule(GUARD, [...toDocker(TCP.protocol), dropVerdict]);
-  // A short name is encoded as its length, its characters and a zero byte.
-  for (let length = 1; length <= MAX_LABEL_BYTES; length++) {
-    batch.addRule(GUARD, [
-      ...toDocker(UDP.protocol),
-      ...matchTransportBytes(QUERY_NAME_OFFSET, Uint8Array.of(length)),
-      ...matchTransportBytes(QUERY_NAME_OFFSET + 1 + length, Uint8Array.of(0)),
-      dropVerdict,
-    ]);
   }
   return batch;
 }

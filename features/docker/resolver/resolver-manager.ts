@@ -9,18 +9,19 @@ import { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
 import type { NetnsHandle, NetnsManager } from '../../../host/linux/host-deps.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
-import type { Cidr, Ip } from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import type { NameService } from '../../../workloads/names/name-service.js';
 import type { DockerLease, DockerLeases, LeaseOwnerContainer } from '../leases.js';
+import type { NetworkSettingsStore } from '../network-settings.js';
 import { CONTAINER_DNS_FAILED } from '../problems.js';
 import { ContainerResolver } from './container-resolver.js';
-import { ContainerZone } from './container-zone.js';
+import { ContainerZone, type ContainerZoneDeps, type JoinedNetwork } from './container-zone.js';
 import { DnsDiversion } from './dns-diversion.js';
 
-export interface ResolverManagerDeps {
-  readonly leases: Pick<DockerLeases, 'list' | 'findByAddress'>;
+export interface ResolverManagerDeps extends Pick<ContainerZoneDeps, 'directory' | 'hasStopped'> {
+  readonly leases: Pick<DockerLeases, 'list'>;
+  readonly networks: Pick<NetworkSettingsStore, 'get'>;
+  readonly isOpen: (lease: DockerLease) => boolean;
   readonly netns: Pick<NetnsManager, 'open'>;
   /** The name service, or null if DNS is disabled. */
   readonly names: Pick<NameService, 'domain' | 'table' | 'server'> | null;
@@ -30,7 +31,6 @@ export interface ResolverManagerDeps {
   readonly hasOtherNetworks: (container: LeaseOwnerContainer) => Promise<boolean>;
   /** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
   readonly linger: { readonly isEnabled: boolean; postpone(stop: () => Promise<void>): void };
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly env: Env;
 }
 
@@ -40,17 +40,12 @@ export interface ConfiguredContainer {
   readonly sandbox: string;
   /** Another path of the same namespace, for when the router cannot see Docker's mounts. */
   readonly netnsPath: string;
-  /** Whether the container belongs to a project, and the network that it joined does not. */
-  readonly isOnSharedNetwork: boolean;
-  readonly network: { readonly id: string; readonly name: string };
 }
 
 interface Sandbox {
   readonly joinedAtMs: number;
   readonly zone: ContainerZone | null;
   container: LeaseOwnerContainer | null;
-  /** The names of the networks that the container has joined, by ID. */
-  readonly networkNames: Map<string, string>;
   /** Null until the namespace has been found. */
   netns: NetnsHandle | null;
   diversion: DnsDiversion | null;
@@ -102,21 +97,12 @@ export class ResolverManager {
     if (this.#state === 'running') this.#sync(this.#deps.env.clock.nowMs());
   }
 
-  handleConfigured({
-    container,
-    sandbox: path,
-    netnsPath,
-    isOnSharedNetwork,
-    network,
-  }: ConfiguredContainer): void {
+  handleConfigured({ container, sandbox: path, netnsPath }: ConfiguredContainer): void {
     const sandbox = this.#sandboxes.get(path);
     if (sandbox === undefined || this.#state !== 'running') return;
     sandbox.container = container;
-    sandbox.networkNames.set(network.id, network.name.toLowerCase());
     this.handleLeasesChanged();
     if (sandbox.netns === null) this.#enter(sandbox, netnsPath);
-    if (isOnSharedNetwork && sandbox.resolver !== null)
-      this.#attempt(sandbox, () => sandbox.diversion?.setGuard(true));
   }
 
   /**
@@ -149,7 +135,7 @@ export class ResolverManager {
 
   /** Adds and removes sandboxes to match the leases. */
   #sync(joinedAtMs: number): void {
-    const { leases, ipv6Mapping } = this.#deps;
+    const { leases } = this.#deps;
     const leasesByPath = new Map<string, DockerLease[]>();
     for (const lease of leases.list()) {
       const path = lease.endpoint?.sandbox ?? '';
@@ -158,40 +144,40 @@ export class ResolverManager {
     for (const [path, sandbox] of this.#sandboxes) {
       if (leasesByPath.has(path)) continue;
       this.#sandboxes.delete(path);
-      this.#attempt(sandbox, () => removeRules(sandbox));
+      this.#attempt(sandbox, () => sandbox.diversion?.stop());
       void close(sandbox);
     }
     for (const [path, held] of leasesByPath) {
       // The lease of a container that has only just joined may still name its previous owner.
       const known = Number.isFinite(joinedAtMs) ? null : (held[0]?.container ?? null);
-      const { zone, container, networkNames } =
-        this.#sandboxes.get(path) ?? this.#add(path, joinedAtMs, known);
-      const cidrs = ipv6Mapping.withDerived(held.map(({ cidr }) => cidr));
-      const networks = new Map<string, readonly Cidr[]>();
-      for (const [id, name] of networkNames) {
-        const lease = held.find(({ endpoint }) => endpoint?.network === id);
-        if (lease === undefined) networkNames.delete(id);
-        else networks.set(name, ipv6Mapping.withDerived([lease.cidr]));
-      }
-      // A container outside Compose can be on the networks of several projects.
-      const [project = null] = held
-        .flatMap(
-          (lease) => (lease.container?.id === container?.id && lease.container?.project) || [],
-        )
-        .sort();
-      if (zone !== null)
-        zone.client = {
-          id: container?.id ?? null,
-          project,
-          isOneOff: container?.replica?.number === null,
-          cidrs,
-          networks,
-        };
+      const { zone, container } = this.#sandboxes.get(path) ?? this.#add(path, joinedAtMs, known);
+      if (zone === null) continue;
+      const isOneOff = container?.replica?.number === null;
+      zone.client = { id: container?.id ?? null, isOneOff, networks: this.#listNetworks(held) };
     }
   }
 
+  /** Returns a container's networks in Docker's order. Source: libnetwork, `Endpoint.Less`. */
+  #listNetworks(leases: readonly DockerLease[]): JoinedNetwork[] {
+    const { networks, isOpen } = this.#deps;
+    return leases
+      .map((lease) => {
+        const { name = null, isInternal = false } =
+          networks.get(lease.endpoint?.network ?? '') ?? {};
+        const { links = [], priority = 0 } = lease.endpoint?.dns ?? {};
+        const { cidr } = lease;
+        return { name: name ?? '', isOpen: isOpen(lease), cidr, links, priority, isInternal };
+      })
+      .sort(
+        (a, b) =>
+          b.priority - a.priority ||
+          Number(a.isInternal) - Number(b.isInternal) ||
+          (a.name < b.name ? -1 : 1),
+      );
+  }
+
   #add(path: string, joinedAtMs: number, container: LeaseOwnerContainer | null): Sandbox {
-    const { names } = this.#deps;
+    const { names, directory, hasStopped } = this.#deps;
     const zone =
       names &&
       new ContainerZone({
@@ -199,14 +185,15 @@ export class ResolverManager {
         table: names.table,
         selectReplicas: names.server.selectReplicas,
         createZone: (select) => names.server.createZone(select),
-        findProject: (address) => this.#findProject(address),
+        ttlSeconds: names.server.ttlSeconds,
+        directory,
+        hasStopped,
       });
     const unopened = { netns: null, diversion: null, resolver: null, failure: null };
     const sandbox: Sandbox = {
       joinedAtMs,
       zone,
       container,
-      networkNames: new Map(),
       otherNetworks: null,
       ...unopened,
     };
@@ -244,7 +231,7 @@ export class ResolverManager {
     this.#attempt(sandbox, () => {
       sandbox.diversion = new DnsDiversion(netns);
       // An earlier router may have had DNS enabled.
-      if (names === null || zone === null) return removeRules(sandbox);
+      if (names === null || zone === null) return sandbox.diversion.stop();
       sandbox.resolver = new ContainerResolver(netns, {
         zone,
         server: names.server,
@@ -272,12 +259,6 @@ export class ResolverManager {
 
   #ageOf({ joinedAtMs }: Sandbox): number {
     return this.#deps.env.clock.nowMs() - joinedAtMs;
-  }
-
-  #findProject(address: Ip): string | null {
-    const { leases, ipv6Mapping } = this.#deps;
-    const path = leases.findByAddress(ipv6Mapping.toIpv4(address) ?? address)?.endpoint?.sandbox;
-    return this.#sandboxes.get(path ?? '')?.container?.project ?? null;
   }
 
   async #hasOtherNetworks(sandbox: Sandbox): Promise<boolean> {
@@ -316,15 +297,10 @@ export class ResolverManager {
     }
     if (netns === null || zone === null) return null;
     if (!Number.isFinite(sandbox.joinedAtMs) || this.#ageOf(sandbox) < MAX_SET_UP_MS) return null;
-    const address = zone.client.cidrs[0]?.address;
+    const address = zone.client.networks[0]?.cidr.address;
     const text = `the container at ${address} could not be set up, so it has no DNS names and cannot resolve short names`;
     return CONTAINER_DNS_FAILED.create(`Docker/${address}`, text);
   }
-}
-
-function removeRules({ diversion }: Sandbox): void {
-  diversion?.stop();
-  diversion?.setGuard(false);
 }
 
 async function close(sandbox: Sandbox): Promise<void> {

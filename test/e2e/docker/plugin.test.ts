@@ -149,15 +149,27 @@ pluginTest(
     await waitForName(host, 'till', '');
     assert.ok(await reaches(docker, 'c1', second), 'the other network is still reachable');
 
-    // Networks without a subnet share the default subnet, even if the host has a route to it.
+    // Networks without a subnet are closed, and a container on `weave` can join them too.
     await host.weaveOk('expose');
+    const closed: string[] = [];
     for (const name of ['shop', 'blog']) {
       await docker.ok(...create, name);
-      await docker.run(name, `--net=${name}`);
-      assert.match(await docker.exec(name, 'ip', 'route'), /^10\.36\.0\.0\/21 dev ethwe0/m);
-      assert.ok(await reaches(docker, name, first));
-      await docker.ok('rm', '-f', name);
+      await docker.run(`in-${name}`, `--net=${name}`, '--cap-add=NET_ADMIN');
+      await docker.exec(`in-${name}`, 'ip', 'route', 'add', '10.0.0.0/8', 'dev', 'ethwe0');
+      closed.push(await docker.addressOf(`in-${name}`, name));
     }
+    const [inShop = '', inBlog = ''] = closed;
+    await docker.ok('network', 'connect', 'shop', 'c2');
+    assert.ok(await reaches(docker, 'c2', inShop));
+    for (const address of [inBlog, first])
+      assert.notEqual(
+        (await docker.docker('exec', 'in-shop', 'ping', '-c1', '-W1', address)).code,
+        0,
+      );
+    assert.match((await host.weave('trace', 'in-shop', 'in-blog')).stdout, /FAULT: /);
+    assert.match(await host.weaveOk('trace', 'in-shop', 'c2'), /^c2 \(10\.48\./m);
+    await docker.ok('network', 'disconnect', 'shop', 'c2');
+    await docker.ok('rm', '-f', 'in-shop', 'in-blog');
 
     // Each way to write a network that would not work on a second host is refused with advice.
     const refusal = async (...args: string[]) => (await docker.docker(...args)).stderr;
@@ -169,7 +181,19 @@ pluginTest(
     await docker.ok('network', 'create', '--ipam-driver=weavemesh', '--subnet=10.36.9.0/24', 'lan');
     assert.match(await refusal('run', '--rm', '--net=lan', IMAGE, 'true'), drivers);
     await docker.ok('network', 'rm', 'lan');
-    assert.match(await refusal('network', 'connect', 'shop', 'c1'), /--subnet=10\.36\.240\.0\/20/);
+    await docker.ok(...create, '--subnet=10.36.1.0/24', 'nested');
+    assert.match(await refusal('network', 'connect', 'nested', 'c1'), /omit --subnet/);
+    await docker.ok(...create, '--subnet=10.36.8.0/25', 'copy');
+    assert.match(await refusal('run', '--rm', '--net=copy', IMAGE, 'true'), /the network own on/);
+    const fixedMac = [
+      'run',
+      '--rm',
+      '--net=shop',
+      '--mac-address=02:00:00:00:00:01',
+      IMAGE,
+      'true',
+    ];
+    assert.match(await refusal(...fixedMac), /--subnet=10\.36\.240\.0\/20/);
     await docker.ok(...create, '--subnet=10.36.240.0/20', '--gateway=10.36.240.1', 'advised');
     await docker.ok('network', 'connect', 'advised', 'c1');
     assert.equal(await docker.addressOf('c1', 'advised'), '10.36.240.2');
@@ -258,13 +282,14 @@ pluginTest(
       await docker.run(service, '--net=shop', '--restart=always', '--stop-timeout=0', ...flags);
     };
     const services = ['db', 'app', 'web'];
+    let prefix = '';
     const check = async (when: string): Promise<void> => {
       for (const [index, service] of services.entries()) {
         const address = await waitFor(`${service} ${when}`, SOON_MS, async () => {
           const found = await docker.addressOf(service, 'shop');
           return found.startsWith('10.') && found;
         });
-        assert.equal(address, `10.36.0.${index + 1}`, `${service} ${when}`);
+        assert.equal(address, `${prefix}${index + 1}`, `${service} ${when}`);
         await waitFor(`the name of ${service} ${when}`, SOON_MS, async () => {
           const { body } = await host.api('GET', '/status/dns');
           return new RegExp(`^${service}\\.shop\\S* +${address} `, 'm').test(body);
@@ -273,6 +298,7 @@ pluginTest(
     };
     await docker.ok(...create);
     for (const service of services) await up(service);
+    prefix = (await docker.addressOf('db', 'shop')).replace(/\d+$/, '');
     await check('at first');
 
     await docker.ok('rm', '-f', ...services);
@@ -289,7 +315,7 @@ pluginTest(
     await docker.start();
     await check('after a power failure');
     await waitFor('the sidecar', SOON_MS, async () =>
-      (await docker.exec('sidecar', 'ip', 'addr')).includes('10.36.0.2/21'),
+      (await docker.exec('sidecar', 'ip', 'addr')).includes(`${prefix}2/24`),
     );
     assert.equal(await docker.pidOf('other'), '0', 'started without a restart policy');
 

@@ -63,7 +63,7 @@ interface Rig {
   readonly h1: Host;
   readonly docker: DockerHost;
   readonly args: readonly string[];
-  /** The address of a workload on h2 that is named `db.shop`, `cache.shop` and `printer`. */
+  /** The address of a workload on h2 that is named `db`, `cache` and `printer`. */
   readonly remote: string;
 }
 
@@ -76,7 +76,7 @@ function resolverTest(name: string, body: (rig: Rig, t: TestContext) => Promise<
       await h1.startRouter({ args });
       await h1.waitEstablished(h2);
       const { address: remote } = await Workload.join(h2, 'remote');
-      for (const label of ['db.shop', 'cache.shop', 'printer'])
+      for (const label of ['db', 'cache', 'printer'])
         await h2.weaveOk('dns-add', remote, '-h', `${label}.weave.local`);
       await waitFor('the Docker network weave', SOON_MS, async () => {
         return (await docker.docker('network', 'inspect', 'weave')).code === 0;
@@ -88,16 +88,8 @@ function resolverTest(name: string, body: (rig: Rig, t: TestContext) => Promise<
 }
 
 resolverTest(
-  "on a shared network, a short name never means another project's service",
+  'on the open network, a short name means its containers and the other workloads of all hosts',
   async ({ h1, docker, args, remote }) => {
-    await docker.run('blog-db-1', ...service('blog', 'db', 'weave'));
-    await docker.run(
-      'blog-mail-1',
-      ...service('blog', 'mail', 'weave'),
-      '--net-alias=mail.internal',
-    );
-    const blogDb = await docker.addressOf('blog-db-1');
-
     // The program's very first query must already be diverted.
     for (let run = 0; run < 5; run++) {
       const options = service('shop', 'job', 'weave');
@@ -114,44 +106,40 @@ resolverTest(
     }
 
     await docker.run('shop-db-1', ...service('shop', 'db', 'weave'));
-    await docker.run('shop-app-1', ...service('shop', 'app', 'weave'));
-    await docker.run('plain', '--net=weave');
+    await docker.run(
+      'blog-mail-1',
+      ...service('blog', 'mail', 'weave'),
+      '--net-alias=mail.internal',
+    );
+    await docker.run('shop-app-1', ...service('shop', 'app', 'weave'), '--link=printer:paper');
     await docker.run('helper', '--net=local', '--net-alias=helper.example');
-    for (const name of ['shop-app-1', 'plain'])
-      await docker.ok('network', 'connect', 'local', name);
+    await docker.ok('network', 'connect', 'local', 'shop-app-1');
     const app = await docker.pidOf('shop-app-1');
-    const plain = await docker.pidOf('plain');
-    const shopDbs = [await docker.addressOf('shop-db-1'), remote].sort();
+    const localDb = await docker.addressOf('shop-db-1');
+    const dbs = [localDb, remote].sort();
+    const mail = [await docker.addressOf('blog-mail-1')];
     const helper = [await docker.addressOf('helper', 'local')];
     for (const transport of ['udp', 'tcp'] as const) {
-      assert.deepEqual(await lookUp(app, 'DB', transport), shopDbs);
+      assert.deepEqual(await lookUp(app, 'DB', transport), dbs);
       assert.deepEqual(await lookUp(app, 'helper', transport), helper);
-      assert.deepEqual(await lookUp(app, 'mail', transport), []);
     }
-    assert.deepEqual(await lookUp(app, 'mail.internal'), []);
-    assert.deepEqual(await lookUp(app, 'db.weave'), shopDbs);
-    assert.deepEqual(await lookUp(app, 'mail.weave'), []);
-    // Docker's resolver has no upstream server here, so it may not respond.
-    assert.deepEqual((await lookUp(app, 'printer', 'udp', 1000)) ?? [], []);
-    assert.deepEqual(await lookUp(app, 'db.blog.weave.local'), [blogDb]);
-    assert.deepEqual(await lookUp(await docker.pidOf('blog-mail-1'), 'db'), [blogDb]);
+    for (const name of ['mail', 'mail.internal', 'mail.weave', 'mail.blog.weave.local'])
+      assert.deepEqual(await lookUp(app, name), mail, name);
+    assert.deepEqual(await lookUp(app, 'db.weave'), dbs);
 
-    // Outside projects, short names are global, but a container on a local network comes first.
-    assert.deepEqual(await lookUp(plain, 'printer'), [remote]);
-    assert.deepEqual(await lookUp(plain, 'db'), []);
+    // A container on a local network comes first.
+    for (const name of ['printer', 'paper']) assert.deepEqual(await lookUp(app, name), [remote]);
     await docker.run('printer', '--net=local');
-    assert.deepEqual(await lookUp(plain, 'printer'), [await docker.addressOf('printer', 'local')]);
+    assert.deepEqual(await lookUp(app, 'printer'), [await docker.addressOf('printer', 'local')]);
 
     for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
       await h1.stopRouter(signal);
-      assert.equal(await lookUp(app, 'db', 'udp', 500), null, signal);
+      assert.deepEqual(await lookUp(app, 'db'), [localDb], signal);
       assert.deepEqual(await lookUp(app, 'helper.example'), helper, signal);
       await h1.startRouter({ args });
       await waitFor('the replicas on both hosts', SOON_MS, async () => {
-        const found = await lookUp(app, 'db', 'udp', 500);
-        return found?.includes(blogDb) || `${found}` === `${shopDbs}`;
+        return `${await lookUp(app, 'db', 'udp', 500)}` === `${dbs}`;
       });
-      assert.deepEqual(await lookUp(app, 'db'), shopDbs, signal);
     }
 
     // A container that leaves the overlay has only Docker's resolver again.
@@ -162,19 +150,15 @@ resolverTest(
 );
 
 resolverTest(
-  "a project's names resolve throughout an upgrade, and its local ones while the router is stopped",
+  'names resolve throughout an upgrade, and local ones while the router is stopped',
   async ({ h1, docker, args, remote }) => {
-    const create = ['network', 'create', '--driver=weavemesh', '--ipam-driver=weavemesh'];
-    await docker.ok(...create, `${PROJECT_LABEL}shop`, 'shop_default');
-    await docker.run('shop-db-1', ...service('shop', 'db', 'shop_default'));
-    await docker.run('shell', '--net=shop_default');
-    const local = await docker.addressOf('shop-db-1', 'shop_default');
+    await docker.run('shop-db-1', ...service('shop', 'db', 'weave'));
+    await docker.run('shell', '--net=weave');
+    const local = await docker.addressOf('shop-db-1');
     const shell = await docker.pidOf('shell');
     assert.deepEqual(await lookUp(shell, 'db'), [local, remote].sort());
 
-    // Docker's resolver would answer with this container, which reveals any query that reaches it.
-    await docker.run('cache', '--net=local');
-    await docker.ok('network', 'connect', 'local', 'shell');
+    // Docker's resolver would leave out the remote workload, which reveals a query that reaches it.
     const old = h1.router;
     const answers = new Set<string>();
     h1.spawnRouter({ args: [...args, '--take-over'] });
@@ -183,13 +167,13 @@ resolverTest(
       3 * SOON_MS,
       async () => {
         const hasExited = old?.running() === false;
-        const found = await lookUp(shell, 'cache', 'udp', 100);
+        const found = await lookUp(shell, 'db', 'udp', 100);
         if (found !== null) answers.add(`${found}`);
         return hasExited && found !== null;
       },
       10,
     );
-    assert.deepEqual([...answers], [remote]);
+    assert.deepEqual([...answers], [`${[local, remote].sort()}`]);
 
     // A new router answers DNS queries before it opens the API that `weave stop` uses.
     await waitFor("the new router's API", SOON_MS, () => h1.report());

@@ -123,6 +123,7 @@ const ipamStatus: IpamStatus = {
       peer: HOST1_PEER,
       nickname: 'host\u00071',
       known: true,
+      free: 0,
       version: 4,
     },
   ],

@@ -10,6 +10,8 @@ import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 const WEB = 'c'.repeat(64);
 const NETWORK = 'n'.repeat(64);
 const CIDR = parseCidr('10.36.0.1/21');
+const withAliases = (aliases: string[]) =>
+  new Map([[NETWORK, { aliases, hostname: 'Www', links: ['db', '/a:/web/B'], priority: 1 }]]);
 
 test('a restarted container is tracked by its new bridge port, and its DNS names are registered only once', async () => {
   const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
@@ -24,8 +26,9 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
       network: async () =>
         ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
       labels: async () => ({}),
-      aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
+      endpoints: async () => withAliases(['shop', WEB.slice(0, 12)]),
     },
+    isOpen: () => true,
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
     onConfigured: () => {},
     veths: { finishSetup: async ({ cidrs }) => cidrs },
@@ -67,6 +70,14 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
   assert.deepEqual([...ports.keys()], ['vethwed11111111', 'vethwed22222222']);
   const expected = 'web.,shop. 10.36.0.1/21,fd00::a24:1/117';
   assert.deepEqual(named, [expected, expected]);
+  assert.deepEqual(leases.list()[0]?.endpoint?.dns, {
+    names: ['web', 'shop', WEB.slice(0, 12), 'www'],
+    links: [
+      ['db', 'db'],
+      ['b', 'a'],
+    ],
+    priority: 1,
+  });
 });
 
 /** Sets up one container, and returns the names that were registered for it. */
@@ -89,8 +100,9 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
       network: async () =>
         ({ Containers: { [id]: { Name: 'web', EndpointID: endpoint.id } } }) as never,
       labels: async () => ({}),
-      aliases: async () => new Map([[NETWORK, aliases(leases)]]),
+      endpoints: async () => withAliases(aliases(leases)),
     },
+    isOpen: () => true,
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     onConfigured: () => {},
     veths: { finishSetup: async ({ cidrs }) => cidrs },
@@ -140,8 +152,9 @@ test('a container that the engine cannot inspect does not keep the others from b
       responsiveSockets: async () => ['/run/docker.sock'],
       network: async () => ({ Containers }) as never,
       labels: async (_socket, id) => (id === ids[0] ? assert.fail('no response') : {}),
-      aliases: async () => new Map(),
+      endpoints: async () => new Map(),
     },
+    isOpen: () => true,
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     onConfigured: ({ container }) => void configured.push(container.id),
     veths: { finishSetup: async ({ cidrs }) => cidrs },
@@ -172,8 +185,9 @@ test('a failed registration is repeated, and is undone if the container has left
       responsiveSockets: async () => ['/run/docker.sock'],
       network: async () => ({ Containers: { [WEB]: { Name: 'web', EndpointID: id } } }) as never,
       labels: async () => ({}),
-      aliases: async () => new Map(),
+      endpoints: async () => new Map(),
     },
+    isOpen: () => true,
     ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     onConfigured: () => void events.push('identified'),
     veths: { finishSetup: async () => [] },

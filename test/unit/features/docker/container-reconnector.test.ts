@@ -40,7 +40,12 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
       responsiveSockets: async () => state.sockets,
       container: async () => (state.exists ? ({} as never) : null),
       network: async () => (state.hasNetwork ? ({} as never) : null),
-      aliases: async () => new Map(state.isConnected ? [[WEB.network, []]] : []),
+      endpoints: async () =>
+        new Map(
+          state.isConnected
+            ? [[WEB.network, { aliases: [], hostname: '', links: [], priority: 0 }]]
+            : [],
+        ),
       disconnect: async () => {
         state.calls.push('disconnect');
         state.isConnected = false;

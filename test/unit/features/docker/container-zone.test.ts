@@ -1,124 +1,163 @@
-/** Tests which workloads a name denotes for one container. */
+/** Tests which workloads a name denotes for one container. The Docker chaos test has the oracle. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
+import { NetworkDirectory } from '../../../../features/docker/networks/network-directory.js';
 import { ContainerZone } from '../../../../features/docker/resolver/container-zone.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 
 const domain = 'weave.local.';
-const idOf = (digit: number): string => `${digit}`.repeat(64);
+const localPeer = 1 as PeerName;
+/** A container's ID repeats the last digit of its addresses. The client is container 1. */
+const idOf = (address: string): string => address.slice(-1).repeat(64);
+const SUBNETS = {
+  weave: '10.32.0.0/12',
+  shop: '10.48.1.0/24',
+  Proxy: '10.48.2.0/24',
+  lab: '10.40.0.0/16',
+};
+type Network = keyof typeof SUBNETS;
 
-/** @param records Each is a name without the domain, a container's digit and an address. */
-function createZone(
-  project: string | null,
-  records: readonly (readonly [string, number, string])[],
-  unhealthy: readonly number[] = [],
-) {
+interface World {
+  /** Each is a network, an address and names. */
+  readonly containers: readonly (readonly [Network, string, ...string[]])[];
+  /** Each is a name without the domain, an address and the workload's ID. */
+  readonly records?: readonly (readonly [string, string, string?])[];
+  readonly unhealthy?: readonly string[];
+  readonly stopped?: string;
+  readonly links?: readonly (readonly [string, string])[];
+  readonly isOneOff?: boolean;
+}
+
+function createResolver(joined: readonly Network[], world: World) {
+  const { containers, records = [], unhealthy = [], links = [], isOneOff = false } = world;
+  const clock = { nowMs: () => 0, wallMs: () => 0 };
   const names = new DnsNameRegistry(
-    { localPeer: 1 as PeerName, domain },
-    {
-      clock: { nowMs: () => 0, wallMs: () => 0 },
-      guard: null,
-      isKnownPeer: () => true,
-      warn: () => {},
-    },
+    { localPeer, domain },
+    { clock, guard: null, isKnownPeer: () => true, warn: () => {} },
   );
-  for (const [name, digit, address] of records)
-    names.register(`${name}.${domain}`, idOf(digit), parseAddressRecord(address));
+  for (const [name, address, id = idOf(address)] of records)
+    names.register(`${name}.${domain}`, id, parseAddressRecord(address));
+  const directory = new NetworkDirectory({
+    localPeer,
+    records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] },
+    onRemoteChange: () => {},
+  });
+  directory.publish(
+    containers.map(([network, address, ...names]) => ({
+      network,
+      kind: network === 'weave' ? 'open' : 'explicit',
+      subnet: parseCidr(SUBNETS[network]),
+      address: parseIp(address),
+      containerId: idOf(address),
+      names,
+    })),
+  );
   const zone = new ContainerZone({
     domain,
+    ttlSeconds: 1,
     table: names.table,
-    selectReplicas: (entries) =>
-      entries.filter(({ containerId }) => !unhealthy.map(idOf).includes(containerId)),
+    directory,
+    hasStopped: ({ address }) => address === world.stopped,
+    selectReplicas: (entries) => entries.filter(({ data }) => !unhealthy.includes(data)),
     createZone: (selectReplicas) =>
       new LocalDnsZone(
         { domain, ttlSeconds: 1 },
         { nameTable: names.table, overlayNetworks: () => [], selectReplicas },
       ),
-    findProject: (address) =>
-      records
-        .find((record) => record[2] === address)?.[0]
-        .split('.')
-        .at(-1) ?? null,
   });
-  const cidrs = [parseCidr('10.40.1.1/24')];
-  const networks = new Map(['weave', 'shop_default'].map((name) => [name, cidrs]));
-  zone.client = { id: idOf(1), project, cidrs, networks };
-  const resolve = (name: string): string => {
-    const result = zone.resolve(name, 'A');
+  const networks = joined.map((name, index) => ({
+    name,
+    isOpen: name === 'weave',
+    cidr: parseCidr(SUBNETS[name]),
+    links: index === joined.length - 1 ? links : [],
+  }));
+  zone.client = { id: idOf('1'), isOneOff, networks };
+  return (name: string, type = 'A'): string => {
+    const result = zone.resolve(name, type);
     return result.kind === 'forward' ? 'forward' : result.records.map(({ data }) => data).join(' ');
   };
-  return { zone, resolve };
 }
 
-test("a short name never leaves the client's project, and outside projects it never enters one", () => {
-  const records = [
-    ['db.shop', 2, '10.40.1.2'],
-    ['db.blog', 3, '10.40.1.3'],
-    ['db', 4, '10.40.1.4'],
-    ['cache.shop', 5, '10.40.1.5'],
-  ] as const;
-  const answers = ['shop', 'blog', 'wiki', null].map((project) =>
-    createZone(project, records).resolve('db.'),
+const TWO_NETWORKS: World = {
+  containers: [
+    ['shop', '10.48.1.2', 'shop-db-1', 'db'],
+    ['Proxy', '10.48.2.3', 'blog-db-1', 'db', 'example.com'],
+  ],
+};
+
+test("a name resolves on the first of the client's networks that has it, and on no other network", () => {
+  const resolve = createResolver(['Proxy', 'shop'], TWO_NETWORKS);
+  assert.deepEqual(
+    ['db.', 'db.shop.', 'db.proxy.', 'shop-db-1.', 'example.com.', 'db.lab.'].map((n) =>
+      resolve(n),
+    ),
+    ['10.48.2.3', '10.48.1.2', '10.48.2.3', '10.48.1.2', '10.48.2.3', 'forward'],
   );
-  assert.deepEqual(answers, ['10.40.1.2', '10.40.1.3', 'forward', '10.40.1.4']);
-  assert.equal(createZone(null, records).resolve('cache.'), 'forward');
-  assert.equal(createZone(null, records).resolve('db.shop.'), 'forward');
-  assert.equal(createZone('blog', records).resolve('db.shop.weave.local.'), '10.40.1.2');
+  assert.equal(resolve('db.', 'AAAA'), '');
+  assert.equal(createResolver(['shop'], TWO_NETWORKS)('blog-db-1.'), 'forward');
+  assert.equal(
+    createResolver(['shop'], { ...TWO_NETWORKS, stopped: '10.48.1.2' })('db.'),
+    'forward',
+  );
 });
 
-test('a service is answered with its address on the network that it shares with the client', () => {
-  const { resolve } = createZone('shop', [
-    ['app.shop', 2, '10.40.1.2'],
-    ['app.shop', 2, '10.40.2.2'],
-    ['db.shop', 3, '10.40.2.3'],
-  ]);
-  assert.equal(resolve('app.'), '10.40.1.2');
-  assert.equal(resolve('app.shop.weave.local.'), '10.40.1.2');
-  assert.equal(resolve('app.shop_default.'), '10.40.1.2');
-  assert.equal(resolve('db.'), 'forward');
+test('a link comes before the names on earlier networks', () => {
+  const resolve = createResolver(['Proxy', 'shop'], {
+    ...TWO_NETWORKS,
+    links: [['db', 'shop-db-1']],
+  });
+  assert.equal(resolve('db.'), '10.48.1.2');
 });
 
-test('NAME.NETWORK resolves to the addresses on that network, and only within the project', () => {
-  const { zone, resolve } = createZone('shop', [
-    ['app.shop', 2, '10.40.1.2'],
-    ['app.shop', 2, '10.40.2.2'],
-    ['db.shop', 3, '10.40.2.3'],
-    ['db.blog', 4, '10.40.1.4'],
-  ]);
-  const [front, back] = [parseCidr('10.40.1.1/24'), parseCidr('10.40.2.1/24')];
-  const networks = new Map([
-    ['shared', [front]],
-    ['shop_back', [back]],
-  ]);
-  zone.client = { ...zone.client, cidrs: [front, back], networks };
-  assert.deepEqual(['app.shared.', 'app.shop_back.', 'db.shared.', 'db.other.'].map(resolve), [
-    '10.40.1.2',
-    '10.40.2.2',
-    'forward',
-    'forward',
-  ]);
-  assert.ok(zone.isOutsideProject('db.shared.', parseIp('10.40.1.4')));
+test('a reverse lookup finds only the containers on a shared network', () => {
+  const resolve = createResolver(['shop'], {
+    ...TWO_NETWORKS,
+    records: [['db.blog', '10.48.2.3']],
+  });
+  assert.equal(resolve('2.1.48.10.in-addr.arpa.', 'PTR'), 'shop-db-1.shop.');
+  assert.equal(resolve('3.2.48.10.in-addr.arpa.', 'PTR'), 'forward');
+});
+
+test("a name includes the other workloads in the network's subnet, but no closed network inside it", () => {
+  const world: World = {
+    containers: [
+      ['weave', '10.32.0.2', 'db'],
+      ['lab', '10.40.0.3', 'db'],
+    ],
+    records: [
+      ['db', '10.40.0.3'],
+      ['db', '10.32.0.4', 'netns'],
+      ['nas', '192.168.1.5', 'weave:extern'],
+    ],
+  };
+  const answers = (network: Network) =>
+    ['db.', 'nas.'].map((n) => createResolver([network], world)(n));
+  assert.deepEqual(answers('weave'), ['10.32.0.2 10.32.0.4', '192.168.1.5']);
+  assert.deepEqual(answers('shop'), ['forward', 'forward']);
+  assert.equal(answers('lab')[0], '10.40.0.3');
+});
+
+test('a full name is answered with the address on the network that it shares with the client', () => {
+  const records = [
+    ['app.shop', '10.48.1.2'],
+    ['app.shop', '10.48.2.2'],
+  ] as const;
+  assert.equal(
+    createResolver(['shop'], { containers: [], records })(`app.shop.${domain}`),
+    '10.48.1.2',
+  );
 });
 
 test('only a replica that is not healthy sees the other unhealthy replicas of its service', () => {
-  const records = [1, 2, 3].map((digit) => ['etcd.shop', digit, `10.40.1.${digit}`] as const);
-  assert.equal(createZone('shop', records, [3]).resolve('etcd.'), '10.40.1.1 10.40.1.2');
-  assert.equal(
-    createZone('shop', records, [1, 3]).resolve('etcd.'),
-    '10.40.1.1 10.40.1.2 10.40.1.3',
-  );
-  const { zone, resolve } = createZone('shop', records, [1, 3]);
-  zone.client = { ...zone.client, isOneOff: true };
-  assert.equal(resolve('etcd.'), '10.40.1.2');
-});
-
-test("a public name may point to another project's container, but that container's alias may not", () => {
-  const { zone } = createZone('shop', [['mail.internal.blog', 2, '10.40.1.2']]);
-  const isRefused = (name: string): boolean => zone.isOutsideProject(name, parseIp('10.40.1.2'));
-  assert.deepEqual(['mail.', 'mail.internal.', 'example.com.'].map(isRefused), [true, true, false]);
-  assert.ok(isRefused('mail.internal.weave.'));
+  const all = ['10.48.1.1', '10.48.1.2', '10.48.1.3'];
+  const containers = all.map((address) => ['shop', address, 'etcd'] as const);
+  const resolve = (unhealthy: string[], isOneOff = false): string =>
+    createResolver(['shop'], { containers, unhealthy, isOneOff })('etcd.');
+  assert.equal(resolve(['10.48.1.3']), '10.48.1.1 10.48.1.2');
+  assert.equal(resolve(['10.48.1.1', '10.48.1.3']), all.join(' '));
+  assert.equal(resolve(['10.48.1.1', '10.48.1.3'], true), '10.48.1.2');
 });

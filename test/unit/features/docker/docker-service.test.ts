@@ -44,6 +44,13 @@ function makeService({
     return () => tasks.delete(name);
   };
   const env = { ...testEnv(), scheduler: { every } };
+  const ignore = (): void => {};
+  const table = {
+    tablesExist: () => false,
+    findFailure: () => null,
+    handleChange: ignore,
+    stop: ignore,
+  };
   const service = new DockerService(
     {
       config: {
@@ -66,7 +73,9 @@ function makeService({
       hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
       ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
       env,
-      host: { interfaceNames: async () => new Set() },
+      host: { interfaceNames: async () => new Set(), nftTables: { manage: () => table } },
+      mesh: { records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] } },
+      hasRemoteNames: () => false,
       workloads: {
         subscribe: () => {},
         handleListed: async () => {},

@@ -15,10 +15,8 @@ import {
   IpamDriver,
 } from '../../../../features/docker/ipam-driver.js';
 import { DockerLeases } from '../../../../features/docker/leases.js';
-import {
-  type DockerNetworkSettings,
-  NetworkDriver,
-} from '../../../../features/docker/network-driver.js';
+import { NetworkDriver } from '../../../../features/docker/network-driver.js';
+import type { DockerNetworkSettings } from '../../../../features/docker/network-settings.js';
 import { createPluginListener } from '../../../../features/docker/plugin-request-handler.js';
 import { ReservationMatcher } from '../../../../features/docker/reservation-matcher.js';
 import { NONE_FREE } from '../../../../ipam/problems.js';
@@ -107,6 +105,7 @@ class PluginRig {
   /** Whether the engine sends container names, like Docker 29. */
   sendsNames = false;
   isStandalone = false;
+  isNftBroken = false;
   startingId: string | null = null;
   foreignNetwork: { Name: string; Driver: string } | null = null;
   nowMs = 0;
@@ -129,6 +128,7 @@ class PluginRig {
         isWatched: () => false,
         deferredStarts: this,
       }),
+      chooseSubnet: async () => parseCidr('10.52.0.0/24'),
       findForeignNetwork: async () => this.foreignNetwork,
       isAddressPresent: (address) => this.isPresent(address),
       timeoutSignal: (ms) => {
@@ -145,6 +145,14 @@ class PluginRig {
       leases: this.leases,
       ipam,
       universe: this.addresses.universe,
+      coordinator: {
+        getKind: ({ cidr, allocatedAs }) =>
+          allocatedAs ? 'automatic' : cidr.prefixLength === 16 ? 'open' : 'explicit',
+        assertSubnetIsOwn: async () => {},
+        waitUntilIsolated: async () => {
+          if (this.isNftBroken) throw new RequestError('nft-failed', 'no bridge family');
+        },
+      },
       isEngineStandalone: async () => this.isStandalone,
       veths: {
         create: async (endpoint, mac, mtu) => {
@@ -268,11 +276,10 @@ test('the Docker network and IPAM drivers respond in the format that container e
   assert.deepEqual(JSON.parse((await rig.send('Plugin.Activate', '')).text), {
     Implements: ['NetworkDriver', 'IpamDriver'],
   });
-  assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '', Options: null }), {
-    PoolID: POOL,
-    Pool: '0.0.0.0/0',
-    Data: { 'com.docker.network.gateway': '0.0.0.0/0' },
-  });
+  assert.match(
+    (await rig.send('IpamDriver.RequestPool', '{"Pool":"","Options":null}')).text,
+    /^{"PoolID":"weave-automatic-(0[\d.]+)","Pool":"0.0.0.0\/0","Data":{"com.docker.network.gateway":"\1\/0"}}$/,
+  );
   assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '10.36.8.0/24' }), {
     PoolID: 'weave-10.36.8.0/24-10.36.8.0/24',
     Pool: '10.36.8.0/24',
@@ -296,6 +303,48 @@ test('the Docker network and IPAM drivers respond in the format that container e
     StaticRoutes: [{ Destination: '224.0.0.0/4', RouteType: 1, NextHop: '' }],
     DisableGatewayService: false,
   });
+});
+
+test('an address in an automatic subnet holds the allocated address that stands for it', async () => {
+  const rig = new PluginRig();
+  const PoolID = 'weave-automatic-0.1.2.3';
+  const release = (Address: string, pool = PoolID) =>
+    rig.ask('IpamDriver.ReleaseAddress', { PoolID: pool, Address });
+  assert.equal(await rig.start('a', 1), '10.36.0.1/16');
+  assert.equal(await rig.start('b', 2, PoolID), '10.52.0.2/24');
+  assert.equal(rig.links.get(endpointId(2)), '0e:78:0a:34:00:02');
+  await release('10.36.0.2', POOL);
+  await release('0.1.2.3');
+  assert.equal(await rig.start('c', 3), '10.36.0.3/16', 'after a late release');
+  await rig.stop('10.52.0.2', 2);
+  assert.equal(await rig.start('b', 2, PoolID), '10.52.0.2/24');
+  await rig.ipam.dropLease(parseCidr('10.52.0.2/24').address);
+  // The lease of this container was lost.
+  rig.addresses.held.set('10.36.0.9' as Ip, '10.36.0.9');
+  await release('10.52.0.9');
+  assert.deepEqual([...rig.addresses.held.keys()], ['10.36.0.1', '10.36.0.3']);
+});
+
+test('a container or network that could not be isolated is refused', async () => {
+  const rig = new PluginRig();
+  const PoolID = 'weave-automatic-0.1.2.3';
+  assert.match(String(await rig.start('a', 1, PoolID, '10.52.0.9')), /fixed IP .*--subnet=/s);
+  const { Address } = await rig.ask('IpamDriver.RequestAddress', { PoolID });
+  const create = async (MacAddress: string) => {
+    const ids = { NetworkID: NETWORK, EndpointID: endpointId(1) };
+    const request = { ...ids, Interface: { Address, MacAddress } };
+    return String((await rig.ask('NetworkDriver.CreateEndpoint', request))['Err']);
+  };
+  assert.match(await create('02:00:00:00:00:01'), /fixed MAC .*--subnet=/s);
+  rig.isNftBroken = true;
+  assert.equal(await create(''), 'no bridge family');
+  assert.deepEqual([...rig.links], []);
+  const { Err } = await rig.ask('NetworkDriver.CreateNetwork', {
+    NetworkID: NETWORK,
+    Options: { 'com.docker.network.internal': true },
+    IPv4Data: [{ Pool: '10.36.0.0/16' }],
+  });
+  assert.match(String(Err), /internal network cannot have the default subnet/);
 });
 
 test('the IPAM driver accepts the release of an IPv6 address with an empty pool ID', async () => {
@@ -478,7 +527,7 @@ test('a container that cannot work on its networks is refused with the lines to 
   const join = { NetworkID: NETWORK, EndpointID: endpointId(3), SandboxKey: '/run/a' };
   assert.match(
     String((await rig.ask('NetworkDriver.Join', join))['Err']),
-    /overlap.*10\.47\.0\.0\/16.*10\.46\.0\.0\/16/s,
+    /overlap.*omit --subnet/s,
   );
   const { PoolID } = await rig.ask('IpamDriver.RequestPool', { Pool: '10.36.8.0/24' });
   rig.foreignNetwork = { Name: 'shop', Driver: 'bridge' };

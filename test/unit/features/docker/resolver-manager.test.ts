@@ -8,7 +8,6 @@ import {
   type ResolverManagerDeps,
 } from '../../../../features/docker/resolver/resolver-manager.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { testEnv } from '../../../support/env.js';
 
 test('a container that is never identified is reported until it leaves', async () => {
@@ -21,7 +20,8 @@ test('a container that is never identified is reported until it leaves', async (
     netns: { open: () => ({ path: '/nonexistent', inode: 1, close: () => {} }) },
     names: { server: { createZone: () => ({}) } },
     linger: { isEnabled: false },
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    networks: new Map(),
+    isOpen: () => true,
     env,
   } as unknown as ResolverManagerDeps);
   const reportAt = (atMs: number): string[] => {

@@ -6,6 +6,9 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.js';
 import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
+import { findConflicts } from '../../../../features/docker/networks/network-conflicts.js';
+import { NetworkDirectory } from '../../../../features/docker/networks/network-directory.js';
+import { encodeNetworkEntries } from '../../../../features/docker/networks/network-entry.js';
 import { encodeExitRecord } from '../../../../features/gateway/exit-node/exit-record.js';
 import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
 import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
@@ -28,7 +31,7 @@ import { createPublisherCheck } from '../../../../features/rules/target-record-t
 import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.js';
 import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/container-types.js';
-import type { Ip } from '../../../../lib/core/ip.js';
+import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { readMulticastGroup } from '../../../../lib/core/multicast-group.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
@@ -507,6 +510,36 @@ const versionLimits: Consumer = {
   },
 };
 
+const networkEntry = (network: string, third: number) => ({
+  network,
+  kind: 'automatic' as const,
+  subnet: parseCidr(`10.48.${third}.0/24`),
+  address: `10.48.${third}.1` as Ip,
+  containerId: '',
+  names: ['db'],
+});
+
+const dockerNetworks: Consumer = {
+  name: 'the names, addresses and conflicts of Docker networks',
+  records: recordsOf('dockerNetworks', () =>
+    fc
+      .tuple(fc.constantFrom('blog', 'shop', 'wiki'), fc.constantFrom(1, 2))
+      .map((entry) => encodeNetworkEntries([networkEntry(...entry)])[0] as Uint8Array),
+  ),
+  start({ records }) {
+    const directory = new NetworkDirectory({ localPeer: SELF, records, onRemoteChange: () => {} });
+    directory.publish([networkEntry('shop', 1)]);
+    directory.start();
+    return {
+      observe: () => ({
+        conflicts: findConflicts(directory.claims, SELF, () => true),
+        db: directory.findByName('shop', 'db'),
+        owner: directory.findByAddress('10.48.2.1' as Ip),
+      }),
+    };
+  },
+};
+
 /** A new type of record does not compile until its consumers are listed here. */
 export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consumer[]]> = {
   names: [dns, rules],
@@ -523,5 +556,6 @@ export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consume
   absent: [presence],
   containers: [dns, rules],
   rollCall: [presence],
+  dockerNetworks: [dockerNetworks],
   versionLimit: [versionLimits],
 };

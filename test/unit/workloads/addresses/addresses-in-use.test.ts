@@ -78,7 +78,7 @@ test("rebuilding IPAM state does not move an address allocated by Docker's IPAM 
   const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
   const { claims } = await findExistingAllocations(
     found,
-    getStoredAddressOwners(null, ['10.32.0.7/12']),
+    getStoredAddressOwners(null, [{ cidr: '10.32.0.7/12' }]),
     ipv6Mapping,
   );
   const leased = {
@@ -88,7 +88,9 @@ test("rebuilding IPAM state does not move an address allocated by Docker's IPAM 
   };
   assert.deepEqual(claims.slice(1), [leased]);
   const owned = [{ ident: 'c1', watched: true, cidrs: [[leased.cidr.address, 12]] }];
-  const filed = getStoredAddressOwners({ owned } as unknown as IpamSnapshot, ['10.32.0.7/12']);
+  const filed = getStoredAddressOwners({ owned } as unknown as IpamSnapshot, [
+    { cidr: '10.32.0.7/12' },
+  ]);
   assert.equal(
     filed.get(formatIpv4(leased.cidr.address))?.ident,
     'c1',
@@ -138,4 +140,10 @@ test('an IPv4 address and its derived IPv6 address are reserved in IPAM as one I
     '10.32.0.8',
     '10.32.0.9',
   ]);
+});
+
+test('an address in an automatic subnet is claimed as the allocated address that stands for it', async () => {
+  const owners = getStoredAddressOwners(null, [{ cidr: '10.48.0.7/24', allocatedAs: '10.32.0.7' }]);
+  const found = host([['c1', 'vethwed1', ['10.48.0.7/24']]]);
+  assert.deepEqual(await claimed(found, owners), ['10.32.0.7 10.32.0.7/24']);
 });

@@ -127,7 +127,7 @@ const composeLabels = (service: string, oneoff = 'False') => ({
   'com.docker.compose.oneoff': oneoff,
 });
 const DB = { name: 'shop-db-1', labels: composeLabels('db') };
-const DB_ENDPOINT = { project: 'shop', replica: parseComposeReplica(DB.labels) ?? undefined };
+const DB_ENDPOINT = parseComposeReplica(DB.labels) ?? undefined;
 
 /** Returns the names in a rig without the domain. A name that PTR queries prefer has a star. */
 const shortNames = ({ names }: ReturnType<typeof rig>): string =>
@@ -149,7 +149,7 @@ async function composeNames(
   fixture.engine.set(ID, info);
   const replica = parseComposeReplica(info.labels) ?? undefined;
   const given = aliases === null ? [] : [info.name, ...aliases].map((name) => `${name}.`);
-  const endpoint = aliases === null ? {} : { project: 'shop', replica };
+  const endpoint = aliases === null ? undefined : replica;
   await fixture.workloads.handleAttached(ID, ['10.1.0.1/24'], given, null, endpoint);
   return shortNames(fixture);
 }
@@ -193,11 +193,8 @@ test('a Compose container keeps a name that was chosen in the domain or with a l
   );
 });
 
-test("another container on a project's network has its names both in the project and outside it", async () => {
-  assert.equal(
-    await composeNames({ name: 'debug', labels: {} }, ['tool']),
-    'ID.shop debug* debug.shop tool* tool.shop',
-  );
+test("another container on a project's network does not become a part of the project", async () => {
+  assert.equal(await composeNames({ name: 'debug', labels: {} }, ['tool']), 'debug* tool*');
 });
 
 test('a Compose container is named after its service even if it cannot be inspected', async () => {

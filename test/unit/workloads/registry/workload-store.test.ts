@@ -38,7 +38,7 @@ const ENTRY = {
 const LEASE_SECTION: WorkloadStoreSectionSpec<{ lent: string[] }> = {
   schema: z.object({ lent: z.array(z.string()) }),
   empty: { lent: [] },
-  leasedAddresses: ({ lent }) => lent,
+  leasedAddresses: ({ lent }) => lent.map((cidr) => ({ cidr })),
 };
 
 function rig(t: TestContext) {
@@ -143,6 +143,6 @@ test("a feature's saved state is preserved while the router runs with that featu
   await write(open());
   const store = open();
   assert.deepEqual(store.section(LEASE_SECTION).loaded.lent, ['10.2.1.7/24']);
-  assert.deepEqual(store.leasedAddresses(), ['10.2.1.7/24']);
+  assert.deepEqual(store.leasedAddresses(), [{ cidr: '10.2.1.7/24' }]);
   assert.throws(() => store.section({ ...LEASE_SECTION }), /not registered/);
 });

@@ -1,0 +1,112 @@
+/**
+ * Chooses the subnet of a network that was created without one, so that all hosts choose the same.
+ *
+ * These subnets lie outside the allocation range. Docker refuses to connect a container to
+ * overlapping subnets, and `weave` normally covers the whole range. Each address is still unique,
+ * because it stands for the allocated address at the same offset: 10.53.4.7 for 10.37.4.7.
+ */
+import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
+import { type Cidr, cidrContains, cidrsOverlap, type Ip, parseCidr } from '../../../lib/core/ip.js';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../../lib/core/numeric-ipv4.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { SubnetClaim } from './network-directory.js';
+
+const RANGE_PREFIX_LENGTH = 12;
+/** The ranges of automatic subnets. The second is for hosts that have another use for the first. */
+export const AUTOMATIC_RANGES = ['10.48.0.0', '100.112.0.0'].map((address) =>
+  parseCidr(`${address}/${RANGE_PREFIX_LENGTH}`),
+);
+/** The share of a new subnet's addresses that other workloads must have left free. */
+const MIN_FREE_SHARE = 0.75;
+
+/** A part of the allocation range, as the IPAM ring describes it. */
+export interface OwnedRange {
+  readonly token: number;
+  readonly size: number;
+  readonly free: number;
+  readonly peer: PeerName;
+  /** Whether the owner is reachable. */
+  readonly known: boolean;
+}
+
+export interface SubnetChoiceInput {
+  readonly localPeer: PeerName;
+  readonly universe: Cidr;
+  readonly ranges: readonly OwnedRange[];
+  readonly claims: readonly SubnetClaim[];
+  /** Reports whether this host routes a part of the range elsewhere. */
+  readonly isRouted: (range: Cidr) => boolean;
+}
+
+const sizeOf = (prefixLength: number): number => 2 ** (32 - prefixLength);
+
+/** Returns the address in the allocation range that an automatic subnet's address stands for. */
+export const toAllocatedAddress = (address: Ip, universe: Cidr): Ip =>
+  formatIpv4((toIpv4(universe.address) + (toIpv4(address) % sizeOf(RANGE_PREFIX_LENGTH))) as Ipv4);
+
+/** Returns 24, unless the allocation range is too small for sixteen such subnets. */
+const getPrefixLength = ({ prefixLength }: Cidr): number =>
+  Math.min(Math.max(prefixLength + 4, 24), 30);
+
+/** Returns the subnet for a network's next container, or null if none is available. */
+export function chooseSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
+  return findKnownSubnet(network, input) ?? findNewSubnet(network, input);
+}
+
+/** Prefers the subnet of the local containers, then those that other hosts' containers use. */
+function findKnownSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
+  const { localPeer, claims, universe } = input;
+  const taken = claims.filter((claim) => claim.network !== network && claim.isInUse);
+  const rank = ({ isInUse, origin }: SubnetClaim): number =>
+    isInUse ? Number(origin !== localPeer) : 2;
+  const isUsable = ({ kind, subnet }: SubnetClaim): boolean =>
+    kind === 'automatic' &&
+    subnet.prefixLength === getPrefixLength(universe) &&
+    AUTOMATIC_RANGES.some((range) => cidrContains(range, subnet.address)) &&
+    !taken.some((claim) => cidrsOverlap(claim.subnet, subnet)) &&
+    listOwnedParts(subnet, input).some(({ known }) => known);
+  const best = claims
+    .filter((claim) => claim.network === network)
+    .sort((a, b) => rank(a) - rank(b) || toIpv4(a.subnet.address) - toIpv4(b.subnet.address))
+    .find(isUsable);
+  return best?.subnet ?? null;
+}
+
+/**
+ * Tries all subnets in an order that depends only on the network's name. A subnet must belong
+ * entirely to reachable hosts, so the two sides of a partition never choose the same one.
+ */
+function findNewSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
+  const { universe, claims, isRouted } = input;
+  const possible = AUTOMATIC_RANGES.filter((range) => !cidrsOverlap(range, universe));
+  const range = possible.find((each) => !isRouted(each)) ?? possible[0];
+  if (range === undefined) return null;
+  const prefixLength = getPrefixLength(universe);
+  const size = sizeOf(prefixLength);
+  const count = sizeOf(Math.max(universe.prefixLength, RANGE_PREFIX_LENGTH)) / size;
+  const hash = sha256TruncatedTo64Bits(network);
+  const first = Number(hash % BigInt(count));
+  // The count is a power of two, so an odd stride visits every subnet.
+  const stride = Number((hash >> 32n) % BigInt(count)) | 1;
+  for (let step = 0; step < count; step++) {
+    const start = toIpv4(range.address) + ((first + step * stride) % count) * size;
+    const subnet = { address: formatIpv4(start as Ipv4), prefixLength };
+    const parts = listOwnedParts(subnet, input);
+    const free = parts.reduce((sum, part) => sum + part.free, 0);
+    if (free < MIN_FREE_SHARE * size || parts.some(({ known }) => !known)) continue;
+    if (!claims.some((claim) => cidrsOverlap(claim.subnet, subnet))) return subnet;
+  }
+  return null;
+}
+
+/** Returns each owner's part of a subnet, with an estimate of the free addresses in that part. */
+function listOwnedParts(subnet: Cidr, { ranges, universe }: SubnetChoiceInput) {
+  const start = toIpv4(toAllocatedAddress(subnet.address, universe));
+  const end = start + sizeOf(subnet.prefixLength);
+  return ranges
+    .filter(({ token, size }) => token < end && start < token + size)
+    .map(({ token, size, free, known }) => {
+      const overlap = Math.min(end, token + size) - Math.max(start, token);
+      return { known, free: overlap * Math.min(free / size, 1) };
+    });
+}

@@ -1,0 +1,141 @@
+/**
+ * Lists the Docker networks of all hosts, with their containers' addresses and names. The records
+ * are persistent, so a dead host's subnets stay reserved until that host is removed.
+ */
+import { equalBytes } from '../../../lib/core/bytes.js';
+import { type Cidr, formatCidr, type Ip } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { RecordStore } from '../../../mesh/records/record-store.js';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
+import {
+  decodeNetworkEntries,
+  encodeNetworkEntries,
+  MAX_NETWORK_RECORDS,
+  type NetworkEntry,
+  type NetworkKind,
+} from './network-entry.js';
+
+export interface ListedNetworkEntry extends NetworkEntry {
+  readonly origin: PeerName;
+}
+
+/** A network's subnet on one host. */
+export interface SubnetClaim {
+  readonly origin: PeerName;
+  readonly network: string;
+  readonly kind: NetworkKind;
+  readonly subnet: Cidr;
+  /** Whether a container on that host has an address in the subnet. */
+  readonly isInUse: boolean;
+}
+
+export interface NetworkDirectoryDeps {
+  readonly localPeer: PeerName;
+  readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
+  /** Called when another host's entries have changed. */
+  readonly onRemoteChange: () => void;
+}
+
+interface Index {
+  readonly claims: readonly SubnetClaim[];
+  /** The key is the network and the name, separated by a space. */
+  readonly byName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
+  readonly byAddress: ReadonlyMap<Ip, ListedNetworkEntry>;
+}
+
+export class NetworkDirectory {
+  readonly #deps: NetworkDirectoryDeps;
+  /** The record store limits the number of hosts. */
+  readonly #entriesByHost = new Map<PeerName, readonly ListedNetworkEntry[]>();
+  /** The contents of this host's records, by record number. */
+  #localRecords: readonly Uint8Array[] = [];
+  #cachedIndex: Index | null = null;
+
+  constructor(deps: NetworkDirectoryDeps) {
+    this.#deps = deps;
+  }
+
+  /** Subscribes to the records. Call this after the first `publish`, and before the mesh starts. */
+  start(): void {
+    const { localPeer, records, onRemoteChange } = this.#deps;
+    records.subscribe(HOST_RECORD_TYPE.dockerNetworks, {
+      decode: (content, { number }) =>
+        number < MAX_NETWORK_RECORDS ? decodeNetworkEntries(content) : [],
+      onRecords: (host, lists) => {
+        // Peers send back the records of this router's previous run, which may need withdrawing.
+        if (host === localPeer) return this.#publishChangedRecords();
+        this.#store(host, lists.flat());
+        onRemoteChange();
+      },
+    });
+  }
+
+  /** The subnets of every host's networks, once for each host. */
+  get claims(): readonly SubnetClaim[] {
+    return this.#index.claims;
+  }
+
+  /** @param name A container's name or alias in lower case, without a final dot. */
+  findByName(network: string, name: string): readonly ListedNetworkEntry[] {
+    return this.#index.byName.get(`${network} ${name}`) ?? [];
+  }
+
+  findByAddress(address: Ip): ListedNetworkEntry | null {
+    return this.#index.byAddress.get(address) ?? null;
+  }
+
+  /** Replaces this host's entries. Only the records that change are sent. */
+  publish(entries: readonly NetworkEntry[]): void {
+    const records = encodeNetworkEntries(entries);
+    if (equalBytes(Buffer.concat(records), Buffer.concat(this.#localRecords))) return;
+    this.#localRecords = records;
+    // Decoding gives this host the same sanitised text as its peers.
+    this.#store(this.#deps.localPeer, records.flatMap(decodeNetworkEntries));
+    this.#publishChangedRecords();
+  }
+
+  #publishChangedRecords(): void {
+    const { localPeer, records } = this.#deps;
+    const published = records.recordsFrom(localPeer, HOST_RECORD_TYPE.dockerNetworks);
+    const empty = new Uint8Array(0);
+    for (let number = 0; number < MAX_NETWORK_RECORDS; number++) {
+      const content = this.#localRecords[number] ?? empty;
+      const before = published.find((record) => record.number === number)?.content ?? empty;
+      if (!equalBytes(content, before))
+        records.publish(HOST_RECORD_TYPE.dockerNetworks, number, content);
+    }
+  }
+
+  #store(origin: PeerName, entries: readonly NetworkEntry[]): void {
+    const listed = entries.map((entry) => ({ ...entry, origin }));
+    if (listed.length === 0) this.#entriesByHost.delete(origin);
+    else this.#entriesByHost.set(origin, listed);
+    this.#cachedIndex = null;
+  }
+
+  get #index(): Index {
+    // Sorting makes the result independent of the order in which the records arrived.
+    this.#cachedIndex ??= buildIndex(
+      [...this.#entriesByHost].sort(([a], [b]) => a - b).flatMap(([, entries]) => entries),
+    );
+    return this.#cachedIndex;
+  }
+}
+
+function buildIndex(entries: readonly ListedNetworkEntry[]): Index {
+  const claims = new Map<string, SubnetClaim>();
+  const byName = new Map<string, ListedNetworkEntry[]>();
+  const byAddress = new Map<Ip, ListedNetworkEntry>();
+  for (const entry of entries) {
+    const { origin, network, kind, subnet, address, names } = entry;
+    const claim = `${origin} ${network} ${formatCidr(subnet)}`;
+    const isInUse = address !== null || claims.get(claim)?.isInUse === true;
+    claims.set(claim, { origin, network, kind, subnet, isInUse });
+    if (address === null) continue;
+    byAddress.set(address, entry);
+    for (const key of names.map((name) => `${network} ${name}`)) {
+      if (byName.get(key)?.push(entry) === undefined) byName.set(key, [entry]);
+    }
+  }
+  return { claims: [...claims.values()], byName, byAddress };
+}
