@@ -22,6 +22,7 @@ import {
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { RuleTargetProbeResult } from '../../lib/api/allow-and-route-endpoints.js';
 import {
+  DOCKER_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
@@ -219,7 +220,9 @@ function readOutcome(steps: readonly NftTraceEvent[]): RuleTargetProbeResult['ou
   // Ignore the events of packets that other programs are tracing.
   const id = steps.find(isIn(SELECT_CHAIN))?.id;
   const ownSteps = steps.filter((step) => step.id === id);
-  if (ownSteps.some(isIn(REACHED_CHAIN))) return 'accepted';
+  // The isolation of Docker networks comes after the rules, and drops a probe that they let pass.
+  const isIsolated = ownSteps.some(({ table }) => table === DOCKER_NFT_TABLE);
+  if (isIsolated || ownSteps.some(isIn(REACHED_CHAIN))) return 'accepted';
   return ownSteps.some(({ isDrop }) => isDrop) ? 'dropped' : 'unknown';
 }
 

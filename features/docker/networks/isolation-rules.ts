@@ -88,8 +88,8 @@ export function buildIsolationTable(
 }
 
 function buildCommonChains(explicit: readonly Cidr[]): NftChains {
-  // These hooks run after port security, and before br_netfilter can translate an address.
-  const hook = (name: string): string => `type filter hook ${name} priority -245; policy accept;`;
+  const hook = (name: string, priority: number): string =>
+    `type filter hook ${name} priority ${priority}; policy accept;`;
   const dispatch = (port: 'iif' | 'oif', map: string): string[] => [
     `meta ${port}group ${OVERLAY_INTERFACE_GROUP} accept`,
     `${port}name vmap @${map}`,
@@ -99,9 +99,11 @@ function buildCommonChains(explicit: readonly Cidr[]): NftChains {
     .sort()
     .flatMap((subnet) => [`ip saddr ${subnet} drop`, `arp saddr ip ${subnet} drop`]);
   return {
-    enter: { hook: hook('prerouting'), rules: dispatch('iif', 'from-ports') },
-    leave: { hook: hook('postrouting'), rules: dispatch('oif', 'to-ports') },
-    host: { hook: hook('input'), rules: ['goto outside'] },
+    // This runs after port security, and before br_netfilter can translate an address.
+    enter: { hook: hook('prerouting', -245), rules: dispatch('iif', 'from-ports') },
+    // This runs after the access rules, so that `weave doctor` can test those on their own.
+    leave: { hook: hook('postrouting', -235), rules: dispatch('oif', 'to-ports') },
+    host: { hook: hook('input', -245), rules: ['ether type arp accept', 'goto outside'] },
     'from-open': { rules: [...dropExplicit, 'goto outside'] },
     outside: {
       rules: AUTOMATIC_RANGES.map((range) => `ether saddr ${formatMacRange(range)} drop`),
@@ -128,8 +130,15 @@ function buildNetworkChains(id: string, kind: NetworkKind, subnet: Cidr): NftCha
       ],
     },
     [`to-${id}`]: {
-      // IGMP (protocol 2) queries come from the router, and keep multicast subscriptions alive.
-      rules: ['ip protocol 2 accept', ...checkFrame, `ip saddr ${own} accept`, acceptArp, 'drop'],
+      rules: [
+        // Routers send IGMP (protocol 2) queries, and ARP probes for `weave ping`.
+        `ip protocol 2 ether saddr != ${formatMacRange(subnet)} goto outside`,
+        `arp saddr ip 0.0.0.0 ether saddr != ${formatMacRange(subnet)} goto outside`,
+        ...checkFrame,
+        `ip saddr ${own} accept`,
+        acceptArp,
+        'drop',
+      ],
     },
   };
 }

@@ -14,8 +14,7 @@ export const RULE_UNMATCHED = defineWarning('rule-unmatched', {
 
 export const RULE_ACROSS_SUBNETS = defineWarning('rule-across-subnets', {
   meaning: 'A rule allows nothing, because its source and target share no subnet.',
-  advice:
-    'put both in one subnet; with Compose, give each a network with the same subnet on every host, and recreate the networks that change',
+  advice: 'put both in one subnet; with Docker, connect both containers to the same network',
 });
 
 export const RULE_BYPASSED = defineFault('rule-bypassed', {

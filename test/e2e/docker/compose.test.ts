@@ -6,8 +6,7 @@
  *              host1            host2      host3
  *   shop       web, app         app, db    app       the example, with its rules
  *              static nginx                          resolves `app` only when it starts
- *   blog       web, app, db                app       the same files without rules, so that nothing
- *                                                    but DNS keeps shop's requests away from it
+ *   blog       web, app, db                app       the same files without rules
  *
  * @tools docker iptables nginx python3 redis
  */
@@ -255,7 +254,7 @@ e2e(
       await step('first requests', waitRecovered);
       const addresses = await shopAddresses();
       writeFileSync(host1.pathOf('/root/static.conf'), STATIC_NGINX_CONFIG);
-      await host1.ok(`docker run -d --net shop_default --network-alias web -p 8081:80 \
+      await host1.ok(`docker run -d --net shop_default -h web.shop.weave.local -p 8081:80 \
       -v /root/static.conf:/etc/nginx/conf.d/default.conf nginx:alpine`);
       addClient('static nginx', 'shop', 8081);
       await waitRecovered();
@@ -274,7 +273,7 @@ e2e(
         await waitRecovered();
         await Promise.all([assertRulesEnforced(), waitNoProblems(hosts)]);
         await waitFor('the denied flow, named by its services', SOON_MS, async () =>
-          (await host2.ok('weave allow')).includes('app.blog -> db.shop tcp/6379'),
+          (await host2.ok('weave allow')).includes('web.shop -> db.shop tcp/6379'),
         );
       });
 
