@@ -34,7 +34,7 @@ const ISOLATION_NOTES = {
 /** Variables that make a test check less, or something else, than the record would claim. */
 const NARROWING_VARIABLES = [
   /^(SIM|IPAM)_|^(UPDATE_GOLDEN|CONFORMANCE_TESTS|PODMAN_CONTAINERS|WRONG_SETTINGS)$/,
-  /^(DEBIAN_RELEASE|KUBERNETES_VERSION|WEAVE_TEST_DOCKER)$/,
+  /^(DEBIAN_RELEASE|KUBERNETES_VERSION|DOCKER_ENGINE)$/,
   /^WEAVE_(LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
 ];
 /** The maximum number of missing files that the summary of the record names. */

@@ -1,7 +1,15 @@
 /** Installs programs that Debian lacks, or has only in an old version, in `.tmp/`. */
 import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
-import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+} from 'node:fs';
 import { dirname, join } from 'node:path';
 import { inOuterNetwork } from './outer-network.js';
 import { projectRoot } from './vectors.js';
@@ -29,6 +37,48 @@ export const installFromGoModule = (name: string, args: readonly string[]): stri
     ...['env', 'CGO_ENABLED=0', `GOBIN=${prefix}/bin`],
     ...['go', 'install', '-gcflags=all=-dwarf=false', '-ldflags=-s -w', ...args],
   ]);
+
+/** Unpacks packages with a private apt state. Its arguments are DIRECTORY SOURCE PACKAGE... */
+const UNPACK_FROM_DEBIAN = `
+prefix=$1 source=$2; shift 2
+mkdir -p "$prefix.apt/lists/partial"; cd "$prefix.apt"
+echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $source main" >sources.list
+apt() {
+  apt-get -qq -o Dir::Etc::SourceList="$PWD/sources.list" -o Dir::Etc::SourceParts=- \\
+    -o Dir::State::Lists="$PWD/lists" -o Dir::Cache="$PWD" -o APT::Sandbox::User=root "$@"
+}
+apt update; apt download "$@"
+for package in *.deb; do dpkg-deb --extract "$package" .; done
+mkdir -p "$prefix/bin"
+find usr/bin usr/sbin -type f -exec mv -t "$prefix/bin" {} +`;
+
+/**
+ * Unpacks the binaries of another Debian release's packages, without their dependencies. Returns
+ * the same as `installFromCondaForge`.
+ */
+export const installFromDebian = (
+  name: string,
+  release: string,
+  packages: readonly string[],
+): string[] =>
+  debianMirror().flatMap((mirror) =>
+    installOnce(name, (prefix) => [
+      ...['sh', '-ec', UNPACK_FROM_DEBIAN, 'sh'],
+      ...[prefix, `${mirror} ${release}`, ...packages],
+    ]),
+  );
+
+/** Returns a list with the Debian mirror that the test machine uses, if it has one. */
+export function debianMirror(): string[] {
+  const folder = '/etc/apt/sources.list.d';
+  const lists = existsSync(folder) ? readdirSync(folder).map((name) => join(folder, name)) : [];
+  for (const path of [...lists, '/etc/apt/sources.list']) {
+    const text = existsSync(path) ? readFileSync(path, 'utf8') : '';
+    const url = /^(?:URIs:|deb(?: \[[^\]]*\])?) +(https?:\S+\/debian)\b/m.exec(text)?.[1];
+    if (url !== undefined) return [url];
+  }
+  return [];
+}
 
 /**
  * Runs a command that fills a directory, which then becomes `.tmp/NAME-HASH`, unless that exists.

@@ -64,13 +64,15 @@ function buildRuntime(): string[] {
   const plugins = Object.entries(PLUGINS).map(
     ([name, kind]) => `${root}/${kind}/${name}@${version}`,
   );
+  return [...buildContainerd(), ...installFromGoModule('cni-plugins', plugins)];
+}
+
+/** Returns a list with the directory of containerd, or an empty list if it cannot be built. */
+export function buildContainerd(): string[] {
   const containerd = CONTAINERD.map(
     (name) => `github.com/containerd/containerd/v2/cmd/${name}@${CONTAINERD_VERSION}`,
   );
-  return [
-    ...installFromGoModule('containerd', ['-tags=no_devmapper,no_tracing,no_zfs', ...containerd]),
-    ...installFromGoModule('cni-plugins', plugins),
-  ];
+  return installFromGoModule('containerd', ['-tags=no_devmapper,no_tracing,no_zfs', ...containerd]);
 }
 
 /**

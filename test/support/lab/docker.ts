@@ -18,12 +18,13 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
 import { requireRealRoot } from '../requirements.js';
 import { type RunResult, run, runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
+import { defaultEngineName, type EngineName, findEngine, getEngine } from './docker-engines.js';
 import type { Host } from './host.js';
 import type { BackgroundProcess } from './lab.js';
 
@@ -31,19 +32,6 @@ export const IMAGE = 'weave-test-busybox';
 /** Must be statically linked, because the image contains no libraries. */
 const BUSYBOX = '/bin/busybox';
 const APPLETS = ['cat', 'echo', 'hostname', 'ip', 'nc', 'nslookup', 'ping', 'sh', 'sleep', 'true'];
-/** Directory with another version of `dockerd`, `docker` and containerd, if the user named one. */
-export const OTHER_ENGINE = process.env['WEAVE_TEST_DOCKER']
-  ? [resolve(process.env['WEAVE_TEST_DOCKER'])]
-  : [];
-/** The PATH in which dockerd finds containerd and runc. */
-export const ENGINE_PATH = [...OTHER_ENGINE, process.env['PATH']].join(':');
-/** Default to the Debian package's binaries, because PATH may contain others with the same names. */
-const findEngineProgram = (name: string): string | undefined =>
-  (OTHER_ENGINE.length > 0 ? OTHER_ENGINE : ['/usr/sbin', '/usr/bin'])
-    .map((folder) => join(folder, name))
-    .find((path) => existsSync(path));
-const DAEMON = findEngineProgram('dockerd');
-const CLIENT = findEngineProgram('docker');
 const RAM_DISK_SIZE = '512m';
 /** Directory in which Docker discovers plugins. */
 const PLUGIN_FOLDER = '/run/docker/plugins';
@@ -65,6 +53,7 @@ export class DockerHost {
   readonly #host: Host;
   readonly #folder: string;
   readonly #options: DockerOptions;
+  readonly #engine = getEngine(defaultEngineName());
   #daemon: BackgroundProcess | null = null;
   /** Process that keeps the daemon's mount namespace alive across restarts. */
   #mounts: ChildProcess | null = null;
@@ -146,11 +135,18 @@ export class DockerHost {
     const daemon = this.#host.lab.start(
       this.#host.netns,
       [
-        ...[...outside, DAEMON as string, ...paths, ...without, '-H', `unix://${this.socket}`],
+        ...[
+          ...outside,
+          ...this.#engine.daemon,
+          ...paths,
+          ...without,
+          '-H',
+          `unix://${this.socket}`,
+        ],
         ...['--storage-driver=vfs', `--config-file=${config}`],
         ...[...(hasBridge ? [] : ['--bridge=none']), ...(liveRestore ? ['--live-restore'] : [])],
       ],
-      { label: `${this.#host.label}-dockerd`, env: { PATH: ENGINE_PATH } },
+      { label: `${this.#host.label}-dockerd`, env: { PATH: this.#engine.path } },
     );
     this.#daemon = daemon;
     await waitFor('dockerd', START_DEADLINE_MS, async () => {
@@ -160,7 +156,7 @@ export class DockerHost {
   }
 
   docker(...args: string[]): Promise<RunResult> {
-    const argv = [CLIENT as string, '-H', `unix://${this.socket}`, ...args];
+    const argv = [this.#engine.client, '-H', `unix://${this.socket}`, ...args];
     return run(argv, { timeoutMs: COMMAND_TIMEOUT_MS });
   }
 
@@ -258,15 +254,18 @@ function unmountBelow(folder: string): void {
 }
 
 /**
- * Returns whether Docker is installed, and skips the test if not. Does not check that containers
- * can run.
+ * Returns whether the engine is available, and skips the test if not. Does not check that
+ * containers can run.
  */
-export function requireDocker(t: Pick<TestContext, 'skip'>): boolean {
+export function requireDocker(
+  t: Pick<TestContext, 'skip'>,
+  name: EngineName = defaultEngineName(),
+): boolean {
   assertDeclared('docker');
   if (!requireRealRoot(t)) return false;
-  const works = DAEMON !== undefined && CLIENT !== undefined && isStatic(BUSYBOX);
-  if (!works) t.skip('needs dockerd, the docker client and a static busybox');
-  return works;
+  const engine = isStatic(BUSYBOX) ? findEngine(name) : 'needs a static busybox';
+  if (typeof engine === 'string') t.skip(engine);
+  return typeof engine !== 'string';
 }
 
 /** Writes a busybox archive for `docker import` to `folder` and returns its path. */

@@ -4,10 +4,11 @@
  */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmdirSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmdirSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { debianMirror } from '../conda-forge.js';
 import { inOuterNetwork } from '../outer-network.js';
 import { type RunResult, run, runOk, runSync } from '../shell.js';
 import { projectRoot } from '../vectors.js';
@@ -35,20 +36,6 @@ const SERVICES = [
 const TREE_TIMEOUT_MS = 15 * 60_000;
 const BOOT_DEADLINE_MS = 60_000;
 const COMMAND_TIMEOUT_MS = 60_000;
-
-/**
- * Returns the Debian mirror that the test machine uses, in case the default mirror is unreachable.
- */
-function mirror(): string[] {
-  const folder = '/etc/apt/sources.list.d';
-  const lists = existsSync(folder) ? readdirSync(folder).map((name) => join(folder, name)) : [];
-  for (const path of [...lists, '/etc/apt/sources.list']) {
-    const text = existsSync(path) ? readFileSync(path, 'utf8') : '';
-    const url = /^(?:URIs:|deb(?: \[[^\]]*\])?) +(https?:\S+\/debian)\b/m.exec(text)?.[1];
-    if (url !== undefined) return [url];
-  }
-  return [];
-}
 
 /**
  * Returns a script that builds the root file system `$TREE` by running `steps`, which fill
@@ -79,10 +66,13 @@ chroot "$TREE.new" apt-get install -qy --no-install-recommends ${CLOUD_PACKAGES}
 /** Builds a root file system unless it is cached. Returns an error message, or null on success. */
 async function provideTree(tree: string, script: string): Promise<string | null> {
   if (existsSync(tree)) return null;
-  const { code, stderr } = await run(inOuterNetwork(['sh', '-ec', script, 'sh', ...mirror()]), {
-    env: { TREE: tree },
-    timeoutMs: TREE_TIMEOUT_MS,
-  });
+  const { code, stderr } = await run(
+    inOuterNetwork(['sh', '-ec', script, 'sh', ...debianMirror()]),
+    {
+      env: { TREE: tree },
+      timeoutMs: TREE_TIMEOUT_MS,
+    },
+  );
   return code === 0 ? null : `cannot build ${tree}: ${stderr.trimEnd().split('\n').at(-1)}`;
 }
 

@@ -13,7 +13,8 @@ import { POST_INSTALL_SCRIPT } from '../../../deploy/package/maintainer-scripts.
 import { type RunResult, run, runOk, runSync } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
-import { ENGINE_PATH, OTHER_ENGINE, packImage } from './docker.js';
+import { packImage } from './docker.js';
+import { defaultEngineName, type EngineName, getEngine } from './docker-engines.js';
 import type { Host } from './host.js';
 import { addAddresses } from './underlay.js';
 
@@ -60,6 +61,8 @@ export class WholeHost {
   #launcher: ChildProcess | null = null;
   /** PID of the host's init process. */
   #pid = 0;
+  #engineName = defaultEngineName();
+  #path = process.env['PATH'];
 
   private constructor(host: Host) {
     this.#host = host;
@@ -110,7 +113,7 @@ export class WholeHost {
     // Use nsenter, because `ip netns exec` hides the cgroup mounts.
     const inside = [`--net=/run/netns/${netns}`, 'unshare', '--mount', '--uts', '--pid'];
     const shell = ['--fork', '--kill-child', 'sh', '-ec', BOOT, 'sh', this.#disk, nickname];
-    const argv = [...inside, ...shell, projectRoot, process.execPath, ...OTHER_ENGINE];
+    const argv = [...inside, ...shell, projectRoot, process.execPath];
     const child = spawn('nsenter', argv, { stdio: 'inherit' });
     this.#launcher = child;
     this.#pid = await waitFor(`boot of ${nickname}`, BOOT_DEADLINE_MS, () => {
@@ -141,9 +144,18 @@ export class WholeHost {
     return `/proc/${this.#pid}/root${path}`;
   }
 
-  async startDocker(): Promise<void> {
-    await this.ok(`dockerd --storage-driver=vfs >>/var/log/dockerd.log 2>&1 &
-      until docker version >/dev/null 2>&1; do sleep 0.1; done`);
+  /** Starts Docker. The engine defaults to the one that this host ran last, or `DOCKER_ENGINE`. */
+  async startDocker({ engine = this.#engineName }: { engine?: EngineName } = {}): Promise<void> {
+    const { daemon, path } = getEngine(engine);
+    this.#engineName = engine;
+    this.#path = path;
+    // With this back end, Docker requires the administrator to enable forwarding.
+    if (engine === '29-nftables') await this.ok('sysctl -qw net.ipv4.ip_forward=1');
+    await this.ok(`${daemon.join(' ')} --storage-driver=vfs >>/var/log/dockerd.log 2>&1 &
+      until docker version >/dev/null 2>&1; do
+        kill -0 $! || { tail /var/log/dockerd.log >&2; exit 1; }
+        sleep 0.1
+      done`);
   }
 
   /** Imports a busybox image under each name in IMAGES. */
@@ -180,7 +192,7 @@ export class WholeHost {
 
   get #inside(): string[] {
     // The test runner's TMPDIR does not exist on this host.
-    const env = ['env', '--unset=TMPDIR', `PATH=${ENGINE_PATH}`];
+    const env = ['env', '--unset=TMPDIR', `PATH=${this.#path}`];
     return ['nsenter', `--target=${this.#pid}`, '--all', ...env];
   }
 }
