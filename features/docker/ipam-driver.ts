@@ -173,10 +173,17 @@ export class IpamDriver {
     const isGateway = Options['RequestAddressType'] === GATEWAY;
     const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID, pool));
     if (Address === '') {
-      const name = Options[ENDPOINT_NAME];
-      return formatCidr(
-        await this.#leaseAnyAddress(pool, typeof name === 'string' ? name : null, signal),
-      );
+      const option = Options[ENDPOINT_NAME];
+      const name = typeof option === 'string' ? option : null;
+      try {
+        return formatCidr(await this.#leaseAnyAddress(pool, name, signal));
+      } catch (error) {
+        // An automatic subnet may have been chosen before its owner was known to be unreachable.
+        if (errorCode(error) !== 'ipam-owner-absent') throw error;
+        const other = await this.#findPool(PoolID, signal);
+        if (other.subnet.address === pool.subnet.address) throw error;
+        return formatCidr(await this.#leaseAnyAddress(other, name, signal));
+      }
     }
     const cidr = { address: parseIp(Address), prefixLength: pool.subnet.prefixLength };
     if (!cidrContains(pool.subnet, cidr.address)) {

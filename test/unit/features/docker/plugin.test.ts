@@ -106,6 +106,7 @@ class PluginRig {
   sendsNames = false;
   isStandalone = false;
   isNftBroken = false;
+  automaticSubnet = '10.52.0.0/24';
   startingId: string | null = null;
   foreignNetwork: { Name: string; Driver: string } | null = null;
   nowMs = 0;
@@ -128,7 +129,7 @@ class PluginRig {
         isWatched: () => false,
         deferredStarts: this,
       }),
-      chooseSubnet: async () => parseCidr('10.52.0.0/24'),
+      chooseSubnet: async () => parseCidr(this.automaticSubnet),
       findForeignNetwork: async () => this.foreignNetwork,
       isAddressPresent: (address) => this.isPresent(address),
       timeoutSignal: (ms) => {
@@ -323,6 +324,18 @@ test('an address in an automatic subnet holds the allocated address that stands 
   rig.addresses.held.set('10.36.0.9' as Ip, '10.36.0.9');
   await release('10.52.0.9');
   assert.deepEqual([...rig.addresses.held.keys()], ['10.36.0.1', '10.36.0.3']);
+});
+
+test('another automatic subnet is used if the owner of the first becomes unreachable', async () => {
+  const rig = new PluginRig();
+  const { client } = rig.addresses;
+  const { allocate } = client;
+  client.allocate = async () => {
+    client.allocate = allocate;
+    rig.automaticSubnet = '10.53.0.0/24';
+    throw new RequestError('ipam-owner-absent', 'the owner is unreachable');
+  };
+  assert.equal(await rig.start('a', 1, 'weave-automatic-0.1.2.3'), '10.53.0.1/24');
 });
 
 test('a container or network that could not be isolated is refused', async () => {
