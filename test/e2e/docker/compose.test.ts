@@ -11,25 +11,31 @@
  * @tools docker iptables nginx python3 redis
  */
 import assert from 'node:assert/strict';
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { TestContext } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import type { Problem } from '../../../lib/core/problem.js';
-import { installFromCondaForge } from '../../support/conda-forge.js';
 import { e2e } from '../../support/e2e.js';
-import { requireDocker } from '../../support/lab/docker.js';
+import {
+  bootDockerHosts,
+  inspect,
+  installCompose,
+  powerOn,
+  printLogs,
+  readGuideCommands,
+  removeContainers,
+  requireCompose,
+  waitNoProblems,
+} from '../../support/lab/compose-hosts.js';
 import type { Lab } from '../../support/lab/lab.js';
-import { IMAGE_PROGRAMS, packStandInImages } from '../../support/lab/stand-in-images.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { NEAR } from '../../support/lab/underlay.js';
-import { WholeHost } from '../../support/lab/whole-host.js';
+import { programsOfImages } from '../../support/lab/stand-in-images.js';
+import type { WholeHost } from '../../support/lab/whole-host.js';
 import type { HttpOutcome } from '../../support/traffic/http-agent.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
 const EXAMPLE = join(projectRoot, 'examples/compose');
 const AGENT = fileURLToPath(new URL('../../support/traffic/http-agent.js', import.meta.url));
+const IMAGES = ['nginx:alpine', 'python:3-alpine', 'redis:alpine'] as const;
 const SOON_MS = 20_000;
 /** The number of consecutive good responses that count as recovery. */
 const STREAK = 20;
@@ -47,15 +53,8 @@ const asInstalled = (command: string): string =>
     .replace('examples/compose/', '');
 
 /** The commands in the guide's three blocks: the network, the first deployment, a redeployment. */
-const [CONNECT = [], DEPLOY = [], REDEPLOY = []] = [
-  ...readFileSync(join(projectRoot, 'docs/guides/docker.md'), 'utf8').matchAll(
-    /^<!-- tested: test\/e2e\/docker\/compose\.test\.ts -->\n```text\n(.*?)^```/gms,
-  ),
-].map(([, block = '']) =>
-  [...block.matchAll(/^host(\d)# (.*)/gm)].map(([, host, command = '']) => ({
-    index: Number(host) - 1,
-    command: asInstalled(command),
-  })),
+const [CONNECT = [], DEPLOY = [], REDEPLOY = []] = readGuideCommands('compose').map((block) =>
+  block.map(({ index, command }) => ({ index, command: asInstalled(command) })),
 );
 
 /** A client outside the overlay that keeps requesting a port that host1 publishes. */
@@ -104,31 +103,12 @@ async function type(host: WholeHost, command: string): Promise<string> {
   return output;
 }
 
-const inspect = async (host: WholeHost, container: string, field: string): Promise<string> =>
-  (await host.ok(`docker inspect -f '{{${field}}}' ${container}`)).trim();
-
 const addressOf = (host: WholeHost, project: Project, service: string): Promise<string> =>
   inspect(
     host,
     `${project}-${service}-1`,
     `.NetworkSettings.Networks.${project}_default.IPAddress`,
   );
-
-async function problemsOn(host: WholeHost): Promise<string[]> {
-  const output = await host.ok('weave doctor --output=json || true');
-  const { problems } = JSON.parse(output) as { problems: Problem[] };
-  return problems.map(({ message }) => message);
-}
-
-async function waitNoProblems(hosts: readonly WholeHost[]): Promise<void> {
-  const waits = hosts.map((host) =>
-    waitFor('weave doctor to find no problems', SOON_MS, async () => {
-      assert.deepEqual(await problemsOn(host), []);
-      return true;
-    }),
-  );
-  await Promise.all(waits);
-}
 
 /** Waits until `weave ps` lists shop's replicas once each, with these states in host order. */
 async function waitReplicaStates(host: WholeHost, states: readonly string[]): Promise<void> {
@@ -144,52 +124,16 @@ async function waitReplicaStates(host: WholeHost, states: readonly string[]): Pr
   });
 }
 
-/** Boots a host, and starts the router before Docker, as the systemd unit does. */
-async function powerOn(host: WholeHost): Promise<void> {
-  await host.powerOn();
-  await host.ok('mkdir -p /run/docker/plugins; weave launch');
-  await host.startDocker();
-}
-
-/** Boots three hosts that have Docker, Compose and the images. */
-async function bootHosts(lab: Lab, composeFolder: string) {
-  const { hosts, switchNetns } = switchedHosts(lab, 3, {
-    network: { ...NEAR, ipv4: '192.0.2.' },
-    underlay: '4',
-  });
-  lab.ip(switchNetns, ['addr add 192.0.2.100/24 dev br0']);
-  const boots = hosts.map(async (host) => {
-    const machine = await WholeHost.boot(host, {});
-    const imports = packStandInImages(machine.pathOf('/tmp'));
-    await machine.startDocker();
-    await machine.ok(`set -e; cd /tmp; ${imports.join('; ')}; rm *.tar
-      mkdir -p /root/.docker/cli-plugins
-      ln -sf ${composeFolder}/docker-compose /root/.docker/cli-plugins/`);
-    return machine;
-  });
-  const machines = (await Promise.all(boots)) as [WholeHost, WholeHost, WholeHost];
-  return { machines, clientNetns: switchNetns };
-}
-
-function printLogs(t: TestContext, hosts: readonly WholeHost[]): void {
-  for (const [index, host] of hosts.entries()) {
-    for (const log of ['/var/log/weave.log', '/var/log/dockerd.log']) {
-      if (!existsSync(host.pathOf(log))) continue;
-      const lines = readFileSync(host.pathOf(log), 'utf8').split('\n').slice(-30);
-      t.diagnostic(`--- host${index + 1} ${log}\n${lines.join('\n')}`);
-    }
-  }
-}
-
 e2e(
   'the Compose example keeps serving, and never from another project',
-  IMAGE_PROGRAMS,
+  programsOfImages(IMAGES),
   async (lab, t) => {
-    if (!requireDocker(t)) return;
-    const [composeFolder] = installFromCondaForge('compose-5', ['docker-compose=5']);
-    if (composeFolder === undefined) return t.skip('needs micromamba, to install Docker Compose');
-    const { machines: hosts, clientNetns } = await bootHosts(lab, composeFolder);
-    const [host1, host2, host3] = hosts;
+    const compose = requireCompose(t);
+    if (compose === null) return;
+    const { machines: hosts, switchNetns: clientNetns } = await bootDockerHosts(lab, 3);
+    lab.ip(clientNetns, ['addr add 192.0.2.100/24 dev br0']);
+    await Promise.all(hosts.map((host) => installCompose(host, compose, IMAGES)));
+    const [host1, host2, host3] = hosts as [WholeHost, WholeHost, WholeHost];
 
     /** The project of every replica that has ever run, by hostname. */
     const projectOf = new Map<string, Project>();
@@ -359,7 +303,6 @@ e2e(
         );
       }
     }
-    // Docker removes the containers' cgroups, which would otherwise remain on the test machine.
-    await Promise.all(hosts.map((host) => host.ok('docker rm -f $(docker ps -aq)')));
+    await removeContainers(hosts);
   },
 );

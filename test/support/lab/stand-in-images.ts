@@ -1,14 +1,35 @@
 /**
- * Builds stand-ins for Docker Hub's nginx, Python and Redis images from the test machine's Debian
- * packages. They are small, because Docker's vfs driver copies the image for every container.
+ * Builds stand-ins for Docker Hub's Caddy, nginx, Python and Redis images from the test machine's
+ * Debian packages.
+ * They are small, because Docker's vfs driver copies the image for every container.
  */
 import { cpSync, mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { runSync } from '../shell.js';
 import { addProgram } from './image-tree.js';
 
-/** The programs that the images are made from. Tests must require them first. */
-export const IMAGE_PROGRAMS = ['nginx', '/usr/bin/python3', 'redis-check-rdb'];
+/** Each image's main program, its Dockerfile instructions, and the function that adds its files. */
+const IMAGES = {
+  'caddy:alpine': {
+    program: 'caddy',
+    settings: [
+      'CMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile", "--adapter", "caddyfile"]',
+    ],
+    fill: (root: string) => addProgram(root, '/usr/bin/caddy'),
+  },
+  'nginx:alpine': {
+    program: 'nginx',
+    settings: ['CMD ["nginx", "-g", "daemon off;"]'],
+    fill: addNginx,
+  },
+  'python:3-alpine': { program: '/usr/bin/python3', settings: [], fill: addPython },
+  'redis:alpine': { program: 'redis-check-rdb', settings: ['WORKDIR /data'], fill: addRedis },
+};
+export type StandInImage = keyof typeof IMAGES;
+
+/** Returns the programs that the images are made from. Tests must require them first. */
+export const programsOfImages = (names: readonly StandInImage[]): string[] =>
+  names.map((name) => IMAGES[name].program);
 
 const NGINX_CONFIG = `
 user root;
@@ -21,12 +42,9 @@ http {
 }`;
 
 /** Writes the images to `folder`. Returns the `docker import` commands to run in that directory. */
-export function packStandInImages(folder: string): string[] {
-  const pack = (
-    name: string,
-    settings: readonly string[],
-    fill: (root: string) => void,
-  ): string => {
+export function packStandInImages(folder: string, names: readonly StandInImage[]): string[] {
+  return names.map((name) => {
+    const { settings, fill } = IMAGES[name];
     const archive = `${name.replace(':', '-')}.tar`;
     const root = join(folder, `${archive}.tree`);
     addBase(root);
@@ -34,12 +52,7 @@ export function packStandInImages(folder: string): string[] {
     runSync(['tar', '-C', root, '--remove-files', '-cf', join(folder, archive), '.']);
     const changes = settings.map((setting) => `--change '${setting}'`);
     return ['docker import', ...changes, archive, name].join(' ');
-  };
-  return [
-    pack('nginx:alpine', ['CMD ["nginx", "-g", "daemon off;"]'], addNginx),
-    pack('python:3-alpine', [], addPython),
-    pack('redis:alpine', ['WORKDIR /data'], addRedis),
-  ];
+  });
 }
 
 function addBase(root: string): void {

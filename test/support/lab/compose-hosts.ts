@@ -1,0 +1,117 @@
+/** Hosts with Docker, on which tests type the commands of docs/guides/docker.md. */
+import assert from 'node:assert/strict';
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import type { TestContext } from 'node:test';
+import type { Problem } from '../../../lib/core/problem.js';
+import { installFromCondaForge } from '../conda-forge.js';
+import { projectRoot } from '../vectors.js';
+import { waitFor } from '../wait.js';
+import { requireDocker } from './docker.js';
+import type { Lab } from './lab.js';
+import { packStandInImages, type StandInImage } from './stand-in-images.js';
+import { switchedHosts } from './topologies.js';
+import { NEAR } from './underlay.js';
+import { WholeHost } from './whole-host.js';
+
+const SOON_MS = 20_000;
+
+export const readGuide = (): string =>
+  readFileSync(join(projectRoot, 'docs/guides/docker.md'), 'utf8');
+
+/** Returns the commands of each block that the guide marks as tested by a file in `e2e/docker/`. */
+export function readGuideCommands(testName: string): { index: number; command: string }[][] {
+  return [...readGuide().matchAll(/^<!-- tested: (\S+) -->\n```text\n(.*?)^```/gms)]
+    .filter(([, file]) => file === `test/e2e/docker/${testName}.test.ts`)
+    .map(([, , block = '']) =>
+      [...block.matchAll(/^host(\d)# (.*)/gm)].map(([, host, command = '']) => ({
+        index: Number(host) - 1,
+        command,
+      })),
+    );
+}
+
+/** Returns the path of Docker Compose, or skips the test and returns null. */
+export function requireCompose(t: TestContext): string | null {
+  if (!requireDocker(t)) return null;
+  const [folder] = installFromCondaForge('compose-5', ['docker-compose=5']);
+  if (folder !== undefined) return join(folder, 'docker-compose');
+  t.skip('needs micromamba, to install Docker Compose');
+  return null;
+}
+
+/** Boots hosts at 192.0.2.1 and the following addresses, and starts Docker on them. */
+export async function bootDockerHosts(lab: Lab, count: number) {
+  const { hosts, switchNetns } = switchedHosts(lab, count, {
+    network: { ...NEAR, ipv4: '192.0.2.' },
+    underlay: '4',
+  });
+  const boots = hosts.map(async (host) => {
+    const machine = await WholeHost.boot(host, {});
+    await machine.startDocker();
+    return machine;
+  });
+  return { machines: await Promise.all(boots), labHosts: hosts, switchNetns };
+}
+
+/** Installs the Compose plugin, and stand-ins for the named images of Docker Hub. */
+export async function installCompose(
+  host: WholeHost,
+  compose: string,
+  images: readonly StandInImage[],
+): Promise<void> {
+  const imports = packStandInImages(host.pathOf('/tmp'), images);
+  await host.ok(`set -e; cd /tmp; ${imports.join('; ')}; rm *.tar
+    mkdir -p /root/.docker/cli-plugins
+    ln -sf ${compose} /root/.docker/cli-plugins/`);
+}
+
+/** Launches a network on the first host, and joins the others to it. */
+export async function connectHosts([first, ...others]: readonly WholeHost[]): Promise<void> {
+  assert.ok(first);
+  await first.ok('weave launch');
+  for (const host of others) {
+    const [token] = /weave-[\w-]{54,}/.exec(await first.ok('weave join-token')) ?? [];
+    await host.ok(`echo ${token} | weave join 192.0.2.1`);
+  }
+}
+
+/** Boots a host, and starts the router before Docker, as the systemd unit does. */
+export async function powerOn(host: WholeHost): Promise<void> {
+  await host.powerOn();
+  await host.ok('mkdir -p /run/docker/plugins; weave launch');
+  await host.startDocker();
+}
+
+export const inspect = async (host: WholeHost, container: string, field: string): Promise<string> =>
+  (await host.ok(`docker inspect -f '{{${field}}}' ${container}`)).trim();
+
+export async function problemsOn(host: WholeHost): Promise<Problem[]> {
+  const output = await host.ok('weave doctor --output=json || true');
+  return (JSON.parse(output) as { problems: Problem[] }).problems;
+}
+
+export async function waitNoProblems(hosts: readonly WholeHost[]): Promise<void> {
+  const waits = hosts.map((host) =>
+    waitFor('weave doctor to find no problems', SOON_MS, async () => {
+      assert.deepEqual(await problemsOn(host), []);
+      return true;
+    }),
+  );
+  await Promise.all(waits);
+}
+
+export function printLogs(t: TestContext, hosts: readonly WholeHost[]): void {
+  for (const [index, host] of hosts.entries()) {
+    for (const log of ['/var/log/weave.log', '/var/log/dockerd.log']) {
+      if (!existsSync(host.pathOf(log))) continue;
+      const lines = readFileSync(host.pathOf(log), 'utf8').split('\n').slice(-30);
+      t.diagnostic(`--- host${index + 1} ${log}\n${lines.join('\n')}`);
+    }
+  }
+}
+
+/** Removes all containers, whose cgroups would otherwise remain on the test machine. */
+export async function removeContainers(hosts: readonly WholeHost[]): Promise<void> {
+  await Promise.all(hosts.map((host) => host.ok('docker ps -aq | xargs -r docker rm -f')));
+}
