@@ -113,6 +113,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   wireguard: large({ 'wg-quick': 'wireguard-tools', 'wireguard-go': 'wireguard-go' }),
   zsh: large({ zsh: 'zsh' }),
 
+  caddy: service({ caddy: 'caddy' }),
   docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
   firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
   miniupnpd: service({ miniupnpd: 'miniupnpd-nftables' }),
