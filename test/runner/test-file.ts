@@ -28,7 +28,7 @@ export interface FileResult {
 /** Returns the timeout for a test file, in minutes. */
 function minutesFor(file: string): number {
   if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
-  if (/\/(newcomer|policy-conformance)\.test\.js$|\/test\/fuzz\//.test(file)) return 90;
+  if (/\/(engines|newcomer|policy-conformance)\.test\.js$|\/test\/fuzz\//.test(file)) return 90;
   // Each of these files boots several machines, and five of them share two cores.
   return /\/test\/(boot|chaos)\//.test(file) ? 45 : 20;
 }

@@ -1,0 +1,45 @@
+/**
+ * Runs the other test files in this directory on each Docker engine except the installed one.
+ * To repeat a failure, run that file with `DOCKER_ENGINE` set.
+ *
+ * @suite release
+ * @tools caddy curl docker iptables nginx python3 redis
+ */
+import assert from 'node:assert/strict';
+import { readdirSync } from 'node:fs';
+import { basename, dirname, join } from 'node:path';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { ISOLATED_VARIABLE } from '../../runner/preload-protocol.js';
+import { readGuide, requireCompose } from '../../support/lab/compose-hosts.js';
+import { requireDocker } from '../../support/lab/docker.js';
+import { ENGINE_NAMES } from '../../support/lab/docker-engines.js';
+import { run } from '../../support/shell.js';
+
+const FILE_TIMEOUT_MS = 5 * 60_000;
+const self = fileURLToPath(import.meta.url);
+const files = readdirSync(dirname(self)).filter(
+  (name) => name.endsWith('.test.js') && name !== basename(self),
+);
+// The record of `npm run verify` sees only the documents that this process reads.
+readGuide();
+
+for (const engine of ENGINE_NAMES.filter((name) => name !== 'system')) {
+  test(`Docker ${engine}`, async (t) => {
+    // Install everything here, because the files cannot reach the machine's network.
+    if (!requireDocker(t, engine) || requireCompose(t) === null) return;
+    for (const file of files) {
+      await t.test(`${file} passes on Docker ${engine}`, async (inner) => {
+        const env = ['env', `--unset=${ISOLATED_VARIABLE}`, '--unset=NODE_TEST_CONTEXT'];
+        const node = [process.execPath, '--test-reporter=tap', join(dirname(self), file)];
+        const { code, stdout, stderr } = await run([...env, `DOCKER_ENGINE=${engine}`, ...node], {
+          timeoutMs: FILE_TIMEOUT_MS,
+        });
+        assert.equal(code, 0, stdout + stderr);
+        assert.match(stdout, /^# tests [1-9]/m);
+        const skip = /# SKIP (.*)/.exec(stdout)?.[1];
+        if (skip !== undefined) inner.skip(skip);
+      });
+    }
+  });
+}
