@@ -197,6 +197,8 @@ e2e(
       const shop = addClient('shop', 'shop', 8080);
       await step('first requests', waitRecovered);
       const addresses = await shopAddresses();
+      // DNS leaves out a starting replica as soon as another is healthy.
+      await waitReplicaStates(host1, ['healthy', 'healthy', 'healthy']);
       writeFileSync(host1.pathOf('/root/static.conf'), STATIC_NGINX_CONFIG);
       await host1.ok(`docker run -d --net shop_default -h web.shop.weave.local -p 8081:80 \
       -v /root/static.conf:/etc/nginx/conf.d/default.conf nginx:alpine`);
