@@ -20,7 +20,7 @@ export const AUTOMATIC_RANGES = ['10.48.0.0', '100.112.0.0'].map((address) =>
 const MIN_FREE_SHARE = 0.75;
 
 /** A part of the allocation range, as the IPAM ring describes it. */
-export interface OwnedRange {
+interface OwnedRange {
   readonly token: number;
   readonly size: number;
   readonly free: number;
