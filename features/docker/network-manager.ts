@@ -12,7 +12,7 @@ import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
 import {
   type DockerNetworkSettings,
   MULTICAST_OPTION,
-  type NetworkSettingsStore,
+  type NamedNetworkStore,
   parseNetworkOptions,
 } from './network-settings.js';
 import { toPublishedName } from './networks/network-entry.js';
@@ -38,7 +38,7 @@ export interface DockerNetworkManagerDeps {
   readonly env: Env;
 }
 
-export class DockerNetworkManager implements NetworkSettingsStore {
+export class DockerNetworkManager implements NamedNetworkStore {
   readonly #options: DockerNetworkManagerOptions;
   readonly #deps: DockerNetworkManagerDeps;
   /** Settings by network ID. The size is limited by the number of networks in the engines. */
@@ -139,13 +139,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     this.#failures = failures;
   }
 
-  /**
-   * Finds a network and its name, asking the engines if necessary. Returns null if no engine that
-   * answers has such a network.
-   */
-  async identify(
-    matches: (id: string, settings: DockerNetworkSettings) => boolean,
-  ): Promise<{ readonly id: string; readonly name: string } | null> {
+  async identify(matches: (id: string, settings: DockerNetworkSettings) => boolean) {
     const find = () =>
       this.list().flatMap(([id, settings]) =>
         settings.name !== null && matches(id, settings) ? { id, name: settings.name } : [],

@@ -24,6 +24,17 @@ export interface NetworkSettingsStore {
   delete(network: string): void;
 }
 
+export interface NamedNetworkStore extends NetworkSettingsStore {
+  list(): [id: string, settings: DockerNetworkSettings][];
+  /**
+   * Finds a network and its name, asking the engines if necessary. Returns null if no engine that
+   * answers has such a network.
+   */
+  identify(
+    matches: (id: string, settings: DockerNetworkSettings) => boolean,
+  ): Promise<{ readonly id: string; readonly name: string } | null>;
+}
+
 export const MULTICAST_OPTION = 'works.weave.multicast';
 /**
  * The name of the network option that sets the MTU. Docker's built-in drivers use the same name.

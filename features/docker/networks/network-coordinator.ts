@@ -16,7 +16,7 @@ import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import type { DockerLease, DockerLeases } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
-import type { DockerNetworkManager } from '../network-manager.js';
+import type { NamedNetworkStore } from '../network-settings.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
 import { chooseSubnet } from './automatic-subnets.js';
 import { buildIsolationTable, ISOLATION_TABLE } from './isolation-rules.js';
@@ -26,7 +26,7 @@ import type { NetworkEntry, NetworkKind } from './network-entry.js';
 
 export interface NetworkCoordinatorDeps extends Omit<NetworkDirectoryDeps, 'onRemoteChange'> {
   readonly leases: Pick<DockerLeases, 'list'>;
-  readonly networks: Pick<DockerNetworkManager, 'list' | 'get' | 'set' | 'identify'>;
+  readonly networks: NamedNetworkStore;
   /** Null if IPAM is disabled. */
   readonly ipam: {
     readonly universe: Cidr;
