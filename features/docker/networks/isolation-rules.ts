@@ -17,6 +17,7 @@ import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js'
 import {
   DOCKER_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
+  WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';
 import {
   type Cidr,
@@ -43,6 +44,9 @@ export interface IsolatedPort {
 
 /** The first two bytes of derived MAC addresses. 0x0e means locally administered and unicast. */
 const MAC_PREFIXES = { open: 0x0e77, explicit: 0x0e77, automatic: 0x0e78 };
+
+/** Matches an 802.1Q or 802.1ad tag with the VLAN ID 0, which a receiver treats as no tag. */
+const MATCH_VLAN_0 = 'ether type { 0x8100, 0x88a8 } @ll,116,12 0';
 
 const toMac = (kind: NetworkKind, address: number): string =>
   formatMac((MAC_PREFIXES[kind] * 2 ** 32 + address) as Mac);
@@ -104,6 +108,15 @@ function buildCommonChains(explicit: readonly Cidr[]): NftChains {
     // This runs after the access rules, so that `weave doctor` can test those on their own.
     leave: { hook: hook('postrouting', -235), rules: dispatch('oif', 'to-ports') },
     host: { hook: hook('input', -245), rules: ['ether type arp accept', 'goto outside'] },
+    // Containers of all networks share docker_gwbridge, where Docker keeps them apart with a rule
+    // that doesn't see tagged frames. Not every kernel can match the name of a port's bridge.
+    gateway: {
+      hook: hook('forward', -245),
+      rules: [
+        `iifname "${WEAVE_INTERFACE_NAME_PREFIX}*" accept`,
+        `iifname "veth*" oifname "veth*" ${MATCH_VLAN_0} drop`,
+      ],
+    },
     'from-open': { rules: [...dropExplicit, 'goto outside'] },
     outside: {
       rules: AUTOMATIC_RANGES.map((range) => `ether saddr ${formatMacRange(range)} drop`),
@@ -123,6 +136,8 @@ function buildNetworkChains(id: string, kind: NetworkKind, subnet: Cidr): NftCha
     [`from-${id}`]: {
       rules: [
         ...checkFrame,
+        // The bridge would otherwise send another container's frames to this port.
+        ...(kind === 'automatic' ? [] : ['jump outside']),
         `ip saddr ${own} ip daddr ${own} accept`,
         `ip saddr ${own} ip daddr { 224.0.0.0/4, 255.255.255.255 } accept`,
         acceptArp,
