@@ -145,11 +145,12 @@ export class ContainerZone {
     return !isForeign && cidrContains(network.cidr, address);
   }
 
-  /** Answers for a container on a closed network. Returns null for any other name. */
+  /** Answers for a container's address. Returns null if the overlay's zone must answer. */
   #resolveReverse(name: string, type: string): DnsZoneLookupResult | null {
     const address = parseIpOrNull(REVERSE_NAME.exec(name)?.slice(1).reverse().join('.') ?? '');
     const owner = address && this.#deps.directory.findByAddress(address);
-    if (owner === null || owner.kind === 'open') return null;
+    if (owner === null) return null;
+    if (owner.kind === 'open') return this.isOverlayAddress(address as Ip) ? null : FORWARD;
     const isShared = this.client.networks.some((network) => network.name === owner.network);
     const [containerName] = owner.names;
     if (!isShared || containerName === undefined) return FORWARD;

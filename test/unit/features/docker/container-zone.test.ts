@@ -115,9 +115,13 @@ test('a link comes before the names on earlier networks', () => {
 
 test('a reverse lookup finds only the containers on a shared network', () => {
   const resolve = createResolver(['shop'], {
-    ...TWO_NETWORKS,
-    records: [['db.blog', '10.48.2.3']],
+    containers: [...TWO_NETWORKS.containers, ['weave', '10.32.0.4', 'web']],
+    records: [
+      ['db.blog', '10.48.2.3'],
+      ['web', '10.32.0.4'],
+    ],
   });
+  assert.equal(resolve('4.0.32.10.in-addr.arpa.', 'PTR'), 'forward');
   assert.equal(resolve('2.1.48.10.in-addr.arpa.', 'PTR'), 'shop-db-1.shop.');
   assert.equal(resolve('3.2.48.10.in-addr.arpa.', 'PTR'), 'forward');
 });
