@@ -15,7 +15,11 @@ import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits.js';
 import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';
-import { buildIsolationRules, type ExposedHostAddress } from './isolation-rules.js';
+import {
+  buildIsolationRules,
+  DOCKER_GATEWAY_BRIDGE,
+  type ExposedHostAddress,
+} from './isolation-rules.js';
 import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
 import { buildPortInputChain } from './port-input-rules.js';
 import {
@@ -292,6 +296,7 @@ function isolationRules(family: Family, input: HostRulesetInput) {
     bridge,
     bridgeMac,
     lanBridgeIndexes,
+    containerBridges: [...new Set([...DOCKER_BRIDGES, ...(input.containerBridges ?? [])])],
     vxlanPort: input.meshPort + 1,
     exposedAddresses: exposures,
     otherAddresses: input.otherAddresses ?? [],
@@ -366,7 +371,7 @@ function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): Nf
  * Docker's default bridge, and its gateway bridge for plugin networks. Containers on these bridges
  * may not connect to the mesh ports. Weave Net 2 had the same restriction for docker0.
  */
-const DOCKER_BRIDGES = ['docker0', 'docker_gwbridge'];
+const DOCKER_BRIDGES = ['docker0', DOCKER_GATEWAY_BRIDGE];
 
 const BRIDGED_PAIRS_SET = 'bridged-pairs';
 

@@ -36,6 +36,8 @@ export interface IsolationInput {
   readonly otherAddresses: readonly Cidr[];
   /** The interface indexes of the bridges that connect to a physical network. */
   readonly lanBridgeIndexes: readonly number[];
+  /** The names of Docker's and Podman's bridges. */
+  readonly containerBridges: readonly string[];
   /** The LANs behind other hosts. */
   readonly remoteLans: readonly Cidr[];
   readonly unmasqueraded: readonly UnmasqueradedLan[];
@@ -46,6 +48,9 @@ export interface IsolationInput {
   readonly internetMatch: string | null;
   readonly usesConntrack: boolean;
 }
+
+/** The bridge that gives the containers on plugin networks their default route. */
+export const DOCKER_GATEWAY_BRIDGE = 'docker_gwbridge';
 
 /** The packet mark bit that identifies traffic from an attached container to a remote LAN. */
 const ATTACHED_MARK = 0x20;
@@ -98,11 +103,13 @@ export function buildIsolationRules(input: IsolationInput): {
   const { bridge, bridgeMac } = input;
   const subnets = subnetsOf(input.exposedAddresses);
   const forward = [`iifname != "${bridge}" jump from-outside`];
+  if (input.usesConntrack) forward.push(`oifname "${DOCKER_GATEWAY_BRIDGE}" jump to-gateway`);
   const chains = {
     'from-outside': {
       rules: [`oifname "${bridge}" goto ingress`, `${fromLocalBridge(input)} goto from-bridges`],
     },
     ...ingressChain(input),
+    ...(input.usesConntrack && gatewayChain(input)),
     ...containerChains(input, subnets),
     ...hostAddressChains(input),
   };
@@ -172,6 +179,11 @@ function ingressChain(input: IsolationInput): NftChains {
           input,
           exposedAddresses.filter(({ masquerade }) => masquerade),
         ),
+        // Such a packet could pass as a reply in a connection between two workloads.
+        ...subnetsOf(exposedAddresses).map(
+          (subnet) =>
+            `${ip} daddr ${subnet} iifname ${formatContainerBridges(input)} ${matchUnpublished(input)}jump overlay-sources`,
+        ),
         ...(input.usesConntrack
           ? [
               'ct direction reply return',
@@ -213,6 +225,8 @@ function hostAddressChains(input: IsolationInput): NftChains {
       hook: 'type filter hook prerouting priority -380; policy accept;',
       rules: [
         `${ip} daddr { ${addresses.join(', ')} } iif != lo iifname != "${bridge}" goto to-host`,
+        // br_netfilter confirms the conntrack entry of a broadcast frame without forwarding it.
+        `meta pkttype != 0 iifname ${formatContainerBridges(input)} goto overlay-sources`,
         // Run before conntrack, so that a forged packet cannot change the state of a connection.
         ...listLanDevices(input).flatMap((device) =>
           subnetsOf(exposedAddresses).map(
@@ -234,17 +248,47 @@ function hostAddressChains(input: IsolationInput): NftChains {
   };
 }
 
+const formatContainerBridges = ({ containerBridges }: IsolationInput): string =>
+  `{ "${containerBridges.join('", "')}" }`;
+
+/**
+ * Returns the chain that keeps workloads from reaching closed Docker networks' containers at their
+ * addresses on the gateway bridge. Only published ports and the replies to masqueraded connections
+ * pass. Any other "reply" answers a request that the workload has forged.
+ */
+const gatewayChain = ({ bridge }: IsolationInput): NftChains => ({
+  'to-gateway': {
+    rules: [
+      `iifname != "${bridge}" return`,
+      'ct status dnat return',
+      'ct direction reply ct status snat return',
+      'counter drop',
+    ],
+  },
+});
+
+const matchUnpublished = ({ usesConntrack }: IsolationInput): string =>
+  usesConntrack ? 'ct status & dnat == 0 ' : '';
+
 function containerChains(input: IsolationInput, subnets: readonly string[]): NftChains {
   const { ip, lanBridgeIndexes, internetMatch } = input;
   const remoteLans = formatUniqueSubnets(input.remoteLans);
+  const gateway = `"${DOCKER_GATEWAY_BRIDGE}"`;
+  const bridges = formatContainerBridges(input);
   const dropVxlan = `udp dport ${input.vxlanPort} counter drop`;
   return {
+    // A container that can use a workload's address can forge a request, and then send "replies".
+    'overlay-sources': { rules: dropOverlaySources(input, input.exposedAddresses) },
     'from-bridges': {
       rules: [
+        // Containers of all networks share this bridge. Docker's own rule between them exempts
+        // replies, which can be forged in the same way.
+        `iifname ${gateway} oifname ${gateway} ${matchUnpublished(input)}counter drop`,
         // Drop VXLAN packets from containers. Once masqueraded, they would look to other hosts as
         // if this host's router had sent them. Traffic between local bridges is exempt, because VMs
         // on those bridges may run their own Weave Net routers.
         ...(input.usesConntrack ? ['ct direction reply return'] : []),
+        `iifname ${bridges} oifname ${bridges} ${matchUnpublished(input)}jump overlay-sources`,
         ...lanBridgeIndexes.map((index) => `oif ${index} ${dropVxlan}`),
         'meta oifkind "bridge" return',
         dropVxlan,

@@ -7,6 +7,8 @@
  *                    near ────┘                   └──── far
  */
 import assert from 'node:assert/strict';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -18,6 +20,14 @@ import {
 } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import {
+  BROADCAST,
+  EtherType,
+  ethernet,
+  ipv4,
+  Protocol,
+  udp,
+} from '../../support/traffic/frames.js';
 import type { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -103,6 +113,21 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
       for (const address of [h2.address, host.ipv6]) await expectOpen(container, address);
     }
     await expectClosed(containers, targets);
+  },
+
+  'a container cannot forge a request in order to send a workload replies': async (fixture) => {
+    const { h2, containers, near } = fixture;
+    const [container] = containers as [Member];
+    const send = (mac: string, from: string, to: string): void => {
+      const datagram = udp({ from, to }, [IPP, IPP], Buffer.from('forged'));
+      const packet = ipv4({ from, to }, Protocol.udp, datagram);
+      const frame = ethernet({ from: '02:00:00:00:01:02', to: mac }, EtherType.ipv4, packet);
+      withNetns(`/run/netns/${container.netns}`, () => sendFrame('eth0', frame));
+    };
+    for (const mac of [BROADCAST, '02:00:00:00:01:03']) send(mac, near.ipv4, '172.20.1.2');
+    send('02:00:00:00:00:01', '172.20.1.2', near.ipv4);
+    await expectOpen(container, h2.address);
+    assert.equal(near.heard.has('forged'), false);
   },
 
   'a rule that admits a host does not admit its unattached containers': async (fixture) => {
