@@ -205,7 +205,7 @@ export function createPluginListener(
       },
     }),
   );
-  return createRequestListener({
+  const listener = createRequestListener({
     routes,
     maxBodyBytes: MAX_BODY_BYTES,
     parseBody,
@@ -221,4 +221,10 @@ export function createPluginListener(
       sendResponse(response, isExpected ? 400 : 500, CONTENT_TYPE, answer);
     },
   });
+  return (request, response) => {
+    // If an idle connection is closed just as the engine reuses it, the engine repeats the request
+    // without its body.
+    response.setHeader('Connection', 'close');
+    listener(request, response);
+  };
 }
