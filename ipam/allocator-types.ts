@@ -169,6 +169,8 @@ export interface AllocateAddressRequest {
    * have no host bits set, and overlap the allocation range.
    */
   readonly subnet: NumericIpv4Cidr | null;
+  /** Parts of the subnet to use only if this peer has no free address in the rest. */
+  readonly avoided?: readonly NumericIpv4Cidr[];
   /**
    * Whether `ident` refers to a workload that the router monitors. The addresses of such a workload
    * are released automatically after it exits.

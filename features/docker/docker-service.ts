@@ -179,6 +179,7 @@ export class DockerService implements WorkloadListener {
         deferredStarts: this.#deferredStarts,
       }),
       chooseSubnet: (token, signal) => coordinator.chooseSubnet(token, signal),
+      listClosedRanges: () => coordinator.listClosedRanges(),
       findForeignNetwork: async (subnet) =>
         await this.#networkManager.findForeign(
           await engines.responsiveSockets(),

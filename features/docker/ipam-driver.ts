@@ -21,7 +21,7 @@ import {
   isIpv6,
   parseIp,
 } from '../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
+import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import {
   type AddressPool,
@@ -71,6 +71,8 @@ export interface IpamDriverDeps {
   readonly reservations: Pick<ReservationMatcher, 'match'>;
   /** Returns the subnet for the next container on the network that has this token. */
   readonly chooseSubnet: (token: string, signal: AbortSignal) => Promise<Cidr>;
+  /** Lists the parts of the allocation range that any host's closed networks use. */
+  readonly listClosedRanges: () => readonly Cidr[];
   /** Finds a network that takes a subnet from this driver, but has another network driver. */
   readonly findForeignNetwork: (
     subnet: Cidr,
@@ -130,6 +132,8 @@ export class IpamDriver {
    * Either the engine is about to ask, or the network uses another driver.
    */
   readonly #newPools = new Map<string, string>();
+  /** The ranges of the allocations in progress, whose networks may not be published yet. */
+  readonly #pendingRanges = new Set<Cidr>();
 
   constructor(deps: IpamDriverDeps) {
     this.#deps = deps;
@@ -395,8 +399,18 @@ export class IpamDriver {
     const { leases, timeoutSignal } = this.#deps;
     const { log } = this.#deps.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
-      const request = { ...ANONYMOUS_OWNER, subnet: allocatedFrom };
-      return (await this.#requireAllocator.client.allocate(request, { signal })).cidr;
+      // A host is given a part of a network's subnet for its first container there. A container on
+      // `weave` would use up that part, and would become a member if the subnet is explicit.
+      const avoided = [...this.#deps.listClosedRanges(), ...this.#pendingRanges]
+        .filter(({ prefixLength }) => prefixLength > allocatedFrom.prefixLength)
+        .map(toIpv4Cidr);
+      const request = { ...ANONYMOUS_OWNER, subnet: allocatedFrom, avoided };
+      this.#pendingRanges.add(allocatedFrom);
+      try {
+        return (await this.#requireAllocator.client.allocate(request, { signal })).cidr;
+      } finally {
+        this.#pendingRanges.delete(allocatedFrom);
+      }
     };
     if (leases.findReclaimable(range) !== null) {
       try {

@@ -186,13 +186,16 @@ export class AllocationState {
   /**
    * Allocates a free address within the range, skipping addresses whose ownership is disputed.
    * Returns null if no address is available.
+   * @param avoided Ranges that are used only if the rest is full.
    */
   allocate(
     { ident, watched }: AddressOwner,
     range: AddressRange,
     prefixLength: number,
+    avoided: readonly AddressRange[] = [],
   ): NumericIpv4Cidr | null {
-    for (const part of this.#undisputedParts(range)) {
+    const parts = this.#undisputedParts(range);
+    for (const part of [...subtractRanges(parts, avoided), ...parts]) {
       const address = this.#space.allocate(part);
       if (address === null) continue;
       const cidr = { address, prefixLength };

@@ -65,10 +65,8 @@ const MAX_REFUSED_SUBNETS = 8;
 /** How long a subnet stays reported after a refusal. By then, its absent owner is reported. */
 const REFUSAL_REPORTED_MS = 10 * 60_000;
 
-export interface PendingAllocationRequest {
-  readonly ident: string;
+export interface PendingAllocationRequest extends AllocateAddressRequest {
   readonly subnet: NumericIpv4Cidr;
-  readonly watched: boolean;
 }
 
 export interface PendingClaimRequest extends ClaimAddressRequest {
@@ -382,7 +380,8 @@ export class PendingAddressRequests {
     if (allocationState.ring.isEmpty) return false;
     const isPaused = this.#isPaused;
     const usable = this.#usablePart(cidrToHostRange(subnet));
-    const cidr = usable && allocationState.allocate(request, usable, prefixLength);
+    const avoided = request.avoided?.map(cidrToRange);
+    const cidr = usable && allocationState.allocate(request, usable, prefixLength, avoided);
     if (cidr === null) {
       if (!isPaused || this.#deps.mayRequestSpaceWhilePaused())
         this.#searchForFreeSpace(cidrToRange(subnet), nowMs);

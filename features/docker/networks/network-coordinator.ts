@@ -18,7 +18,7 @@ import type { DockerLease, DockerLeases } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
 import type { NamedNetworkStore } from '../network-settings.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
-import { chooseSubnet } from './automatic-subnets.js';
+import { chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
 import { buildIsolationTable, ISOLATION_TABLE } from './isolation-rules.js';
 import { explainConflict, findConflicts, findOverlapping } from './network-conflicts.js';
 import { NetworkDirectory, type NetworkDirectoryDeps } from './network-directory.js';
@@ -70,6 +70,20 @@ export class NetworkCoordinator {
     const { ipam } = this.#deps;
     const isDefault = ipam && formatCidr(ipam.defaultSubnet) === formatCidr(networkOf(cidr));
     return isDefault ? 'open' : 'explicit';
+  }
+
+  /** Lists the parts of the allocation range from which closed networks take their addresses. */
+  listClosedRanges(): Cidr[] {
+    const { ipam, leases } = this.#deps;
+    const local = leases.list().map((lease) => ({
+      kind: this.getKind(lease),
+      subnet: networkOf(lease.cidr),
+    }));
+    return [...local, ...this.directory.claims].flatMap(({ kind, subnet }) => {
+      if (kind === 'open' || ipam === null) return [];
+      if (kind === 'explicit') return subnet;
+      return { ...subnet, address: toAllocatedAddress(subnet.address, ipam.universe) };
+    });
   }
 
   /** Call this when a lease or a network's settings have changed. */

@@ -44,6 +44,17 @@ test('removing a workload releases all its addresses, including those not marked
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
+test('an allocation uses an avoided range only when the rest of the subnet is full', () => {
+  const rig = new IpamRig([1]);
+  const { allocator } = rig.get(1);
+  const subnet = parseIpv4Cidr('10.0.0.0/29');
+  const avoided = ['10.0.0.0/30', '10.0.0.4/31'].map(parseIpv4Cidr);
+  allocator.allocate({ ident: 'c1', subnet, avoided, watched: false }, rig.nowMs);
+  assert.deepEqual(rig.addressesOf(1), ['10.0.0.6']);
+  allocator.allocate({ ident: 'c2', subnet, avoided, watched: false }, rig.nowMs);
+  assert.deepEqual(rig.addressesOf(1).sort(), ['10.0.0.1', '10.0.0.6']);
+});
+
 test('a pending address claim is not affected when an unrelated peer refuses to donate addresses', () => {
   const rig = new IpamRig([1, 2, 3]);
   const id = rig.claim(1, 'c1', '10.0.0.200');

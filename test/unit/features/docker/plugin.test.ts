@@ -130,6 +130,7 @@ class PluginRig {
         deferredStarts: this,
       }),
       chooseSubnet: async () => parseCidr(this.automaticSubnet),
+      listClosedRanges: () => [],
       findForeignNetwork: async () => this.foreignNetwork,
       isAddressPresent: (address) => this.isPresent(address),
       timeoutSignal: (ms) => {
