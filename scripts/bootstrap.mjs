@@ -221,7 +221,8 @@ const RELEASE_HELP = `npm run release [-- OPTION...]
 const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP, release: RELEASE_HELP };
 
 const [name, ...others] = rest;
-const chaos = rest.includes('--cluster') ? 'test/chaos/cluster/run.js' : 'test/chaos/run.js';
+const chaosMode = ['cluster', 'docker'].find((mode) => rest.includes(`--${mode}`));
+const chaos = chaosMode ? `test/chaos/${chaosMode}/run.js` : 'test/chaos/run.js';
 const asksHelp = rest.some((arg) => arg === '--help' || arg === '-h');
 if (asksHelp && Object.hasOwn(HELP, verb)) {
   console.log(HELP[verb]);

@@ -25,7 +25,8 @@ const HELP = `npm run chaos [-- OPTION...]
   --inspect            After a failure, open a shell while the hosts still exist.
   --shell              Only open a shell in an empty lab.
   --checkout DIR       Test the router of another built clone.
-  --cluster            Test a Kubernetes cluster instead. Add --help for its options.`;
+  --cluster            Test a Kubernetes cluster instead. Add --help for its options.
+  --docker             Compare Docker networks with bridges instead. Add --help for its options.`;
 
 const { values } = parseProgramOptions({
   options: {

@@ -2,10 +2,10 @@
  * Sends and answers probes. This process opens the sockets itself, inside the network namespace of
  * a pod or node, so a probe starts no process.
  */
-import { createSocket, type Socket as UdpSocket } from 'node:dgram';
-import { connect, createServer, type Socket } from 'node:net';
+import { createServer } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import { withNetns } from '../../../lib/sys/netns.js';
+import { connectFrom, openUdpSocket } from '../sockets.js';
 import { type Machine, type Path, POD_PORTS } from './expected-traffic.js';
 
 /** Shorter than a second, after which TCP would send the SYN again, under other policies. */
@@ -19,17 +19,6 @@ export interface Outcome {
 }
 
 const ignore = (): void => {};
-/** Node creates a socket after its lookup, which must therefore finish inside `withNetns`. */
-const lookUpNow =
-  (address?: string) =>
-  (name: string, _options: unknown, callback: (error: null, ip: string, family: number) => void) =>
-    callback(null, address ?? name, 4);
-
-const openUdpSocket = (port: number): UdpSocket =>
-  createSocket({ type: 'udp4', lookup: lookUpNow() }).on('error', ignore).bind(port);
-
-export const connectFrom = (netns: string, address: string, port: number): Socket =>
-  withNetns(netns, () => connect({ host: 'peer', port, family: 4, lookup: lookUpNow(address) }));
 
 export const addressesOf = (netns: string, device: string): string[] =>
   (withNetns(netns, networkInterfaces)[device] ?? []).flatMap(({ family, address }) =>

@@ -1,8 +1,6 @@
 /** The running cluster, with cheap ways to change and observe it. */
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
-import { type RequestOptions, request } from 'node:http';
 import { join } from 'node:path';
-import { text } from 'node:stream/consumers';
 import { Cluster, isReady, manifestText, type PodView } from '../../support/cluster/cluster.js';
 import type { ClusterNode } from '../../support/cluster/node.js';
 import { type Programs, searchPath } from '../../support/cluster/programs.js';
@@ -10,33 +8,19 @@ import type { Lab } from '../../support/lab/lab.js';
 import { NAMESPACES } from '../../support/policies/model/specification.js';
 import { type RunResult, run } from '../../support/shell.js';
 import { waitFor } from '../../support/wait.js';
+import { connectFrom, REQUEST_TIMEOUT_MS, send } from '../sockets.js';
 import type { Machine } from './expected-traffic.js';
 import { hasFault, type Model, NODES, POD_SUBNET } from './model.js';
 import { POD_VARIABLE, podsPath } from './objects.js';
-import { addressesOf, connectFrom, Prober } from './probes.js';
+import { addressesOf, Prober } from './probes.js';
 import { orElse } from './router-logs.js';
 
 const OUTSIDE_ADDRESS = '198.51.100.200';
 const ROUTER_API_PORT = 6784;
-const REQUEST_TIMEOUT_MS = 10_000;
 
 export type ApiPod = PodView & {
   readonly metadata: { readonly annotations?: Readonly<Record<string, string>> };
 };
-
-/** Returns the body of an HTTP response. Throws unless the request succeeds. */
-function send(options: RequestOptions, body?: string): Promise<string> {
-  return new Promise((resolve, reject) => {
-    const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
-    request({ ...options, signal }, async (response) => {
-      const reply = await text(response).catch((error: Error) => error);
-      if (typeof reply === 'string' && (response.statusCode ?? 0) < 300) resolve(reply);
-      else reject(new Error(`${options.path}: status ${response.statusCode}: ${reply}`));
-    })
-      .on('error', reject)
-      .end(body);
-  });
-}
 
 const readProc = (pid: number, name: string): string =>
   orElse(() => readFileSync(`/proc/${pid}/${name}`, 'latin1'), '');

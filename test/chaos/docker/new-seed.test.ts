@@ -1,0 +1,25 @@
+/**
+ * Runs the Docker mode of the chaos test on new seeds for `npm run verify`. See ../README.md.
+ *
+ * @tools docker iptables
+ */
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { requireDocker } from '../../support/lab/docker.js';
+import { requireTun } from '../../support/requirements.js';
+import { installCompose } from './testbed.js';
+
+const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
+
+test("thirty minutes of generated applications agree with Docker's bridges", (t) => {
+  if (!requireDocker(t, '26') || !requireDocker(t, '29') || !requireTun(t)) return;
+  if (installCompose() === undefined) return t.skip('needs micromamba, to install Docker Compose');
+  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '30'], {
+    encoding: 'utf8',
+    maxBuffer: 1e8,
+  });
+  assert.equal(status, 0, `${stdout}${stderr}`);
+  t.diagnostic(stdout);
+});

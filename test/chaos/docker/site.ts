@@ -1,0 +1,254 @@
+/** Runs an application on one side of the comparison, and reports what its containers have. */
+import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { networkInterfaces } from 'node:os';
+import { withNetns } from '../../../lib/sys/netns.js';
+import type { WholeHost } from '../../support/lab/whole-host.js';
+import { waitFor } from '../../support/wait.js';
+import { send } from '../sockets.js';
+import {
+  type Application,
+  type HostName,
+  type Replica,
+  replicasOf,
+  type Service,
+  SICK_FILE,
+  toComposeFile,
+  WEAVE,
+} from './application.js';
+import { Prober, type Station } from './probes.js';
+
+const HEALTH_DEADLINE_MS = 5000;
+
+export interface Machine {
+  readonly name: string;
+  readonly host: WholeHost;
+  /** The address on the underlay. */
+  readonly address: string;
+}
+
+export interface Interface {
+  readonly device: string;
+  readonly address: string;
+  readonly mac: string;
+}
+
+/** A running container that has its own network namespace. */
+export interface Container extends Station {
+  readonly replica: Replica;
+  readonly name: string;
+  readonly isUnhealthy: boolean;
+  /** The address that Docker reports on each network, by the network's name. */
+  readonly addresses: ReadonlyMap<string, string>;
+  /** All interfaces, including that on `docker_gwbridge`, which Docker doesn't report. */
+  readonly interfaces: readonly Interface[];
+}
+
+/** The fields of `docker inspect` that the test uses. */
+interface Inspection {
+  readonly Id: string;
+  readonly Name: string;
+  readonly Config: { readonly Labels: Readonly<Record<string, string>> };
+  readonly State: { Status: string; Pid: number; Error: string; Health?: { Status: string } };
+  readonly NetworkSettings: { readonly Networks: Record<string, { IPAddress: string }> };
+}
+
+export const netnsOf = ({ host }: Machine): string => host.pathOf('/proc/1/ns/net');
+
+/** Lists the interfaces that have an IPv4 address, except for loopback. */
+export const listInterfaces = (netns: string): Interface[] =>
+  Object.entries(withNetns(netns, networkInterfaces)).flatMap(([device, addresses = []]) =>
+    addresses
+      .filter(({ family, internal }) => family === 'IPv4' && !internal)
+      .map(({ address, mac }) => ({ device, address, mac })),
+  );
+
+/** Like `Promise.all`, but leaves nothing running when it throws. */
+export async function finishAll(tasks: readonly Promise<unknown>[]): Promise<void> {
+  await Promise.allSettled(tasks);
+  await Promise.all(tasks);
+}
+
+async function askEngine<T>({ host }: Machine, path: string): Promise<T> {
+  return JSON.parse(await send({ socketPath: host.pathOf('/run/docker.sock'), path })) as T;
+}
+
+export class Site {
+  readonly prober = new Prober();
+  /** The running containers at the last `refresh`, by their replica's key. */
+  containers: ReadonlyMap<string, Container> = new Map();
+  readonly #application: Application;
+  /** The engine that runs everything on bridges, or the hosts on Weave Net. */
+  readonly #machines: Machine | Readonly<Record<HostName, Machine>>;
+  readonly #inspections = new Map<string, Inspection>();
+
+  constructor(application: Application, machines: Machine | Readonly<Record<HostName, Machine>>) {
+    this.#application = application;
+    this.#machines = machines;
+  }
+
+  get #hasBridges(): boolean {
+    return 'address' in this.#machines;
+  }
+
+  get #allMachines(): Machine[] {
+    return [...new Set(this.#application.hosts.map((host) => this.machineOf(host)))];
+  }
+
+  machineOf(host: HostName): Machine {
+    return 'address' in this.#machines ? this.#machines : this.#machines[host];
+  }
+
+  /** Creates the external networks and starts all projects, on all machines concurrently. */
+  async deploy(): Promise<void> {
+    const { hosts, projects, networks, services } = this.#application;
+    for (const host of hosts) {
+      for (const project of projects) {
+        const file = toComposeFile(this.#application, project, this.#hasBridges ? null : host);
+        const folder = this.machineOf(host).host.pathOf(`/root/${project}`);
+        mkdirSync(folder, { recursive: true });
+        writeFileSync(`${folder}/compose.yaml`, JSON.stringify(file, null, 2));
+      }
+    }
+    const commands = networks
+      .filter(({ name, project }) => project === null && name !== WEAVE)
+      .map(({ name, isInternal, subnet }) => [
+        'docker network create',
+        ...(this.#hasBridges ? [] : ['--driver=weavemesh --ipam-driver=weavemesh']),
+        ...(isInternal ? ['--internal'] : []),
+        ...(subnet === null ? [] : [`--subnet=${subnet}`]),
+        name,
+      ]);
+    for (const words of commands) {
+      await finishAll(this.#allMachines.map(({ host }) => host.ok(words.join(' '))));
+    }
+    await this.up(services);
+  }
+
+  /** Starts services on the machines to which they belong. */
+  async up(services: readonly Service[], options = ''): Promise<void> {
+    const starts = this.#allMachines.flatMap((machine) =>
+      this.#application.projects.flatMap((project) => {
+        const names = services
+          .filter((service) => service.project === project)
+          .filter(({ hosts }) => hosts.some((host) => this.machineOf(host) === machine))
+          .map(({ name }) => name);
+        const command = `up --detach --no-deps ${options} ${names.join(' ')}`;
+        return names.length === 0 ? [] : this.#compose(machine, project, command);
+      }),
+    );
+    await finishAll(starts);
+  }
+
+  async down(project: string): Promise<void> {
+    await finishAll(this.#allMachines.map((machine) => this.#compose(machine, project, 'down')));
+  }
+
+  /** Runs `docker COMMAND CONTAINER SUFFIX`. */
+  async docker({ key, host }: Replica, command: string, suffix: string): Promise<void> {
+    await this.machineOf(host).host.ok(`docker ${command} ${this.idOf(key)} ${suffix}`);
+  }
+
+  async toggleHealth({ key, host }: Replica): Promise<void> {
+    const machine = this.machineOf(host);
+    const pid = this.#inspections.get(key)?.State.Pid;
+    const file = machine.host.pathOf(`/proc/${pid}/root${SICK_FILE}`);
+    const wasSick = existsSync(file);
+    if (wasSick) rmSync(file);
+    else writeFileSync(file, '');
+    await waitFor(`the health check of ${key}`, HEALTH_DEADLINE_MS, async () => {
+      const { State } = await askEngine<Inspection>(machine, `/containers/${this.idOf(key)}/json`);
+      return State.Health?.Status === (wasSick ? 'healthy' : 'unhealthy');
+    });
+  }
+
+  /** Removes the application's containers and networks. */
+  async remove(): Promise<void> {
+    this.prober.serve([]);
+    const names = this.#application.networks.map(({ name }) => name);
+    const removals = this.#allMachines.map(async (machine) => {
+      const containers = await askEngine<{ Id: string }[]>(machine, '/containers/json?all=true');
+      const networks = await askEngine<{ Name: string }[]>(machine, '/networks');
+      const socketPath = machine.host.pathOf('/run/docker.sock');
+      const remove = (path: string) => send({ socketPath, method: 'DELETE', path });
+      await finishAll(containers.map(({ Id }) => remove(`/containers/${Id}?force=true`)));
+      for (const { Name } of networks) {
+        if (Name !== WEAVE && names.includes(Name)) await remove(`/networks/${Name}`);
+      }
+    });
+    await finishAll(removals);
+  }
+
+  idOf(key: string): string | undefined {
+    return this.#inspections.get(key)?.Id;
+  }
+
+  /** Describes a container in terms that must be equal on both sides. */
+  stateOf(key: string): string {
+    const { State, NetworkSettings } = this.#inspections.get(key) ?? {};
+    if (State === undefined) return 'missing';
+    if (State.Status !== 'running') return `${State.Status} ${State.Error}`.trim();
+    const networks = Object.keys(NetworkSettings?.Networks ?? {}).sort();
+    return `${State.Health?.Status ?? 'running'} on ${networks.join(', ')}`;
+  }
+
+  /** Inspects all containers, and makes them listen for probes. */
+  async refresh(): Promise<void> {
+    const replicas = this.#application.services.flatMap(replicasOf);
+    const lists = this.#allMachines.map(async (machine) => {
+      const all = await askEngine<{ Id: string }[]>(machine, '/containers/json?all=true');
+      const inspections = await Promise.all(
+        all.map(({ Id }) => askEngine<Inspection>(machine, `/containers/${Id}/json`)),
+      );
+      return inspections.map((inspection) => ({ machine, inspection }));
+    });
+    const found = (await Promise.all(lists)).flat();
+    const containers = new Map<string, Container>();
+    this.#inspections.clear();
+    for (const replica of replicas) {
+      const { key, service, host } = replica;
+      const machine = this.machineOf(host);
+      const number = this.#hasBridges ? replica.number : replica.numberOnHost;
+      const { inspection } =
+        found.find(
+          (each) =>
+            each.machine === machine &&
+            labelsOf(each.inspection) === `${service.project}/${service.name}/${number}`,
+        ) ?? {};
+      if (inspection === undefined) continue;
+      this.#inspections.set(key, inspection);
+      if (inspection.State.Status !== 'running' || service.sharesWith) continue;
+      containers.set(key, toContainer(replica, machine, inspection));
+    }
+    this.containers = containers;
+    const hosts = this.#allMachines.map((machine) => ({ key: 'host', netns: netnsOf(machine) }));
+    this.prober.serve([...containers.values(), ...hosts]);
+  }
+
+  async #compose({ name, host }: Machine, project: string, command: string): Promise<void> {
+    await host.ok(`cd /root/${project}; docker-compose ${command}`).catch((error: Error) => {
+      const reason = error.message.trim().split('\n').at(-1);
+      throw new Error(`${name}: docker compose -p ${project} ${command}: ${reason}`);
+    });
+  }
+}
+
+const labelsOf = ({ Config }: Inspection): string =>
+  ['project', 'service', 'container-number']
+    .map((label) => Config.Labels[`com.docker.compose.${label}`])
+    .join('/');
+
+function toContainer(replica: Replica, machine: Machine, inspection: Inspection): Container {
+  const { Name, State, NetworkSettings } = inspection;
+  const netns = machine.host.pathOf(`/proc/${State.Pid}/ns/net`);
+  return {
+    key: replica.key,
+    netns,
+    replica,
+    name: Name.slice(1),
+    isUnhealthy: State.Health?.Status === 'unhealthy',
+    addresses: new Map(
+      Object.entries(NetworkSettings.Networks).map(([name, { IPAddress }]) => [name, IPAddress]),
+    ),
+    interfaces: listInterfaces(netns),
+  };
+}

@@ -1,0 +1,26 @@
+/**
+ * Runs a fixed seed of the chaos test's Docker mode. See test/chaos/README.md.
+ *
+ * @tools docker iptables
+ */
+import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { installCompose } from '../../chaos/docker/testbed.js';
+import { requireDocker } from '../../support/lab/docker.js';
+import { requireTun } from '../../support/requirements.js';
+
+const CHAOS = fileURLToPath(new URL('../../chaos/docker/run.js', import.meta.url));
+/** This application has every kind of network, links, a health check and a shared namespace. */
+const SEED = 22;
+const STEPS = ['connect', 'recreate', 'disconnect', 'kill-router', 'reboot'];
+
+test("a generated application agrees with Docker's bridges", (t) => {
+  if (!requireDocker(t, '26') || !requireTun(t)) return;
+  if (installCompose() === undefined) return t.skip('needs micromamba, to install Docker Compose');
+  const args = [CHAOS, '--engines=26', '--minutes=0', `--seed=${SEED}`, `--first=${STEPS}`];
+  const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
+  assert.equal(status, 0, `${stdout}${stderr}`);
+  t.diagnostic(stdout);
+});
