@@ -221,7 +221,7 @@ function readOutcome(steps: readonly NftTraceEvent[]): RuleTargetProbeResult['ou
   const id = steps.find(isIn(SELECT_CHAIN))?.id;
   const ownSteps = steps.filter((step) => step.id === id);
   // The isolation of Docker networks comes after the rules, and drops a probe that they let pass.
-  const isIsolated = ownSteps.some(({ table }) => table === DOCKER_NFT_TABLE);
+  const isIsolated = ownSteps.some(({ table, isDrop }) => isDrop && table === DOCKER_NFT_TABLE);
   if (isIsolated || ownSteps.some(isIn(REACHED_CHAIN))) return 'accepted';
   return ownSteps.some(({ isDrop }) => isDrop) ? 'dropped' : 'unknown';
 }
