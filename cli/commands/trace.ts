@@ -76,7 +76,7 @@ export const trace = defineCommand({
       setExitCode(isOk ? EXIT_CODES.ok : EXIT_CODES.failed);
       return;
     }
-    const { text, lost, path } = await tracePath(start, to, network, context);
+    const { text, lost, mismatch, path } = await tracePath(start, to, network, context);
     const { source, destination } = path;
     const hasHost = source.address === null || destination.address === null;
     // Network policies never deny a connection between nodes, but access rules can.
@@ -89,10 +89,9 @@ export const trace = defineCommand({
         : inCluster !== null && hasHost && !isUpToRules
           ? inCluster
           : await explainPolicies(source, destination, port, report, context);
-    const refusals = await probeFirewall(
-      { source, destination, port: wanted, report, attachments },
-      context,
-    );
+    const flow = { source, destination, port: wanted, report, attachments };
+    // Without a shared subnet, the probe would blame this host's routes.
+    const refusals = mismatch === null ? await probeFirewall(flow, context) : [];
     const firewall = refusals.map(({ subject, severity, message: sentence, fix }) =>
       severity === 'unknown'
         ? `${subject}: ${sentence}\n`
@@ -223,7 +222,8 @@ async function tracePath(
       ? ['Path: not checked, because the router probes only IPv4 addresses\n']
       : []),
   ];
-  return { text: text.join(''), lost, path: { source, destination, hops, legs, relays, fault } };
+  const path = { source, destination, hops, legs, relays, fault };
+  return { text: text.join(''), lost, mismatch, path };
 }
 
 type LanRoute = { readonly network: string; readonly activeGateway: string | null };

@@ -154,6 +154,7 @@ export class DockerService implements WorkloadListener {
       env,
     });
     this.#coordinator = coordinator;
+    names?.server.avoid((ip) => coordinator.directory.findByAddress(ip)?.kind === 'automatic');
     const isOpen = (lease: DockerLease): boolean => coordinator.getKind(lease) === 'open';
     this.#deferredStarts = new DeferredStarts(workloadStore.loaded.failedStarts, {
       engines,
@@ -374,9 +375,11 @@ export class DockerService implements WorkloadListener {
     const { config } = this.#options;
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
     const names = new Set(used.flatMap(({ container }) => container?.name ?? []));
+    const closed = this.#coordinator.directory.claims.filter(({ kind }) => kind === 'automatic');
+    const subnets = new Set(closed.map(({ subnet }) => formatCidr(subnet)));
     return {
       legacySections: { Plugin: this.#isServing ? buildPluginReport(config) : undefined },
-      extendedFields: { Docker: { Containers: [...names].sort() } },
+      extendedFields: { Docker: { Containers: [...names].sort(), ClosedSubnets: [...subnets] } },
       counters: this.counters,
     };
   }

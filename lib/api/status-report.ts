@@ -246,6 +246,8 @@ export interface PodNetworkReport {
 interface DockerStatusReport {
   /** Names of the running containers. */
   readonly Containers: readonly string[];
+  /** The automatic subnets of all hosts' networks, which only their own containers can reach. */
+  readonly ClosedSubnets: readonly string[];
 }
 
 /** RTT and packet loss to a neighbour, as measured by this router. */

@@ -12,6 +12,7 @@ import {
   formatCidr,
   networkOf,
   parseCidr,
+  parseIp,
   stripPrefixLength,
 } from '../core/ip.js';
 import type { Problem } from '../core/problem.js';
@@ -79,9 +80,12 @@ export function chooseSharedSubnet(
       .map(parseCidr);
   };
   const [from, own] = [cidrsOf(source), cidrsOf(destination)];
-  if (from.length === 0 || own.length === 0) return { source, destination, mismatch: null };
   const named = [destination.address, ...(destination.otherAddresses ?? [])];
   const to = own.filter(({ address }) => named.includes(address));
+  if (from.length === 0 || own.length === 0) {
+    const mismatch = explainClosed(source, destination, [...from, ...to], report);
+    return { source, destination, mismatch };
+  }
   const pair = findAddressPair(from, to, own);
   if (pair !== undefined) {
     const [a, b] = pair;
@@ -96,6 +100,28 @@ export function chooseSharedSubnet(
         : `use the destination's address ${usable} instead`,
   };
   return { source, destination, mismatch };
+}
+
+/**
+ * Explains why a container that is only on closed Docker networks has no path to an end whose
+ * subnets are unknown, such as a host or a VM. Returns null if the ends may have a path.
+ * @param cidrs The addresses of the end whose subnets are known, if any.
+ */
+function explainClosed(
+  source: ResolvedEndpoint,
+  destination: ResolvedEndpoint,
+  cidrs: readonly Cidr[],
+  report: RouterStatusReport,
+): TracedEnds['mismatch'] {
+  const closed = report.WeaveNet?.Docker?.ClosedSubnets ?? [];
+  if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
+  const isInside = ({ address }: ResolvedEndpoint): boolean =>
+    address !== null && cidrs.some((cidr) => cidrContains(cidr, parseIp(address)));
+  if (isInside(source) && isInside(destination)) return null;
+  return {
+    message: `${source.label} cannot reach ${destination.label} over the overlay: the container's Docker networks are closed`,
+    fix: "use a published port, or also connect the container to the open network 'weave'",
+  };
 }
 
 function moveTo(end: ResolvedEndpoint, { address }: Cidr): ResolvedEndpoint {

@@ -34,7 +34,7 @@ export function selectReplicas(
 }
 
 /** Returns the items that match, or all items if none does. */
-function preferring<T>(items: readonly T[], matches: (item: T) => boolean): readonly T[] {
+export function preferring<T>(items: readonly T[], matches: (item: T) => boolean): readonly T[] {
   const matching = items.filter(matches);
   return matching.length > 0 ? matching : items;
 }

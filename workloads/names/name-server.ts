@@ -13,9 +13,9 @@ import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import { type Cidr, formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
+import { type Cidr, formatCidr, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
 import type { ContainerDirectory } from '../containers/container-directory.js';
-import { selectReplicas } from '../containers/select-replicas.js';
+import { preferring, selectReplicas } from '../containers/select-replicas.js';
 import { createQueryDurationHistogram } from './dns-metrics.js';
 import type { DnsReportInput } from './dns-report.js';
 import type { DnsConfig } from './options.js';
@@ -46,6 +46,7 @@ export class NameServer {
   readonly #server: DnsServer;
   /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
   #networks: readonly Cidr[] = [];
+  #isAvoided: (address: Ip) => boolean = () => false;
 
   constructor(names: DnsNameRegistry, options: NameServerOptions, deps: NameServerDeps) {
     const { config, bridge, dockerBridges } = options;
@@ -71,7 +72,8 @@ export class NameServer {
       },
       {
         nameTable: names.table,
-        selectReplicas: this.selectReplicas,
+        selectReplicas: (entries) =>
+          this.selectReplicas(preferring(entries, ({ data }) => !this.#isAvoided(data as Ip))),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         clock,
@@ -99,6 +101,14 @@ export class NameServer {
 
   get ttlSeconds(): number {
     return this.#options.config.ttlSeconds;
+  }
+
+  /**
+   * Sets the addresses that this server's clients cannot reach. They are left out of an answer,
+   * unless the name has no other. The views from `createZone` are not affected.
+   */
+  avoid(isAvoided: (address: Ip) => boolean): void {
+    this.#isAvoided = isAvoided;
   }
 
   /** Creates a view of the zone for an IPv4 client that chooses its own replicas. */

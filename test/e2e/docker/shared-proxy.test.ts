@@ -184,6 +184,22 @@ e2e(
           await assertClosed(await ContainerPort.find(host3, 'wiki-app-1', 'wiki_private'), blog);
         },
       );
+      await t.test('a host reaches a database only by its address on weave', async () => {
+        const trace = 'weave trace host1 db.blog 6379';
+        assert.match(await host1.ok(`! ${trace}`), /Docker networks are closed/);
+        await host3.ok('docker network connect weave blog-db-1');
+        const { address } = await ContainerPort.find(host3, 'blog-db-1', 'weave');
+        await waitFor('the name to have only that address', SOON_MS, async () => {
+          return (await host1.ok('weave dns-lookup db.blog.weave.local')).trim() === address;
+        });
+        await waitFor('the trace to succeed', SOON_MS, () => host1.ok(trace));
+      });
+      await t.test('weave doctor confirms a rule on a closed network', async () => {
+        await host1.ok('weave allow app.wiki db.wiki:6379');
+        await waitFor('the probe to be dropped', SOON_MS, async () => {
+          return (await host2.ok('weave doctor')).includes('correctly drops');
+        });
+      });
       await waitServed();
     } catch (error) {
       printLogs(t, hosts);

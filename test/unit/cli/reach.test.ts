@@ -487,6 +487,30 @@ test('weave trace uses a shared subnet, and fails between workloads that have no
   assert.equal((await weave(['trace', 'blue', 'db.shop'])).code, 0);
 });
 
+test('weave trace fails between a host and a container that is only on closed networks', async (t) => {
+  const { control, weave } = await mesh(t);
+  const containers = [
+    composeContainer(H2, 'shop', 'db', ['10.50.1.2/24']),
+    composeContainer(H2, 'shop', 'web', ['10.40.1.3/12', '10.50.1.3/24']),
+  ];
+  const report = withWorkloads(meshReport(), containers);
+  const Docker = { Containers: [], ClosedSubnets: ['10.50.1.0/24'] };
+  control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, Docker } } as typeof report;
+  for (const { Address, Origin } of containers.flatMap(({ entries }) => entries))
+    control.peers.pings.set(Address, answer(0.5, Origin));
+  for (const [from, to, code] of [
+    ['host3', 'db.shop', 1],
+    ['db.shop', 'host3', 1],
+    ['host3', '10.50.1.3', 1],
+    ['host3', 'web.shop', 0],
+    ['web.shop', 'db.shop', 0],
+  ] as const) {
+    const result = await weave(['trace', from, to]);
+    assert.equal(result.code, code, result.stdout);
+    assert.equal(/Docker networks are closed/.test(result.stdout), code === 1);
+  }
+});
+
 test('a rule is reported only if its containers are known to share no subnet', () => {
   const report = withWorkloads(meshReport(), IN_SUBNETS);
   const sources = ['prom.monitoring', 'api.shop', 'old.shop', 'any', '10.46.0.0/16'];
