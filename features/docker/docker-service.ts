@@ -375,7 +375,7 @@ export class DockerService implements WorkloadListener {
     const { config } = this.#options;
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
     const names = new Set(used.flatMap(({ container }) => container?.name ?? []));
-    const closed = this.#coordinator.directory.claims.filter(({ kind }) => kind === 'automatic');
+    const closed = this.#coordinator.directory.claims.filter(({ kind }) => kind !== 'open');
     const subnets = new Set(closed.map(({ subnet }) => formatCidr(subnet)));
     return {
       legacySections: { Plugin: this.#isServing ? buildPluginReport(config) : undefined },

@@ -246,7 +246,7 @@ export interface PodNetworkReport {
 interface DockerStatusReport {
   /** Names of the running containers. */
   readonly Containers: readonly string[];
-  /** The automatic subnets of all hosts' networks, which only their own containers can reach. */
+  /** The subnets of all hosts' closed networks, which no address outside them can reach. */
   readonly ClosedSubnets: readonly string[];
 }
 

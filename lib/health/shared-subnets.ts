@@ -5,14 +5,17 @@
  */
 
 import type { RouterStatusReport } from '../api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../api/workload-endpoints.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../api/workload-endpoints.js';
 import {
   type Cidr,
   cidrContains,
   formatCidr,
   networkOf,
   parseCidr,
-  parseIp,
+  parseIpOrNull,
   stripPrefixLength,
 } from '../core/ip.js';
 import type { Problem } from '../core/problem.js';
@@ -83,7 +86,7 @@ export function chooseSharedSubnet(
   const named = [destination.address, ...(destination.otherAddresses ?? [])];
   const to = own.filter(({ address }) => named.includes(address));
   if (from.length === 0 || own.length === 0) {
-    const mismatch = explainClosed(source, destination, [...from, ...to], report);
+    const mismatch = explainClosed(source, destination, [...from, ...to], report, attachments);
     return { source, destination, mismatch };
   }
   const pair = findAddressPair(from, to, own);
@@ -112,11 +115,23 @@ function explainClosed(
   destination: ResolvedEndpoint,
   cidrs: readonly Cidr[],
   report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
 ): TracedEnds['mismatch'] {
+  // A host can have an address in a network's own subnet. Another host's is known only by its name.
+  const hostAddressesOf = (peer: string | null): string[] =>
+    peer === report.Router.Name
+      ? attachments
+          .filter(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)
+          .flatMap((exposed) => exposed.cidrs.map(stripPrefixLength))
+      : (report.DNS?.Entries ?? [])
+          .filter((each) => each.Origin === peer && each.ContainerID === EXPOSE_PSEUDO_CONTAINER_ID)
+          .map(({ Address }) => Address);
   const closed = report.WeaveNet?.Docker?.ClosedSubnets ?? [];
   if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
-  const isInside = ({ address }: ResolvedEndpoint): boolean =>
-    address !== null && cidrs.some((cidr) => cidrContains(cidr, parseIp(address)));
+  const isInside = ({ address, peer }: ResolvedEndpoint): boolean =>
+    (address === null ? hostAddressesOf(peer) : [address])
+      .flatMap((each) => parseIpOrNull(each) ?? [])
+      .some((each) => cidrs.some((cidr) => cidrContains(cidr, each)));
   if (isInside(source) && isInside(destination)) return null;
   return {
     message: `${source.label} cannot reach ${destination.label} over the overlay: the container's Docker networks are closed`,

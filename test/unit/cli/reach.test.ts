@@ -492,9 +492,10 @@ test('weave trace fails between a host and a container that is only on closed ne
   const containers = [
     composeContainer(H2, 'shop', 'db', ['10.50.1.2/24']),
     composeContainer(H2, 'shop', 'web', ['10.40.1.3/12', '10.50.1.3/24']),
+    composeContainer(H2, 'shop', 'own', ['10.46.0.2/16']),
   ];
   const report = withWorkloads(meshReport(), containers);
-  const Docker = { Containers: [], ClosedSubnets: ['10.50.1.0/24'] };
+  const Docker = { Containers: [], ClosedSubnets: ['10.50.1.0/24', '10.46.0.0/16'] };
   control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, Docker } } as typeof report;
   for (const { Address, Origin } of containers.flatMap(({ entries }) => entries))
     control.peers.pings.set(Address, answer(0.5, Origin));
@@ -502,6 +503,8 @@ test('weave trace fails between a host and a container that is only on closed ne
     ['host3', 'db.shop', 1],
     ['db.shop', 'host3', 1],
     ['host3', '10.50.1.3', 1],
+    ['host3', 'own.shop', 1],
+    ['host1', 'own.shop', 1],
     ['host3', 'web.shop', 0],
     ['web.shop', 'db.shop', 0],
   ] as const) {
