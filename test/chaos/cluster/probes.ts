@@ -5,7 +5,7 @@
 import { createServer } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import { withNetns } from '../../../lib/sys/netns.js';
-import { connectFrom, openUdpSocket } from '../sockets.js';
+import { connectFrom, openUdpSocket } from '../../support/traffic/netns-sockets.js';
 import { type Machine, type Path, POD_PORTS } from './expected-traffic.js';
 
 /** Shorter than a second, after which TCP would send the SYN again, under other policies. */

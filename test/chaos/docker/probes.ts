@@ -6,7 +6,7 @@ import { createServer } from 'node:net';
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import dns from 'dns-packet';
 import { withNetns } from '../../../lib/sys/netns.js';
-import { connectFrom, openUdpSocket } from '../sockets.js';
+import { connectFrom, openUdpSocket } from '../../support/traffic/netns-sockets.js';
 import { PORT } from './application.js';
 
 /** Shorter than a second, after which TCP would send the SYN again. */

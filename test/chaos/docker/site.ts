@@ -3,8 +3,8 @@ import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
 import { withNetns } from '../../../lib/sys/netns.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
+import { send } from '../../support/traffic/netns-sockets.js';
 import { waitFor } from '../../support/wait.js';
-import { send } from '../sockets.js';
 import {
   type Application,
   type HostName,

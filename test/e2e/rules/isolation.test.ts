@@ -177,8 +177,10 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
         type nat hook prerouting priority -100; tcp dport 8080 dnat to ${far.ipv4}:${IPP}
       }; }`,
     );
-    for (const container of containers) {
-      await expectOpen(near, container.ipv4);
+    for (const [index, container] of containers.entries()) {
+      // The containers on the gateway bridge belong to closed Docker networks.
+      if (BRIDGES[index] === 'docker_gwbridge') await expectClosed([near], bothFamilies(container));
+      else await expectOpen(near, container.ipv4);
       await expectOpen(container, h1.address, 8080);
     }
   },

@@ -38,7 +38,7 @@ test('each recovery limit quotes its timers, and names only operations that exis
 
 test('the model and the checks import no product code', () => {
   const files = readdirSync(join(projectRoot, 'test/chaos')).filter(
-    (name) => !['run.ts', 'resident-cli.ts', 'cluster'].includes(name),
+    (name) => !['run.ts', 'resident-cli.ts', 'cluster', 'docker'].includes(name),
   );
   assert.deepEqual(
     files.filter((name) => read(`test/chaos/${name}`).includes("from '../../")),

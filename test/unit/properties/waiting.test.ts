@@ -201,7 +201,10 @@ function createIpam({ env: { clock, log }, io }: World) {
 
 const WAITS: Readonly<Record<string, Wait>> = {
   'the wait for an nftables transaction': {
-    covers: ['host/firewall/nft-table-manager.ts settle #pendingScript #timer'],
+    covers: [
+      'host/firewall/nft-table-manager.ts settle #pendingScript #timer',
+      'features/docker/networks/network-coordinator.ts waitUntilIsolated',
+    ],
     create(world) {
       const counter = createCounter(world);
       const deps = withFakeNftables(world.env, { apply: (_, script) => counter.write(+script) });

@@ -103,7 +103,7 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
   const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   // The isolation chains are covered by e2e/rules/isolation.
-  const isolationChains = ['from-outside', 'ingress', 'from-bridges', 'unattached'];
+  const isolationChains = ['from-outside', 'ingress', 'to-gateway', 'from-bridges', 'unattached'];
   const lines = listRules({ ...input, containerBridges }, isolationChains).split('\n');
   const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
   assert.deepEqual(
