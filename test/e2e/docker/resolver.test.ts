@@ -158,7 +158,8 @@ resolverTest(
     const shell = await docker.pidOf('shell');
     assert.deepEqual(await lookUp(shell, 'db'), [local, remote].sort());
 
-    // Docker's resolver would leave out the remote workload, which reveals a query that reaches it.
+    // Docker's resolver would deny that `cache` exists, and so would a router that has not yet
+    // received the other host's names. Until then, `db` may rightly mean only the local replica.
     const old = h1.router;
     const answers = new Set<string>();
     h1.spawnRouter({ args: [...args, '--take-over'] });
@@ -167,13 +168,13 @@ resolverTest(
       3 * SOON_MS,
       async () => {
         const hasExited = old?.running() === false;
-        const found = await lookUp(shell, 'db', 'udp', 100);
+        const found = await lookUp(shell, 'cache', 'udp', 100);
         if (found !== null) answers.add(`${found}`);
         return hasExited && found !== null;
       },
       10,
     );
-    assert.deepEqual([...answers], [`${[local, remote].sort()}`]);
+    assert.deepEqual([...answers], [remote]);
 
     // A new router answers DNS queries before it opens the API that `weave stop` uses.
     await waitFor("the new router's API", SOON_MS, () => h1.report());

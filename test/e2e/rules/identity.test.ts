@@ -31,7 +31,10 @@ const ARGS = ['--ipalloc-range=10.36.0.0/16', '--resolv-conf=', '--no-expose=fal
 const COMPOSE = 'com.docker.compose';
 const PING = ['ping', '-c1', '-W1'];
 
-/** The service `app` is built by Compose, and `spy` has an image that predicts its own labels. */
+/**
+ * The service `app` is built by Compose, and `spy` has an image that predicts its own labels.
+ * The network uses the default subnet, which is open, so that only the rules protect it.
+ */
 const PROJECT = `
 name: shop
 x-idle: &idle { command: [sleep, '1000'], stop_signal: SIGKILL }
@@ -41,7 +44,7 @@ services:
   spy: { <<: *idle, image: claims-spy }
   mole: { <<: *idle, image: claims-app }
 networks:
-  default: { driver: weavemesh, ipam: { driver: weavemesh } }
+  default: { driver: weavemesh, ipam: { driver: weavemesh, config: [{ subnet: 10.36.0.0/16 }] } }
 `;
 
 /** Returns the labels that Compose gives to the first replica of one of shop's services. */
