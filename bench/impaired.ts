@@ -2,6 +2,7 @@
  * Measures TCP throughput over an emulated link with packet loss, delay and reordering. The link is
  * also measured without an overlay, which shows the limits of the emulator and of TCP itself.
  */
+import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../lib/core/errors.js';
 import type { Impairments } from '../test/support/lab/impairments.js';
 import { waitReachable } from './measure/latency.js';
@@ -20,20 +21,29 @@ const DELAY = { delayMs: 25 };
 const REORDERING = { reorderPercent: 1 };
 const BOTH = ['cubic', 'bbr'];
 
-/** Each link's name, its impairments, and the congestion control algorithms to measure on it. */
-const LINKS: readonly (readonly [string, Impairments, readonly string[]])[] = [
+/** When a late impairment starts, which is just after the second that iperf3 leaves out. */
+const LATE_MS = 1_200;
+
+/**
+ * Each link's name, its impairments, the congestion control algorithms to measure on it, and how
+ * long each transfer runs before the impairments start.
+ */
+const LINKS: readonly (readonly [string, Impairments, readonly string[], number?])[] = [
   ['no impairment', {}, BOTH],
+  ['0.01% loss', { lossPercent: 0.01 }, BOTH],
+  ['1% loss from mid-transfer', LOSS, BOTH, LATE_MS],
   ['1% loss', LOSS, BOTH],
   ['1% reordering', REORDERING, BOTH],
   ['50 ms RTT', DELAY, BOTH],
   // Loss and delay together limit CUBIC to a few Mbit/s, even without an overlay (RFC 9438, 5.1).
   ['all three', { ...LOSS, ...DELAY, ...REORDERING }, ['bbr']],
 ];
-const TESTS = LINKS.flatMap(([link, impairments, algorithms]) =>
+const TESTS = LINKS.flatMap(([link, impairments, algorithms, startMs = 0]) =>
   algorithms.map((algorithm) => ({
     name: `${link}, ${algorithm.toUpperCase()}`,
     impairments,
     algorithm,
+    startMs,
     seconds: impairments.delayMs === undefined ? 3 : 4,
   })),
 );
@@ -63,7 +73,7 @@ export async function benchmarkImpairedLinks(
   system: SystemUnderTest,
   round: number,
   options: BenchOptions,
-  { keepDirectory, progress }: BenchmarkOverlayDeps,
+  { keepDirectory, progress, takeTurn = (work) => work() }: BenchmarkOverlayDeps,
 ): Promise<ImpairedSample> {
   const busyBefore = await waitForIdleCpu(QUIET_LIMIT_MS);
   const stolenShare = trackStealTime();
@@ -74,7 +84,7 @@ export async function benchmarkImpairedLinks(
   try {
     progress('start');
     const link = await network.useImpairedLink(round);
-    const running = await system.start(network);
+    const running = await takeTurn(() => system.start(network));
     await waitReachable(lab, running);
     lab.sysctl(running.from.netns, 'net/ipv4/tcp_wmem', TCP_BUFFER_LIMITS);
     lab.sysctl(running.to.netns, 'net/ipv4/tcp_rmem', TCP_BUFFER_LIMITS);
@@ -91,15 +101,19 @@ export async function benchmarkImpairedLinks(
         await server.ended;
       }
     };
-    await measure(WARM_UP_SECONDS, 'cubic');
-    for (const { name, impairments, algorithm, seconds } of TESTS) {
-      progress(name);
-      await link.impair(impairments);
-      try {
-        megabits[name] = await measure(seconds, algorithm);
-      } catch (error) {
-        failures.push(`${name}: ${errorText(error)}`);
-      }
+    await takeTurn(() => measure(WARM_UP_SECONDS, 'cubic'));
+    for (const { name, impairments, algorithm, seconds, startMs } of TESTS) {
+      await takeTurn(async () => {
+        progress(name);
+        await link.impair(startMs === 0 ? impairments : {});
+        const late = delay(startMs).then(() => (startMs === 0 ? null : link.impair(impairments)));
+        try {
+          megabits[name] = await measure(seconds, algorithm);
+        } catch (error) {
+          failures.push(`${name}: ${errorText(error)}`);
+        }
+        await late;
+      });
     }
   } catch (error) {
     failures.push(`${errorText(error)} — ${network.logTails()}`);

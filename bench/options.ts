@@ -33,6 +33,8 @@ export interface BenchOptions {
   /** Whether to also run the application tests. */
   readonly apps: boolean;
   readonly appsOnly: boolean;
+  /** The commit to compare this checkout with, instead of the other overlays. */
+  readonly against: string | null;
   readonly outputDirectory: string | null;
   /** Whether to exit with status 1 if a result is worse than its regression floor. */
   readonly check: boolean;
@@ -76,6 +78,7 @@ export const JUMBO_WORKLOAD_MTU = 8900;
 export const USAGE = `usage: npm run bench -- [apps | impaired] [options]
   apps              run only the application tests, and print the results
   impaired          measure only links with loss, delay and reordering, and print the results
+  --against COMMIT  compare this checkout with another commit, and print the ratios
   --quick           run one round with shorter measurements
   --rounds N        maximum number of rounds (3)
   --minutes N       time budget in minutes; skip rounds that would exceed it (23)
@@ -137,6 +140,7 @@ export function parseBenchOptions(argv: readonly string[]): ParsedBenchCommand {
     impairedOnly,
     apps: appsOnly || !(values['no-apps'] || values.quick),
     appsOnly,
+    against: values.against ?? null,
     outputDirectory: values.out ?? null,
     check: values.check,
   };
@@ -151,6 +155,7 @@ function parse(argv: readonly string[]) {
       rounds: { type: 'string' },
       minutes: { type: 'string', default: '23' },
       only: { type: 'string' },
+      against: { type: 'string' },
       out: { type: 'string' },
       jumbo: off,
       quick: off,

@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../lib/core/errors.js';
+import { benchmarkAgainst } from './against.js';
 import {
   benchmarkImpairedLinks,
   evaluateImpairedTargets,
@@ -267,6 +268,12 @@ async function main(options: BenchOptions): Promise<void> {
       return { ...system, label: appendVersionToLabel(system.label, release) };
     },
   );
+  if (options.against !== null) {
+    const deps = { keepDirectory: keepFolder, progress: showStep };
+    const hasRegressed = await benchmarkAgainst(options.against, systems, options, deps);
+    process.exitCode = skipped.length > 0 || (options.check && hasRegressed) ? 1 : 0;
+    return;
+  }
   /** Prints the results of `apps` or `impaired`, which write no files. */
   const printPart = (table: string, targets: PerformanceTarget[], hasFailed: boolean): void => {
     console.log(`\n${table}\n\n${formatTargets(targets)}`);

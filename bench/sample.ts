@@ -49,6 +49,8 @@ export const BENCH_METRICS = {
   pingP99Ms: { label: 'ping p99', unit: 'ms', digits: 3, better: 'less' },
   cpuPerGb: { label: 'CPU, machine', unit: 's/GB', digits: 2, better: 'less' },
   overlayCpuPerGb: { label: 'CPU, overlay', unit: 's/GB', digits: 2, better: 'less' },
+  startMbps: { label: 'TCP, first 10 s', unit: 'Mbit/s', digits: 0, better: 'more' },
+  startCpuPerGb: { label: 'CPU, overlay, first 10 s', unit: 's/GB', digits: 2, better: 'less' },
   quicCpuPerGb: { label: 'CPU, QUIC-like', unit: 's/GB', digits: 2, better: 'less' },
   residentIdleMb: { label: 'RSS idle', unit: 'MB/host', digits: 1, better: 'less' },
   residentLoadedMb: { label: 'RSS loaded', unit: 'MB/host', digits: 1, better: 'less' },

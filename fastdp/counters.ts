@@ -7,14 +7,24 @@ import type { LinkTraffic } from '../mesh/overlay-transport.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';
 
+/**
+ * The first value of a byte counter, which makes V8 store the field as a double. V8 would otherwise
+ * discard and recompile much of the data plane when the counter outgrows a small integer (Smi).
+ */
+export const NOT_AN_SMI = 2 ** 32;
+
 /** Frames and bytes exchanged with one neighbour. */
 export class PeerTrafficCounters {
   framesSent = 0;
-  bytesSent = 0;
+  bytesSent = NOT_AN_SMI;
   framesReceived = 0;
-  bytesReceived = 0;
+  bytesReceived = NOT_AN_SMI;
   datagramsSent = 0;
   datagramsReceived = 0;
+
+  constructor() {
+    this.bytesSent = this.bytesReceived = 0;
+  }
 }
 
 type WorkloadCounters = Omit<PeerTrafficCounters, 'datagramsSent' | 'datagramsReceived'>;

@@ -34,6 +34,7 @@ import { DropReason, errnoToDropReason } from './drop-reason.js';
 import { ForwardingLoopDetector } from './forwarding-loop-detector.js';
 import { ForwardingTable } from './forwarding-table.js';
 import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
+import { PieceReassembler } from './inbound/piece-reassembler.js';
 import { InboundPipeline } from './inbound/pipeline.js';
 import { ReceivedDatagram } from './inbound/received-datagram.js';
 import {
@@ -57,6 +58,7 @@ import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
 import type { IcmpErrorSink } from './packet/icmp-too-big.js';
 import { buildMembershipQuery } from './packet/igmp-mld.js';
+import { isRunOfPieces } from './packet/pieces.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
 import type { DataPlaneStatus } from './status.js';
@@ -241,7 +243,14 @@ export class DataPlane {
       this.#events.push({ type: 'pair-too-big', source, destination, mtu });
     };
     this.#outbound = new OutboundPipeline(options, { macs, forwarder, counters, loopDetector });
-    this.#inbound = new InboundPipeline({ routes, dispatcher, secretbox, counters });
+    this.#inbound = new InboundPipeline({
+      routes,
+      dispatcher,
+      secretbox,
+      counters,
+      reassembler: new PieceReassembler(counters, datagramPort.reassemblyBuffer),
+      wantsPieces: tap.writeGsoFrame !== undefined,
+    });
     datagramPort.onSendFailure = (failure) => this.#handleSendFailure(failure);
   }
 
@@ -432,6 +441,12 @@ export class DataPlane {
     return this.#outbound.handleGsoFrame(frame, nowMs);
   }
 
+  /** Returns whether a UDP GRO batch can be passed to `handleDatagram` in a single call. */
+  isRunOfPieces(buffer: Uint8Array, offset: number, bytes: number, segmentBytes: number): boolean {
+    if (this.#routes.aliasLink(buffer, offset) === undefined) return false;
+    return isRunOfPieces(buffer, offset, bytes, segmentBytes);
+  }
+
   /**
    * Decrypts a UDP GRO batch in place where possible. All datagrams but the last are `segmentBytes`
    * long. Returns one `DecryptResult` per datagram, in an array that the next call overwrites. The
@@ -450,6 +465,7 @@ export class DataPlane {
    * batch given to `openBatch`, pass its decryption result as `opened`.
    * @param ecn The ECN codepoint of the outer IP header.
    * @param waitedMs How long the datagram waited in the socket.
+   * @param pieceBytes The segment size of a UDP GRO batch that `isRunOfPieces` has accepted.
    */
   handleDatagram(
     buffer: Uint8Array,
@@ -460,6 +476,7 @@ export class DataPlane {
     opened: number = DecryptResult.notTried,
     ecn = 0,
     waitedMs = 0,
+    pieceBytes = bytes,
   ): void {
     this.#nowMs = nowMs;
     const datagram = this.#datagram;
@@ -467,6 +484,7 @@ export class DataPlane {
     datagram.buffer = buffer;
     datagram.offset = offset;
     datagram.bytes = bytes;
+    datagram.pieceBytes = pieceBytes;
     datagram.from = from;
     datagram.nowMs = nowMs;
     datagram.ecn = ecn;

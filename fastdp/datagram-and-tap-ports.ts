@@ -6,6 +6,7 @@
 
 import type { Family } from '../lib/core/ip.js';
 import type { UnderlayPath } from '../lib/core/socket-address.js';
+import type { GsoFrame } from './packet/gso-frame.js';
 
 /** Describes a failed send. `errno` is a positive Linux error number. */
 export interface SendFailure {
@@ -30,6 +31,8 @@ export interface DatagramPort {
    * (`sendBuffer`). If omitted, the data plane allocates its own scratch memory.
    */
   readonly scratch?: Uint8Array;
+  /** Memory for joining received pieces, REASSEMBLY_BYTES long. It is optional like `scratch`. */
+  readonly reassemblyBuffer?: Uint8Array;
   /**
    * Reserves up to 65,507 bytes of the send buffer (`sendBuffer`) and returns their offset. Flushes
    * first if the buffer is full. The reservation lasts until `commit` or the next `reserve`.
@@ -63,4 +66,6 @@ export interface TapPort {
    * The last argument indicates whether the frame may have a partial checksum.
    */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean;
+  /** Writes a TCP GSO frame with a partial checksum. Undefined if the device lacks the offload. */
+  readonly writeGsoFrame?: ((frame: GsoFrame) => boolean) | undefined;
 }

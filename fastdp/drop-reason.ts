@@ -122,6 +122,10 @@ export const DropReason = {
   queueDelay: 42,
   /** The router's queue was full, so it dropped the frame that had waited longest. */
   queueFull: 43,
+  /** Some pieces of a datagram did not arrive in time. See inbound/piece-reassembler.ts. */
+  piecesMissing: 44,
+  /** A neighbour sent a GSO frame that is relayed, is not TCP, or has too small a segment size. */
+  gsoFrameInvalid: 45,
 } as const;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];

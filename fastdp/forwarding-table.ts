@@ -15,6 +15,8 @@ export class ForwardingTable {
   #tables: ForwardingTables = { peers: new Set(), unicast: new Map(), broadcast: new Map() };
   /** The active link to each neighbour. */
   readonly #links = new Map<PeerName, Link>();
+  /** The same links, by the alias that starts their pieces. */
+  readonly #linksByAlias = new Map<number, Link>();
   /**
    * For each source peer, the links on which this host forwards its broadcasts. This cache is
    * cleared when the links or forwarding tables change.
@@ -38,6 +40,7 @@ export class ForwardingTable {
   #lastSenderHigh = -1;
   #lastSenderLow = 0;
   #lastSenderLink: Link | undefined;
+  #lastAliasLink: Link | undefined;
 
   constructor(localPeer: PeerName) {
     this.#localPeer = localPeer;
@@ -52,11 +55,13 @@ export class ForwardingTable {
   /** Adds a link, replacing any older link to the same peer. */
   addLink(link: Link): void {
     this.#links.set(link.remotePeer, link);
+    if (link.pieces !== null) this.#linksByAlias.set(link.pieces.receiveAlias, link);
     this.#invalidateCaches();
   }
 
   removeLink(link: Link): void {
     if (this.#links.get(link.remotePeer) === link) this.#links.delete(link.remotePeer);
+    if (link.pieces !== null) this.#linksByAlias.delete(link.pieces.receiveAlias);
     this.#invalidateCaches();
   }
 
@@ -65,11 +70,19 @@ export class ForwardingTable {
     const high = readU16(buffer, offset);
     const low = readU32(buffer, offset + 2) | 0;
     if (high !== this.#lastSenderHigh || low !== this.#lastSenderLow) {
-      this.#lastSenderLink = this.#links.get(readU48(buffer, offset) as PeerName);
+      const name = readU48(buffer, offset);
+      this.#lastSenderLink = this.#links.get(name as PeerName);
+      this.#lastAliasLink = this.#lastSenderLink ? undefined : this.#linksByAlias.get(name);
       this.#lastSenderHigh = high;
       this.#lastSenderLow = low;
     }
     return this.#lastSenderLink;
+  }
+
+  /** Returns the link whose alias is stored at `offset`. */
+  aliasLink(buffer: Uint8Array, offset: number): Link | undefined {
+    this.senderLink(buffer, offset);
+    return this.#lastAliasLink;
   }
 
   isKnownPeer(peer: PeerName): boolean {

@@ -137,6 +137,8 @@ export class LinkSupervisor {
     if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       link.rttProber.handleMtuProbeAck(readU16(data, 0), this.#deps.preciseMs());
     }
+    if (subTag === LinkControlMessageType.pieces && link.pieces !== null)
+      link.pieces.maySend = data[0] === 1;
     link.lifecycle.handleControl(subTag, data, nowMs);
     this.markDirty(link);
   }
@@ -224,6 +226,11 @@ export class LinkSupervisor {
         action = link.lifecycle.pollAction();
       }
       this.#drainRttProber(link, nowMs);
+      const allowsPieces = link.pieces?.pollDecision() ?? null;
+      if (allowsPieces === null) continue;
+      const data = Uint8Array.of(allowsPieces ? 1 : 0);
+      const subTag = LinkControlMessageType.pieces;
+      this.#deps.onEvent({ type: 'control', connId: link.connId, subTag, data });
     }
   }
 

@@ -108,6 +108,7 @@ export class HostNetwork {
   repairKernelPort: () => boolean = () => false;
   readonly #kernelTableMonitor = new KernelTableMonitor();
   #isUp = false;
+  #hasNewNeighbours = false;
   /** The bridge's MTU at the last check, or null before the first check. */
   #checkedMtu: number | null = null;
   readonly #counters = {
@@ -307,6 +308,7 @@ export class HostNetwork {
    */
   setNeighbours(addresses: readonly Ip[]): void {
     this.#firewall.setNeighbours(addresses);
+    this.#hasNewNeighbours = true;
   }
 
   exposures(): ExposedAddressRecord[] {
@@ -334,9 +336,24 @@ export class HostNetwork {
     return this.#queue.run(() => this.#reconcile(nowMs));
   }
 
+  /**
+   * Checks the state whose changes the kernel does not announce, which is much cheaper than
+   * `reconcile`. Returns true if `reconcile` is needed although the host is unchanged.
+   */
+  checkUnannouncedState(): boolean {
+    if (!this.#isUp) return false;
+    const { netns, sysctl } = this.#deps;
+    if (this.#hasNewNeighbours || netns.readIptablesLegacyFilter(netns.host) !== null) return true;
+    if (this.repairKernelPort()) this.#counters.tapRepairs += 1;
+    sysctl.retryFailedWrites();
+    this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
+    return this.portSecurity.checkTraffic();
+  }
+
   async #reconcile(nowMs: number): Promise<boolean> {
     // Do not repair anything before `setUp` has finished or after `tearDown`.
     if (!this.#isUp) return false;
+    this.#hasNewNeighbours = false;
     const counters = this.#counters;
     const before = totalRepairs(counters);
     let links = this.#bridge.links();

@@ -10,12 +10,14 @@ import type { ListenAddress } from '../lib/core/listen-address.js';
 import type { Mac } from '../lib/core/mac.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { StoredState } from '../lib/core/stored-state.js';
+import { HostChangeMonitor } from '../lib/sys/netlink/route-change-monitor.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import { createHostDeps } from './create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from './linux/interface-names.js';
+import { runInsideNetns } from './linux/run-inside-netns.js';
 import { registerHostMetrics } from './metrics.js';
 import type { HostNetworkSettings } from './options.js';
 import type { StoredHostState } from './state.js';
@@ -81,6 +83,7 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
   const hostDeps = createHostDeps({ procPath, engines, ipv6Range, bridge, mtu }, env);
   const peerName = deps.choosePeerName(readBridgeMac(bridge, hostDeps));
   const host = new HostNetwork(networkOptions(config, peerName, deps.store), hostDeps);
+  let changes: HostChangeMonitor | null = null;
   return {
     peerName,
     host,
@@ -97,13 +100,22 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     registerMetrics: registerHostMetrics,
     hasBridge: () => readBridgeMac(bridge, hostDeps) !== null,
     startPeriodicChecks: (onChecked) => {
-      env.scheduler.every(5000, 'host network reconciliation', async () => {
+      changes = runInsideNetns(hostDeps.netns.host, () => new HostChangeMonitor());
+      env.scheduler.watchHost(() => changes?.pollHasChanged() ?? false);
+      const reconcile = async (): Promise<void> => {
         await host.reconcile();
         onChecked(host.hasLegacyContainers);
-      });
+      };
+      env.scheduler.afterHostChanges(5000, 'host network reconciliation', reconcile, () =>
+        host.checkUnannouncedState(),
+      );
       env.scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
     },
-    stop: () => host.nftTables.stop(),
+    stop: () => {
+      changes?.close();
+      changes = null;
+      return host.nftTables.stop();
+    },
   };
 }
 

@@ -27,6 +27,8 @@ import {
 } from './udp.js';
 
 const WARM_UP_SECONDS = 3;
+/** With the time that two routers need to connect, this covers their first ten seconds. */
+const START_SECONDS = 8;
 const PACED_SHARE = 0.8;
 /** The maximum time to wait for the CPUs to become idle before a measurement starts. */
 const QUIET_LIMIT_MS = 6_000;
@@ -36,6 +38,23 @@ export interface BenchmarkOverlayDeps {
   readonly keepDirectory: string;
   /** Called with the name of each step when the step begins. */
   readonly progress: (step: string) => void;
+  /** Runs a step when no other system is being measured. By default, it runs immediately. */
+  readonly takeTurn?: <T>(work: () => Promise<T>) => Promise<T>;
+}
+
+/** Starts a system and the iperf3 server, and waits until the workloads reach each other. */
+async function startSystem(
+  system: SystemUnderTest,
+  network: BenchNetwork,
+): Promise<RunningSystemUnderTest> {
+  try {
+    const running = await system.start(network);
+    await waitReachable(network.lab, running);
+    await startTcpServer(network.lab, running);
+    return running;
+  } catch (error) {
+    throw new Error(`${errorText(error)} — ${network.logTails()}`);
+  }
 }
 
 /**
@@ -48,36 +67,42 @@ export async function benchmarkOverlay(
   options: BenchOptions,
   deps: BenchmarkOverlayDeps,
 ): Promise<BenchSample> {
+  const { takeTurn = (work) => work() } = deps;
   deps.progress('waiting for the machine to become idle');
   const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
   const network = new BenchNetwork(options, deps.keepDirectory);
   try {
-    deps.progress('start');
-    let running: RunningSystemUnderTest;
-    try {
-      running = await system.start(network);
-      await waitReachable(network.lab, running);
-    } catch (error) {
-      throw new Error(`${errorText(error)} — ${network.logTails()}`);
-    }
-    const notes = running.note === undefined ? [] : [running.note];
     const values = emptyMetricValues();
-    const step: StepRunner = async (name, take) => {
-      deps.progress(name);
-      try {
-        Object.assign(values, await take());
-      } catch (error) {
-        notes.push(`${name} failed: ${errorText(error)}`);
-      }
-    };
     const durations = selectTestDurations(options);
-    deps.progress('settling');
-    // The application tests measure CPU use late enough that they need no time to settle.
-    if (!options.appsOnly) await delay(durations.settleMs);
+    const running = await takeTurn(async () => {
+      deps.progress('start');
+      const started = await startSystem(system, network);
+      deps.progress('settling');
+      // The application tests measure CPU use late enough that they need no time to settle.
+      if (options.appsOnly) return started;
+      if (options.against === null) {
+        await delay(durations.settleMs);
+        values.residentIdleMb = readMeanMemoryMb(started.pids, 'residentMb');
+        values.privateIdleMb = readMeanMemoryMb(started.pids, 'privateMb');
+      } else {
+        // Only a comparison measures the first seconds, because that spoils the idle memory figures.
+        const tcp = await measureTcp(network.lab, started, 1, START_SECONDS);
+        values.startMbps = tcp.megabits;
+        values.startCpuPerGb = tcp.overlaySecondsPerGb;
+      }
+      return started;
+    });
+    const notes = running.note === undefined ? [] : [running.note];
+    const step: StepRunner = (name, take) =>
+      takeTurn(async () => {
+        deps.progress(name);
+        try {
+          Object.assign(values, await take());
+        } catch (error) {
+          notes.push(`${name} failed: ${errorText(error)}`);
+        }
+      });
     const stolenShare = trackStealTime();
-    values.residentIdleMb = readMeanMemoryMb(running.pids, 'residentMb');
-    values.privateIdleMb = readMeanMemoryMb(running.pids, 'privateMb');
-    await startTcpServer(network.lab, running);
     // Warm up first, so that JIT compilation and TCP slow start don't affect the results.
     await step('warm-up', async () => {
       await measureTcp(network.lab, running, 1, WARM_UP_SECONDS);

@@ -3,7 +3,8 @@
  * variant. Workloads are attached using the CLI.
  */
 
-import { Host, WEAVER } from '../../test/support/lab/host.js';
+import { join } from 'node:path';
+import { Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.js';
 import { Workload } from '../../test/support/lab/workload.js';
 import { run } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
@@ -87,8 +88,8 @@ function engine(name: string, flags: readonly string[]): Variant[] {
  * Validates router flags with --check-config. Returns the error message, or null if they are
  * accepted.
  */
-async function checkFlags(flags: readonly string[]): Promise<string | null> {
-  const result = await run([process.execPath, WEAVER, '--check-config', ...flags]);
+async function checkFlags(program: string, flags: readonly string[]): Promise<string | null> {
+  const result = await run([process.execPath, program, '--check-config', ...flags]);
   if (result.code === 0) return null;
   const why = result.stderr.trim().replaceAll(/\s+/g, ' ').slice(0, MAX_REASON_CHARACTERS);
   return `the router rejected its configuration (${flags.join(' ') || 'default flags'}): ${why}`;
@@ -104,10 +105,25 @@ async function loopDelayP99Ms(hosts: readonly Host[]): Promise<number | null> {
   return worst;
 }
 
-async function startVariant(network: BenchNetwork, variant: Variant, flags: readonly string[]) {
+async function startVariant(
+  network: BenchNetwork,
+  variant: Variant,
+  program: string,
+  flags: readonly string[],
+) {
+  const kind: RouterKind = {
+    ...ownRouter,
+    argv: (...args) => ownRouter.argv(...args).map((word) => (word === WEAVER ? program : word)),
+  };
   const hosts = network.hosts.map(
     ({ index, netns, address, ipv6 }) =>
-      new Host(network.lab, index, netns, [variant.isOverIpv6 === true ? ipv6 : address]),
+      new Host(
+        network.lab,
+        index,
+        netns,
+        [variant.isOverIpv6 === true ? ipv6 : address],
+        program === WEAVER ? ownRouter : kind,
+      ),
   ) as [Host, Host];
   const [h1, h2] = hosts;
   const args = ['--mtu', `${network.workloadMtu}`, ...flags];
@@ -144,7 +160,7 @@ async function startVariant(network: BenchNetwork, variant: Variant, flags: read
   };
 }
 
-function createSystem(variant: Variant): SystemUnderTest {
+function createSystem(variant: Variant, program = WEAVER): SystemUnderTest {
   let accepted: readonly string[] = [];
   return {
     id: variant.id,
@@ -155,14 +171,22 @@ function createSystem(variant: Variant): SystemUnderTest {
     refusal: async () => {
       let last: string | null = null;
       for (const flags of variant.flags) {
-        last = await checkFlags(flags);
+        last = await checkFlags(program, flags);
         accepted = flags;
         if (last === null) return null;
       }
       return last;
     },
-    start: (network) => startVariant(network, variant, accepted),
+    start: (network) => startVariant(network, variant, program, accepted),
   };
 }
 
-export const weaveBenchmarkVariants: readonly SystemUnderTest[] = VARIANTS.map(createSystem);
+export const weaveBenchmarkVariants: readonly SystemUnderTest[] = VARIANTS.map((variant) =>
+  createSystem(variant),
+);
+
+/** Returns one of `weaveBenchmarkVariants` with the router from another `dist` directory. */
+export function createVariantOfBuild(id: string, dist: string): SystemUnderTest {
+  const variant = VARIANTS.find((each) => each.id === id) as Variant;
+  return createSystem(variant, join(dist, 'router/main.js'));
+}

@@ -9,11 +9,11 @@ import { weaveBenchmarkVariants } from './ours.js';
 import { tinc } from './tinc.js';
 import { vpncloud } from './vpncloud.js';
 import { vxlan } from './vxlan.js';
-import { wireguardGo } from './wireguard-go.js';
+import { vxlanInWireguardGo, wireguardGo } from './wireguard-go.js';
 
 export const SYSTEMS_UNDER_TEST: readonly SystemUnderTest[] = [
   ...[bareVeth, vxlan],
-  ...[tinc, openvpn, vpncloud, nebula, wireguardGo],
+  ...[tinc, openvpn, vpncloud, nebula, wireguardGo, vxlanInWireguardGo],
   ...weaveBenchmarkVariants,
 ];
 
@@ -29,6 +29,7 @@ const APPLICATION_SYSTEM_IDS: readonly string[] = [vxlan.id, nebula.id, wireguar
 export function selectSystemsUnderTest(options: BenchOptions): SystemUnderTest[] {
   const { engines, microOnly, impairedOnly, appsOnly } = options;
   let { only } = options;
+  if (only.length === 0 && options.against !== null) only = ['ours-aes'];
   if (only.length === 0 && impairedOnly) only = IMPAIRED_SYSTEM_IDS;
   if (only.length === 0 && appsOnly) only = APPLICATION_SYSTEM_IDS;
   if (microOnly) return [];

@@ -20,7 +20,9 @@ import {
   FRAGMENTATION_TEST_FRAME_BYTES,
   readFrameDestinationPeer,
   readFrameSourcePeer,
+  readU16,
   readU32,
+  SEGMENT_SIZE_BYTES,
 } from '../packet/datagram-layout.js';
 import { decapsulateEcn } from '../packet/ecn.js';
 import { Frame, parseFrame } from '../packet/frame.js';
@@ -38,6 +40,7 @@ import {
   writeToBridge,
 } from './deliver-frame.js';
 import { InboundFlowCache } from './flow-cache.js';
+import { GsoFrameReceiver } from './gso-frame-receiver.js';
 import { ReceivedDatagram } from './received-datagram.js';
 
 export interface FrameDispatcherOptions {
@@ -71,6 +74,9 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    */
   readonly #relayLoopDetector = new ForwardingLoopDetector();
   readonly #relayCodel: RelayCodel;
+  readonly #gsoFrames: GsoFrameReceiver;
+  /** The segment size of the next record, or 0 if that record is an ordinary frame. */
+  #segmentBytes = 0;
   /**
    * Whether the current datagram was passed to its link's state machine. If so, the caller must
    * check the link for queued actions.
@@ -81,6 +87,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     this.#options = options;
     this.#deps = deps;
     this.#relayCodel = new RelayCodel(deps.counters);
+    this.#gsoFrames = new GsoFrameReceiver(options.localPeer, deps, this);
   }
 
   /**
@@ -90,6 +97,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   beginDatagram(datagram: ReceivedDatagram): void {
     this.#datagram = datagram;
     this.#linkMayHaveActions = false;
+    this.#segmentBytes = 0;
   }
 
   get linkMayHaveActions(): boolean {
@@ -103,10 +111,23 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const { counters, macs } = this.#deps;
+    const link = this.#datagram.link as Link;
     decapsulateEcn(buffer, offset, frameBytes, this.#datagram.ecn);
+    const segmentBytes = this.#segmentBytes;
+    if (segmentBytes !== 0) {
+      this.#segmentBytes = 0;
+      const { nowMs } = this.#datagram;
+      counters.countDrop(
+        this.#gsoFrames.deliver(link, buffer, offset, frameBytes, segmentBytes, nowMs),
+      );
+      return;
+    }
+    if (frameBytes === SEGMENT_SIZE_BYTES && link.pieces !== null) {
+      this.#segmentBytes = readU16(buffer, offset);
+      return;
+    }
     const cache = this.#flowCache;
     if (cache.matches(buffer, offset, frameBytes, this.#datagram, macs.changeCount)) {
-      const link = this.#datagram.link as Link;
       link.traffic.framesReceived += 1;
       link.traffic.bytesReceived += frameBytes;
       writeToBridge(this.#deps, buffer, offset, frameBytes, link.allowsPartialChecksums);

@@ -9,10 +9,16 @@ import { DropReason } from '../drop-reason.js';
 import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
-import { forEachEncapsulatedFrame } from '../packet/datagram-layout.js';
+import {
+  AEAD_NONCE_COUNTER_OFFSET,
+  forEachEncapsulatedFrame,
+  readU32,
+} from '../packet/datagram-layout.js';
+import { Ecn } from '../packet/ecn.js';
 import { findSenderLink } from './find-sender-link.js';
 import type { InboundFrameDispatcher } from './frame-dispatcher.js';
 import { openDatagram } from './open-datagram.js';
+import type { PieceReassembler } from './piece-reassembler.js';
 import type { ReceivedDatagram } from './received-datagram.js';
 
 export interface InboundPipelineDeps {
@@ -20,6 +26,9 @@ export interface InboundPipelineDeps {
   readonly dispatcher: InboundFrameDispatcher;
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;
+  readonly reassembler: PieceReassembler;
+  /** Whether the TAP device takes GSO frames. Otherwise, pieces would save no work. */
+  readonly wantsPieces: boolean;
 }
 
 export class InboundPipeline {
@@ -34,12 +43,21 @@ export class InboundPipeline {
    * to check that link for queued actions, such as a heartbeat reply. Otherwise returns null.
    */
   handleDatagram(datagram: ReceivedDatagram): Link | null {
-    const { routes, dispatcher, secretbox, counters } = this.#deps;
+    const { routes, counters, reassembler } = this.#deps;
     const link = findSenderLink(routes, datagram);
-    if (link === null || link === undefined) {
+    if (link !== null && link !== undefined) return this.#openAndDispatch(link, datagram, 0);
+    const cutter = link === null ? undefined : routes.aliasLink(datagram.buffer, datagram.offset);
+    if (cutter === undefined) {
       counters.countDrop(link === null ? DropReason.datagramTooShort : DropReason.unknownSender);
       return null;
     }
+    const pieceCount = reassembler.add(cutter.connId, datagram);
+    return pieceCount === 0 ? null : this.#openAndDispatch(cutter, datagram, pieceCount);
+  }
+
+  /** @param pieceCount The number of pieces, or 0 if the datagram arrived uncut. */
+  #openAndDispatch(link: Link, datagram: ReceivedDatagram, pieceCount: number): Link | null {
+    const { dispatcher, secretbox, counters } = this.#deps;
     const reason = openDatagram(link, datagram, secretbox);
     if (reason !== DropReason.none) {
       counters.countDrop(reason);
@@ -47,7 +65,8 @@ export class InboundPipeline {
     }
     if (link.isEncrypted) counters.datagramsOpened += 1;
     // This counter shows that the UDP path is alive, so it must not include TCP.
-    if (datagram.from !== TCP_SOURCE) link.traffic.datagramsReceived += 1;
+    if (datagram.from !== TCP_SOURCE) link.traffic.datagramsReceived += pieceCount || 1;
+    const hasDecision = this.#watchForDisturbances(link, datagram, pieceCount);
     datagram.link = link;
     dispatcher.beginDatagram(datagram);
     const recordBytes = datagram.bytes - link.overheadBytes;
@@ -55,6 +74,14 @@ export class InboundPipeline {
     counters.countDrop(
       forEachEncapsulatedFrame(datagram.buffer, recordsAt, recordBytes, dispatcher),
     );
-    return dispatcher.linkMayHaveActions ? link : null;
+    return hasDecision || dispatcher.linkMayHaveActions ? link : null;
+  }
+
+  /** Returns true if the neighbour must be told whether it may send pieces. */
+  #watchForDisturbances(link: Link, datagram: ReceivedDatagram, pieceCount: number): boolean {
+    if (link.pieces === null || !this.#deps.wantsPieces || datagram.from === TCP_SOURCE)
+      return false;
+    const counter = readU32(datagram.buffer, datagram.offset + AEAD_NONCE_COUNTER_OFFSET + 4);
+    return link.pieces.handleDatagram(counter, pieceCount, datagram.ecn === Ecn.ce, datagram.nowMs);
   }
 }

@@ -14,6 +14,8 @@ export class ReceivedDatagram {
   buffer: Uint8Array = EMPTY;
   offset = 0;
   bytes = 0;
+  /** For a run of pieces, the size of each but the last. Otherwise the same as `bytes`. */
+  pieceBytes = 0;
   from = NOWHERE;
   nowMs = 0;
   /** The ECN codepoint of the outer IP header. */

@@ -23,6 +23,7 @@ import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
 import { BpfMacAddressMap } from '../kernel/io/bpf-mac-address-map.js';
 import { BpfMacTableMirror } from '../kernel/mac-table-mirror.js';
+import { DecryptResult } from '../keys/aead-keys.js';
 import { type ObservedMac, SharedMacTableReader } from '../shared-mac-table-reader.js';
 import { InputWaiter } from './input-waiter.js';
 import type { OffloadStateTracker } from './offload-state-tracker.js';
@@ -48,8 +49,8 @@ const FRAME_BURST = 192;
 /** Number of packets that one iteration receives while the socket has a backlog. */
 const READ_BURST = READ_AHEAD * QUEUE_BURST;
 /**
- * Number of messages per receive call while they are large UDP GRO batches. More would no longer
- * fit in the CPU cache, and would make the iterations long.
+ * Number of messages per receive call while they are large UDP GRO batches and the flow queue is in
+ * use. More would make the iterations long. Bulk traffic on its own is 4% faster without the limit.
  */
 const BULK_MESSAGES_PER_CALL = 4;
 const BULK_DATAGRAMS_PER_MESSAGE = 12;
@@ -68,7 +69,7 @@ const COMMAND_BURST = 64;
 /**
  * Maximum time between loop iterations. The watchdog relies on this limit to detect a hung loop.
  */
-const MAX_WAIT_MS = 500;
+const MAX_WAIT_MS = 2500;
 /** Number of consecutive failed iterations after which the loop pauses to avoid spinning. */
 const FAILURES_BEFORE_PAUSE = 3;
 const FAILURE_PAUSE_MS = 50;
@@ -150,11 +151,22 @@ export class DataPlaneLoop {
     bytes: number,
     from: SocketAddress,
     opened: number,
+    pieceBytes = bytes,
   ): void => {
-    this.#datagramsReceived++;
+    this.#datagramsReceived += bytes > pieceBytes ? Math.ceil(bytes / pieceBytes) : 1;
     const ecn = this.#udp.carriesEcn ? (this.#batch as ReceiveBatch).ecn : 0;
     const waitedMs = this.#batchWaitedMs;
-    this.#dataPlane.handleDatagram(buffer, offset, bytes, from, this.#nowMs, opened, ecn, waitedMs);
+    this.#dataPlane.handleDatagram(
+      buffer,
+      offset,
+      bytes,
+      from,
+      this.#nowMs,
+      opened,
+      ecn,
+      waitedMs,
+      pieceBytes,
+    );
   };
 
   readonly #onGroBatch = (
@@ -162,7 +174,13 @@ export class DataPlaneLoop {
     offset: number,
     bytes: number,
     segmentBytes: number,
-  ): Uint8Array => this.#dataPlane.openBatch(buffer, offset, bytes, segmentBytes);
+    from: SocketAddress,
+  ): Uint8Array | null => {
+    if (!this.#dataPlane.isRunOfPieces(buffer, offset, bytes, segmentBytes))
+      return this.#dataPlane.openBatch(buffer, offset, bytes, segmentBytes);
+    this.#onDatagram(buffer, offset, bytes, from, DecryptResult.notTried, segmentBytes);
+    return null;
+  };
 
   /**
    * Opens the TAP device and takes ownership of the sockets.
@@ -359,7 +377,9 @@ export class DataPlaneLoop {
     }
     if (this.#counters.framesRelayed !== relayedBefore) this.#tapWriter.queue.noteRelayedFrame();
     const isBulk = this.#datagramsReceived - datagramsBefore > BULK_DATAGRAMS_PER_MESSAGE * count;
-    receiver.messagesPerCall = isBulk ? BULK_MESSAGES_PER_CALL : MESSAGES_PER_RECEIVE_CALL;
+    const isQueueing = !this.#tapWriter.queue.isEmpty;
+    receiver.messagesPerCall =
+      isBulk && isQueueing ? BULK_MESSAGES_PER_CALL : MESSAGES_PER_RECEIVE_CALL;
   }
 
   #trimQueues(): void {

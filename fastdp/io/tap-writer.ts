@@ -6,6 +6,7 @@
 import { NativeMemory, NativeMemoryCache } from '../../lib/sys/native-memory.js';
 import type { TapPort } from '../datagram-and-tap-ports.js';
 import { BufferCopier } from '../packet/buffer-copier.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import type { QueueCounters } from '../queue/flow-queue.js';
 import { NO_ENTRY } from '../queue/frame-ring.js';
@@ -19,6 +20,7 @@ import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
+  writeGsoHeader,
 } from './offload/vnet-header.js';
 import type { OffloadStateTracker } from './offload-state-tracker.js';
 import type { TapFrameIo } from './tap-device.js';
@@ -30,6 +32,7 @@ const MAX_PIECES = 1 + MAX_COALESCED_SEGMENTS;
 
 export class TapWriter implements TapPort, CoalescedFrameSink {
   readonly queue: TapQueue;
+  readonly writeGsoFrame: TapPort['writeGsoFrame'];
   readonly #device: TapFrameIo;
   readonly #memory: NativeMemory;
   /** The coalescer, or null if coalescing is disabled. */
@@ -40,6 +43,7 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
   readonly #emptyVnetHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
   readonly #partialChecksumHeader = new NativeMemory(VNET_HEADER_BYTES);
+  readonly #gsoHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The iovec array for the next write. */
   readonly #iovecs = new NativeMemory(MAX_PIECES * IOVEC_BYTES);
   readonly #partialChecksum = new PartialChecksum();
@@ -62,6 +66,7 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
     this.#coalescer = offloads.isEnabled('tap-join')
       ? new SegmentCoalescer(this, offloads.isEnabled('tap-udp'))
       : null;
+    if (this.#coalescer !== null) this.writeGsoFrame = (frame) => this.#writeGsoFrame(frame);
   }
 
   /**
@@ -115,13 +120,32 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
     mayBePartial: boolean,
   ): boolean {
     const { vnetHeaderBytes } = this.#device;
-    this.queue.noteFrame(buffer, offset, frameBytes);
     let header = this.#emptyVnetHeader;
     if (mayBePartial) {
       if (vnetHeaderBytes === 0) this.#partialChecksum.complete(buffer, offset, frameBytes);
       else if (this.#partialChecksum.detect(buffer, offset, frameBytes))
         header = this.#describePartialChecksum();
     }
+    return this.#writeFrame(header, buffer, offset, frameBytes);
+  }
+
+  #writeGsoFrame(frame: GsoFrame): boolean {
+    if (this.#device.fd < 0) return false;
+    this.flush();
+    const { transport, isIpv6, transportOffset, headerBytes, segmentBytes } = frame;
+    const header = this.#gsoHeader;
+    writeGsoHeader(header.view, transport, isIpv6, transportOffset, headerBytes, segmentBytes);
+    return this.#writeFrame(header, frame.buffer, frame.offset, headerBytes + frame.payloadBytes);
+  }
+
+  /** Writes or queues a vnet header and its frame. */
+  #writeFrame(
+    header: NativeMemory,
+    buffer: Uint8Array,
+    offset: number,
+    frameBytes: number,
+  ): boolean {
+    this.queue.noteFrame(buffer, offset, frameBytes);
     if (this.#isQueueing) {
       const bytes = VNET_HEADER_BYTES + frameBytes;
       const entry = this.queue.reserve(bytes);
@@ -130,7 +154,7 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
       this.queue.enqueue(entry, bytes, this.#arrivedAtMs);
       return true;
     }
-    this.#setIovec(0, header, 0, vnetHeaderBytes);
+    this.#setIovec(0, header, 0, this.#device.vnetHeaderBytes);
     this.#setIovec(1, this.#buffers.wrap(buffer), offset, frameBytes);
     return this.#device.writev(this.#iovecs, 2);
   }

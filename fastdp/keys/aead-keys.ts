@@ -13,6 +13,7 @@ import {
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
 } from '../../lib/core/crypto/datagram-ciphers.js';
+import { NOT_AN_SMI } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import {
   AEAD_KEY_EPOCH_OFFSET,
@@ -46,11 +47,12 @@ export class SendKeys {
   /** The next send key, which the peer may not have installed yet. */
   #next: SendEpoch | null = null;
   #datagramsSealed = 0;
-  #bytesSealed = 0;
+  #bytesSealed = NOT_AN_SMI;
 
   /** Installs the first send key and wipes the key material in `first`. */
   constructor(first: EpochKeys, aead: AeadFactory) {
     this.#aead = aead;
+    this.#bytesSealed = 0;
     this.#current = this.#createEpoch(first);
   }
 

@@ -15,7 +15,7 @@ import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
 import type { AeadCiphers, AeadFactory } from '../../lib/core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay-transport.js';
-import { writeU16, writeU48 } from '../packet/datagram-layout.js';
+import { WIRE_PEER_NAME_BYTES, writeU16, writeU48 } from '../packet/datagram-layout.js';
 
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;
@@ -85,6 +85,16 @@ export function deriveEpochKeys(
     associatedData,
     ...deriveKeyAndNonceSalt(sessionKey, uid, label, sender, receiver),
   };
+}
+
+/** Derives the 6-byte alias that starts the pieces of one direction, from the first session key. */
+export function derivePieceAlias(
+  { lane, sender, receiver }: KeyDerivationContext,
+  sessionKey: Uint8Array,
+): Uint8Array {
+  const label = `weave-net piece alias 1 of lane ${lane}`;
+  const { key } = deriveKeyAndNonceSalt(sessionKey, new Uint8Array(0), label, sender, receiver);
+  return key.slice(0, WIRE_PEER_NAME_BYTES);
 }
 
 /**

@@ -13,12 +13,18 @@ import { SocketAddress } from '../../lib/core/socket-address.js';
 import type { TransportConnectionParams } from '../../mesh/overlay-transport.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
-import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../keys/epoch-keys.js';
+import {
+  deriveEpochKeys,
+  derivePieceAlias,
+  getAeadFactory,
+  type KeyDerivationContext,
+} from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/nacl-replay-window.js';
 import { SecretboxKeys } from '../keys/secretbox-keys.js';
-import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
+import { DATAGRAM_LAYOUTS, readU48 } from '../packet/datagram-layout.js';
 import { EcnValidator } from './ecn-validator.js';
 import { LinkLifecycle } from './link-lifecycle.js';
+import { PieceNegotiator } from './piece-negotiator.js';
 import { RttProber } from './rtt-prober.js';
 
 /**
@@ -50,6 +56,8 @@ export class Link {
   /** The AEAD keys, or null if the link uses NaCl or no encryption. */
   readonly sendKeys: SendKeys | null = null;
   readonly receiveKeys: ReceiveKeys | null = null;
+  /** Null unless the link has AEAD keys, because only such links carry GSO frames whole. */
+  readonly pieces: PieceNegotiator | null = null;
   /** Key derivation parameters for the send and receive directions. */
   readonly #sendKeyContext: KeyDerivationContext;
   readonly #receiveKeyContext: KeyDerivationContext;
@@ -144,6 +152,8 @@ export class Link {
     const aead = getAeadFactory(deps, cipher);
     this.sendKeys = new SendKeys(deriveEpochKeys(this.#sendKeyContext, 1, key), aead);
     this.receiveKeys = new ReceiveKeys(deriveEpochKeys(this.#receiveKeyContext, 1, key), aead);
+    const receiveAlias = readU48(derivePieceAlias(this.#receiveKeyContext, key), 0);
+    this.pieces = new PieceNegotiator(derivePieceAlias(this.#sendKeyContext, key), receiveAlias);
   }
 
   /**

@@ -153,4 +153,6 @@ export const LinkControlMessageType = {
    */
   tcpProbe: 7,
   tcpReport: 8,
+  /** Allows the peer to send pieces (payload 1), or forbids it (0). See piece-negotiator.ts. */
+  pieces: 9,
 } as const;

@@ -16,18 +16,29 @@ import type { DataPlaneCounters } from '../counters.js';
 import type { DatagramPort } from '../datagram-and-tap-ports.js';
 import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
+import type { PieceNegotiator } from '../link/piece-negotiator.js';
 import { TCP_PATH } from '../link/tcp-fallback.js';
 import { BufferCopier } from '../packet/buffer-copier.js';
 import {
   ENCAPSULATION_HEADER_BYTES,
   NACL_SECRETBOX_OFFSET,
   NACL_SEQUENCE_NUMBER_OFFSET,
+  SEGMENT_SIZE_BYTES,
   writeEncapsulationHeader,
+  writeU16,
   writeU32,
 } from '../packet/datagram-layout.js';
 import { Ecn, readEcn } from '../packet/ecn.js';
 import type { FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
+import {
+  cutIntoPieces,
+  maxCuttableBytes,
+  PIECE_HEADER_BYTES,
+  pieceOverheadBytes,
+} from '../packet/pieces.js';
+import { TCP } from '../packet/transport-protocol.js';
+import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.js';
 import type { SendTarget } from './send-target.js';
 import { transmit } from './transmit-datagram.js';
 
@@ -49,6 +60,10 @@ const CAUTIOUS_PAYLOAD_BYTES = 1200;
  * datagram could be lost to an MTU problem.
  */
 const LARGE_RECORD_BYTES = 512;
+/** A smaller GSO frame is cheaper as segments, which can share a UDP GSO batch with other frames. */
+const MIN_WHOLE_SEGMENTS = 16;
+/** The two record headers and the segment size that precede a whole GSO frame. */
+const GSO_RECORDS_BYTES = 2 * ENCAPSULATION_HEADER_BYTES + SEGMENT_SIZE_BYTES;
 const DF_BIT = 0x8000_0000;
 
 /** Collects the encapsulated frames (records) that will be sent together in one UDP datagram. */
@@ -173,34 +188,89 @@ export class OutboundDatagramBuilder {
   }
 
   /**
-   * Sends each segment of a GSO frame in its own datagram. Returns false without sending anything
-   * if the segments are too large for a datagram, or so small that they should share datagrams.
+   * Sends a GSO frame whole if the link allows that, or else each segment in its own datagram.
+   * Returns false without sending anything if the segments are too large for a datagram, or so
+   * small that they should share datagrams.
    */
   appendGsoFrame(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
     const link = target.link as Link;
-    if (link.lifecycle.isOverTcp) return false;
     const { headerBytes, segmentBytes, segmentCount } = frame;
     const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + segmentBytes;
     const maxPayload = link.lifecycle.maxPayloadBytes;
     const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
-    if (fullBytes > hardLimit || 2 * fullBytes <= maxPayload - link.overheadBytes) return false;
+    const isWhole = canSendWhole(target, frame);
+    const sharesDatagrams =
+      link.lifecycle.isOverTcp || 2 * fullBytes <= maxPayload - link.overheadBytes;
+    if (fullBytes > hardLimit || (sharesDatagrams && !isWhole)) return false;
     const waiting = this.#findPending(link, df);
     if (waiting !== null) this.#seal(waiting);
+    link.traffic.framesSent += segmentCount;
+    link.traffic.bytesSent += frame.segmentedBytes;
+    noteSize(link, fullBytes);
+    const ecn = outerEcn(link, frame.buffer, frame.offset, headerBytes);
+    if (isWhole) {
+      for (let next = 0; next < segmentCount; ) next += this.#sendWhole(link, df, ecn, frame, next);
+      return true;
+    }
     const datagramBytes = link.overheadBytes + fullBytes;
     const perGroup = Math.min(MAX_BATCH_DATAGRAMS, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
     const { source, destination } = target;
     writeEncapsulationHeader(this.#recordHeader, 0, source as PeerName, destination as PeerName, 0);
-    const ecn = outerEcn(link, frame.buffer, frame.offset, headerBytes);
     for (let first = 0; first < segmentCount; first += perGroup) {
       const group = Math.min(perGroup, segmentCount - first);
       const start = this.#datagramPort.reserve(group * datagramBytes);
       const end = this.#buildSegments(link, df, frame, first, first + group, start);
       transmit(this.#datagramPort, link, end - start, datagramBytes, df, ecn);
     }
-    link.traffic.framesSent += segmentCount;
-    link.traffic.bytesSent += segmentCount * headerBytes + frame.payloadBytes;
-    noteSize(link, fullBytes);
     return true;
+  }
+
+  /**
+   * Seals the segments from index `first` as one GSO frame, and sends it in pieces or over TCP.
+   * Returns the number of segments, which is limited by the largest datagram.
+   */
+  #sendWhole(link: Link, df: boolean, ecn: number, frame: GsoFrame, first: number): number {
+    const { sendBuffer } = this.#datagramPort;
+    const { headerBytes, segmentBytes } = frame;
+    const { isOverTcp, maxPayloadBytes: pieceBytes } = link.lifecycle;
+    const fixedBytes = link.overheadBytes + GSO_RECORDS_BYTES + headerBytes;
+    const room = (isOverTcp ? MAX_DATAGRAM_BYTES : maxCuttableBytes(pieceBytes)) - fixedBytes;
+    const remaining = frame.payloadBytes - first * segmentBytes;
+    const payload = remaining <= room ? remaining : room - (room % segmentBytes);
+    const datagramBytes = fixedBytes + payload;
+    const totalBytes =
+      datagramBytes + (isOverTcp ? 0 : pieceOverheadBytes(datagramBytes, pieceBytes));
+    const start = this.#datagramPort.reserve(totalBytes);
+    const datagram = isOverTcp ? start : start + PIECE_HEADER_BYTES;
+    const from = this.#localPeer;
+    const to = link.remotePeer;
+    let at = datagram + link.headerBytes;
+    at = writeEncapsulationHeader(sendBuffer, at, from, to, SEGMENT_SIZE_BYTES);
+    writeU16(sendBuffer, at, segmentBytes);
+    at = writeEncapsulationHeader(
+      sendBuffer,
+      at + SEGMENT_SIZE_BYTES,
+      from,
+      to,
+      headerBytes + payload,
+    );
+    frame.writeHeader(this.#sendBufferView, at, first, payload);
+    this.#copier.copy(
+      frame.buffer,
+      frame.payloadOffsetOf(first),
+      sendBuffer,
+      at + headerBytes,
+      payload,
+    );
+    this.#sealInPlace(link, df, datagram, datagramBytes - link.overheadBytes);
+    if (isOverTcp) this.#sendOverTcp(link, start, datagramBytes);
+    else {
+      const pieces = link.pieces as PieceNegotiator;
+      const number = pieces.takeDatagramNumber();
+      cutIntoPieces(sendBuffer, start, datagramBytes, pieceBytes, pieces.sendAlias, number);
+      transmit(this.#datagramPort, link, totalBytes, pieceBytes, df, ecn);
+    }
+    return Math.ceil(payload / segmentBytes);
   }
 
   /**
@@ -425,6 +495,16 @@ export class OutboundDatagramBuilder {
     writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, sequence >>> 0);
     this.#secretbox.seal(sendBuffer, at + NACL_SECRETBOX_OFFSET, recordBytes, nonce, key);
   }
+}
+
+/** Returns whether a GSO frame may be sealed once, instead of segment by segment. */
+function canSendWhole(target: SendTarget, frame: GsoFrame): boolean {
+  const { pieces, lifecycle, remotePeer } = target.link as Link;
+  if (pieces === null || target.destination !== remotePeer) return false;
+  if (frame.transport !== TCP || !frame.allowsPartialChecksum) return false;
+  if (frame.segmentCount < MIN_WHOLE_SEGMENTS || frame.segmentBytes < USUAL_SEGMENT_BYTES)
+    return false;
+  return lifecycle.isOverTcp || (pieces.maySend && lifecycle.isMtuKnown);
 }
 
 /** Returns the ECN codepoint for a datagram that carries the frame (RFC 6040 section 4.1). */

@@ -15,7 +15,7 @@ export const MIN_TCP_SEGMENT_PAYLOAD_BYTES = 48;
  * The smallest segment that is not rate-limited: the default IPv4 MSS of 536 bytes, minus 40 bytes
  * of TCP options.
  */
-const USUAL_SEGMENT_BYTES = 496;
+export const USUAL_SEGMENT_BYTES = 496;
 /**
  * Rate limit for small segments, shared by all workloads: a burst of 10,000, then 50,000 per
  * second.

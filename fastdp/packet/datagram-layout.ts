@@ -33,6 +33,8 @@ export const WIRE_PEER_NAME_BYTES = 6;
 export const NACL_SEQUENCE_NUMBER_OFFSET = 6;
 export const NACL_SECRETBOX_OFFSET = 14;
 export const ENCAPSULATION_HEADER_BYTES = 14;
+/** A record of this length holds a segment size, and marks the next record as a GSO frame. */
+export const SEGMENT_SIZE_BYTES = 2;
 export const AEAD_KEY_EPOCH_OFFSET = 6;
 export const AEAD_NONCE_COUNTER_OFFSET = 8;
 export const AEAD_TAG_BYTES = 16;

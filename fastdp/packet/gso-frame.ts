@@ -32,6 +32,9 @@ export class GsoFrame {
   payloadBytes = 0;
   segmentCount = 0;
   transport: TransportProtocol = TCP;
+  /** Offset of the transport header within the frame. */
+  transportOffset = 0;
+  isIpv6 = false;
   /**
    * Whether the segments may keep partial checksums. They may not if `PartialChecksum` would fail
    * to recognise them later, because of IPv6 extension headers or more than two VLAN tags.
@@ -42,8 +45,6 @@ export class GsoFrame {
   /** A 32-bit view of the header in host byte order (little-endian), for fast copying. */
   readonly #headerWords = new Int32Array(this.#header.buffer);
   #ipOffset = 0;
-  #transportOffset = 0;
-  #isIpv6 = false;
   #tcpSequence = 0;
   #ipId = 0;
   #tcpFlags = 0;
@@ -86,12 +87,17 @@ export class GsoFrame {
     this.transport = transport;
     this.allowsPartialChecksum = ip <= MAX_IP_OFFSET && (!isIpv6 || start === ip + 40);
     this.#ipOffset = ip;
-    this.#transportOffset = start;
-    this.#isIpv6 = isIpv6;
+    this.transportOffset = start;
+    this.isIpv6 = isIpv6;
     const header = this.#header;
     for (let i = 0; i < headerBytes; i++) header[i] = buffer[offset + i] as number;
     this.#precomputeSharedFields();
     return true;
+  }
+
+  /** The total size of the segments, each with its own headers. */
+  get segmentedBytes(): number {
+    return this.segmentCount * this.headerBytes + this.payloadBytes;
   }
 
   /** Returns the payload size of the segment at `index`. */
@@ -104,7 +110,10 @@ export class GsoFrame {
     return this.offset + this.headerBytes + index * this.segmentBytes;
   }
 
-  /** Writes a segment's headers (`headerBytes` long) with a partial checksum. */
+  /**
+   * Writes a segment's headers (`headerBytes` long) with a partial checksum. For TCP,
+   * `payloadBytes` may include the following segments, which gives the headers of a GSO frame.
+   */
   writeHeader(view: DataView, at: number, index: number, payloadBytes: number): void {
     const { headerBytes } = this;
     const words = this.#headerWords;
@@ -114,9 +123,9 @@ export class GsoFrame {
       view.setUint8(at + i, this.#header[i] as number);
     }
     const ip = at + this.#ipOffset;
-    const start = at + this.#transportOffset;
+    const start = at + this.transportOffset;
     const ipBytes = headerBytes - this.#ipOffset + payloadBytes;
-    if (this.#isIpv6) {
+    if (this.isIpv6) {
       view.setUint16(ip + 4, ipBytes - 40);
     } else {
       const id = (this.#ipId + index) & 0xffff;
@@ -124,12 +133,13 @@ export class GsoFrame {
       view.setUint16(ip + 4, id);
       view.setUint16(ip + 10, ~foldChecksum(this.#ipHeaderBaseSum + ipBytes + id) & 0xffff);
     }
-    const transportBytes = headerBytes - this.#transportOffset + payloadBytes;
+    const transportBytes = headerBytes - this.transportOffset + payloadBytes;
     if (this.transport === TCP) {
       view.setUint32(start + 4, (this.#tcpSequence + index * this.segmentBytes) >>> 0);
       let flags = this.#tcpFlags;
       if (index !== 0) flags &= ~TCP_CWR;
-      if (index !== this.segmentCount - 1) flags &= ~(TCP_FIN | TCP_PSH);
+      const isLast = index * this.segmentBytes + payloadBytes === this.payloadBytes;
+      if (!isLast) flags &= ~(TCP_FIN | TCP_PSH);
       view.setUint8(start + 13, flags);
     } else {
       view.setUint16(start + 4, transportBytes);
@@ -140,8 +150,8 @@ export class GsoFrame {
 
   /** Completes the checksum of a segment whose headers and payload have been written. */
   completeChecksum(view: DataView, at: number, payloadBytes: number): void {
-    const bytes = this.headerBytes - this.#transportOffset + payloadBytes;
-    completeChecksum(view, at + this.#transportOffset, bytes, this.transport.checksumFieldOffset);
+    const bytes = this.headerBytes - this.transportOffset + payloadBytes;
+    completeChecksum(view, at + this.transportOffset, bytes, this.transport.checksumFieldOffset);
   }
 
   /** Precomputes the header fields and checksum terms that all segments share. */
@@ -150,10 +160,10 @@ export class GsoFrame {
     const ip = this.#ipOffset;
     const { protocol } = this.transport;
     if (this.transport === TCP) {
-      this.#tcpSequence = view.getUint32(this.#transportOffset + 4);
-      this.#tcpFlags = view.getUint8(this.#transportOffset + 13);
+      this.#tcpSequence = view.getUint32(this.transportOffset + 4);
+      this.#tcpFlags = view.getUint8(this.transportOffset + 13);
     }
-    if (this.#isIpv6) {
+    if (this.isIpv6) {
       this.#pseudoHeaderBaseSum = protocol + onesComplementSum(view, ip + 8, 32);
       return;
     }
@@ -161,7 +171,7 @@ export class GsoFrame {
     view.setUint16(ip + 2, 0);
     view.setUint16(ip + 4, 0);
     view.setUint16(ip + 10, 0);
-    this.#ipHeaderBaseSum = onesComplementSum(view, ip, this.#transportOffset - ip);
+    this.#ipHeaderBaseSum = onesComplementSum(view, ip, this.transportOffset - ip);
     this.#pseudoHeaderBaseSum = protocol + onesComplementSum(view, ip + 12, 8);
   }
 }

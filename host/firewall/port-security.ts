@@ -63,6 +63,7 @@ export class PortSecurity {
   readonly #trafficMonitor = new PortTrafficLimitMonitor();
   #penaltyEndMs = Number.NEGATIVE_INFINITY;
   #lastTrafficCheckMs = 0;
+  #floodingPorts: string[] = [];
   /** Whether the kernel has ever accepted the table. It may lack support for bridge tables. */
   #isInstalled = false;
   #isOldNft = false;
@@ -213,26 +214,28 @@ export class PortSecurity {
     const gone = [...this.#ports.keys()].filter((name) => !present.has(name) && !recent.has(name));
     for (const name of gone) this.#ports.delete(name);
     if (gone.length > 0) this.onPortsChanged();
-    const flooding = this.#findFloodingPorts(present);
+    if (this.#floodingPorts.length === 0) this.checkTraffic();
+    const flooding = this.#floodingPorts.splice(0).filter((name) => present.has(name));
     await this.#settle();
     if (flooding.length > 0) this.#blockTemporarily(flooding);
   }
 
   /**
-   * Returns the names of the workload bridge ports that exceed the traffic limits and should be
-   * blocked temporarily. A port is omitted if it is already blocked until its network policies are
+   * Returns true if workload bridge ports exceed the traffic limits, which the next `reconcile` then
+   * blocks temporarily. A port is omitted if it is already blocked until its network policies are
    * applied. Otherwise, the port would be unblocked too early when the temporary block expires.
    */
-  #findFloodingPorts(present: ReadonlySet<string>): string[] {
+  checkTraffic(): boolean {
     const { netns } = this.#deps;
     const traffic = netns.readPortTraffic(netns.host);
     this.#lastTrafficCheckMs = traffic.atMs;
-    const flooding = this.#trafficMonitor
+    this.#floodingPorts = this.#trafficMonitor
       .check(traffic)
-      .filter((name) => isWorkloadBridgePort(name) && present.has(name))
+      .filter((name) => isWorkloadBridgePort(name))
       .filter((name) => this.#ports.get(name)?.isClosed !== true);
-    if (flooding.length > 0) this.#penaltyEndMs = traffic.atMs + PENALTY_MS;
-    return flooding;
+    if (this.#floodingPorts.length === 0) return false;
+    this.#penaltyEndMs = traffic.atMs + PENALTY_MS;
+    return true;
   }
 
   #blockTemporarily(names: readonly string[]): void {

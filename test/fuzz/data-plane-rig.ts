@@ -7,6 +7,7 @@
 import assert from 'node:assert/strict';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
+import type { TapPort } from '../../fastdp/datagram-and-tap-ports.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { openDatagram } from '../../fastdp/inbound/open-datagram.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
@@ -22,6 +23,11 @@ import {
   writeU48,
 } from '../../fastdp/packet/datagram-layout.js';
 import { PartialChecksum } from '../../fastdp/packet/partial-checksum.js';
+import {
+  cutIntoPieces,
+  PIECE_HEADER_BYTES,
+  pieceOverheadBytes,
+} from '../../fastdp/packet/pieces.js';
 import {
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
@@ -59,6 +65,9 @@ export function frameRecord(source: PeerName, destination: PeerName, frame: Uint
 const announcement = (peer: PeerName): Uint8Array =>
   new ByteWriter().u48be(0xffff_ffff_ffff).u48be(peer).bytes(new Uint8Array(48).fill(9)).finish();
 
+const checkWrite = (buffer: Uint8Array, offset: number, bytes: number): void =>
+  assert.ok(offset >= 0 && bytes > 0 && offset + bytes <= buffer.length, 'invalid TAP write');
+
 interface Neighbour {
   readonly name: PeerName;
   readonly port: GuardedPort;
@@ -69,7 +78,13 @@ interface Neighbour {
 export class DataPlaneRig {
   readonly plane: DataPlane;
   /** Counts that show how far the inputs got. */
-  readonly reached = { groBatches: 0, coalescedFrames: 0, gsoFrames: 0, datagramsSent: 0 };
+  readonly reached = {
+    groBatches: 0,
+    coalescedFrames: 0,
+    gsoFrames: 0,
+    wholeFrames: 0,
+    datagramsSent: 0,
+  };
   readonly #cipher: DataCipher;
   readonly #ciphers: RigCiphers;
   readonly #port = new GuardedPort();
@@ -85,7 +100,15 @@ export class DataPlaneRig {
   constructor(cipher: DataCipher, ciphers: RigCiphers) {
     this.#cipher = cipher;
     this.#ciphers = ciphers;
-    const deps = { ...ciphers, datagramPort: this.#port, tap: this.#tap };
+    const tap: TapPort = {
+      write: (...frame) => this.#tap.write(...frame),
+      writeGsoFrame: ({ buffer, offset, headerBytes, payloadBytes }) => {
+        this.reached.wholeFrames++;
+        checkWrite(buffer, offset, headerBytes + payloadBytes);
+        return true;
+      },
+    };
+    const deps = { ...ciphers, datagramPort: this.#port, tap };
     this.plane = new DataPlane({ localPeer: LOCAL, maxMacs: 256 }, deps);
     this.plane.setForwarding({
       peers: new Set([LOCAL, REMOTE, FAR, BEHIND]),
@@ -121,6 +144,23 @@ export class DataPlaneRig {
       this.#ciphers.secretbox.seal(bytes, NACL_SECRETBOX_OFFSET, records.length, nonce, KEY);
     }
     return bytes.slice();
+  }
+
+  /** The alias of REMOTE, or zeros if its cipher has none. */
+  get alias(): Uint8Array {
+    return this.#remote.link.pieces?.sendAlias ?? new Uint8Array(6);
+  }
+
+  /** Cuts a datagram from REMOTE into pieces. */
+  cut(datagram: Uint8Array, pieceBytes: number): Uint8Array[] {
+    const { length } = datagram;
+    const all = new Uint8Array(length + pieceOverheadBytes(length, pieceBytes));
+    all.set(datagram, PIECE_HEADER_BYTES);
+    const number = this.#remote.link.pieces?.takeDatagramNumber() ?? 0;
+    cutIntoPieces(all, 0, length, pieceBytes, this.alias, number);
+    return Array.from({ length: Math.ceil(all.length / pieceBytes) }, (_, i) =>
+      all.subarray(i * pieceBytes, (i + 1) * pieceBytes),
+    );
   }
 
   /** Returns a frame record that BEHIND has encrypted end to end. */
@@ -165,6 +205,8 @@ export class DataPlaneRig {
   }
 
   control(subTag: number, data: Uint8Array): void {
+    // The rig's neighbours check only uncut datagrams.
+    if (subTag === LinkControlMessageType.pieces && data[0] === 1) return;
     this.plane.handleControl(this.#remote.link.connId, subTag, data, this.#nowMs);
   }
 
@@ -202,9 +244,14 @@ export class DataPlaneRig {
         datagrams++;
         this.plane.handleDatagram(buffer, offset, bytes, from, this.#nowMs, opened);
       },
-      (...group) => {
+      (buffer, offset, bytes, segmentBytes, from) => {
+        const { plane } = this;
         this.reached.groBatches++;
-        return this.plane.openBatch(...group);
+        if (!plane.isRunOfPieces(buffer, offset, bytes, segmentBytes))
+          return plane.openBatch(buffer, offset, bytes, segmentBytes);
+        datagrams += Math.ceil(bytes / segmentBytes);
+        plane.handleDatagram(buffer, offset, bytes, from, this.#nowMs, 0, 0, 0, segmentBytes);
+        return null;
       },
     );
     assert.ok(result > 0, `recvmmsg returned ${result}`);
@@ -269,13 +316,11 @@ export class DataPlaneRig {
   /** Returns the TAP device's coalescer, with a bounds check in place of the writev call. */
   #createTap(): SegmentCoalescer {
     const checksum = new PartialChecksum();
-    const checkPiece = (buffer: Uint8Array, offset: number, bytes: number): void =>
-      assert.ok(offset >= 0 && bytes > 0 && offset + bytes <= buffer.length, 'invalid TAP write');
     return new SegmentCoalescer(
       {
         writeSingle: (buffer, offset, bytes, mayBePartial) => {
           assert.ok(bytes >= 14, 'a frame has no Ethernet header');
-          checkPiece(buffer, offset, bytes);
+          checkWrite(buffer, offset, bytes);
           if (mayBePartial) checksum.complete(buffer, offset, bytes);
           return true;
         },
@@ -290,8 +335,8 @@ export class DataPlaneRig {
           },
         ) => {
           this.reached.coalescedFrames++;
-          checkPiece(header, 0, headerBytes);
-          for (let i = 0; i < pieceCount; i++) checkPiece(buffer, pieceOffsets[i]!, pieceBytes[i]!);
+          checkWrite(header, 0, headerBytes);
+          for (let i = 0; i < pieceCount; i++) checkWrite(buffer, pieceOffsets[i]!, pieceBytes[i]!);
           return true;
         },
       },

@@ -139,6 +139,33 @@ const captureSeeds = [
   ]),
 ];
 
+/** Runs of pieces with plausible positions. The attack overwrites their first six bytes. */
+const pieceSeeds = [9, 16, 100, 1472].flatMap((bytes) =>
+  [[0x40], [0, 1, 0x42], [0x42, 0, 1], [0, 0x81, 0x41, 0x80], [62, 63, 0x80], [0x7f, 3, 3]].map(
+    (positions) =>
+      encodeBatch(
+        positions.map((position) =>
+          new ByteWriter()
+            .u48be(0)
+            .u16be(position)
+            .bytes(new Uint8Array(bytes - 8))
+            .finish(),
+        ),
+      ),
+  ),
+);
+
+/** The records of whole GSO frames, for a local workload and for an unknown one. */
+const wholeFrameSeeds = [LOCAL, 0x0200_0000_0099 as PeerName].flatMap((to) =>
+  PROTOCOLS.flatMap((protocol) =>
+    [1, 3000, 60_000].map((bytes) => {
+      const frame = buildIpFrame({ ...protocol, payload: new Uint8Array(bytes) }).bytes;
+      const size = frameRecord(REMOTE, LOCAL, new ByteWriter().u16be(1000).finish());
+      return concat(size, frameRecord(REMOTE, LOCAL, between(REMOTE, to, frame)));
+    }),
+  ),
+);
+
 export interface DataPlaneAttack {
   readonly seeds: Uint8Array[];
   run(rig: DataPlaneRig, input: Uint8Array, isEncrypted: boolean): void;
@@ -164,6 +191,24 @@ export const DATA_PLANE_ATTACKS = {
       if (corrupt) corrupt[input.length % corrupt.length]! ^= 0x10;
       const accepted = rig.send(datagrams, isExactFit);
       if (isEncrypted) assert.equal(accepted, datagrams.length - (corrupt ? 1 : 0));
+    },
+  },
+  // An attacker on the path has seen the alias.
+  'forged-pieces': {
+    seeds: pieceSeeds,
+    run(rig, input) {
+      const { parts, isExactFit } = decodeBatch(input);
+      const pieces = parts.map((part) => concat(rig.alias, part.subarray(WIRE_PEER_NAME_BYTES)));
+      assert.equal(rig.send(pieces, isExactFit), 0, 'a forged datagram was accepted');
+    },
+  },
+  'whole-frame': {
+    seeds: wholeFrameSeeds,
+    run(rig, input) {
+      const pieces = rig.cut(rig.sealDatagram(input.subarray(0, 64_000)), 1472);
+      const first = input.length % pieces.length;
+      const accepted = rig.send([...pieces.slice(first), ...pieces.slice(0, first)]);
+      assert.equal(accepted, rig.alias.some((byte) => byte !== 0) ? 1 : 0);
     },
   },
   'sealed-frame': {

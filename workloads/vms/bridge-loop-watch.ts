@@ -28,6 +28,8 @@ export interface BridgeLoopWatchDeps {
 }
 
 const TICK_MS = 1000;
+/** The state of a bridge without external ports, and so without looped ones. */
+const NO_PORTS = ' ';
 /**
  * The interval between loop detection probes when the bridge has VMs but no physical network
  * attached. It is long because each probe is flooded to every host, and VMs rarely cause loops.
@@ -46,6 +48,7 @@ export function watchForBridgeLoops(
   let nextMs = 0;
   scheduler.every(TICK_MS, 'loops', () => {
     const { externalPorts, hasPhysicalNetworks, mac } = host.portSecurity.bridge;
+    if (externalPorts.length === 0 && known === NO_PORTS) return;
     const looped = externalPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
     listener.publish(looped);
     const state = `${externalPorts} ${looped}`;

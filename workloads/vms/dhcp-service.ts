@@ -134,7 +134,8 @@ export class DhcpService {
         this.#allocatedAddresses(vmIdForMac(clientMac)).map(({ address }) => address),
       isAddressLost: (address) => this.#isAddressLost(address),
     });
-    deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
+    const isNeeded = (): boolean => deps.vms.isNeeded || this.#portProbes.size > 0;
+    deps.env.scheduler.afterHostChanges(READ_MS, 'DHCP server', () => this.#poll(), isNeeded);
     deps.env.health.watch(() => {
       if (this.#otherServer === null) return null;
       const text = `another DHCP server answers at ${this.#otherServer.address}, so VMs may get their settings from either server`;

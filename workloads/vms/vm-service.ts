@@ -125,7 +125,12 @@ export class VmService {
     );
     this.refreshPorts();
     workloadStore.registerProvider('vms', () => [...this.#registry.list()]);
-    scheduler.every(1000, 'VM poll', () => this.#poll());
+    scheduler.afterHostChanges(
+      1000,
+      'VM poll',
+      () => this.#poll(),
+      () => this.isNeeded,
+    );
     scheduler.every(CONFLICT_CHECK_INTERVAL_MS, 'VM address conflict check', () =>
       this.#checkConflicts(),
     );

@@ -19,15 +19,11 @@ import {
   UDP,
 } from '../../packet/transport-protocol.js';
 import {
-  GSO_TCPV4,
-  GSO_TCPV6,
-  GSO_UDP,
   IPV6_HEADER_BYTES,
   TCP_ACK,
   TCP_PSH,
-  VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
-  VnetHeaderOffset,
+  writeGsoHeader,
 } from './vnet-header.js';
 
 const ETHERNET_BYTES = 14;
@@ -364,23 +360,20 @@ export class SegmentCoalescer {
       view.setUint16(ip + 10, 0);
       view.setUint16(ip + 10, ~onesComplementSum(view, ip, IPV4_BYTES) & 0xffff);
     }
-    let gsoType: number = GSO_UDP;
-    if (this.#transport === TCP) {
-      view.setUint8(start + 13, this.#tcpFlags);
-      gsoType = this.#isIpv6 ? GSO_TCPV6 : GSO_TCPV4;
-    } else {
-      view.setUint16(start + 4, bytes);
-    }
+    if (this.#transport === TCP) view.setUint8(start + 13, this.#tcpFlags);
+    else view.setUint16(start + 4, bytes);
     const { checksumFieldOffset } = this.#transport;
     view.setUint16(
       start + checksumFieldOffset,
       foldChecksum(this.#pseudoHeaderSum(view, at) + bytes),
     );
-    view.setUint8(VnetHeaderOffset.flags, VNET_FLAG_NEEDS_CHECKSUM);
-    view.setUint8(VnetHeaderOffset.gsoType, gsoType);
-    view.setUint16(VnetHeaderOffset.headerBytes, this.#headerBytes, true);
-    view.setUint16(VnetHeaderOffset.gsoSize, this.#segmentBytes, true);
-    view.setUint16(VnetHeaderOffset.checksumStart, this.#transportHeaderOffset, true);
-    view.setUint16(VnetHeaderOffset.checksumOffset, checksumFieldOffset, true);
+    writeGsoHeader(
+      view,
+      this.#transport,
+      this.#isIpv6,
+      this.#transportHeaderOffset,
+      this.#headerBytes,
+      this.#segmentBytes,
+    );
   }
 }

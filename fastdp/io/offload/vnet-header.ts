@@ -13,6 +13,8 @@
  *
  * Source: VIRTIO 1.2 section 5.1.6, linux/virtio_net.h.
  */
+import { TCP, type TransportProtocol } from '../../packet/transport-protocol.js';
+
 export const VNET_HEADER_BYTES = 10;
 export const VnetHeaderOffset = {
   flags: 0,
@@ -37,6 +39,24 @@ const ETHERTYPE_SERVICE_VLAN = 0x88a8;
 export const IPV6_HEADER_BYTES = 40;
 export const TCP_PSH = 0x08;
 export const TCP_ACK = 0x10;
+
+/** Fills in the vnet header of a GSO frame. `start` is the offset of its transport header. */
+export function writeGsoHeader(
+  view: DataView,
+  transport: TransportProtocol,
+  isIpv6: boolean,
+  start: number,
+  headerBytes: number,
+  segmentBytes: number,
+): void {
+  const tcpType = isIpv6 ? GSO_TCPV6 : GSO_TCPV4;
+  view.setUint8(VnetHeaderOffset.flags, VNET_FLAG_NEEDS_CHECKSUM);
+  view.setUint8(VnetHeaderOffset.gsoType, transport === TCP ? tcpType : GSO_UDP);
+  view.setUint16(VnetHeaderOffset.headerBytes, headerBytes, true);
+  view.setUint16(VnetHeaderOffset.gsoSize, segmentBytes, true);
+  view.setUint16(VnetHeaderOffset.checksumStart, start, true);
+  view.setUint16(VnetHeaderOffset.checksumOffset, transport.checksumFieldOffset, true);
+}
 
 /**
  * Returns the offset of the network header, after any VLAN tags. The EtherType is in the two

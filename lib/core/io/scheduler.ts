@@ -3,11 +3,18 @@
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health-tracker.js';
 import { OPERATION_FAILED } from '../problems.js';
-import { PeriodicTask } from './periodic-task.js';
+import { PeriodicTask, TICK_MS } from './periodic-task.js';
+
+/** How often a check runs after each change. Some repairs need a second look. */
+const RUNS_PER_CHANGE = 3;
+/** The interval of the checks on an unchanged host, in case a change was not announced. */
+const SWEEP_MS = 60_000;
 
 export class Scheduler {
   readonly #health: HealthTracker;
   readonly #tasks = new Set<PeriodicTask>();
+  #pollHasHostChanged = (): boolean => true;
+  #hostChangeCount = 0;
 
   constructor(health: HealthTracker) {
     this.#health = health;
@@ -54,6 +61,42 @@ export class Scheduler {
       this.#tasks.delete(task);
       unwatch();
     };
+  }
+
+  /** Sets the source of changes for `afterHostChanges`. Without it, the host is always changing. */
+  watchHost(pollHasChanged: () => boolean): void {
+    this.#pollHasHostChanged = pollHasChanged;
+  }
+
+  /**
+   * Like `every`, for a check of the host's network configuration. While the kernel announces no
+   * changes to it and the check succeeds, it runs only once a minute.
+   * @param isNeeded Is called instead of `run` on an unchanged host. If it returns true, `run` is
+   *   called after all.
+   */
+  afterHostChanges(
+    intervalMs: number,
+    name: string,
+    run: () => unknown,
+    isNeeded: () => boolean,
+  ): () => void {
+    let seenChangeCount = -1;
+    let runsLeft = 0;
+    let skippedMs = 0;
+    const check = async (): Promise<void> => {
+      skippedMs = 0;
+      // A check that throws stays due.
+      runsLeft = Math.max(runsLeft, 1);
+      await run();
+      runsLeft -= 1;
+    };
+    return this.every(intervalMs, name, () => {
+      if (this.#pollHasHostChanged()) this.#hostChangeCount += 1;
+      if (seenChangeCount !== this.#hostChangeCount) runsLeft = RUNS_PER_CHANGE;
+      seenChangeCount = this.#hostChangeCount;
+      skippedMs += Math.max(intervalMs, TICK_MS);
+      return runsLeft > 0 || skippedMs >= SWEEP_MS || isNeeded() ? check() : undefined;
+    });
   }
 
   stop(): void {

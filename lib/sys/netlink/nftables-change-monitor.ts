@@ -13,7 +13,7 @@ import {
 import { NFGENMSG_BYTES, NFNL_SUBSYS_NFTABLES, NFTA_TABLE_NAME } from './nftables-attributes.js';
 
 /** The multicast group NFNLGRP_NFTABLES. */
-const GROUP = 7;
+export const NFTABLES_GROUP = 7;
 const MESSAGE_NEW_GENERATION = (NFNL_SUBSYS_NFTABLES << 8) | 15;
 const MESSAGE_GET_GENERATION = (NFNL_SUBSYS_NFTABLES << 8) | 16;
 /** The attributes to parse from each event. Only the table name is needed. */
@@ -48,7 +48,7 @@ const parse = (datagram: Buffer): NftablesTableChange[] =>
   });
 
 export class NftablesChangeMonitor {
-  readonly #socket = NetlinkEventSocket.open([GROUP]);
+  readonly #socket = NetlinkEventSocket.open([NFTABLES_GROUP]);
   readonly #wake = (): void => this.wake();
 
   /** Subscribes to nftables events in the calling thread's network namespace. */

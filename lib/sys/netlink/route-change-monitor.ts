@@ -12,6 +12,7 @@ import {
   parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
+import { NFTABLES_GROUP } from './nftables-change-monitor.js';
 
 const RTNLGRP = {
   link: 1,
@@ -83,14 +84,36 @@ export class InterfaceChangeMonitor {
 
   /** Returns whether a change has occurred since the last call, without blocking. */
   pollHasChanged(): boolean {
-    let count = 0;
-    while (count < MAX_DATAGRAMS && this.#socket.receive() !== 'nothing') count++;
-    return count > 0;
+    return discardEvents(this.#socket);
   }
 
   close(): void {
     this.#socket.close();
   }
+}
+
+/** Detects every change to interfaces, addresses, routes, routing rules and nftables rules. */
+export class HostChangeMonitor {
+  readonly #routing = NetlinkEventSocket.open(Object.values(RTNLGRP), NETLINK_ROUTE);
+  readonly #nftables = NetlinkEventSocket.open([NFTABLES_GROUP]);
+
+  /** Returns whether a change has occurred since the last call, without blocking. */
+  pollHasChanged(): boolean {
+    const hasRoutingChanged = discardEvents(this.#routing);
+    return discardEvents(this.#nftables) || hasRoutingChanged;
+  }
+
+  close(): void {
+    this.#routing.close();
+    this.#nftables.close();
+  }
+}
+
+/** Empties a socket, and returns whether it had received anything. */
+function discardEvents(socket: NetlinkEventSocket): boolean {
+  let count = 0;
+  while (count < MAX_DATAGRAMS && socket.receive() !== 'nothing') count++;
+  return count > 0;
 }
 
 /**

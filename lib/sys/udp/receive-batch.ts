@@ -53,14 +53,15 @@ export type DatagramHandler = (
 /**
  * A callback that processes a group of datagrams coalesced by UDP GRO, before each datagram is
  * passed to the `DatagramHandler`. It returns one result per datagram, which the `DatagramHandler`
- * receives as its `mark` argument.
+ * receives as its `mark` argument. It returns null if it has handled the datagrams itself.
  */
 export type GroBatchHandler = (
   buffer: Uint8Array,
   offset: number,
   bytes: number,
   segmentBytes: number,
-) => Uint8Array;
+  from: SocketAddress,
+) => Uint8Array | null;
 
 export class ReceiveBatch {
   /** The ECN codepoint in the IP header of the datagram that is being handled. */
@@ -149,8 +150,8 @@ export class ReceiveBatch {
     const start = slot * RECEIVE_SLOT_BYTES;
     const end = start + bytes;
     const buffer = this.#data.bytes;
-    const marks =
-      onGroup === null || bytes <= segment ? null : onGroup(buffer, start, bytes, segment);
+    const marks = bytes > segment ? onGroup?.(buffer, start, bytes, segment, from) : undefined;
+    if (marks === null) return;
     let at = start;
     let index = 0;
     // Dispatch empty datagrams too, so that they are counted.

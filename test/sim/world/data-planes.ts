@@ -6,6 +6,7 @@
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/datagram-and-tap-ports.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
+import type { GsoFrame } from '../../../fastdp/packet/gso-frame.js';
 import type { AeadCiphers, Secretbox } from '../../../lib/core/crypto/datagram-ciphers.js';
 import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.js';
 import {
@@ -114,8 +115,26 @@ export class FakeDatagrams implements DatagramPort {
 
 export class FakeTap implements TapPort {
   readonly frames: Uint8Array[] = [];
+  /** The segment size of each frame in `frames` that was written as a GSO frame. */
+  readonly segmentSizes = new Map<Uint8Array, number>();
+  readonly writeGsoFrame: TapPort['writeGsoFrame'];
   refuses = false;
   onFrame: (frame: Uint8Array) => void = () => {};
+
+  constructor(takesGsoFrames = false) {
+    if (!takesGsoFrames) return;
+    this.writeGsoFrame = ({
+      buffer,
+      offset,
+      headerBytes,
+      payloadBytes,
+      segmentBytes,
+    }: GsoFrame) => {
+      if (!this.write(buffer, offset, headerBytes + payloadBytes)) return false;
+      this.segmentSizes.set(this.frames.at(-1) as Uint8Array, segmentBytes);
+      return true;
+    };
+  }
 
   write(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
     if (this.refuses) return false;
@@ -184,6 +203,8 @@ export class DataPlaneNetwork {
   family: Family = 4;
   /** Whether new connections may fall back to TCP. */
   hasTcpFallback = false;
+  /** Whether the TAP devices of new nodes take GSO frames. */
+  takesGsoFrames = false;
   /** Whether everything that is sent over TCP sessions is lost. */
   isTcpBroken = false;
   readonly underlay: UnderlayConditions = {
@@ -217,7 +238,7 @@ export class DataPlaneNetwork {
     ciphers: AeadCiphers = { aesGcm: aead, chaCha: aead, aegis: aead },
   ): DataPlaneNode {
     const datagrams = new FakeDatagrams();
-    const tap = new FakeTap();
+    const tap = new FakeTap(this.takesGsoFrames);
     const localPeer = name as PeerName;
     const plane = new DataPlane(
       { localPeer, lane },
@@ -346,6 +367,11 @@ export class DataPlaneNetwork {
     this.#deliver(node, [bytes], { ip, port });
   }
 
+  /** Delivers datagrams as one GRO batch. All but the last must have the same size. */
+  injectBatch(node: DataPlaneNode, parts: readonly Uint8Array[], ip: Ip, ecn = 0): void {
+    this.#deliver(node, parts, { ip, port: PORT }, ecn);
+  }
+
   drops(node: DataPlaneNode): Record<string, number> {
     const { drops } = node.plane.status(this.nowMs);
     return Object.fromEntries(Object.entries(drops).filter(([, count]) => count > 0));
@@ -394,7 +420,7 @@ export class DataPlaneNetwork {
   }
 
   /** Delivers a batch of datagrams in one buffer, as the kernel does with UDP_GRO. */
-  #deliver(to: DataPlaneNode, parts: readonly Uint8Array[], seen: Endpoint): void {
+  #deliver(to: DataPlaneNode, parts: readonly Uint8Array[], seen: Endpoint, ecn = 0): void {
     const key = formatEndpoint(seen);
     const from = this.#senders.get(key) ?? SocketAddress.of(seen);
     this.#senders.set(key, from);
@@ -405,10 +431,15 @@ export class DataPlaneNetwork {
     for (const [i, part] of parts.entries()) buffer.set(part, 5 + i * stride);
     const lastBytes = parts.at(-1)?.length ?? 0;
     const bytes = stride * (parts.length - 1) + lastBytes;
-    const opened = parts.length === 1 ? null : to.plane.openBatch(buffer, 5, bytes, stride).slice();
-    for (const [i, part] of parts.entries()) {
-      const at = 5 + i * stride;
-      to.plane.handleDatagram(buffer, at, part.length, from, this.nowMs, opened?.[i]);
+    if (parts.length > 1 && to.plane.isRunOfPieces(buffer, 5, bytes, stride)) {
+      to.plane.handleDatagram(buffer, 5, bytes, from, this.nowMs, 0, ecn, 0, stride);
+    } else {
+      const opened =
+        parts.length === 1 ? null : to.plane.openBatch(buffer, 5, bytes, stride).slice();
+      for (const [i, part] of parts.entries()) {
+        const at = 5 + i * stride;
+        to.plane.handleDatagram(buffer, at, part.length, from, this.nowMs, opened?.[i], ecn);
+      }
     }
     to.plane.flush(this.nowMs);
     this.#pollEvents();

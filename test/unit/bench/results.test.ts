@@ -4,6 +4,7 @@ import { test } from 'node:test';
 import { evaluateImpairedTargets } from '../../../bench/impaired.js';
 import { evaluateMemberTargets } from '../../../bench/members/targets.js';
 import { drawChart } from '../../../bench/report/chart.js';
+import { compareBuilds } from '../../../bench/report/comparison.js';
 import { formatApplicationResults, formatTargets } from '../../../bench/report/table.js';
 import {
   evaluateApplicationTargets,
@@ -208,4 +209,16 @@ test('a system has failed if it did not start or if any of its measurements fail
     ],
   );
   assert.deepEqual([...failed], ['a', 'b', 'd']);
+});
+
+test('a comparison of builds reports only differences that are large and consistent', () => {
+  const verdictOf = (better: 'more' | 'less', ...values: number[]): string | undefined => {
+    const result = (value: number) => [{ name: 'x', value, digits: 0, better }];
+    return compareBuilds(values.map((value) => [result(value), result(100)]))[0]?.verdict;
+  };
+  assert.equal(verdictOf('more', 86, 80, 95), 'REGRESSION');
+  assert.equal(verdictOf('less', 86, 80, 95), 'better');
+  assert.equal(verdictOf('less', 114, 120, 105), 'REGRESSION');
+  assert.equal(verdictOf('more', 86, 80, 105), '');
+  assert.equal(verdictOf('more', 93, 92, 95), '');
 });

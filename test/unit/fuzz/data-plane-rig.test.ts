@@ -22,6 +22,8 @@ test('the seeds reach batch decryption, coalescing, relaying and batch encryptio
   assert.ok(coalescedFrames >= 16, `${coalescedFrames} coalesced frames`);
   assert.ok(datagramsSent >= 50, `${datagramsSent} relayed datagrams`);
   assert.ok(runSeeds('forged-datagrams').groBatches >= 10);
+  assert.ok(runSeeds('forged-pieces').groBatches >= 10);
+  assert.ok(runSeeds('whole-frame').wholeFrames >= 6);
   assert.ok(runSeeds('sealed-frame').framesInjected >= 10);
   assert.ok(runSeeds('captured-frame').gsoFrames >= 8);
 });

@@ -1,0 +1,111 @@
+/**
+ * Handles a TCP GSO frame that a neighbour sent whole. It normally goes to the TAP device in one
+ * write. If it must also be flooded, or the device lacks the offload, it is segmented instead.
+ * Source: docs/protocol.md 9.9.
+ */
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { DropReason } from '../drop-reason.js';
+import type { ForwardingTable } from '../forwarding-table.js';
+import type { Link } from '../link/link.js';
+import { USUAL_SEGMENT_BYTES } from '../outbound/gso-segment-rate-limiter.js';
+import { DataViewCache } from '../packet/checksum.js';
+import {
+  copyBytes,
+  ENCAPSULATION_HEADER_BYTES,
+  type EncapsulatedFrameSink,
+  MAX_FRAME_BYTES,
+  readFrameDestinationPeer,
+  readFrameSourcePeer,
+  writeEncapsulationHeader,
+} from '../packet/datagram-layout.js';
+import { Frame, FrameKind, parseFrame } from '../packet/frame.js';
+import { GsoFrame } from '../packet/gso-frame.js';
+import { TCP } from '../packet/transport-protocol.js';
+import type { BridgeWriteDeps } from './deliver-frame.js';
+
+const IPV4_PROTOCOL_OFFSET = 9;
+const IPV6_NEXT_HEADER_OFFSET = 6;
+
+export interface GsoFrameReceiverDeps extends BridgeWriteDeps {
+  readonly routes: ForwardingTable;
+}
+
+export class GsoFrameReceiver {
+  readonly #localPeer: PeerName;
+  readonly #deps: GsoFrameReceiverDeps;
+  readonly #segmentSink: EncapsulatedFrameSink;
+  readonly #frame = new Frame();
+  readonly #gsoFrame = new GsoFrame();
+  readonly #views = new DataViewCache();
+  readonly #segment = new Uint8Array(ENCAPSULATION_HEADER_BYTES + MAX_FRAME_BYTES);
+  readonly #segmentView = new DataView(this.#segment.buffer);
+
+  /** @param segmentSink Receives the segments of a frame that cannot be delivered whole. */
+  constructor(localPeer: PeerName, deps: GsoFrameReceiverDeps, segmentSink: EncapsulatedFrameSink) {
+    this.#localPeer = localPeer;
+    this.#deps = deps;
+    this.#segmentSink = segmentSink;
+  }
+
+  /** Delivers the frame at `offset`, which follows its record header. Returns the drop reason. */
+  deliver(
+    link: Link,
+    buffer: Uint8Array,
+    offset: number,
+    frameBytes: number,
+    segmentBytes: number,
+    nowMs: number,
+  ): DropReason {
+    const { routes, macs, tap, forwarder, counters, activePeers } = this.#deps;
+    const source = link.remotePeer;
+    const isDirect =
+      readFrameSourcePeer(buffer, offset) === source &&
+      readFrameDestinationPeer(buffer, offset) === this.#localPeer;
+    const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
+    if (!isDirect || !this.#parse(frame, segmentBytes)) return DropReason.gsoFrameInvalid;
+    if (!routes.isKnownPeer(source)) return DropReason.unknownPeer;
+    if (tap.writeGsoFrame === undefined || !forwarder.isLocalDestination(frame.destinationMac)) {
+      this.#deliverSegments(source);
+      return DropReason.none;
+    }
+    const { segmentCount, segmentedBytes } = this.#gsoFrame;
+    link.traffic.framesReceived += segmentCount;
+    link.traffic.bytesReceived += segmentedBytes;
+    macs.learnRemote(frame.sourceMac, source, nowMs);
+    activePeers.noteTraffic(source, nowMs);
+    if (!tap.writeGsoFrame(this.#gsoFrame)) return DropReason.tapRefused;
+    counters.framesInjected += segmentCount;
+    return DropReason.none;
+  }
+
+  /** Fills in `#gsoFrame`. Returns false unless the frame is one TCP packet of ordinary segments. */
+  #parse(frame: Frame, segmentBytes: number): boolean {
+    const { buffer, offset, bytes, kind, ipOffset } = frame;
+    if (kind !== FrameKind.ipv4 && kind !== FrameKind.ipv6) return false;
+    const protocolAt = kind === FrameKind.ipv4 ? IPV4_PROTOCOL_OFFSET : IPV6_NEXT_HEADER_OFFSET;
+    if (buffer[offset + ipOffset + protocolAt] !== TCP.protocol) return false;
+    if (segmentBytes < USUAL_SEGMENT_BYTES || ipOffset + frame.ipTotalBytes !== bytes) return false;
+    const view = this.#views.viewOf(buffer);
+    const start = ipOffset + frame.ipHeaderBytes;
+    return this.#gsoFrame.parse(buffer, view, offset, bytes, TCP, ipOffset, start, segmentBytes);
+  }
+
+  #deliverSegments(source: PeerName): void {
+    const frame = this.#gsoFrame;
+    const segment = this.#segment;
+    for (let index = 0; index < frame.segmentCount; index++) {
+      const payload = frame.payloadBytesOf(index);
+      const bytes = frame.headerBytes + payload;
+      const at = writeEncapsulationHeader(segment, 0, source, this.#localPeer, bytes);
+      frame.writeHeader(this.#segmentView, at, index, payload);
+      copyBytes(
+        frame.buffer,
+        frame.payloadOffsetOf(index),
+        segment,
+        at + frame.headerBytes,
+        payload,
+      );
+      this.#segmentSink.handleRecord(segment, at, bytes);
+    }
+  }
+}

@@ -1,0 +1,44 @@
+/** Tests the checks that run only after the host has changed. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { testEnv } from '../../../support/env.js';
+
+test('a host check runs after changes, while it fails or is needed, and once a minute', async (t) => {
+  t.mock.timers.enable({ apis: ['setInterval'] });
+  const { scheduler } = testEnv();
+  t.after(() => scheduler.stop());
+  const state = { hasChanged: false, isNeeded: false, fails: false, runs: 0, otherRuns: 0 };
+  scheduler.watchHost(() => {
+    const { hasChanged } = state;
+    state.hasChanged = false;
+    return hasChanged;
+  });
+  const run = (): void => {
+    state.runs++;
+    if (state.fails) throw new Error('refused');
+  };
+  scheduler.afterHostChanges(
+    500,
+    'other',
+    () => state.otherRuns++,
+    () => false,
+  );
+  scheduler.afterHostChanges(5000, 'check', run, () => state.isNeeded);
+  const countRuns = async (seconds: number, change: Partial<typeof state> = {}) => {
+    Object.assign(state, change, { runs: 0 });
+    for (let tick = 0; tick < 2 * seconds; tick++) {
+      t.mock.timers.tick(500);
+      await nextTurn();
+    }
+    return state.runs;
+  };
+  assert.equal(await countRuns(15), 3);
+  assert.equal(await countRuns(120), 2);
+  // The other check is the one that reads the event.
+  assert.equal(await countRuns(5, { hasChanged: true }), 1);
+  assert.equal(await countRuns(30), 2);
+  assert.equal(await countRuns(10, { isNeeded: true, fails: true }), 2);
+  assert.equal(await countRuns(20, { isNeeded: false }), 4);
+  assert.equal(await countRuns(20, { fails: false }), 1);
+});
