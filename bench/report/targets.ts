@@ -118,6 +118,16 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
       toBest('ours-aegis', 'tcp1Mbps'),
     ),
     atLeast(
+      'AES, TCP 1 stream / wireguard-go',
+      { goal: 2.5, floor: 1.8 },
+      tcpTo('ours-aes', 'wireguard-go'),
+    ),
+    atLeast(
+      'AEGIS, TCP 1 stream / wireguard-go',
+      { goal: 3, floor: 2.2 },
+      tcpTo('ours-aegis', 'wireguard-go'),
+    ),
+    atLeast(
       'plain, TCP 1 stream / VXLAN',
       { goal: 0.65, floor: 0.4 },
       tcpTo('ours-plain', 'vxlan'),

@@ -98,6 +98,7 @@ export class NameService implements DnsNameOperations {
   readonly #hostRegistrar: HostDnsNameRegistrar | null;
   #stopTableTimer: () => void = () => {};
   #stopHostsTimer: () => void = () => {};
+  #lastOwnAddresses = { inputs: '', addresses: [] as readonly string[] };
   readonly #startedMs: number;
 
   constructor(options: NameServiceOptions, deps: NameServiceDeps) {
@@ -200,12 +201,16 @@ export class NameService implements DnsNameOperations {
   #ownAddresses(): readonly string[] {
     const { allocationRange } = this.#options;
     const exposed = this.#deps.host.exposures().map(({ cidr }) => cidr);
+    // This runs twice a second, and deriving an IPv6 address is slow.
+    const inputs = `${exposed} ${this.#deps.host.hasLostIpv6}`;
+    if (inputs === this.#lastOwnAddresses.inputs) return this.#lastOwnAddresses.addresses;
     const isShared = (cidr: string): boolean =>
       allocationRange !== null && cidrContains(allocationRange, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
     if (chosen === undefined) return [];
     const all = this.#deps.host.hasLostIpv6 ? [chosen] : this.#withDerivedIpv6([chosen]);
-    return all.map(stripPrefixLength);
+    this.#lastOwnAddresses = { inputs, addresses: all.map(stripPrefixLength) };
+    return this.#lastOwnAddresses.addresses;
   }
 
   #hasPeerNames(): boolean {
