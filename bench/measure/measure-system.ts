@@ -85,7 +85,7 @@ export async function benchmarkOverlay(
         values.residentIdleMb = readMeanMemoryMb(started.pids, 'residentMb');
         values.privateIdleMb = readMeanMemoryMb(started.pids, 'privateMb');
       } else {
-        // Only a comparison measures the first seconds, because that spoils the idle memory figures.
+        // Only a comparison measures the first seconds, which spoils the idle memory figures.
         const tcp = await measureTcp(network.lab, started, 1, START_SECONDS);
         values.startMbps = tcp.megabits;
         values.startCpuPerGb = tcp.overlaySecondsPerGb;

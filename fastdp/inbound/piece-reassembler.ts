@@ -118,7 +118,7 @@ export class PieceReassembler {
     return join(run);
   }
 
-  /** Returns the slot of a datagram. A new datagram gets the first free slot, or else the oldest. */
+  /** Returns the slot of a datagram. A new one gets the first free slot, or else the oldest. */
   #findSlot(connId: number, datagramNumber: number, nowMs: number): Slot {
     let found = this.#recentSlot;
     const isRecent = found.connId === connId && found.datagramNumber === datagramNumber;

@@ -89,7 +89,7 @@ export function deriveEpochKeys(
 
 /** Derives the 6-byte alias that starts the pieces of one direction, from the first session key. */
 export function derivePieceAlias(
-  { lane, sender, receiver }: KeyDerivationContext,
+  { lane, sender, receiver }: Pick<KeyDerivationContext, 'lane' | 'sender' | 'receiver'>,
   sessionKey: Uint8Array,
 ): Uint8Array {
   const label = `weave-net piece alias 1 of lane ${lane}`;

@@ -60,7 +60,7 @@ const CAUTIOUS_PAYLOAD_BYTES = 1200;
  * datagram could be lost to an MTU problem.
  */
 const LARGE_RECORD_BYTES = 512;
-/** A smaller GSO frame is cheaper as segments, which can share a UDP GSO batch with other frames. */
+/** A smaller GSO frame is cheaper as segments, which share a UDP GSO batch with other frames. */
 const MIN_WHOLE_SEGMENTS = 16;
 /** The two record headers and the segment size that precede a whole GSO frame. */
 const GSO_RECORDS_BYTES = 2 * ENCAPSULATION_HEADER_BYTES + SEGMENT_SIZE_BYTES;

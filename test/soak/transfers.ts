@@ -1,21 +1,24 @@
 #!/usr/bin/env node
 /**
  * Runs long bidirectional TCP transfers over a link with 1% loss and 2% reordering, and checks that
- * the data arrives intact. Every cipher and data path variant is tested. Requires root.
+ * the data arrives intact. Every cipher and data path variant is tested. The ciphers that carry GSO
+ * frames whole are also tested on a link that is good enough for that. Requires root.
  *
  *    node dist/test/soak/transfers.js [--gib 1] [--cipher NAME,…] [--engine NAME,…] [--seed 1]
  *
  *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */
 import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { loadAndTestAegisBackend } from '../../lib/sys/crypto/load-aead.js';
 import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.js';
 import { Lab } from '../support/lab/lab.js';
 import { hostsOnLossyLink } from '../support/lab/topologies.js';
 import type { Workload } from '../support/lab/workload.js';
 import {
-  CIPHERS,
+  CIPHERS as COMMON_CIPHERS,
   dataPlaneOf,
   ENGINES,
+  GOOD_LINK_RATES,
   LOSSY_LINK_RATES,
   type Transfer,
   transfer,
@@ -31,11 +34,23 @@ const PORT = '5001';
  */
 const FAULT_DROPS = ['forged', 'replayed', 'epoch-unknown', 'tap-refused'];
 
+const AEAD_CIPHERS = ['aes-256-gcm', 'chacha20-poly1305'];
+if (loadAndTestAegisBackend() === null) console.log('Skipping AEGIS-256, which is not built.');
+else AEAD_CIPHERS.push('aegis-256');
+const CIPHERS: typeof COMMON_CIPHERS = {
+  ...COMMON_CIPHERS,
+  ...Object.fromEntries(
+    AEAD_CIPHERS.map((name) => [name, { sealed: true, args: ['--cipher', name] }]),
+  ),
+};
+const WHOLE_FRAMES = 'whole frames';
+const VARIANTS = [...Object.keys(ENGINES), WHOLE_FRAMES];
+
 const { values } = parseProgramOptions({
   options: {
     gib: { type: 'string', default: '1' },
     cipher: { type: 'string', default: Object.keys(CIPHERS).join(',') },
-    engine: { type: 'string', default: Object.keys(ENGINES).join(',') },
+    engine: { type: 'string', default: VARIANTS.join(',') },
     seed: { type: 'string', default: '1' },
   },
 });
@@ -44,11 +59,11 @@ const ciphers = values.cipher.split(',');
 const engines = values.engine.split(',');
 const isKnown =
   ciphers.every((name) => Object.hasOwn(CIPHERS, name)) &&
-  engines.every((name) => Object.hasOwn(ENGINES, name));
+  engines.every((name) => VARIANTS.includes(name));
 if (!(bytes >= 1) || !isKnown || !/^\d{1,9}$/.test(values.seed)) {
   console.error(
     `usage: transfers [--gib N] [--cipher ${Object.keys(CIPHERS).join(',')}] ` +
-      `[--engine '${Object.keys(ENGINES).join(',')}'] [--seed N]`,
+      `[--engine '${VARIANTS.join(',')}'] [--seed N]`,
   );
   process.exit(2);
 }
@@ -65,7 +80,9 @@ function transferError({ sent, received }: Transfer): string | null {
 /** Runs the transfers with one cipher and data path variant, and returns the error messages. */
 async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> {
   const { sealed, args } = CIPHERS[cipher] as (typeof CIPHERS)[string];
-  const hosts = await hostsOnLossyLink(lab, { seed: Number(values.seed), ...LOSSY_LINK_RATES });
+  const isWhole = engine === WHOLE_FRAMES;
+  const rates = isWhole ? GOOD_LINK_RATES : LOSSY_LINK_RATES;
+  const hosts = await hostsOnLossyLink(lab, { seed: Number(values.seed), ...rates }, isWhole);
   const password = sealed ? { password: PASSWORD } : {};
   await startMesh(hosts, { ...password, args: [...args, ...(ENGINES[engine] ?? [])] });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
@@ -83,10 +100,12 @@ async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> 
   }
   for (const host of hosts) {
     const { Drops, Rekeys } = await dataPlaneOf(host);
+    const incomplete = Drops['pieces-missing'] ?? 0;
+    if (isWhole && incomplete === 0) faults.push(`${host.label}: no whole frame lost a piece`);
     const counts = FAULT_DROPS.map((name) => [name, Drops[name] ?? 0] as const);
     const found = counts.filter(([, count]) => count > 0).map((entry) => entry.join(' '));
     const faultText = found.join(', ') || 'no errors';
-    console.log(`  ${host.label}  ${Rekeys} rekeys, ${faultText}`);
+    console.log(`  ${host.label}  ${Rekeys} rekeys, ${incomplete} incomplete frames, ${faultText}`);
     faults.push(...found.map((text) => `${host.label}: ${text}`));
     if (!host.router?.running()) faults.push(`the router on ${host.label} exited unexpectedly`);
   }
@@ -94,8 +113,11 @@ async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> 
 }
 
 let failed = 0;
+let total = 0;
 for (const cipher of ciphers) {
   for (const engine of engines) {
+    if (engine === WHOLE_FRAMES && !AEAD_CIPHERS.includes(cipher)) continue;
+    total += 1;
     console.log(`${cipher}, ${engine}: ${(bytes / GIB).toFixed(2)} GiB each way …`);
     const lab = new Lab();
     try {
@@ -110,6 +132,5 @@ for (const cipher of ciphers) {
     }
   }
 }
-const total = ciphers.length * engines.length;
 console.log(failed === 0 ? `VERDICT: passed, ${total} of ${total}` : `VERDICT: ${failed} failed`);
 process.exitCode = failed === 0 ? 0 : 1;

@@ -13,9 +13,15 @@ import { test } from 'node:test';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
-import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
+import { deriveEpochKeys, derivePieceAlias, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
 import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
 import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import {
+  cutIntoPieces,
+  joinPieces,
+  PIECE_HEADER_BYTES,
+  pieceOverheadBytes,
+} from '../../fastdp/packet/pieces.js';
 import {
   decodeMulticastSubscriptions,
   encodeMulticastSubscriptions,
@@ -315,6 +321,21 @@ function datagram(input: Input): object {
   return { key: keys().key, salt: keys().nonceSalt, datagram: sealed };
 }
 
+function pieces({ lane, number, piece_size: pieceBytes, ...input }: Input): object {
+  const [sender, receiver] = [parsePeerName(input.sender), parsePeerName(input.receiver)];
+  const alias = derivePieceAlias({ sender, receiver, lane }, fromHex(input.session_key));
+  const whole = fromHex(input.datagram);
+  const buffer = new Uint8Array(whole.length + pieceOverheadBytes(whole.length, pieceBytes));
+  buffer.set(whole, PIECE_HEADER_BYTES);
+  cutIntoPieces(buffer, 0, whole.length, pieceBytes, alias, number);
+  const all = Array.from({ length: Math.ceil(buffer.length / pieceBytes) }, (_, index) =>
+    buffer.slice(index * pieceBytes, (index + 1) * pieceBytes),
+  );
+  const joinedBytes = joinPieces(buffer, 0, buffer.length, pieceBytes);
+  assert.deepEqual(buffer.subarray(PIECE_HEADER_BYTES, PIECE_HEADER_BYTES + joinedBytes), whole);
+  return { alias, pieces: all };
+}
+
 /**
  * Runs a pair key exchange between two hosts that support AEGIS-256 and each have one observed
  * address.
@@ -492,6 +513,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
       new RouterInfoExchange(1 as PeerName, version, store, clock).publish(looped_ports);
     }),
   '9.2 datagram': datagram,
+  '9.9 pieces': pieces,
   '10.1 pair': pair,
   '10.2 sealed frame': sealedFrame,
   '11.2 name': ({ kind, name, uid, priority, about, nickname, address }) => {

@@ -115,10 +115,15 @@ export function routedHosts(
 export async function hostsOnLossyLink(
   lab: Lab,
   faults: { seed: number; lossPercent: number; reorderPercent: number; delayMs?: number },
+  hasOffloads = false,
 ): Promise<[Host, Host]> {
   const left = lab.addNetns('h1');
   const right = lab.addNetns('h2');
-  const link = await addImpairedLink(lab, [left, right], { device: 'eth0', seed: faults.seed });
+  const link = await addImpairedLink(lab, [left, right], {
+    device: 'eth0',
+    seed: faults.seed,
+    hasOffloads,
+  });
   await link.impair(faults);
   for (const [index, netns] of [left, right].entries()) {
     lab.ip(netns, addAddresses(underlayAddresses(index + 1), 'eth0'));

@@ -22,6 +22,8 @@ export const ENGINES: Readonly<Record<string, readonly string[]>> = {
 
 /** Loss and reordering rates for the lossy link tests. */
 export const LOSSY_LINK_RATES = { lossPercent: 1, reorderPercent: 2 } as const;
+/** Rates that are low enough for the routers to send GSO frames whole. */
+export const GOOD_LINK_RATES = { lossPercent: 0.01, reorderPercent: 0.005 } as const;
 
 /** The data plane section of a router's report. */
 export interface DataPlaneReport {

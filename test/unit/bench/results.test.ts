@@ -67,6 +67,7 @@ const drifting: BenchSample[] = [1, 2].flatMap((round) => [
     smallFps: 80_000,
     floodMeanMs: 0.09,
   }),
+  sample('wireguard-go', round, { tcp1Mbps: 1200 * round }),
   sample('ours-aes', round, {
     tcp1Mbps: 6500 * round,
     tcp4Mbps: 2600,
@@ -112,6 +113,8 @@ test('each speed and memory target is compared with its own measurement', () => 
     'reached', // 6500 / 1300
     'regressed', // 2600 / 2000
     'regressed', // 2500 / 1300
+    'reached', // 6500 / 1200
+    'regressed', // 2500 / 1200
     'missed', // 9000 / 15000
     'reached', // 14000 / 15000
     'regressed', // 0.04 / 0.02
