@@ -419,7 +419,6 @@ export class RouterInstance {
     await api.start([...lifecycle, ...this.#features.flatMap(({ routes = [] }) => routes)]);
 
     peers.connectionService.saveNameAndTargets();
-    dataPlane.savePassedSelfTests();
     hostFeature.startPeriodicChecks((hasLegacyContainers) =>
       multicast.setReceiveAllGroups('workloads', hasLegacyContainers ? 'legacy-containers' : null),
     );

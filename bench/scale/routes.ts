@@ -31,21 +31,18 @@ export function measureRouteRecomputationMs(hosts: number): number {
     peers.set(name, { connections: new Map(links.get(name)) });
   };
   for (const name of names) publish(name);
-  let changed: Set<PeerName> | null = null;
-  const view = { peers, takeChangedLinks: () => changed };
   const reader = new LinkGraphBuilder();
   const self = names[0] as PeerName;
   const times: number[] = [];
   let routes: Routes | null = null;
   for (let i = 0; i < WARM_UP + CHANGES; i++) {
     const start = process.cpuUsage();
-    routes = new Routes(reader.read(view, self), self, routes);
+    routes = new Routes(reader.read({ peers }, self), self, routes);
     const { user, system } = process.cpuUsage(start);
     if (i >= WARM_UP) times.push((user + system) / 1000);
     const ends = [random.pick(names), random.pick(names)] as const;
     join(...ends, i % 2 === 0);
     for (const end of ends) publish(end);
-    changed = new Set(ends);
   }
   return times.sort((a, b) => a - b)[CHANGES >> 1] as number;
 }

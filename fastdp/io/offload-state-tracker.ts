@@ -56,8 +56,6 @@ export interface OffloadState {
   readonly reason: string;
   /** Whether the offload failed, as opposed to being turned off or unsupported. */
   readonly failed: boolean;
-  /** Present if the offload is enabled and has passed the self-test. */
-  readonly passed?: true;
 }
 
 /**
@@ -90,14 +88,7 @@ export class OffloadStateTracker {
 
   /** Records that an offload passed the self-test. Does nothing if the offload is disabled. */
   markPassed(name: OffloadName): void {
-    if (!this.isEnabled(name)) return;
-    this.#states.set(name, {
-      name,
-      enabled: true,
-      reason: 'passed the self-test',
-      failed: false,
-      passed: true,
-    });
+    this.setStatusText(name, 'passed the self-test');
   }
 
   /** Disables an offload because it failed. Only the first reason is kept. */

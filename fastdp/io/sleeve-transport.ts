@@ -165,12 +165,6 @@ export class SleeveTransport implements OverlayTransport {
     return this.#readyReport?.port ?? 0;
   }
 
-  /** Whether every offload is enabled and passed the self-test. */
-  get hasPassedSelfTest(): boolean {
-    const tested = this.#readyReport?.offloads ?? [];
-    return tested.length > 0 && tested.every(({ passed }) => passed);
-  }
-
   get failedOffloads(): readonly OffloadName[] {
     return (this.#readyReport?.offloads ?? []).flatMap(({ name, failed }) => (failed ? name : []));
   }

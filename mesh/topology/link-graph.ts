@@ -19,12 +19,6 @@ export interface PeerRoutingInput {
 
 export interface TopologyView {
   readonly peers: ReadonlyMap<PeerName, PeerRoutingInput>;
-  /**
-   * Returns the peers whose links have changed since the last call, or null if peers were added or
-   * removed. Each call resets the set, so there must be only one consumer. If this function is
-   * omitted, all peers are checked for changes.
-   */
-  readonly takeChangedLinks?: () => ReadonlySet<PeerName> | null;
 }
 
 /**
@@ -81,51 +75,24 @@ export class LinkGraphBuilder {
    * twice the number of peers plus MAX_GONE.
    */
   #cachedPeers = new Map<PeerName, CachedPeer>();
-  /**
-   * The cached peers in the order in which the topology last listed them. That order rarely
-   * changes, so the next read can usually find each peer by position instead of by a map lookup.
-   */
-  #peersInTopologyOrder: CachedPeer[] = [];
   #scanNumber = 0;
   #names: readonly PeerName[] = [];
   #indexOf: ReadonlyMap<PeerName, number> = new Map();
   /** The current peers, sorted by name. */
   #peersSortedByName: readonly CachedPeer[] = [];
-  /** Maps a peer's cache ID (`CachedPeer.cacheId`) to its index in `#peersSortedByName`. */
-  #indexByCacheId = new Int32Array(0);
   #graphs: LinkGraphs | null = null;
 
   /**
    * Returns a snapshot of the link graphs. If no link has changed, the previous object is returned.
    */
-  read(view: TopologyView, self: PeerName): LinkGraphs {
-    const { peers } = view;
-    let changed = view.takeChangedLinks?.() ?? null;
+  read({ peers }: TopologyView, self: PeerName): LinkGraphs {
     if (this.#cachedPeers.size > 2 * peers.size + MAX_GONE) {
       this.#cachedPeers = new Map();
-      this.#peersInTopologyOrder = [];
       this.#names = [];
-      changed = null;
     }
-    const last = this.#graphs;
-    let graphs: GraphPair;
-    if (changed === null || last === null) {
-      this.#readAll(peers, self);
-      graphs = this.#buildAll();
-    } else {
-      const different: CachedPeer[] = [];
-      for (const name of new Set([self, ...changed])) {
-        const connections = peers.get(name)?.connections;
-        if (connections === undefined) continue;
-        const known = this.#getOrCreate(name);
-        if (this.#reread(known, connections)) different.push(known);
-      }
-      if (different.length === 0) return last;
-      const steps = different.reduce((sum, { links }) => sum + links.length ** 2, 0);
-      graphs =
-        steps <= this.#peersSortedByName.length ? this.#patch(last, different) : this.#buildAll();
-    }
-    this.#graphs = { names: this.#names, indexOf: this.#indexOf, ...graphs };
+    const hasChanged = this.#readAll(peers, self);
+    if (hasChanged || this.#graphs === null)
+      this.#graphs = { names: this.#names, indexOf: this.#indexOf, ...this.#buildAll() };
     return this.#graphs;
   }
 
@@ -137,63 +104,20 @@ export class LinkGraphBuilder {
     return known.links.length !== before.length || known.links.some((l, i) => l !== before[i]);
   }
 
-  /** Rebuilds only the adjacency lists of the changed peers and their neighbours. */
-  #patch(
-    { allLinks: all, establishedLinks: strict }: LinkGraphs,
-    different: readonly CachedPeer[],
-  ): GraphPair {
-    const allLists = new Map<number, Int32Array>();
-    const affected = new Set<number>();
-    for (const { cacheId, links } of different) {
-      const index = this.#indexByCacheId[cacheId] as number;
-      const targets = this.#targetsOf(index, links);
-      for (const target of targets) affected.add(target);
-      for (const target of listOf(all, index)) affected.add(target);
-      affected.add(index);
-      allLists.set(index, targets);
-    }
-    const strictLists = new Map<number, Int32Array>();
-    for (const index of affected) {
-      const { cacheId, links } = this.#peersSortedByName[index] as CachedPeer;
-      const isMutual = (link: number): boolean => {
-        const target =
-          link < 0 ? undefined : this.#peersSortedByName[this.#indexByCacheId[link] ?? ABSENT];
-        return target?.links.includes(cacheId) === true;
-      };
-      strictLists.set(index, this.#targetsOf(index, links.filter(isMutual)));
-    }
-    return {
-      allLinks: replaceLists(all, allLists),
-      establishedLinks: replaceLists(strict, strictLists),
-    };
-  }
-
-  /** Converts links to graph indexes, dropping absent peers and self-links. */
-  #targetsOf(index: number, links: Int32Array): Int32Array {
-    return links
-      .map((link) => this.#indexByCacheId[link < 0 ? -1 - link : link] ?? ABSENT)
-      .filter((target) => target !== ABSENT && target !== index);
-  }
-
-  #readAll(peers: TopologyView['peers'], self: PeerName): void {
+  /** Brings the cache up to date. Returns true if a link or the set of peers has changed. */
+  #readAll(peers: TopologyView['peers'], self: PeerName): boolean {
     const last = this.#scanNumber++;
-    let isSame = peers.size === this.#names.length;
-    const sequence = this.#peersInTopologyOrder;
-    let place = 0;
+    let hasSamePeers = peers.size === this.#names.length;
+    let hasSameLinks = true;
     for (const [name, { connections }] of peers) {
-      let known = sequence[place];
-      if (known?.name !== name) {
-        known = this.#getOrCreate(name);
-        sequence[place] = known;
-      }
-      place++;
-      if (known.lastScanNumber !== last) isSame = false;
+      const known = this.#getOrCreate(name);
+      if (known.lastScanNumber !== last) hasSamePeers = false;
       known.lastScanNumber = this.#scanNumber;
       if (known.connections === connections && name !== self) continue;
-      this.#reread(known, connections);
+      if (this.#reread(known, connections)) hasSameLinks = false;
     }
-    sequence.length = place;
-    if (!isSame) this.#sort(peers.keys());
+    if (!hasSamePeers) this.#sort(peers.keys());
+    return !hasSamePeers || !hasSameLinks;
   }
 
   #getOrCreate(name: PeerName): CachedPeer {
@@ -227,7 +151,6 @@ export class LinkGraphBuilder {
     const order = this.#peersSortedByName;
     const count = order.length;
     const indexes = new Int32Array(this.#cachedPeers.size).fill(ABSENT);
-    this.#indexByCacheId = indexes;
     let total = 0;
     for (let index = 0; index < count; index++) {
       const { cacheId, links } = order[index] as CachedPeer;
@@ -252,42 +175,6 @@ export class LinkGraphBuilder {
     const allLinks = { edgeOffsets: starts, edgeTargets: targets.subarray(0, length) };
     return { allLinks, establishedLinks: strictPart(allLinks, established) };
   }
-}
-
-const listOf = ({ edgeOffsets, edgeTargets }: AdjacencyGraph, index: number): Int32Array =>
-  edgeTargets.subarray(edgeOffsets[index], edgeOffsets[index + 1]);
-
-/** Returns a copy of the graph with the given adjacency lists replaced. */
-function replaceLists(
-  graph: AdjacencyGraph,
-  lists: ReadonlyMap<number, Int32Array>,
-): AdjacencyGraph {
-  const { edgeOffsets: starts, edgeTargets: targets } = graph;
-  const indexes = Int32Array.from(lists.keys()).sort();
-  let length = targets.length;
-  for (const [index, list] of lists) length += list.length - listOf(graph, index).length;
-  const newStarts = new Int32Array(starts.length);
-  const newTargets = new Int32Array(length);
-  let next = 0;
-  let shift = 0;
-  /** Copies the unchanged lists up to, but not including, index `end`. */
-  const copyTo = (end: number): void => {
-    const from = starts[next] as number;
-    newTargets.set(targets.subarray(from, starts[end]), from + shift);
-    for (; next < end; next++) newStarts[next] = (starts[next] as number) + shift;
-  };
-  for (const index of indexes) {
-    copyTo(index);
-    const list = lists.get(index) as Int32Array;
-    const at = (starts[index] as number) + shift;
-    newStarts[index] = at;
-    newTargets.set(list, at);
-    next = index + 1;
-    shift = at + list.length - (starts[next] as number);
-  }
-  copyTo(starts.length - 1);
-  newStarts[starts.length - 1] = length;
-  return { edgeOffsets: newStarts, edgeTargets: newTargets };
 }
 
 /**

@@ -155,11 +155,6 @@ export class PeerTable {
    */
   readonly #peers = new Map<PeerName, MutableEntry>();
   #linkCount = 0;
-  /**
-   * Peers whose links have changed since the last `takeChangedLinks`. The size of the set is
-   * limited by the number of known peers.
-   */
-  #changedLinks: Set<PeerName> | null = null;
   #revision = 0;
   /**
    * The cached digest of each peer's entry. The digest omits the entry's links, because any change
@@ -222,13 +217,6 @@ export class PeerTable {
    */
   get revision(): number {
     return this.#revision;
-  }
-
-  /** Returns and resets the set of peers whose links have changed (see TopologyView). */
-  takeChangedLinks(): ReadonlySet<PeerName> | null {
-    const changed = this.#changedLinks;
-    this.#changedLinks = new Set();
-    return changed;
   }
 
   /** Whether `collectGarbage` may find unreachable peers. */
@@ -497,7 +485,6 @@ export class PeerTable {
     this.#recentlyAdded.clear();
     this.#counters['topology-peers-collected'] += removed.length;
     if (removed.length > 0) {
-      this.#changedLinks = null;
       this.#revision += 1;
       this.#claimShortId(effects);
     }
@@ -706,7 +693,6 @@ export class PeerTable {
     entry.uid = peer.uid;
     entry.nickname = nickname;
     entry.connections = peer.connections;
-    this.#changedLinks?.add(peer.name);
     this.#setShortId(entry, peer.shortId, effects);
     return true;
   }
@@ -732,7 +718,6 @@ export class PeerTable {
   #addPlaceholder(name: PeerName): MutableEntry {
     const entry = emptyEntry(name);
     this.#peers.set(name, entry);
-    this.#changedLinks = null;
     return entry;
   }
 

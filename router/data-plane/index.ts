@@ -21,7 +21,6 @@ import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { DATA_PLANE_DEGRADED } from '../problems.js';
@@ -29,10 +28,8 @@ import type { Linger } from '../upgrade/lingering-router.js';
 import { FlowSampler } from './flow-sampler.js';
 import { findDataPlaneProblems } from './health-warnings.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
-import { KernelSelfTestCache } from './kernel-self-test-cache.js';
 import { registerDataPlaneMetrics } from './metrics.js';
 import { probeTapDevice } from './probe-tap-device.js';
-import type { DataPlaneState } from './state.js';
 import {
   collectDataPlaneReportInput,
   type DataPlaneReportInput,
@@ -43,9 +40,7 @@ import {
 export interface DataPlaneContext {
   readonly config: RouterConfig;
   readonly hasPassword: boolean;
-  readonly version: string;
   readonly env: Env;
-  readonly store: StoredState<DataPlaneState>;
   /**
    * Collects the cleanup functions to run on shutdown. Each component registers its function as
    * soon as it has started, so it is cleaned up even if a later component fails to start.
@@ -96,8 +91,6 @@ export interface DataPlaneFeature extends RouterFeature {
    * delay the forwarding of traffic.
    */
   startFlowSampling(): void;
-  /** Stores which kernel self-tests have passed, so that the next start can skip them. */
-  savePassedSelfTests(): void;
 }
 
 /**
@@ -108,9 +101,8 @@ export async function loadDataPlane(
   context: DataPlaneContext,
   deps: DataPlaneFeatureDeps,
 ): Promise<DataPlaneFeature> {
-  const { config, env, shutdown, store, hasPassword } = context;
-  const kernelTests = new KernelSelfTestCache(store, context.version);
-  const { sleeve, lanes } = startThreads(context, deps, kernelTests);
+  const { config, env, shutdown, hasPassword } = context;
+  const { sleeve, lanes } = startThreads(context, deps);
   await sleeve.waitUntilLoaded();
   // A lane that has failed to load is reported when it is opened.
   await Promise.allSettled(sleeve.lanes.map((lane) => lane.waitUntilLoaded()));
@@ -132,7 +124,7 @@ export async function loadDataPlane(
       await sleeve.open();
       await lanes?.open();
       sleeve.setWorkloadMtu((await deps.host.bridgeState()).mtu);
-      kernel = await startKernelForwarding(context, deps, sleeve, kernelTests);
+      kernel = await startKernelForwarding(context, deps, sleeve);
       await deps.host.attachTap(kernel.transport === null ? null : VXLAN_DEVICE_NAME);
       sampler = createFlowSampler(kernel, env);
     },
@@ -148,17 +140,12 @@ export async function loadDataPlane(
       if (config.sampleFlows) sampler.start();
       shutdown.add('flow sampler', () => sampler.stop());
     },
-    savePassedSelfTests: () => {
-      const passed = { offloads: sleeve.hasPassedSelfTest, forwarding: kernel.transport !== null };
-      store.update({ passedSelfTests: kernelTests.cacheKeysOfPassedTests(passed) });
-    },
   };
 }
 
 function startThreads(
   context: DataPlaneContext,
   { localPeer }: DataPlaneFeatureDeps,
-  kernelTests: KernelSelfTestCache,
 ): { readonly sleeve: SleeveTransport; readonly lanes: Lanes | null } {
   const { config, hasPassword, shutdown, linger, env } = context;
   const { host, port, disabled } = config;
@@ -174,7 +161,6 @@ function startThreads(
     // A persistent TAP device stays attached to the bridge while the router is stopped.
     persistTap: true,
     disabledFeatures: disabled,
-    offloadsTested: kernelTests.hasPassed('offloads'),
     ...(steering && { steering: steering.handles }),
   };
   const sleeve = new SleeveTransport(options, log);
@@ -212,7 +198,6 @@ async function startKernelForwarding(
   { config, hasPassword, shutdown, env }: DataPlaneContext,
   { localPeer, host: network, onFatalError }: DataPlaneFeatureDeps,
   dataPlane: SleeveTransport,
-  kernelTests: KernelSelfTestCache,
 ): Promise<KernelForwarding> {
   const { log } = env;
   const kernel = openKernelForwarding(
@@ -225,7 +210,6 @@ async function startKernelForwarding(
       enabled: config.fastdp,
       hasPassword,
       hasTrustedSubnets: config.trustedSubnets.length > 0,
-      hasPassedSelfTest: kernelTests.hasPassed('forwarding'),
     },
     log,
   );

@@ -26,11 +26,6 @@ export interface KernelForwardingOptions {
    * even if the network has a password.
    */
   readonly hasTrustedSubnets: boolean;
-  /**
-   * Whether the kernel forwarding self-test has already passed since the host booted. If so, the
-   * test is skipped.
-   */
-  readonly hasPassedSelfTest: boolean;
 }
 
 export interface KernelForwarding {
@@ -60,12 +55,7 @@ export function openKernelForwarding(
         log,
       );
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
-      return {
-        transport,
-        reason: options.hasPassedSelfTest
-          ? 'the kernel self-test passed when the router last started'
-          : 'the kernel self-test passed at startup',
-      };
+      return { transport, reason: 'the kernel self-test passed at startup' };
     } catch (error) {
       reason = errorText(error);
     }
@@ -85,5 +75,5 @@ function disabledReason(options: KernelForwardingOptions): string | null {
   if (!options.enabled) return 'disabled by --no-fastdp';
   if (options.hasPassword && !options.hasTrustedSubnets) return 'all connections are encrypted';
   if (options.workloadMtu > VXLAN_MTU) return `the bridge MTU exceeds ${VXLAN_MTU}`;
-  return options.hasPassedSelfTest ? null : testKernelForwarding();
+  return testKernelForwarding();
 }

@@ -19,7 +19,6 @@ import { replaceFile } from '../../lib/core/io/replace-file.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.js';
-import { dataPlaneStateSchema } from '../data-plane/state.js';
 import { peersStateSchema, sanitizePeersState } from '../peers/state.js';
 
 const stateSchema = z.object({
@@ -28,7 +27,6 @@ const stateSchema = z.object({
   ...allowRulesStateSchema.shape,
   ...lanGatewayStateSchema.shape,
   ...storedIpamRangeSchema.shape,
-  ...dataPlaneStateSchema.shape,
   ...dashboardStateSchema.shape,
   /** The SHA-256 of the Weave Net 2 database that this state is based on. */
   legacyDatabaseDigest: z.string().nullable().default(null),

@@ -199,7 +199,7 @@ test('segmentation is not reported as tested if broken coalescing prevented its 
   const sendToPlainTap = (sent: readonly TestPacket[]): TestPacket[] =>
     isSingle(sent) || isUdp(sent) ? completed(sent) : flipped(sent);
   verifyTapOffloads(offloads, { sendToPlainTap, sendToOffloadingTap: completed });
-  const passed = offloads.status().flatMap(({ name, passed }) => (passed ? name : []));
-  assert.deepEqual(passed, ['tap-checksum', 'tap-udp']);
+  const passed = offloads.status().filter(({ reason }) => reason === 'passed the self-test');
+  assert.deepEqual(passed.map(({ name }) => name), ['tap-checksum', 'tap-udp']);
   assert.deepEqual(off(offloads), ['tap-join']);
 });

@@ -1,20 +1,18 @@
-/** Tests that updating the link graph incrementally gives the same result as rebuilding it. */
+/** Tests that the link graph's cache gives the same result as reading every link. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { LinkGraphBuilder, type PeerRoutingInput } from '../../../../mesh/topology/link-graph.js';
 import { forSeeds } from '../../../sim/world/seeded-random.js';
 
-test('an incrementally updated link graph equals one built from scratch', () => {
+test('a link graph from cached links equals one built from scratch', () => {
   forSeeds(9400, 5, (random) => {
     const names = Array.from({ length: 200 }, (_, i) => (7 * i + 1) as PeerName);
     const peers = new Map<PeerName, PeerRoutingInput>(
       names.map((name) => [name, { connections: new Map() }]),
     );
-    /**
-     * Randomly adds, updates or removes one link of a random peer, and returns that peer's name.
-     */
-    const change = (): PeerName => {
+    /** Randomly adds, updates or removes one link of a random peer. */
+    const change = (): void => {
       const name = random.pick(names);
       const connections = new Map(peers.get(name)?.connections);
       // Some links point to the peer itself or to a peer that does not exist.
@@ -23,19 +21,17 @@ test('an incrementally updated link graph equals one built from scratch', () => 
         connections.delete(random.pick([...connections.keys(), remotePeer]));
       } else connections.set(remotePeer, { remotePeer, established: random.chance(0.8) });
       peers.set(name, { connections });
-      return name;
     };
     for (let i = 0; i < 2_000; i++) change();
-    let changed: Set<PeerName> | null = null;
     const reader = new LinkGraphBuilder();
-    const read = () => reader.read({ peers, takeChangedLinks: () => changed }, names[0]!);
+    const read = () => reader.read({ peers }, names[0]!);
     read();
     for (let round = 0; round < 60; round++) {
-      changed = new Set(Array.from({ length: random.below(4) }, change));
+      for (let count = random.below(4); count > 0; count--) change();
+      if (random.chance(0.2)) peers.delete(random.pick(names));
       const expected = new LinkGraphBuilder().read({ peers }, names[0]!);
       assert.deepEqual(read(), expected);
     }
-    changed = new Set();
     assert.equal(read(), read(), 'nothing is rebuilt without a change');
   });
 });

@@ -31,7 +31,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
   const store = makeStore(t);
   assert.deepEqual(store.load().targets, []);
   store.update({ peerName: '82:00:00:00:00:01', targets: ['192.0.2.1', 'host2:6000'] });
-  store.update({ passedSelfTests: ['x'] });
+  store.update({ isExitNode: true });
   await store.flush();
   const again = reopen(store).load();
   assert.deepEqual(again, {
@@ -55,7 +55,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
       sourceOwners: [],
     },
     lostVmPorts: [],
-    isExitNode: false,
+    isExitNode: true,
     exitNode: null,
     hasEnabledForwarding: false,
     routeChoices: {},
@@ -65,7 +65,6 @@ test('the state store starts empty and restores saved state when reopened', asyn
     routes: [],
     withdrawnRoutes: [],
     range: null,
-    passedSelfTests: ['x'],
     memberNicknames: {},
     removedPeers: [],
     adminCaKey: null,
