@@ -7,7 +7,6 @@
 import type { HostFeature } from '../host/index.js';
 import { isUnprivilegedRelay } from '../lib/core/io/router-requirements.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
-import { warmUpMesh } from '../mesh/warm-up.js';
 import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
 import { shouldReuseStoredPeers } from './peers/choose-initial-peers.js';
 import { chooseMinProtocolVersion } from './peers/min-protocol-version.js';
@@ -31,12 +30,7 @@ export function createRouterTakeOver(
   let probeOptions: HandshakeProbeOptions | null = null;
   return new RouterTakeOver(config, {
     env,
-    dryRun: async () => {
-      const failure = await tryDryRun(run, processEnv);
-      // Warm up after the dry run, because V8 discards compiled code that stays unused for long.
-      if (failure === null) warmUpMesh(config, env);
-      return failure;
-    },
+    dryRun: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
     probePeer: (address) => {
       probeOptions ??= buildProbeOptions(run.context);

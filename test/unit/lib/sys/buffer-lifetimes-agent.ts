@@ -97,7 +97,7 @@ const SCENARIOS = {
     // An offload that the kernel lacks is disabled without having failed.
     const faulty = offloads
       .status()
-      .filter((each) => each.failed || (each.enabled && !each.passed));
+      .filter((each) => each.failed || (each.enabled && each.reason !== 'passed the self-test'));
     assert.deepEqual(faulty, []);
   },
 
