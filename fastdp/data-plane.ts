@@ -145,6 +145,7 @@ export class DataPlane {
   readonly #multicastSelector: MulticastLinkSelector;
   readonly #outbound: OutboundPipeline;
   readonly #inbound: InboundPipeline;
+  readonly #reassembler: PieceReassembler;
   readonly #dispatcher: InboundFrameDispatcher;
   /** The datagram being processed. The object is reused to avoid allocation. */
   readonly #datagram = new ReceivedDatagram();
@@ -243,12 +244,13 @@ export class DataPlane {
       this.#events.push({ type: 'pair-too-big', source, destination, mtu });
     };
     this.#outbound = new OutboundPipeline(options, { macs, forwarder, counters, loopDetector });
+    this.#reassembler = new PieceReassembler(counters, datagramPort.reassemblyBuffer);
     this.#inbound = new InboundPipeline({
       routes,
       dispatcher,
       secretbox,
       counters,
-      reassembler: new PieceReassembler(counters, datagramPort.reassemblyBuffer),
+      reassembler: this.#reassembler,
       wantsPieces: tap.writeGsoFrame !== undefined,
     });
     datagramPort.onSendFailure = (failure) => this.#handleSendFailure(failure);
@@ -522,6 +524,7 @@ export class DataPlane {
     this.#nowMs = nowMs;
     this.#macs.handleTimeout(nowMs);
     this.#pairKeys.handleTimeout(nowMs);
+    this.#reassembler.handleTimeout(nowMs);
     this.#bpfMacMirror?.handleTimeout(nowMs);
     this.#floodUnansweredArp(nowMs);
     this.#links.handleTimeout(nowMs, this.#bpfMacMirror === null);

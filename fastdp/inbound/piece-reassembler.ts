@@ -78,8 +78,12 @@ export class PieceReassembler {
     const hasLast =
       (readU16(buffer, offset + lastAt + PIECE_POSITION_OFFSET) & LAST_PIECE_FLAG) > 0;
     if (end > MAX_PIECES) return this.#drop(DropReason.forged);
-    if (first === 0 && hasLast) return join(run);
-    const slot = this.#findSlot(connId, position >> DATAGRAM_NUMBER_SHIFT, run.nowMs);
+    const datagramNumber = position >> DATAGRAM_NUMBER_SHIFT;
+    if (first === 0 && hasLast) {
+      this.#abandonOvertaken(connId, datagramNumber);
+      return join(run);
+    }
+    const slot = this.#findSlot(connId, datagramNumber, run.nowMs);
     for (let index = first; index < end; index++) {
       if (slot.hasPiece[index] === 0) slot.receivedCount += 1;
       slot.hasPiece[index] = 1;
@@ -100,6 +104,11 @@ export class PieceReassembler {
       this.#copier.copy(buffer, offset + lastAt, this.#buffer, at, slot.lastPieceBytes);
     }
     return slot.receivedCount === slot.totalCount ? this.#complete(slot, run) : 0;
+  }
+
+  /** Abandons the datagrams that have waited too long. It needs no timer of its own. */
+  handleTimeout(nowMs: number): void {
+    for (const slot of this.#slots) if (nowMs - slot.startedAtMs > MAX_AGE_MS) this.#abandon(slot);
   }
 
   #complete(slot: Slot, run: ReceivedDatagram): number {
@@ -123,13 +132,11 @@ export class PieceReassembler {
     let found = this.#recentSlot;
     const isRecent = found.connId === connId && found.datagramNumber === datagramNumber;
     if (isRecent && nowMs - found.startedAtMs <= MAX_AGE_MS) return found;
+    this.handleTimeout(nowMs);
+    this.#abandonOvertaken(connId, datagramNumber);
     for (let i = SLOT_COUNT - 1; i >= 0; i--) {
       const slot = this.#slots[i] as Slot;
-      const isOfLink = slot.connId === connId;
-      const age = (datagramNumber - slot.datagramNumber + DATAGRAM_NUMBERS) % DATAGRAM_NUMBERS;
-      const isOvertaken = isOfLink && age >= MAX_AGE_DATAGRAMS && age < DATAGRAM_NUMBERS / 2;
-      if (isOvertaken || nowMs - slot.startedAtMs > MAX_AGE_MS) this.#abandon(slot);
-      else if (isOfLink && age === 0) {
+      if (slot.connId === connId && slot.datagramNumber === datagramNumber) {
         this.#recentSlot = slot;
         return slot;
       }
@@ -145,6 +152,14 @@ export class PieceReassembler {
     found.isMarked = false;
     this.#recentSlot = found;
     return found;
+  }
+
+  #abandonOvertaken(connId: number, datagramNumber: number): void {
+    for (const slot of this.#slots) {
+      if (slot.connId !== connId) continue;
+      const age = (datagramNumber - slot.datagramNumber + DATAGRAM_NUMBERS) % DATAGRAM_NUMBERS;
+      if (age >= MAX_AGE_DATAGRAMS && age < DATAGRAM_NUMBERS / 2) this.#abandon(slot);
+    }
   }
 
   #abandon(slot: Slot): void {

@@ -11,6 +11,7 @@ import { GsoFrame } from '../../../fastdp/packet/gso-frame.js';
 import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.js';
 import {
   cutIntoPieces,
+  DATAGRAM_NUMBERS,
   joinPieces,
   maxCuttableBytes,
   pieceOverheadBytes,
@@ -251,6 +252,25 @@ test('incomplete frames neither fill the memory nor spoil later frames with the 
     assert.equal(b.tap.frames.splice(0).length, isComplete ? 1 : 0, `frame ${i}`);
     network.journal.length = 0;
   }
+});
+
+test('an incomplete frame is discarded even if no other frame is split, or none follows', () => {
+  const here = warmUp();
+  const { network, a, b } = here;
+  const frame = buildGsoFrame({ ...BULK, payload: payloadOf(22_000) });
+  const missing = (): number | undefined => b.plane.status(network.nowMs).drops['pieces-missing'];
+  network.injectBatch(b, intercept(here, frame).slice(1), a.ip);
+  for (let i = 1; i < DATAGRAM_NUMBERS; i++) {
+    network.injectBatch(b, intercept(here, frame), a.ip);
+    network.journal.length = b.tap.frames.length = 0;
+  }
+  const namesake = intercept(here, frame);
+  network.injectBatch(b, namesake.slice(0, 9), a.ip);
+  network.injectBatch(b, namesake.slice(9), a.ip);
+  assert.deepEqual([b.tap.frames.length, missing()], [1, 1]);
+  network.injectBatch(b, intercept(here, frame).slice(1), a.ip);
+  network.run(15_000);
+  assert.equal(missing(), 2);
 });
 
 test('a congestion mark on one piece marks the frame', () => {
