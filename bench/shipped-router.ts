@@ -4,8 +4,8 @@
  * Node.js binary has to be substituted.
  */
 import { join } from 'node:path';
-import { NODE_VERSION } from '../deploy/package/executables.js';
-import { fetchPackage } from '../deploy/package/fetch-npm-package.js';
+import { type Architecture, NODE_RUNTIME } from '../deploy/package/executables.js';
+import { fetchNode } from '../deploy/package/fetch-npm-package.js';
 import { ownRouter, type RouterKind } from '../test/support/lab/host.js';
 
 /** The download cache, which `npm run package` also uses. */
@@ -16,9 +16,8 @@ const RUNTIME_CACHE = join(import.meta.dirname, '../../dist-packages/runtimes');
  * @throws {Error} If the binary is not cached and the npm registry is unreachable.
  */
 export function fetchShippedNode(): string {
-  if (process.versions.node === NODE_VERSION) return process.execPath;
-  const name = `node-linux-${process.arch}@${NODE_VERSION}`;
-  return join(fetchPackage(name, RUNTIME_CACHE), 'bin/node');
+  if (process.versions.node === NODE_RUNTIME.version) return process.execPath;
+  return join(fetchNode(process.arch as Architecture, RUNTIME_CACHE), 'bin/node');
 }
 
 /**

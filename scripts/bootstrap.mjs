@@ -197,8 +197,8 @@ npm run verify [-- GROUP... | --only TEXT | --status]
   their results. It takes hours, but can be interrupted. --status only prints what is missing.
 npm test -- [GROUP...] [--only TEXT] [OPTION...]
   Runs all files of these groups whose path contains TEXT, and installs only their tools. GROUP is
-  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster, boot, chaos or
-  fuzz.
+  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster, boot, arm64,
+  chaos or fuzz.
 
 Options:
   --ci                 Run the suite of .ci/run, and fail if a test is skipped unexpectedly.
@@ -211,11 +211,10 @@ Options:
 
 test/README.md has the details.`;
 
-const RELEASE_HELP = `npm run release [-- OPTION...]
-  Builds and signs all release artefacts in dist-release/, if \`npm run verify\` has a complete
-  record. Set IMAGE_REPOSITORY to the name under which the image will be published. --unsigned
-  allows a release while the project has no signing key.
-  docs/development/releasing.md has the details.`;
+const RELEASE_HELP = `npm run release
+  Builds all release artefacts in dist-release/, if \`npm run verify\` has a complete record. Set
+  IMAGE_REPOSITORY to the name under which the image will be published.
+  docs/development/releasing.md has the details, and shows how to sign the files.`;
 
 /** Help texts that can be printed without installing or building anything. */
 const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP, release: RELEASE_HELP };

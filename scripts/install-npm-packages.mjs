@@ -3,7 +3,7 @@
  * unreachable, whereas npm would retry for many minutes.
  */
 import { spawn } from 'node:child_process';
-import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 
@@ -15,12 +15,9 @@ const SILENCE_MS = 8_000;
 const ANSWER_MS = 15_000;
 const PROGRESS_MS = 5_000;
 
-/** The Node version to download if the host's Node is too old. */
-const NODE_VERSION = '22';
-
 /**
- * Installs a current version of Node inside this project, and returns the path of its binary.
- * Returns null if the npm registry is unreachable or has no build for this architecture.
+ * Installs the packages' version of Node inside this project, and returns the path of its binary.
+ * Returns null if the npm registry is unreachable, or its package does not have the pinned hash.
  */
 export async function installNode(root) {
   const name = `node-linux-${process.arch}`;
@@ -30,14 +27,19 @@ export async function installNode(root) {
   const node = join(directory, 'node_modules', name, 'bin/node');
   if (!existsSync(node)) {
     mkdirSync(directory, { recursive: true });
+    const pins = readFileSync(join(root, 'deploy/package/node-runtime.json'), 'utf8');
+    const { version, integrity } = JSON.parse(pins);
+    // `npm ci` checks the hash in a lock file.
+    const project = { dependencies: { [name]: version } };
+    const locked = { version, integrity: integrity[process.arch] };
+    const lock = {
+      lockfileVersion: 3,
+      packages: { '': project, [`node_modules/${name}`]: locked },
+    };
+    writeFileSync(join(directory, 'package.json'), JSON.stringify(project));
+    writeFileSync(join(directory, 'package-lock.json'), JSON.stringify(lock));
     const quiet = ['--no-audit', '--no-fund', '--fetch-retries=1', '--loglevel=error'];
-    const child = npm(root, [
-      'install',
-      '--prefix',
-      directory,
-      ...quiet,
-      `${name}@${NODE_VERSION}`,
-    ]);
+    const child = npm(root, ['ci', '--prefix', directory, '--ignore-scripts', ...quiet]);
     child.stderr.pipe(process.stderr);
     await new Promise((resolve) => child.once('error', resolve).once('close', resolve));
     if (!existsSync(node)) return null;

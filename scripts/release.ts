@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * `npm run release`: builds and signs all release artefacts in `dist-release/`, for verified code.
- * .github/workflows/release.yml runs it and publishes them; see docs/development/releasing.md.
+ * `npm run release`: builds all release artefacts in `dist-release/`, for verified code. Another job
+ * of .github/workflows/release.yml signs them; see docs/development/releasing.md.
  */
 import { spawnSync } from 'node:child_process';
 import {
@@ -20,10 +20,9 @@ import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
 import {
   buildReleaseManifest,
   extractReleaseNotes,
-  loadReleaseKey,
   packHelmChart,
+  RELEASE_PUBLIC_KEY_FILE,
   toAssetName,
-  writeChecksums,
 } from '../deploy/package/release-files.js';
 import { errorText } from '../lib/core/errors.js';
 import { parseProgramOptions } from '../lib/core/io/program-options.js';
@@ -31,11 +30,7 @@ import { parseProgramOptions } from '../lib/core/io/program-options.js';
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);
 const out = join(root, 'dist-release');
-const { values } = parseProgramOptions({
-  options: {
-    unsigned: { type: 'boolean', default: false },
-  },
-});
+parseProgramOptions({ options: {} });
 /**
  * The tools that a release requires. Each key is a command that tests whether a tool is installed,
  * and each value names the package to install if the command fails.
@@ -43,7 +38,6 @@ const { values } = parseProgramOptions({
 const TOOLS = {
   'dpkg-deb --version': 'dpkg',
   'rpmbuild --version': 'rpm',
-  'gpg --version': 'gpg',
   'apt-ftparchive --version': 'apt-utils',
   'createrepo_c --version': 'createrepo-c',
   'docker buildx version': 'the Docker buildx plugin',
@@ -62,7 +56,11 @@ function release(): void {
   for (const [command, source] of Object.entries(TOOLS)) {
     if (spawnSync('sh', ['-c', command]).status !== 0) throw new Error(`install ${source} first`);
   }
-  const key = loadReleaseKey(root, values);
+  const dockerfile = readFileSync(join(root, 'deploy/kubernetes/Dockerfile'), 'utf8');
+  if (/^FROM (?!\S+@sha256:)/m.test(dockerfile))
+    throw new Error('a base image is not pinned; run deploy/package/pin-inputs.sh and commit');
+  const key = join(root, 'deploy', RELEASE_PUBLIC_KEY_FILE);
+  const isSigned = existsSync(key);
   if (run('git status --porcelain', false) !== '') {
     throw new Error('the working tree has uncommitted changes; commit them first');
   }
@@ -72,7 +70,7 @@ function release(): void {
     throw new Error(`the version in package.json must be X.Y.Z or X.Y.Z-rc.N, not ${version}`);
   }
   const changelog = readFileSync(join(root, 'CHANGELOG.md'), 'utf8');
-  const notes = extractReleaseNotes(changelog, version, { isSigned: key !== null });
+  const notes = extractReleaseNotes(changelog, version, { isSigned });
   const imageRepository = process.env['IMAGE_REPOSITORY'] ?? '';
   const manifest = buildReleaseManifest(root, imageRepository);
 
@@ -92,14 +90,9 @@ function release(): void {
     const sbom = join(built, `weave-linux-${architecture}/sbom.cdx.json`);
     copyFileSync(sbom, join(out, `sbom-${architecture}.cdx.json`));
   }
-  // apt and dnf refuse an unsigned repository.
-  if (key !== null) {
-    const publicKey = readFileSync(key.file, 'utf8');
-    buildRepository(out, join(built, 'repository'), { publicKey, sign: key.sign });
-    const archive = shellQuote(join(out, `weave-net-${version}-repository.tar`));
-    run(`tar -cf ${archive} --owner=0 --group=0 --directory ${shellQuote(built)} repository`);
-  }
   rmSync(built, { recursive: true });
+  // apt and dnf refuse an unsigned repository.
+  if (isSigned) buildRepository(out, version, readFileSync(key, 'utf8'));
   const image = `type=oci,dest=${out}/weave-net-${version}.oci.tar`;
   const platforms = '--platform linux/amd64,linux/arm64';
   const source = `--build-arg ${exactVersion} --file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
@@ -107,8 +100,7 @@ function release(): void {
   writeFileSync(join(out, 'weave-net.yaml'), manifest);
   packHelmChart(root, out, version, imageRepository);
   writeFileSync(join(out, 'release-notes.md'), notes);
-  writeChecksums(out, key);
-  console.log(`Release ${version} is ready in ${out}${key === null ? ', but is NOT SIGNED' : ''}.`);
+  console.log(`Release ${version} is in ${out}. Complete it with deploy/package/sign-release.sh.`);
 }
 
 try {

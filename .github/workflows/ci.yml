@@ -19,15 +19,16 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           # The upgrade test builds the previous release from its tag.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
           # This is the oldest version that package.json supports.
           node-version: 20
+          package-manager-cache: false
       # Ubuntu's AppArmor profiles keep these two programs from using the tests' temporary files.
       - name: Install dhclient and tcpdump without their AppArmor profiles
         run: |
@@ -39,7 +40,7 @@ jobs:
       # CI fails if a test is skipped, so the tests must be able to install everything that they need.
       - name: Keep newly installed services from starting
         run: printf '#!/bin/sh\nexit 101\n' | sudo install --mode=755 /dev/stdin /usr/sbin/policy-rc.d
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
       # Some tests drop privileges, and could not read a checkout in the runner's home directory.
       - name: Copy the checkout to a directory that root owns
         run: sudo cp -R --preserve=mode "$GITHUB_WORKSPACE" /srv/weave-net
@@ -47,3 +48,25 @@ jobs:
       # contains Node.js, and CI, which allows the tests to install packages without asking.
       - name: Run .ci/run as root
         run: sudo env "PATH=$PATH" CI=true /srv/weave-net/.ci/run
+
+  # Real arm64 processors order memory more weakly than the emulator of `npm test -- arm64` does.
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: 24
+          package-manager-cache: false
+      - name: Copy the checkout to a directory that root owns
+        run: sudo cp -R --preserve=mode "$GITHUB_WORKSPACE" /srv/weave-net
+      - name: Run the short suite, and the data path's end-to-end tests
+        working-directory: /srv/weave-net
+        run: |
+          sudo env "PATH=$PATH" CI=true npm test -- --all-tools
+          for files in overlay/traffic overlay/whole-frames overlay/kernel-forwarding; do
+            sudo env "PATH=$PATH" CI=true npm test -- e2e --only "$files"
+          done

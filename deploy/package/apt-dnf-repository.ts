@@ -4,27 +4,23 @@
  * Source: sources.list(5), "flat repository"; apt-secure(8); createrepo_c(8).
  */
 import { execFileSync } from 'node:child_process';
-import { copyFileSync, mkdirSync, readdirSync, writeFileSync } from 'node:fs';
+import { copyFileSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { renderInstallScript } from './install-script.js';
 
 const SECTIONS = { Origin: 'Weave Net', Label: 'Weave Net', Suite: 'stable' };
 
 /**
- * Builds the repository in `out`.
- * @param packages The directory that contains the .deb and .rpm files.
+ * Builds the repository `weave-net-VERSION-repository.tar`, which sign-release.sh completes.
+ * @param release The directory that contains the .deb and .rpm files, and receives the archive.
  * @param publicKey The ASCII-armoured release key.
- * @param sign Signs a file using the given gpg option, and returns the ASCII-armoured signature.
  */
-export function buildRepository(
-  packages: string,
-  out: string,
-  { publicKey, sign }: { publicKey: string; sign: (option: string, file: string) => string },
-): void {
-  mkdirSync(out, { recursive: true });
+export function buildRepository(release: string, version: string, publicKey: string): void {
+  const out = join(release, 'repository');
+  mkdirSync(out);
   const isPackage = (name: string): boolean => /\.(deb|rpm)$/.test(name);
-  for (const name of readdirSync(packages).filter(isPackage)) {
-    copyFileSync(join(packages, name), join(out, name));
+  for (const name of readdirSync(release).filter(isPackage)) {
+    copyFileSync(join(release, name), join(out, name));
   }
   const list = (...words: readonly string[]): string =>
     execFileSync('apt-ftparchive', words, { cwd: out, encoding: 'utf8' });
@@ -32,13 +28,10 @@ export function buildRepository(
   const options = Object.entries(SECTIONS).map(
     ([name, value]) => `--option=APT::FTPArchive::Release::${name}=${value}`,
   );
-  const release = list(...options, 'release', '.');
-  writeFileSync(join(out, 'Release'), release);
-  writeFileSync(join(out, 'InRelease'), sign('--clear-sign', join(out, 'Release')));
-
+  writeFileSync(join(out, 'Release'), list(...options, 'release', '.'));
   execFileSync('createrepo_c', ['--quiet', '--simple-md-filenames', out]);
-  const index = join(out, 'repodata/repomd.xml');
-  writeFileSync(`${index}.asc`, sign('--detach-sign', index));
-
   writeFileSync(join(out, 'install.sh'), renderInstallScript(publicKey));
+  const archive = `weave-net-${version}-repository.tar`;
+  execFileSync('tar', ['-cf', archive, '--owner=0', '--group=0', 'repository'], { cwd: release });
+  rmSync(out, { recursive: true });
 }

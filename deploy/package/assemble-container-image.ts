@@ -11,8 +11,8 @@ import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { copyRuntimeFiles } from './build-node-programs.js';
 import { stripNativeCode } from './elf-files.js';
-import { NODE_VERSION, writeCodeCaches } from './executables.js';
-import { fetchPackage } from './fetch-npm-package.js';
+import { writeCodeCaches } from './executables.js';
+import { fetchNode } from './fetch-npm-package.js';
 import { writeSbomAndLicences } from './sbom-and-licences.js';
 
 const root = fileURLToPath(new URL('../../..', import.meta.url));
@@ -21,7 +21,7 @@ const { out } = parseProgramOptions({
 }).values;
 const architecture = process.arch === 'arm64' ? 'arm64' : 'x64';
 const cache = join(root, 'dist-packages/runtimes');
-const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
+const node = fetchNode(architecture, cache);
 
 mkdirSync(out, { recursive: true });
 copyFileSync(join(node, 'bin/node'), join(out, 'node'));

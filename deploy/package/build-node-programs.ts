@@ -19,8 +19,8 @@ import {
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.js';
-import { type Architecture, NODE_PROGRAMS, NODE_VERSION, writeCodeCaches } from './executables.js';
-import { fetchPackage } from './fetch-npm-package.js';
+import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.js';
+import { fetchNode, fetchPackage } from './fetch-npm-package.js';
 import { writeSbomAndLicences } from './sbom-and-licences.js';
 
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
@@ -50,7 +50,13 @@ exec "$lib/node" "$lib/dist/${entry}" "$@"
 
 interface LockFile {
   /** Packages keyed by directory, such as `node_modules/zod`. */
-  readonly packages: Readonly<Record<string, { readonly dev?: boolean }>>;
+  readonly packages: Readonly<Record<string, LockedPackage>>;
+}
+
+interface LockedPackage {
+  readonly version: string;
+  readonly integrity: string;
+  readonly dev?: boolean;
 }
 
 const readJson = <T>(...path: string[]): T => JSON.parse(readFileSync(join(...path), 'utf8')) as T;
@@ -135,14 +141,16 @@ export function buildNodePrograms(
   rmSync(directory, { recursive: true, force: true });
   const lib = join(directory, 'lib');
   mkdirSync(lib, { recursive: true });
-  const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
+  const node = fetchNode(architecture, cache);
   copyFileSync(join(node, 'bin/node'), join(lib, 'node'));
   copyRuntimeFiles(root, lib, architecture);
   if (architecture !== arch()) {
     const koromix = join(lib, 'node_modules/@koromix');
     rmSync(koromix, { recursive: true, force: true });
-    const { version } = readJson<{ version: string }>(root, 'node_modules/koffi/package.json');
-    const koffi = fetchPackage(`@koromix/koffi-linux-${architecture}@${version}`, cache);
+    const name = `@koromix/koffi-linux-${architecture}`;
+    const locked = readJson<LockFile>(root, 'package-lock.json').packages[`node_modules/${name}`];
+    if (locked === undefined) throw new Error(`package-lock.json lacks ${name}; run npm install`);
+    const koffi = fetchPackage(`${name}@${locked.version}`, locked.integrity, cache);
     copyPackage(koffi, join(koromix, `koffi-linux-${architecture}`), architecture);
   }
   disableScripts(lib);

@@ -1,15 +1,22 @@
 /** The programs that `npm run package` builds. Paths are relative to `dist/`. */
 import { spawnSync } from 'node:child_process';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 
 export type Architecture = 'x64' | 'arm64';
 
 /**
- * The Node version in the packages and the container image. The `engines` field of package.json
- * lists all supported versions.
+ * The Node version in the packages and the container image, and the hash of its npm package for
+ * each architecture. pin-inputs.sh writes the hashes. The `engines` field of package.json lists all
+ * supported versions.
  */
-export const NODE_VERSION = '24.24.0';
+export const NODE_RUNTIME: {
+  readonly version: string;
+  readonly integrity: Readonly<Record<Architecture, string>>;
+} = JSON.parse(
+  readFileSync(resolvePackageFile(import.meta.url, 'deploy/package/node-runtime.json'), 'utf8'),
+);
 
 /** Programs that run on the bundled Node. */
 export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: string }[] = [

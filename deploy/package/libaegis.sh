@@ -18,8 +18,19 @@ cd "$work"
 cat >source.txt <<'END'
 pyaegis==0.3.1 --hash=sha256:dfd29aac950e5d0c521ab22c1a17ae5189e915f76e981d86c3725e92985d1680
 END
-pip3 download --quiet --disable-pip-version-check --no-deps --no-binary=pyaegis --require-hashes \
-  --requirement source.txt
+# To read the package's metadata, pip would download unpinned build tools and run them. This
+# stand-in for the build tool copies the metadata from the archive instead.
+mkdir -p tool/setuptools
+touch tool/setuptools/__init__.py
+cat >tool/setuptools/build_meta.py <<'END'
+import os, shutil
+def prepare_metadata_for_build_wheel(directory, config_settings=None):
+    os.mkdir(f"{directory}/pyaegis.dist-info")
+    shutil.copy("PKG-INFO", f"{directory}/pyaegis.dist-info/METADATA")
+    return "pyaegis.dist-info"
+END
+PYTHONPATH=$PWD/tool pip3 download --quiet --disable-pip-version-check --no-deps --no-binary=pyaegis \
+  --no-build-isolation --ignore-requires-python --require-hashes --requirement source.txt
 tar -xzf pyaegis-*.tar.gz --strip-components=1
 cp PKG-INFO LICENSE "$out"
 

@@ -1,19 +1,6 @@
-/**
- * Creates the release artefacts other than packages: the Helm chart archive, release notes,
- * checksums and signature.
- */
+/** Creates the release artefacts other than packages: the notes, manifest and Helm chart. */
 import { execFileSync } from 'node:child_process';
-import { createHash } from 'node:crypto';
-import {
-  copyFileSync,
-  cpSync,
-  existsSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs';
+import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -96,74 +83,4 @@ export function packHelmChart(
     rmSync(work, { recursive: true });
   }
   return archive;
-}
-
-/**
- * Loads the key that signs releases, or returns null for an unsigned release.
- * @throws {Error} If there is no key and `unsigned` is false, or if a key exists and `unsigned` is
- * true. The second check keeps a lost secret from turning signed releases into unsigned ones.
- */
-export function loadReleaseKey(
-  root: string,
-  { unsigned }: { unsigned: boolean },
-): ReleaseKey | null {
-  const name = `deploy/${RELEASE_PUBLIC_KEY_FILE}`;
-  const hasKey = existsSync(join(root, name));
-  if (hasKey && unsigned) {
-    throw new Error(
-      `${name} exists, so releases must be signed; provide its private key as described in docs/development/releasing.md`,
-    );
-  }
-  if (!hasKey && !unsigned) {
-    throw new Error(
-      `${name} is missing; create it as described in docs/development/releasing.md, or pass --unsigned`,
-    );
-  }
-  return hasKey ? new ReleaseKey(join(root, name)) : null;
-}
-
-/** The OpenPGP key that signs releases. The private key is in gpg's keyring or on a smart card. */
-export class ReleaseKey {
-  readonly file: string;
-  readonly #fingerprint: string;
-
-  /** Loads the public key from `file`. Throws if gpg does not have the matching private key. */
-  constructor(file: string) {
-    this.file = file;
-    const keys = gpg('--show-keys', '--with-colons', file);
-    this.#fingerprint = /^fpr:+([0-9A-F]+):/m.exec(keys)?.[1] ?? '';
-    try {
-      gpg('--list-secret-keys', this.#fingerprint);
-    } catch {
-      throw new Error(
-        `gpg has no private key for ${file}; see docs/development/releasing.md to create one`,
-      );
-    }
-  }
-
-  /**
-   * Signs a file and returns the ASCII-armoured signature.
-   * @param option The gpg signing mode, such as `--detach-sign`.
-   */
-  sign = (option: string, file: string): string =>
-    gpg('--armor', '--local-user', this.#fingerprint, '--output', '-', option, file);
-}
-
-const gpg = (...args: readonly string[]): string =>
-  execFileSync('gpg', ['--batch', ...args], {
-    encoding: 'utf8',
-    stdio: ['ignore', 'pipe', 'pipe'],
-  });
-
-/** Writes the SHA256SUMS file for the release files in `out`, and signs it if there is a key. */
-export function writeChecksums(out: string, key: ReleaseKey | null): void {
-  if (key !== null) copyFileSync(key.file, join(out, RELEASE_PUBLIC_KEY_FILE));
-  const names = readdirSync(out).filter((name) => !name.startsWith(CHECKSUMS));
-  const lines = names.sort().map((name) => {
-    const hash = createHash('sha256').update(readFileSync(join(out, name)));
-    return `${hash.digest('hex')}  ${name}\n`;
-  });
-  writeFileSync(join(out, CHECKSUMS), lines.join(''));
-  if (key === null) return;
-  writeFileSync(join(out, `${CHECKSUMS}.asc`), key.sign('--detach-sign', join(out, CHECKSUMS)));
 }

@@ -6,7 +6,7 @@ import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { arch } from 'node:os';
 import { join } from 'node:path';
-import { type Architecture, NODE_VERSION } from './executables.js';
+import { type Architecture, NODE_RUNTIME } from './executables.js';
 
 export const SBOM_AND_LICENCE_FILES = ['sbom.cdx.json', 'licenses.txt'] as const;
 
@@ -63,7 +63,7 @@ export function writeSbomAndLicences(
   });
   writeFileSync(
     join(directory, SBOM_AND_LICENCE_FILES[1]),
-    forTarget([`==== Node.js ${NODE_VERSION} (MIT)\n\n${licence}\n`, ...texts].join('\n')),
+    forTarget([`==== Node.js ${NODE_RUNTIME.version} (MIT)\n\n${licence}\n`, ...texts].join('\n')),
   );
 }
 
@@ -105,7 +105,7 @@ function buildSbom(root: string, parts: readonly BundledSoftware[], isCrossBuild
   const inside = new Set(parts.map(({ name, version }) => `${name}@${version}`));
   const own = metadata.component['bom-ref'];
   const isKept = (ref: string): boolean => ref === own || inside.has(ref);
-  const version = NODE_VERSION;
+  const { version } = NODE_RUNTIME;
   const node: SbomComponent = {
     'bom-ref': `node@${version}`,
     type: 'platform',

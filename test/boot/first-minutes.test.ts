@@ -16,11 +16,10 @@ import { spawn } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
 import { Machine } from '../support/lab/machine.js';
 import { Newcomer } from '../support/lab/newcomer.js';
 import { buildNextVersion, providePackages } from '../support/lab/packages.js';
-import { newReleaseKey } from '../support/release-key.js';
+import { newReleaseKey, publishRepository } from '../support/release-key.js';
 import { requireTool } from '../support/requirements.js';
 import { runOk } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
@@ -92,9 +91,8 @@ test('two newly installed servers can reach each other, including after a reboot
   if (built === null) return;
   const { bridge, packages, deb } = built;
   const key = newReleaseKey(t);
-  const signing = { publicKey: readFileSync(key.file, 'utf8'), sign: key.sign };
   const site = join(packages, 'site');
-  buildRepository(packages, site, signing);
+  publishRepository(packages, site, key);
   await runOk(['ip', 'address', 'add', `${WEB_SERVER}/24`, 'dev', bridge]);
   const server = spawn('busybox', ['httpd', '-f', '-p', `${WEB_SERVER}:80`, '-h', site]);
   t.after(() => void server.kill());
@@ -170,7 +168,7 @@ test('two newly installed servers can reach each other, including after a reboot
   await buildNextVersion(packages, deb);
   // Build the repository before starting the stream. The build blocks this process, which would be
   // measured as a pause in the stream.
-  buildRepository(packages, site, signing);
+  publishRepository(packages, site, key);
   const endStream = await startStream(namespaces, blue);
   for (const [name, machine] of machines) {
     // Pass -y because the test cannot answer apt's confirmation prompt.

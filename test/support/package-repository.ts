@@ -1,10 +1,9 @@
 /** Signed package repositories for tests. Their packages contain no files. */
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
-import { newReleaseKey } from './release-key.js';
+import { newReleaseKey, publishRepository } from './release-key.js';
 import { runOk } from './shell.js';
 
 export const REPOSITORY_TOOLS = ['gpg', 'dpkg-deb', 'apt-ftparchive', 'createrepo_c', 'rpmbuild'];
@@ -46,6 +45,5 @@ export async function writeRepository(
       await runOk(['rpmbuild', '-bb', `--target=${target}-linux`, ...folders, ...name, spec]);
     }
   }
-  const key = newReleaseKey(t);
-  buildRepository(packages, out, { publicKey: readFileSync(key.file, 'utf8'), sign: key.sign });
+  publishRepository(packages, out, newReleaseKey(t));
 }

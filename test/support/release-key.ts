@@ -1,10 +1,20 @@
-/** Generates a release signing key in a temporary GnuPG keyring. */
+/** Signs releases as the owner does, with a key in a temporary GnuPG keyring. */
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { RELEASE_PUBLIC_KEY_FILE, ReleaseKey } from '../../deploy/package/release-files.js';
+import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
+import { RELEASE_PUBLIC_KEY_FILE } from '../../deploy/package/release-files.js';
+import { runSync } from './shell.js';
+import { projectRoot } from './vectors.js';
+
+export interface ReleaseKey {
+  /** The path of the public key. */
+  readonly file: string;
+  /** The path of a copy of sign-release.sh that uses this key. */
+  readonly script: string;
+}
 
 export function newReleaseKey(t: TestContext): ReleaseKey {
   const home = mkdtempSync(join(tmpdir(), 'release-key-'));
@@ -18,5 +28,20 @@ export function newReleaseKey(t: TestContext): ReleaseKey {
   });
   const file = join(home, RELEASE_PUBLIC_KEY_FILE);
   writeFileSync(file, gpg('--armor', '--export'));
-  return new ReleaseKey(file);
+  const script = join(home, 'package/sign-release.sh');
+  cpSync(join(projectRoot, 'deploy/package/sign-release.sh'), script);
+  return { file, script };
+}
+
+/** Signs a repository of the packages in the directory `packages`, and unpacks it in `site`. */
+export function publishRepository(packages: string, site: string, key: ReleaseKey): void {
+  const release = mkdtempSync(join(tmpdir(), 'release-'));
+  for (const name of readdirSync(packages).filter((name) => /\.(deb|rpm)$/.test(name)))
+    cpSync(join(packages, name), join(release, name));
+  buildRepository(release, '1.0', readFileSync(key.file, 'utf8'));
+  runSync([key.script, release]);
+  const archive = join(release, 'weave-net-1.0-repository.tar');
+  runSync(['mkdir', '-p', site]);
+  runSync(['tar', '-xf', archive, '--strip-components=1', '--directory', site]);
+  rmSync(release, { recursive: true });
 }

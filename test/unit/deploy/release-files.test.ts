@@ -7,26 +7,26 @@
 import assert from 'node:assert/strict';
 import {
   appendFileSync,
-  copyFileSync,
+  existsSync,
   mkdirSync,
   mkdtempSync,
   readdirSync,
   readFileSync,
   rmSync,
+  symlinkSync,
   writeFileSync,
 } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parse as parseYaml } from 'yaml';
+import { buildRepository } from '../../../deploy/package/apt-dnf-repository.js';
+import { fetchPackage } from '../../../deploy/package/fetch-npm-package.js';
 import { toPackageManagerVersion } from '../../../deploy/package/package-contents.js';
 import {
   extractReleaseNotes,
-  loadReleaseKey,
   packHelmChart,
-  ReleaseKey,
   toAssetName,
-  writeChecksums,
 } from '../../../deploy/package/release-files.js';
 import { REPOSITORY_TOOLS, writeRepository } from '../../support/package-repository.js';
 import { newReleaseKey } from '../../support/release-key.js';
@@ -43,7 +43,7 @@ function folderOf(t: TestContext): string {
 }
 
 test('the verification commands in the release notes accept signed files and reject modified ones', async (t) => {
-  if (!requireTool(t, 'gpg')) return;
+  if (!REPOSITORY_TOOLS.every((tool) => requireTool(t, tool))) return;
   const out = folderOf(t);
   const chart = packHelmChart(projectRoot, out, version, 'REGISTRY/weave-net');
   assert.match(await runOk(['tar', '-tzf', chart]), /^weave-net\/Chart\.yaml$/m);
@@ -54,41 +54,75 @@ test('the verification commands in the release notes accept signed files and rej
   );
   writeFileSync(join(out, 'release-notes.md'), notes);
   const key = newReleaseKey(t);
-  writeChecksums(out, key);
+  buildRepository(out, version, readFileSync(key.file, 'utf8'));
+  await runOk([key.script, out]);
 
   const commands = notes.match(/^ {4}.*/gm) ?? [];
   assert.ok(commands.length > 0);
   const verify = (): Promise<number | null> =>
     run(['sh', '-ec', `cd ${out}; ${commands.join('\n')}`]).then(({ code }) => code);
   assert.equal(await verify(), 0);
+  const original = readFileSync(chart);
   appendFileSync(chart, 'x');
   assert.notEqual(await verify(), 0);
-  writeChecksums(out, key);
+  writeFileSync(chart, original);
   assert.equal(await verify(), 0);
   appendFileSync(join(out, 'SHA256SUMS'), '\n');
   assert.notEqual(await verify(), 0);
 });
 
 test('an unsigned release says so before its list of changes, and still has checksums', async (t) => {
+  if (!requireTool(t, 'gpg')) return;
   const notes = extractReleaseNotes('## 3.0.0\nChanges\n', '3.0.0', { isSigned: false });
   assert.match(notes, /^# 3\.0\.0\n\n\*\*This release is not signed.*\nChanges\n$/s);
   const out = folderOf(t);
   writeFileSync(join(out, 'file'), 'x');
-  writeChecksums(out, null);
+  const key = newReleaseKey(t);
+  rmSync(key.file);
+  await runOk([key.script, out]);
   assert.deepEqual(readdirSync(out).sort(), ['SHA256SUMS', 'file']);
   const commands = notes.match(/^ {4}.*/gm)?.join('\n');
   assert.match(await runOk(['sh', '-ec', `cd ${out}; ${commands}`]), /^file: OK$/m);
 });
 
-test('a release is unsigned only on request, and only while no public key is committed', (t) => {
-  const root = folderOf(t);
-  assert.throws(() => loadReleaseKey(root, { unsigned: false }), /is missing/);
-  assert.equal(loadReleaseKey(root, { unsigned: true }), null);
+test('a hostile build cannot make the signing step copy a file of its machine', async (t) => {
   if (!requireTool(t, 'gpg')) return;
-  mkdirSync(join(root, 'deploy'));
-  copyFileSync(newReleaseKey(t).file, join(root, 'deploy/release-key.asc'));
-  assert.throws(() => loadReleaseKey(root, { unsigned: true }), /must be signed/);
-  assert.ok(loadReleaseKey(root, { unsigned: false }) instanceof ReleaseKey);
+  const { script } = newReleaseKey(t);
+  const [tree, out] = [folderOf(t), folderOf(t)];
+  writeFileSync(join(tree, 'secret'), 'the private key');
+  mkdirSync(join(tree, 'repository/repodata'), { recursive: true });
+  for (const name of ['Release', 'repodata/repomd.xml'])
+    symlinkSync(join(tree, 'secret'), join(tree, 'repository', name));
+  const archive = join(out, 'weave-net-1.0-repository.tar');
+  await runOk(['tar', '-cf', archive, '--directory', tree, 'repository']);
+  symlinkSync(join(tree, 'secret'), join(out, 'link'));
+  assert.match((await run([script, out])).stderr, /^link is not a regular file/);
+  rmSync(join(out, 'link'));
+  await runOk([script, out]);
+  assert.doesNotMatch(readFileSync(archive, 'latin1'), /the private key/);
+});
+
+test('a downloaded package is used only if it has the pinned hash', async (t) => {
+  if (!requireTool(t, 'npm')) return;
+  const [source, cache] = [folderOf(t), folderOf(t)];
+  writeFileSync(join(source, 'package.json'), '{"name":"input","version":"1.0.0"}');
+  const [{ integrity }] = JSON.parse(await runOk(['npm', 'pack', source, '--dry-run', '--json']));
+  assert.ok(existsSync(join(fetchPackage(source, integrity, cache), 'package.json')));
+  assert.throws(() => fetchPackage(source, 'sha512-other', cache), /has the hash .*, not sha512-o/);
+  assert.equal(readdirSync(cache).length, 1);
+});
+
+test('every action is pinned to a commit, and only the signing job has a secret', () => {
+  const folder = join(projectRoot, '.github/workflows');
+  for (const name of readdirSync(folder)) {
+    const text = readFileSync(join(folder, name), 'utf8');
+    assert.doesNotMatch(text, /uses: (?!\.\/|\S+@[0-9a-f]{40} # v)/, name);
+    for (const [id, job] of Object.entries(parseYaml(text).jobs)) {
+      const steps = JSON.stringify(job);
+      assert.equal(steps.includes('secrets'), id === 'sign', id);
+      if (/secrets|:"write"/.test(steps)) assert.doesNotMatch(steps, /\b(npm|node|apt-get)\b/, id);
+    }
+  }
 });
 
 test('the published chart names the published image', async (t) => {
@@ -157,13 +191,16 @@ test('apt and dnf find the newest package for their architecture and reject tamp
   assert.doesNotMatch((await query()).stdout, /weave-net/);
 });
 
-test('a release fails without release notes or without the private signing key', (t) => {
+test('a release fails without release notes or without the private signing key', async (t) => {
   assert.throws(
     () => extractReleaseNotes('# Changelog\n## 3.0.0\n', '3.0.0-rc.1', { isSigned: true }),
     /no section "## 3\.0\.0-rc\.1"/,
   );
   if (!requireTool(t, 'gpg')) return;
-  const { file } = newReleaseKey(t);
-  process.env.GNUPGHOME = folderOf(t);
-  assert.throws(() => new ReleaseKey(file), /no private key/);
+  const { script } = newReleaseKey(t);
+  const out = folderOf(t);
+  writeFileSync(join(out, 'file'), 'x');
+  const { code, stderr } = await run([script, out], { env: { GNUPGHOME: folderOf(t) } });
+  assert.match(stderr, /no private key/);
+  assert.deepEqual([code, readdirSync(out)], [1, ['file']]);
 });

@@ -43,7 +43,8 @@ test('npm start reports an unsupported CPU architecture', async (t) => {
 test('npm start downloads a newer Node if the installed one is too old', async (t) => {
   const folder = temporaryFolder(t);
   cpSync(scripts, join(folder, 'scripts'), { recursive: true });
-  cpSync(join(projectRoot, 'package.json'), join(folder, 'package.json'));
+  for (const file of ['package.json', 'deploy/package/node-runtime.json'])
+    cpSync(join(projectRoot, file), join(folder, file));
   const start = (npm: string): Promise<RunResult> => {
     mkdirSync(join(folder, 'bin'), { recursive: true });
     writeFileSync(join(folder, 'bin/npm'), `#!/bin/sh\n${npm}\n`, { mode: 0o755 });
@@ -56,7 +57,8 @@ test('npm start downloads a newer Node if the installed one is too old', async (
   assert.equal(refused.code, 1);
   assert.match(refused.stderr, /^Node 18\.20\.4 is too old.*\n.*weave-net package.*nodejs\.org/);
   const fetched = await start(`while [ "$1" != --prefix ]; do shift; done
-    folder=$2; for name; do :; done; folder=$folder/node_modules/\${name%@*}/bin
+    grep -q '"integrity":"sha512-' "$2/package-lock.json" || exit
+    folder=$2/node_modules/node-linux-${process.arch}/bin
     mkdir -p "$folder"; printf '#!/bin/sh\\necho "$*"\\n' > "$folder/node"; chmod +x "$folder/node"`);
   assert.equal(fetched.stdout, `${join(folder, 'scripts/bootstrap.mjs')} start --demo\n`);
 });
