@@ -26,7 +26,7 @@ function git(root, ...args) {
 }
 
 /**
- * Lists the tracked files and the new source files that differ from the commit. The record of `npm
+ * Lists the tracked files and the new source files that differ from the commit. The output of `npm
  * run verify` does not count, because it names the version that it tested.
  */
 function listChangedFiles(root, sources) {
@@ -36,7 +36,7 @@ function listChangedFiles(root, sources) {
     .split('\0')
     .filter((entry) => entry !== '' && (entry[0] !== '?' || sources.includes(entry.slice(3))))
     .map((entry) => entry.slice(3))
-    .filter((file) => file !== 'test/verification.jsonl');
+    .filter((file) => file !== 'test/verification.jsonl' && file !== 'docs/verification.md');
 }
 
 /** Returns when a file was last changed or deleted, in Unix seconds. */

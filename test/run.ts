@@ -17,10 +17,11 @@ import {
   type TestJob,
 } from './runner/plan.js';
 import { WATCH_READS_VARIABLE } from './runner/preload-protocol.js';
-import { RECORD_PATH, VerificationRecord } from './runner/record.js';
-import { parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
+import { PAGE_PATH, RECORD_PATH, VerificationRecord } from './runner/record.js';
+import { GROUPS, parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
 import { sharedProcessSource } from './runner/shared-process.js';
 import { type FileResult, prepareTestProcesses, runTestFile } from './runner/test-file.js';
+import { renderVerificationPage } from './runner/verification-page.js';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.js';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.js';
 import { projectRoot } from './support/vectors.js';
@@ -178,6 +179,14 @@ function summariseRecord(files: readonly string[]): boolean {
   return passed === files.length;
 }
 
+function writeVerificationPage(): void {
+  const record = new VerificationRecord(projectRoot);
+  const files = selectFiles({ groups: GROUPS, only: '', suite: 'release' }).map((name) => {
+    return { name, entry: record.findLatest(name), isCurrent: record.find(name) !== null };
+  });
+  writeFileSync(join(projectRoot, PAGE_PATH), renderVerificationPage(files));
+}
+
 /** Runs the selected tests. Returns whether they passed. */
 async function main(options: RunOptions): Promise<boolean> {
   const { groups, only, suite, mode } = options;
@@ -210,7 +219,9 @@ async function main(options: RunOptions): Promise<boolean> {
   await runFiles(files, options, record);
   const hasPassed = summarise(options);
   if (suite === 'short') console.log('`npm run test:all` also runs the slow tests.');
-  return record === null ? hasPassed : summariseRecord(selected);
+  if (record === null) return hasPassed;
+  writeVerificationPage();
+  return summariseRecord(selected);
 }
 
 try {

@@ -7,6 +7,7 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
+import { reportEvidence } from '../runner/preload-protocol.js';
 import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
@@ -20,6 +21,7 @@ test('thirty minutes of chaos on new seeds find no violation', (t) => {
     encoding: 'utf8',
     maxBuffer: 1e8,
   });
+  reportEvidence(`Hosts: ${/\d+ scenarios, .*/.exec(stdout)}`);
   assert.equal(status, 0, stdout);
   t.diagnostic(stdout);
 });

@@ -26,7 +26,7 @@ import {
   removeMultus,
   snapshotThirdPartyState,
 } from '../support/cluster/other-network.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
 import { Host } from '../support/lab/host.js';
 import { Lab } from '../support/lab/lab.js';
 import { WholeHost } from '../support/lab/whole-host.js';
@@ -417,6 +417,7 @@ step(
 
 step('pods can attach to the secondary network through a Multus annotation', async (current, t) => {
   const { cluster, nodes } = current;
+  buildExtras('multus');
   const multus = findProgram('multus');
   if (multus === null) return t.skip('requires the multus binary');
   await installMultus(cluster, multus);
@@ -464,6 +465,7 @@ step('uninstalling cleans up the nodes, and pods keep their primary interface', 
 
 step('the secondary network coexists with Flannel and leaves it unchanged', async (current, t) => {
   const { cluster, nodes } = current;
+  buildExtras('flanneld', 'flannel');
   const [daemon, plugin] = ['flanneld', 'flannel'].map(findProgram);
   if (!daemon || !plugin) return t.skip('requires the flanneld and flannel binaries');
   await cluster.kubectlOk('delete', 'pods', ...PLAIN);

@@ -1,7 +1,7 @@
 /**
  * Runs the standard ClusterNetworkPolicy conformance tests of sigs.k8s.io/network-policy-api on a
  * two-node cluster. On the same cluster, it checks that the manifest's RBAC rules let the router
- * report a policy kind that it does not enforce. test/README.md explains how to build the binaries.
+ * report a policy kind that it does not enforce.
  *
  * @tools busybox iptables kubernetes openssl
  */
@@ -9,10 +9,16 @@ import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { reportEvidence } from '../runner/preload-protocol.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { type GoTestResult, parseGoTestLog } from '../support/cluster/go-test-log.js';
 import { buildPolicyConformanceImage } from '../support/cluster/images.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import {
+  buildExtras,
+  findProgram,
+  POLICY_API_VERSION,
+  requirePrograms,
+} from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
 import { waitFor } from '../support/wait.js';
@@ -26,10 +32,11 @@ const HAS_SCTP = existsSync('/proc/net/sctp');
 test('the cluster passes the ClusterNetworkPolicy conformance tests', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
+  buildExtras('e2e.test', 'conformance.test');
   const [suite, agnhost] = ['conformance.test', 'agnhost'].map(findProgram);
   const crd = join(dirname(suite ?? ''), CRD_FILE);
   if (suite == null || agnhost == null || !existsSync(crd)) {
-    t.skip(`needs conformance.test, agnhost and ${CRD_FILE} beside the Kubernetes binaries`);
+    t.skip('needs Go in PATH, to build conformance.test and agnhost');
     return;
   }
   const lab = new Lab();
@@ -79,6 +86,11 @@ function checkResults(t: TestContext, results: readonly GoTestResult[]): void {
     const isBroken = unexpected.some((failure) => `${failure.name}/`.startsWith(`${name}/`));
     t.diagnostic(`${verdict === 'FAIL' && !isBroken ? 'NEEDS SCTP' : verdict}: ${name}`);
   }
+  const count = (wanted: string): number =>
+    tests.filter(({ verdict }) => verdict === wanted).length;
+  reportEvidence(
+    `ClusterNetworkPolicy conformance ${POLICY_API_VERSION}: ${count('PASS')} tests passed, and ${count('FAIL')} ${unexpected.length === 0 ? 'stopped at an SCTP probe, which the kernel cannot send' : 'failed'}`,
+  );
   for (const { name, log } of unexpected) t.diagnostic(`${name}\n${log.slice(-3000)}`);
   assert.deepEqual(
     unexpected.map(({ name }) => name),

@@ -1,105 +1,129 @@
 /**
- * Runs a selection of the upstream Kubernetes conformance, network policy and dual-stack tests on a
- * cluster that uses the Weave Net manifests. Requires statically linked `e2e.test`, `agnhost` and
- * CoreDNS binaries.
+ * Runs the upstream Kubernetes sig-network tests, including those for network policies, on a
+ * cluster that uses the Weave Net manifest. EXCLUSIONS gives the reasons for leaving some out.
  *
- * @tools busybox iptables kubernetes openssl
+ * @tools busybox curl dig iptables kubernetes netcat openssl wget
  */
 import assert from 'node:assert/strict';
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { Family } from '../../lib/core/ip.js';
+import { reportEvidence } from '../runner/preload-protocol.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.js';
-import { buildProgramImage, buildTestImage, missingTestTools } from '../support/cluster/images.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import { buildProgramImage, buildTestImages, missingTestTools } from '../support/cluster/images.js';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
-import { waitFor } from '../support/wait.js';
 
-/** A subset of the network policy tests. The full set takes an hour. */
-const POLICIES = [
-  'should support a .default-deny-ingress. policy',
-  'should support a .default-deny-all. policy',
-  'should enforce policy based on PodSelector and NamespaceSelector',
-  'should enforce egress policy allowing traffic to a server in a different namespace',
-  'should enforce except clause while egress access to server in CIDR block',
-  'should allow ingress access from updated pod',
-];
-const CONFORMANCE = [
-  'validates that there is no conflict between pods with same hostPort',
-  'should function for (intra|node)-pod communication',
-  'should provide DNS for (services|pods for Subdomain)',
-  'should have session affinity work for NodePort service',
-  'should serve endpoints on same port and different protocols',
-  'should proxy through a service and a pod',
-];
-const DUAL_STACK = [
-  'should be able to reach pod on ipv4 and ipv6 ip',
-  'should create (a|pod|service)',
-  'should have at least one dual-stack node',
-  'should function for (pod-Service: http|node-Service: udp)',
-];
-const isThorough = process.env[THOROUGH_VARIABLE] !== undefined;
-/** This limit is below the test runner's, so that a timeout still reports the suite's output. */
-const TIMEOUT_MS = (isThorough ? 178 : 18) * 60_000;
-const oneOf = (titles: readonly string[]): string => (isThorough ? '' : `(${titles.join('|')})`);
+/** Maps a regular expression that matches the titles of excluded tests to the reason. */
+const EXCLUSIONS: Readonly<Record<string, string>> = {
+  'Feature:LoadBalancer': "they need a cloud's load balancer",
+  'Provider:GCE': "it needs Google's cloud",
+  'Feature:Networking-(IPv4|IPv6|DNS)': 'they need the Internet',
+  Disruptive: 'they restart Kubernetes over SSH, which the chaos test does in its own way',
+  'Feature:(Networking-Performance|PerformanceDNS)': 'they are benchmarks',
+  'Feature:OffByDefault': 'it needs an alpha feature of the API server',
+  'DNS configMap nameserver': 'they test how CoreDNS reloads its configuration',
+  'KubeProxy should set TCP CLOSE_WAIT': 'it tests a kernel setting that kube-proxy makes',
+  'HealthCheckNodePort correctly when ExternalTrafficPolicy changes':
+    "it fails: when a node calls its own node port, a pod on another node must see that node's InternalIP. kube-proxy masquerades such a call to the overlay address, and a reply to the InternalIP would leave the tunnel unencrypted. Other overlays fail it too (kubernetes/kubernetes#129221)",
+  ...(!existsSync('/proc/net/sctp') && { 'Feature:SCTPConnectivity': 'the kernel lacks SCTP' }),
+};
+/** A regular expression that selects tests by title. By default, all of them run. */
+const SELECTION = process.env['CONFORMANCE_TESTS'] ?? '';
+/** The tests mostly wait for pods, so several can share a core. */
+const PARALLEL_TESTS = 4;
+/** This limit is below the test runner's, so that a timeout still produces a report. */
+const TIMEOUT = '80m';
+
+/** One test in Ginkgo's JSON report. */
+interface SpecReport {
+  readonly ContainerHierarchyTexts: readonly string[] | null;
+  readonly LeafNodeText: string;
+  readonly State: string;
+  /** For a test that skipped itself, the message is its reason. */
+  readonly Failure?: { readonly Message: string };
+}
+
+const titleOf = (spec: SpecReport): string =>
+  [...(spec.ContainerHierarchyTexts ?? []), spec.LeafNodeText].join(' ');
+const countTests = (count: number): string => `${count} ${count === 1 ? 'test' : 'tests'}`;
+
+/** Reports what passed and why the rest did not run. Fails if a test failed or has no reason. */
+function checkReport(t: TestContext, all: readonly SpecReport[]): void {
+  const selected = new RegExp(`\\[sig-network\\].*(${SELECTION})`);
+  const specs = all.filter((spec) => selected.test(titleOf(spec)));
+  const reasons = new Map<string, number>();
+  const failures: string[] = [];
+  for (const spec of specs.filter(({ State }) => State !== 'passed')) {
+    const [title, message] = [titleOf(spec), spec.Failure?.Message];
+    const pattern = Object.keys(EXCLUSIONS).find((each) => new RegExp(each).test(title));
+    if (spec.State !== 'skipped' || (pattern ?? message) === undefined) {
+      failures.push(title);
+      t.diagnostic(`${spec.State}: ${title}\n${message?.slice(0, 1000)}`);
+      continue;
+    }
+    const reason =
+      pattern === undefined
+        ? `skipped themselves: "${message?.trim()}"`
+        : `excluded by \`${pattern}\`, because ${EXCLUSIONS[pattern]}`;
+    reasons.set(reason, (reasons.get(reason) ?? 0) + 1);
+  }
+  const passed = specs.filter(({ State }) => State === 'passed').length;
+  reportEvidence(
+    `Upstream sig-network: ${passed} of ${specs.length} passed, ${failures.length} failed`,
+  );
+  for (const [reason, count] of reasons)
+    reportEvidence(`Upstream sig-network, not run: ${countTests(count)} ${reason}`);
+  assert.deepEqual(failures, []);
+  assert.ok(passed > 0, 'no test passed');
+}
 
 async function checkNetwork(t: TestContext, families: readonly Family[]): Promise<void> {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
-  const [suite, coredns] = ['e2e.test', 'coredns'].map(findProgram);
-  const missing = [...missingTestTools(), ...(coredns == null ? ['coredns'] : [])];
-  if (suite == null || coredns == null || missing.length > 0) {
-    t.skip(`needs ${missing.join(', ')} beside the other programs of Kubernetes`);
-    return;
-  }
+  buildExtras('e2e.test', 'regression-issue-74839');
+  const [suite, ginkgo, coredns] = ['e2e.test', 'ginkgo', 'coredns'].map(findProgram);
+  const missing = missingTestTools();
+  if (suite == null || ginkgo == null || coredns == null || missing.length > 0)
+    return t.skip(`needs ginkgo, coredns and ${missing.join(', ')}`);
   const lab = new Lab();
   try {
     await lab.withLogsOnFailure(t, async () => {
       const cluster = await Cluster.start(lab, programs, {
-        nodes: 2,
+        nodes: 3,
         families,
+        controlPlaneOnNode: true,
+        nftables: ['node-3'],
         images: (folder) => [
-          buildTestImage(folder),
+          ...buildTestImages(folder),
           buildProgramImage(folder, coredns, [COREDNS_IMAGE]),
         ],
       });
       await cluster.apply(manifestText('base/weave-net.yaml'));
       await cluster.waitRollout();
       await installDns(cluster, { program: coredns, folder: lab.folder });
-      const podIps = await waitFor('the address of a pod', 60_000, async () => {
-        const [pod] = await cluster.pods('kube-system', 'k8s-app=kube-dns');
-        return pod?.status.podIPs;
-      });
-      // The API server runs outside the nodes in this test, so it needs a route to the pods through
-      // a node.
-      for (const node of cluster.nodes.slice(0, 1)) {
-        const exec = ['exec', '-n', 'kube-system', await cluster.podOn(node), '-c', 'weave', '--'];
-        await cluster.kubectlOk(...exec, '/home/weave/weave', '--local', 'expose');
-      }
-      for (const [index, { ip }] of podIps.entries()) {
-        const network = ip.includes(':') ? `${ip}/64` : '10.32.0.0/12';
-        const gateway = cluster.nodes[0]?.addresses[index] ?? '';
-        await cluster.run(['ip', 'route', 'add', network, 'via', gateway]);
-      }
-      const { code, stdout, stderr } = await cluster.run(
+      // The tests of topology-aware routing need zones, and Kubernetes ignores control plane nodes.
+      await cluster.kubectlOk('label', 'node', 'node-1', 'node-role.kubernetes.io/control-plane-');
+      for (const { name } of cluster.nodes)
+        await cluster.kubectlOk('label', 'node', name, `topology.kubernetes.io/zone=${name}`);
+      const run = cluster.start(
         [
-          ...[suite, '--provider=skeleton', '--node-os-distro=custom', '--ginkgo.no-color'],
-          ...[`--kubeconfig=${cluster.kubeconfig}`, '--ginkgo.v'],
-          `--ginkgo.focus=Netpol.*${oneOf(POLICIES)}`,
-          `--ginkgo.focus=sig-network.*${oneOf(CONFORMANCE)}.*\\[Conformance\\]`,
-          `--ginkgo.focus=IPv6DualStack.*${oneOf(DUAL_STACK)}`,
-          // Many kernels lack SCTP support.
-          '--ginkgo.skip=SCTP',
+          ...[ginkgo, '--no-color', `--procs=${PARALLEL_TESTS}`, `--timeout=${TIMEOUT}`, '-v'],
+          ...[`--output-dir=${lab.folder}`, '--json-report=report.json', '--silence-skips'],
+          `--focus=\\[sig-network\\].*(${SELECTION})`,
+          ...Object.keys(EXCLUSIONS).map((pattern) => `--skip=${pattern}`),
+          ...[suite, '--', '--provider=skeleton', '--node-os-distro=custom', '--num-nodes=3'],
+          ...[`--kubeconfig=${cluster.kubeconfig}`, '--dump-logs-on-failure=false'],
         ],
-        { timeoutMs: TIMEOUT_MS },
+        'upstream',
       );
-      const summary = /Ran \d+ of .*?Skipped/s.exec(stdout)?.[0];
-      t.diagnostic(summary ?? `${stdout}${stderr}`.slice(-5000));
-      for (const [line] of stdout.matchAll(/^.*\[(?:FAIL|PANICKED)\].*$/gm)) t.diagnostic(line);
-      assert.equal(code, 0);
-      assert.match(summary ?? '', /Ran [1-9]/);
+      await run.ended;
+      const [{ SpecReports }] = JSON.parse(readFileSync(join(lab.folder, 'report.json'), 'utf8'));
+      checkReport(t, SpecReports);
     });
   } finally {
     lab.close();
@@ -109,6 +133,6 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
 test('a dual-stack cluster passes the upstream Kubernetes network tests', (t) =>
   checkNetwork(t, [4, 6]));
 test('an IPv6-only cluster passes the upstream Kubernetes network tests', async (t) => {
-  if (isThorough) await checkNetwork(t, [6]);
+  if (process.env[THOROUGH_VARIABLE] !== undefined) await checkNetwork(t, [6]);
   else t.skip('needs --thorough');
 });

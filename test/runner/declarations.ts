@@ -23,7 +23,7 @@ export interface Declarations {
 /** Returns the suite of a file that declares none. */
 function defaultSuite(name: string): Suite {
   if (/^(sim|e2e)\//.test(name)) return 'ci';
-  return /^(cluster|interop|boot|chaos|fuzz)\//.test(name) ? 'release' : 'short';
+  return /^(cluster|interop|boot|arm64|chaos|fuzz)\//.test(name) ? 'release' : 'short';
 }
 
 /**

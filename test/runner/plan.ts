@@ -111,7 +111,7 @@ export function planJobs(files: readonly string[], { share }: { share: boolean }
 
 function kindOf(name: string): TestJob['kind'] {
   if (/^(e2e|interop|boot)\//.test(name)) return 'hosts';
-  if (/^(chaos|fuzz)\//.test(name)) return 'alone';
+  if (/^(arm64|chaos|fuzz)\//.test(name)) return 'alone';
   return name.startsWith('cluster/') ? 'cluster' : 'computing';
 }
 

@@ -8,9 +8,14 @@ export const ISOLATED_VARIABLE = 'WEAVE_TEST_ISOLATED';
 export const WATCH_READS_VARIABLE = 'WEAVE_TEST_WATCH_READS';
 
 /** Matches a line of stderr that `sendToRunner` wrote, and captures its kind and value. */
-export const RUNNER_MESSAGE = /weave-test:(cpu|read|end) (.*)/;
+export const RUNNER_MESSAGE = /weave-test:(cpu|read|evidence|end) (.*)/;
 
 /** Reports the CPU time in seconds, a path that the test has read, or that it ran to its end. */
-export function sendToRunner(kind: 'cpu' | 'read' | 'end', value = ''): void {
+export function sendToRunner(kind: 'cpu' | 'read' | 'evidence' | 'end', value = ''): void {
   process.stderr.write(`weave-test:${kind} ${value}\n`);
+}
+
+/** Adds a line to docs/verification.md, such as the version of a program that a test used. */
+export function reportEvidence(fact: string): void {
+  if (process.argv[1]?.endsWith('.test.js')) sendToRunner('evidence', fact);
 }

@@ -6,6 +6,7 @@
 import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs';
+import { machine, release } from 'node:os';
 import { join, relative } from 'node:path';
 import { ImportGraph } from './imports.js';
 import { UsageError } from './run-options.js';
@@ -13,18 +14,23 @@ import type { FileResult } from './test-file.js';
 
 /** The path of the record in the project. It has one `RecordEntry` per line. */
 export const RECORD_PATH = 'test/verification.jsonl';
+/** The path of the page that is generated from the record. */
+export const PAGE_PATH = 'docs/verification.md';
 
-interface RecordEntry {
+export interface RecordEntry {
   readonly name: string;
   readonly hash: string;
   /** The version of the build that ran the file, which names its commit. */
   readonly version: string;
-  readonly nodeVersion: string;
+  /** The kernel, CPU architecture and Node version on which the file ran. */
+  readonly machine: string;
   readonly passed: number;
   readonly failed: readonly string[];
   readonly skipped: readonly string[];
   /** The flaky tests that failed on the first attempt. */
   readonly retried: readonly string[];
+  /** The facts that the test passed to `reportEvidence`. */
+  readonly evidence: readonly string[];
   /** The files and directories that the test read, beyond its static dependencies. */
   readonly reads: readonly string[];
 }
@@ -34,6 +40,9 @@ const USES_FILES = /['"]node:(fs|fs\/promises|child_process|worker_threads|modul
 /** Matches a string that ends with the file name of a module, such as an agent that is started. */
 const MODULE_NAME = /(?<!from )['"`][^'"`\n]*?([\w.-]+)\.js['"`]/g;
 const BUILD_SETTINGS = ['package.json', 'package-lock.json', 'tsconfig.json'];
+/** Files that are added after the tests have run, and must not void their results. */
+const UNTESTED = [PAGE_PATH, 'deploy/release-key.asc'];
+const IMAGE_DIGEST = /(?<=^FROM \S+)@sha256:\w+/gm;
 
 const isTestCode = (file: string): boolean => /^(test|bench)\/.*\.ts$/.test(file);
 const isIn = (file: string, path: string): boolean =>
@@ -59,10 +68,12 @@ export class VerificationRecord {
     const listed = [...list(), ...list('--others', '--exclude-standard', '*.ts', '*.tsx', '*.mjs')];
     for (const file of listed.sort()) {
       const stat = statSync(join(root, file), { throwIfNoEntry: false });
-      if (!stat?.isFile() || file.startsWith(RECORD_PATH)) continue;
+      if (!stat?.isFile() || file.startsWith(RECORD_PATH) || UNTESTED.includes(file)) continue;
+      // No test pulls a base image, so pinning one changes no result.
+      const content = readFileSync(join(root, file), 'latin1').replace(IMAGE_DIGEST, '');
       const hash = createHash('sha256')
         .update(`${stat.mode & 0o100} `)
-        .update(readFileSync(join(root, file)));
+        .update(content, 'latin1');
       this.#files.set(file, { hash: hash.digest('hex'), changedMs: stat.mtimeMs });
       const compiled = join(root, 'dist', file.replace(/\.ts$/, '.js'));
       if (!isTestCode(file) || !existsSync(compiled)) continue;
@@ -86,10 +97,15 @@ export class VerificationRecord {
     return entry.hash === this.#hash(this.#dependencies(name, entry.reads)) ? entry : null;
   }
 
+  /** Returns the latest result of a test file, even if it is out of date. */
+  findLatest(name: string): RecordEntry | null {
+    return this.#entries.get(name) ?? null;
+  }
+
   /** Saves a result and returns null, or returns a dependency that has changed during the run. */
   save(
     name: string,
-    { passed, failed, skipped, retried, reads: allReads }: FileResult,
+    { passed, failed, skipped, retried, evidence, reads: allReads }: FileResult,
   ): string | null {
     const known = new Set(this.#dependencies(name, []));
     const unknown = [...this.#files.keys()].filter((file) => !known.has(file));
@@ -109,11 +125,12 @@ export class VerificationRecord {
       name,
       hash,
       version,
-      nodeVersion: process.version,
+      machine: `Linux ${/^[\d.]+/.exec(release())}, ${machine()}, Node.js ${process.versions.node}`,
       passed,
       failed,
       skipped,
       retried,
+      evidence,
       reads,
     });
     const lines = [...this.#entries.keys()]

@@ -13,7 +13,14 @@ export const DEFAULT_GROUPS: readonly string[] = [
   'cluster/life',
 ];
 /** Groups that run only on request, because they are very slow or need additional software. */
-export const OTHER_GROUPS: readonly string[] = ['interop', 'cluster', 'boot', 'chaos', 'fuzz'];
+export const OTHER_GROUPS: readonly string[] = [
+  'interop',
+  'cluster',
+  'boot',
+  'arm64',
+  'chaos',
+  'fuzz',
+];
 export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
 
 export interface RunOptions {

@@ -21,6 +21,8 @@ export interface FileResult {
   readonly retried: string[];
   /** The project paths that the test process read, if it was asked to watch them. */
   readonly reads: string[];
+  /** The facts that the test passed to `reportEvidence`. */
+  readonly evidence: string[];
   /** The output of Node's `spec` reporter. */
   output: string;
 }
@@ -28,9 +30,10 @@ export interface FileResult {
 /** Returns the timeout for a test file, in minutes. */
 function minutesFor(file: string): number {
   if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
+  if (file.endsWith('/cluster/upstream.test.js')) return 170;
   if (/\/(engines|newcomer|policy-conformance)\.test\.js$|\/test\/fuzz\//.test(file)) return 90;
   // Each of these files boots several machines, and five of them share two cores.
-  return /\/test\/(boot|chaos)\//.test(file) ? 45 : 20;
+  return /\/test\/(boot|arm64|chaos)\//.test(file) ? 45 : 20;
 }
 
 /** Matches one of the totals that Node prints at the end of a run. */
@@ -57,7 +60,7 @@ export async function runTestFile(file: string): Promise<FileResult> {
   const startedMs = performance.now();
   const result: FileResult = {
     ...{ seconds: 0, cpuSeconds: 0, passed: 0 },
-    ...{ failed: [], skipped: [], retried: [], reads: [], output: '' },
+    ...{ failed: [], skipped: [], retried: [], reads: [], evidence: [], output: '' },
   };
   const controller = new AbortController();
   const minutes = minutesFor(file);
@@ -94,6 +97,7 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     const [, kind, value = ''] = RUNNER_MESSAGE.exec(event.data.message) ?? [];
     if (kind === 'cpu') result.cpuSeconds = Number(value);
     if (kind === 'read') result.reads.push(value);
+    if (kind === 'evidence' && !result.evidence.includes(value)) result.evidence.push(value);
     return kind === undefined;
   }
   if (event.type === 'test:fail') {

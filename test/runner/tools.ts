@@ -94,6 +94,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   kubernetes: large({}),
   lintian: large({ lintian: 'lintian' }),
   logrotate: large({ logrotate: 'logrotate' }),
+  netcat: large({ 'nc.openbsd': 'netcat-openbsd' }),
   python3: large({ python3: 'python3', '/usr/bin/python3': 'python3' }),
   'qemu-aarch64': large(
     process.arch === 'x64'
@@ -103,6 +104,11 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
         }
       : {},
   ),
+  'qemu-system-aarch64': large({
+    'qemu-system-aarch64': 'qemu-system-arm',
+    '/usr/lib/binfmt.d/qemu-aarch64.conf': 'qemu-user-static',
+    'mkfs.ext4': 'e2fsprogs',
+  }),
   qrencode: large({ qrencode: 'qrencode' }),
   // This is the server's binary under another name, in a package that starts no service.
   redis: large({ 'redis-check-rdb': 'redis-tools' }),
@@ -110,6 +116,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   'systemd-analyze': large({ 'systemd-analyze': 'systemd' }),
   'systemd-nspawn': large({ 'systemd-nspawn': 'systemd-container', debootstrap: 'debootstrap' }),
   'user-mode-linux': large({ 'linux.uml': 'user-mode-linux', kmod: 'kmod' }),
+  wget: large({ wget: 'wget' }),
   wireguard: large({ 'wg-quick': 'wireguard-tools', 'wireguard-go': 'wireguard-go' }),
   zsh: large({ zsh: 'zsh' }),
 

@@ -15,7 +15,7 @@ import { inOuterNetwork } from './outer-network.js';
 import { projectRoot } from './vectors.js';
 
 const MICROMAMBA = ['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'];
-const INSTALL_TIMEOUT_MS = 900_000;
+const INSTALL_TIMEOUT_MS = 45 * 60_000;
 
 /**
  * Installs conda-forge packages with micromamba. Returns a list with the directory of their
@@ -37,6 +37,28 @@ export const installFromGoModule = (name: string, args: readonly string[]): stri
     ...['env', 'CGO_ENABLED=0', `GOBIN=${prefix}/bin`],
     ...['go', 'install', '-gcflags=all=-dwarf=false', '-ldflags=-s -w', ...args],
   ]);
+
+/**
+ * Copies a Go module and runs a script in it. Kubernetes' module refers to others that are only in
+ * its repository, so those are replaced with their releases. Its arguments are DIRECTORY MODULE
+ * SCRIPT.
+ */
+const BUILD_IN_GO_MODULE = String.raw`
+export out=$1/bin CGO_ENABLED=0 GOWORK=off
+source=$(go mod download -json "$2" | sed -n 's/.*"Dir": "\(.*\)",/\1/p')
+cp -R --no-preserve=mode "$source" "$1.source"; cd "$1.source"; rm -rf vendor; mkdir -p "$out"
+release=$(echo "$2" | sed 's/.*@v1/v0/')
+sed -i "s|=> ./staging/src/\(.*\)|=> \1 $release|" go.mod
+export GOFLAGS='-mod=mod -gcflags=all=-dwarf=false -ldflags=-s'
+eval "$3"`;
+
+/**
+ * Builds what `go install` cannot: test suites, and programs whose module replaces another.
+ * `script` runs in the module's directory, and writes to the directory `$out`. Returns the same as
+ * `installFromCondaForge`.
+ */
+export const buildInGoModule = (name: string, module: string, script: string): string[] =>
+  installOnce(name, (prefix) => ['sh', '-ec', BUILD_IN_GO_MODULE, 'sh', prefix, module, script]);
 
 /** Unpacks packages with a private apt state. Its arguments are DIRECTORY SOURCE PACKAGE... */
 const UNPACK_FROM_DEBIAN = `

@@ -7,6 +7,7 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
+import { reportEvidence } from '../../runner/preload-protocol.js';
 import { requirePrograms } from '../../support/cluster/programs.js';
 import { requireTun } from '../../support/requirements.js';
 
@@ -18,6 +19,7 @@ test('thirty minutes of chaos on a Kubernetes cluster find no violation', (t) =>
     encoding: 'utf8',
     maxBuffer: 1e8,
   });
+  reportEvidence(`Cluster: ${/\d+ steps and .*/.exec(stdout)}`);
   assert.equal(status, 0, `${stdout}${stderr}`);
   t.diagnostic(stdout);
 });

@@ -7,6 +7,7 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
+import { reportEvidence } from '../../runner/preload-protocol.js';
 import { requireDocker } from '../../support/lab/docker.js';
 import { requireTun } from '../../support/requirements.js';
 import { installCompose } from './testbed.js';
@@ -20,6 +21,7 @@ test("thirty minutes of generated applications agree with Docker's bridges", (t)
     encoding: 'utf8',
     maxBuffer: 1e8,
   });
+  reportEvidence(`Compose: ${/\d+ applications and .*/.exec(stdout)}`);
   assert.equal(status, 0, `${stdout}${stderr}`);
   t.diagnostic(stdout);
 });

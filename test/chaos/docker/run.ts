@@ -171,7 +171,8 @@ while (seed < endSeed || performance.now() - startedMs < durationMs) await runAp
 
 const minutes = ((performance.now() - startedMs) / 60_000).toFixed(1);
 const questions = Object.entries(counts).map(([kind, count]) => `${count} ${kind}s`);
-print(`${seed - firstSeed} applications in ${minutes} minutes, with ${questions.join(', ')}`);
+const totals = `${seed - firstSeed} applications and ${[...recoveries.values()].flat().length} steps`;
+print(`${totals} in ${minutes} minutes, with ${questions.join(', ')}`);
 const row = (name: string, ...cells: (string | number)[]): string =>
   name.padEnd(20) + cells.map((cell) => `${cell}`.padStart(12)).join('');
 console.log(row('operation', 'steps', 'median (s)', 'longest (s)'));

@@ -42,35 +42,42 @@ const TEST_TOOLS = {
   dig: 'bind9-dnsutils',
   getent: 'libc-bin',
   'nc.openbsd': 'netcat-openbsd',
+  // The static busybox of Debian 12 crashes in `wget -T`.
+  wget: 'wget',
 } as const;
 /**
  * Matches the images that the test image replaces. With glibc, agnhost can stand in for the
  * others. The name of the DNS test image depends on the Kubernetes version.
  */
-const TEST_IMAGES = /^\S+\/(agnhost|glibc-dns-testing|jessie-dnsutils|pause):\S+$/gm;
+const TEST_IMAGES = /^\S+\/(agnhost|busybox|glibc-dns-testing|jessie-dnsutils|nginx|pause):\S+$/gm;
+/** A server that sends out-of-window TCP segments, which conntrack considers invalid. */
+const CONNTRACK_SERVER = 'regression-issue-74839';
 
 /**
  * Returns the tools that are required to build the Kubernetes e2e test image but are not installed.
  */
 export const missingTestTools = (): string[] =>
-  Object.entries({ 'e2e.test': '', agnhost: '', ...TEST_TOOLS }).flatMap(([name, source]) =>
-    findProgram(name) === null ? [source === '' ? name : `${name} (Debian: ${source})`] : [],
+  Object.entries({ 'e2e.test': '', agnhost: '', [CONNTRACK_SERVER]: '', ...TEST_TOOLS }).flatMap(
+    ([name, source]) =>
+      findProgram(name) === null ? [source === '' ? name : `${name} (Debian: ${source})`] : [],
   );
 
 /**
- * Builds the image for the Kubernetes networking e2e tests from local binaries, and returns the
- * archive path. Call `missingTestTools` first to check that the binaries are installed.
+ * Builds the images for the Kubernetes networking e2e tests from local binaries, and returns the
+ * archive paths. Call `missingTestTools` first to check that the binaries are installed.
  */
-export function buildTestImage(folder: string): string {
+export function buildTestImages(folder: string): string[] {
   const root = join(folder, 'agnhost');
   const path = (name: string): string => findProgram(name) ?? name;
   addBusybox(root, path('busybox'));
   for (const name of Object.keys(TEST_TOOLS)) if (name !== 'busybox') addProgram(root, path(name));
-  for (const [name, program] of Object.entries({ sh: 'dash', nc: 'nc.openbsd' })) {
+  for (const [name, program] of Object.entries({ sh: 'dash', nc: 'nc.openbsd', wget: 'wget' })) {
     rmSync(join(root, 'bin', name));
     symlinkSync(`/usr/bin/${program}`, join(root, 'bin', name));
   }
   writeFileSync(join(root, 'etc/nsswitch.conf'), 'hosts: files dns\n');
+  writeFileSync(join(root, 'etc/wgetrc'), 'tries = 1\n');
+  copyFileSync(path('coredns'), join(root, 'coredns'));
   addProgram(root, path('agnhost'));
   for (const name of ['agnhost', 'agnhost-2']) symlinkSync('/usr/bin/agnhost', join(root, name));
   // agnhost uses this key and certificate to serve TLS.
@@ -78,9 +85,13 @@ export function buildTestImage(folder: string): string {
   const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes'];
   runSync(['openssl', 'req', '-x509', ...newKey, '-subj', '/CN=localhost', ...files]);
   // Some tests ask for an older image version, so tag the same image with every listed version.
-  const names = runSync([path('e2e.test'), '--list-images']).match(TEST_IMAGES) ?? [];
+  const listed = runSync([path('e2e.test'), '--list-images']);
   const config = { Entrypoint: ['/agnhost'], Cmd: ['pause'], Env: ['PATH=/bin:/usr/bin'] };
-  return pack(root, config, names);
+  const conntrackNames = listed.match(new RegExp(`^\\S+/${CONNTRACK_SERVER}:\\S+$`, 'gm')) ?? [];
+  return [
+    pack(root, config, listed.match(TEST_IMAGES) ?? []),
+    buildProgramImage(folder, path(CONNTRACK_SERVER), conntrackNames),
+  ];
 }
 
 /**

@@ -7,8 +7,10 @@ import { accessSync, constants, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
-import { installFromCondaForge, installFromGoModule } from '../conda-forge.js';
+import { reportEvidence } from '../../runner/preload-protocol.js';
+import { buildInGoModule, installFromCondaForge, installFromGoModule } from '../conda-forge.js';
 import { requireRealRoot } from '../requirements.js';
+import { runSync } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 
 /**
@@ -40,6 +42,10 @@ type ProgramName =
   | keyof typeof PLUGINS;
 export type Programs = Readonly<Record<ProgramName, string>>;
 
+export const POLICY_API_VERSION = 'v0.3.1';
+
+/** Directories that `buildExtras` has built. */
+const extras: string[] = [];
 let own: readonly string[] | null = null;
 /** Directories of containerd and the CNI plugins, which only `requirePrograms` builds. */
 let built: readonly string[] = [];
@@ -84,6 +90,55 @@ export function findPrometheusWithDiscovery(): string | null {
   return folder === undefined ? null : join(folder, 'prometheus');
 }
 
+/** Returns the version of the installed Kubernetes, such as `v1.34.3`. */
+const kubernetesVersion = (): string =>
+  /v\d+\.\d+\.\d+/.exec(runSync([findProgram('kubelet') ?? 'kubelet', '--version']))?.[0] ?? '';
+
+/** Other projects' programs that only some tests need. Each entry builds one directory of them. */
+const EXTRAS = {
+  'e2e.test': () =>
+    buildInGoModule(
+      'kubernetes-tests',
+      `k8s.io/kubernetes@${kubernetesVersion()}`,
+      'go test -vet=off -c -o $out/e2e.test ./test/e2e; go build -o $out ./test/images/agnhost github.com/onsi/ginkgo/v2/ginkgo',
+    ),
+  'regression-issue-74839': () =>
+    buildInGoModule(
+      'kubernetes-conntrack-test',
+      `k8s.io/kubernetes@${kubernetesVersion()}`,
+      'go build -o $out ./test/images/regression-issue-74839',
+    ),
+  'conformance.test': () =>
+    buildInGoModule(
+      'network-policy-api',
+      `sigs.k8s.io/network-policy-api@${POLICY_API_VERSION}`,
+      'go test -vet=off -c -o $out/conformance.test ./conformance; cp config/crd/standard/policy* $out',
+    ),
+  multus: () =>
+    buildInGoModule(
+      'multus',
+      'gopkg.in/k8snetworkplumbingwg/multus-cni.v4@v4.2.3',
+      'go build -o $out ./cmd/multus',
+    ),
+  flanneld: () =>
+    buildInGoModule(
+      'flannel',
+      'github.com/flannel-io/flannel@v0.28.4',
+      // Leave out a cloud's back end, whose SDK is not on every Go proxy.
+      'sed -i /tencentvpc/d main.go; go build -o $out/flanneld',
+    ),
+  // This is the last version of the reference plugins that includes Flannel's.
+  flannel: () =>
+    installFromGoModule('flannel-plugin', [
+      'github.com/containernetworking/plugins/plugins/meta/flannel@v0.9.1',
+    ]),
+};
+
+/** Builds these programs and those beside them, so that `findProgram` finds them, if Go can. */
+export function buildExtras(...names: readonly (keyof typeof EXTRAS)[]): void {
+  for (const name of names) if (findProgram(name) === null) extras.push(...EXTRAS[name]());
+}
+
 /** Returns the PATH for all processes in the cluster. It has containerd, but no CNI plugins. */
 export const searchPath = (): string =>
   [...ownFolder(), ...built.slice(0, 1), process.env['PATH'] ?? '', '/usr/sbin', '/sbin'].join(':');
@@ -93,7 +148,7 @@ export function findProgram(name: string): string | null {
   assertDeclared('kubernetes');
   // The containerd in PATH may be too old, and iproute2 also has a `bridge` binary.
   const isBuilt = name in PLUGINS || CONTAINERD.some((program) => program === name);
-  const folders = isBuilt ? [...ownFolder(), ...built] : searchPath().split(':');
+  const folders = isBuilt ? [...ownFolder(), ...built] : [...extras, ...searchPath().split(':')];
   for (const folder of folders) {
     const path = join(folder, name);
     try {
@@ -123,6 +178,7 @@ export function requirePrograms(t: Pick<TestContext, 'skip'>): Programs | null {
   );
   if (needs.length === 0) {
     const names = Object.values(groups).flat();
+    reportEvidence(`Kubernetes ${kubernetesVersion()}, with containerd ${CONTAINERD_VERSION}`);
     return Object.fromEntries(names.map((name) => [name, findProgram(name)])) as Programs;
   }
   t.skip(`needs ${needs.join(', ')}`);

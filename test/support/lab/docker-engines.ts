@@ -3,6 +3,7 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { buildContainerd } from '../cluster/programs.js';
 import { installFromCondaForge, installFromDebian, installFromGoModule } from '../conda-forge.js';
+import { runSync } from '../shell.js';
 
 /** `system` is the installed engine, and `26` is Debian 13's. The others are the current release. */
 export const ENGINE_NAMES = ['system', '26', '29', '29-nftables'] as const;
@@ -53,6 +54,13 @@ export function getEngine(name: EngineName): Engine {
   const engine = findEngine(name);
   if (typeof engine === 'string') throw new Error(engine);
   return engine;
+}
+
+/** Returns an engine's version and options, such as `Docker 29.5.0 --firewall-backend=nftables`. */
+export function describeEngine({ daemon: [program = '', ...options] }: Engine): string {
+  const version = /version (\d[\d.]*)/.exec(runSync([program, '--version']))?.[1];
+  // A build from the Go module does not know its version.
+  return ['Docker', version ?? `29.5 (Moby ${MOBY_VERSION})`, ...options].join(' ');
 }
 
 const systemPath = (): string => process.env['PATH'] ?? '';

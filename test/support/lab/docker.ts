@@ -21,10 +21,17 @@ import {
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
+import { reportEvidence } from '../../runner/preload-protocol.js';
 import { requireRealRoot } from '../requirements.js';
 import { type RunResult, run, runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
-import { defaultEngineName, type EngineName, findEngine, getEngine } from './docker-engines.js';
+import {
+  defaultEngineName,
+  describeEngine,
+  type EngineName,
+  findEngine,
+  getEngine,
+} from './docker-engines.js';
 import type { Host } from './host.js';
 import type { BackgroundProcess } from './lab.js';
 
@@ -265,6 +272,7 @@ export function requireDocker(
   if (!requireRealRoot(t)) return false;
   const engine = isStatic(BUSYBOX) ? findEngine(name) : 'needs a static busybox';
   if (typeof engine === 'string') t.skip(engine);
+  else reportEvidence(describeEngine(engine));
   return typeof engine !== 'string';
 }
 

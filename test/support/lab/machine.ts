@@ -8,6 +8,7 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmdirSync } from 'nod
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { reportEvidence } from '../../runner/preload-protocol.js';
 import { debianMirror } from '../conda-forge.js';
 import { inOuterNetwork } from '../outer-network.js';
 import { type RunResult, run, runOk, runSync } from '../shell.js';
@@ -41,30 +42,34 @@ const COMMAND_TIMEOUT_MS = 60_000;
  * Returns a script that builds the root file system `$TREE` by running `steps`, which fill
  * `$TREE.new`. It takes a lock, because test files run in parallel.
  */
-const treeScript = (steps: string): string => `
+export const treeScript = (steps: string): string => `
 mkdir -p $(dirname "$TREE"); exec 9> "$TREE.lock"; flock 9
 test -e "$TREE" && exit
 rm -rf "$TREE.new"
 unset TMPDIR # The tree lacks that folder, and scripts of packages would fail.
 export DEBIAN_FRONTEND=noninteractive
 ${steps}
-rm -f "$TREE.new/etc/resolv.conf"; echo nameserver 192.0.2.254 > "$TREE.new/etc/resolv.conf"
-rm -rf "$TREE.new"/var/cache/apt/archives/*.deb
 mv "$TREE.new" "$TREE"`;
+
+const CLEAN_UP = `
+rm -f "$TREE.new/etc/resolv.conf"; echo nameserver 192.0.2.254 > "$TREE.new/etc/resolv.conf"
+rm -rf "$TREE.new"/var/cache/apt/archives/*.deb`;
 
 const MAKE_TREE = treeScript(`
 debootstrap --variant=minbase --include=${PACKAGES} ${RELEASE} "$TREE.new" "$@" >&2
 chroot "$TREE.new" apt-get install -qy --no-install-recommends ${DOWNLOADS} ${SERVICES} >&2
-systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket systemd-resolved >&2`);
+systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket systemd-resolved >&2
+${CLEAN_UP}`);
 
 const MAKE_CLOUD_TREE = treeScript(`
 cp --archive ${TREE} "$TREE.new"
 cp /etc/resolv.conf "$TREE.new/etc/resolv.conf"
 chroot "$TREE.new" apt-get update >&2
-chroot "$TREE.new" apt-get install -qy --no-install-recommends ${CLOUD_PACKAGES} >&2`);
+chroot "$TREE.new" apt-get install -qy --no-install-recommends ${CLOUD_PACKAGES} >&2
+${CLEAN_UP}`);
 
 /** Builds a root file system unless it is cached. Returns an error message, or null on success. */
-async function provideTree(tree: string, script: string): Promise<string | null> {
+export async function provideTree(tree: string, script: string): Promise<string | null> {
   if (existsSync(tree)) return null;
   const { code, stderr } = await run(
     inOuterNetwork(['sh', '-ec', script, 'sh', ...debianMirror()]),
@@ -154,6 +159,7 @@ export class Machine {
       t.skip(problem);
       return null;
     }
+    reportEvidence(`Debian ${RELEASE}, under systemd-nspawn`);
     const folders = {
       ...(packages !== undefined && { [packages]: '/mnt' }),
       ...(hasProject && { [projectRoot]: '/opt/weave-net', [process.execPath]: '/usr/bin/node' }),

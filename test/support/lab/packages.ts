@@ -31,17 +31,24 @@ export interface Packages {
 export async function providePackages(t: TestContext): Promise<Packages | null> {
   const tools = ['systemd-nspawn', 'debootstrap', 'nsenter', 'dpkg-deb'];
   if (!requireTun(t) || !tools.every((tool) => requireTool(t, tool))) return null;
+  await runOk(['ip', 'link', 'add', 'cable', 'type', 'bridge']);
+  await runOk(['ip', 'link', 'set', 'cable', 'up']);
+  return { bridge: 'cable', ...(await buildPackages(t, arch())) };
+}
+
+export async function buildPackages(
+  t: TestContext,
+  architecture: string,
+): Promise<Omit<Packages, 'bridge'>> {
   const packages = mkdtempSync(join(tmpdir(), 'weave-package-'));
   t.after(() => rmSync(packages, { recursive: true }));
-  const options = ['--architecture', arch(), '--uncompressed', '--out', packages];
+  const options = ['--architecture', architecture, '--uncompressed', '--out', packages];
   // The build needs network access to download Node from the npm registry.
   const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
   const { code, stderr } = await run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
   assert.equal(code, 0, stderr);
   const [deb = ''] = readdirSync(packages).filter((name) => name.endsWith('.deb'));
-  await runOk(['ip', 'link', 'add', 'cable', 'type', 'bridge']);
-  await runOk(['ip', 'link', 'set', 'cable', 'up']);
-  return { bridge: 'cable', packages, deb };
+  return { packages, deb };
 }
 
 /**

@@ -2,6 +2,8 @@
  * Runs a Weave Net 2 router in a lab, for interoperability tests and benchmarks. The user must
  * supply the binary.
  */
+import { reportEvidence } from '../../runner/preload-protocol.js';
+import { runSync } from '../shell.js';
 import type { RouterKind } from './host.js';
 
 /** Environment variable that holds the path of the Weave Net 2 `weaver` binary. */
@@ -23,6 +25,7 @@ export interface LegacyRouterOptions {
 /** Returns a `RouterKind` for the Weave Net 2 `weaver` at `binary`. Requires iptables. */
 export function legacyRouter(binary: string, options: LegacyRouterOptions = {}): RouterKind {
   const { names = false, allocates = false } = options;
+  reportEvidence(`Weave Net 2: \`${runSync([binary, '--version']).trim()}\``);
   const naming = names ? ['--dns-listen-address', '127.0.0.1:53'] : ['--no-dns'];
   return {
     argv: (host, { args = [], peers = [] }) => [
