@@ -197,7 +197,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       containers:
         - name: weave
-          image: weave-net:3.0.0-rc.1
+          image: weave-net:3.0.0-rc.2
           env:
             - name: HOSTNAME
               valueFrom:
