@@ -23,6 +23,9 @@ const SUITES: Readonly<Record<string, string>> = {
   fuzz: 'Mutated input for every decoder',
 };
 
+const TABLE_HEADER = `| Suite | What it tests | Files | Tests passed | Failed | Skipped | Files outdated | Files not run | Commits tested |
+|---|---|---|---|---|---|---|---|---|`;
+
 const NEVER_TESTED = `
 - Separate physical machines, a real cloud or the Internet. Each test network is on one machine.
 - A real arm64 processor. The emulator has neither its weak memory ordering nor its instruction
@@ -88,8 +91,7 @@ record with your checkout, run \`npm run verify -- --status\`. To repeat the tes
 ${verdict} "Outdated" counts the files
 whose result predates a change that can affect them.
 
-| Suite | What it tests | Files | Tests passed | Failed | Skipped | Files outdated | Files not run | Commits tested |
-|---|---|---|---|---|---|---|---|---|
+${TABLE_HEADER}
 ${Object.keys(SUITES)
   .map((suite) => suiteRow(suite, filesOf(suite)))
   .join('\n')}
