@@ -135,9 +135,10 @@ function count({ plainFd }: UdpSocketPair): void {
   let lastMs = 0;
   for (;;) {
     if (poll.wait(received === 0 ? FIRST_DATAGRAM_MS : SILENCE_MS) === 0) break;
+    // Under a flood, the next loop can last for the whole test.
+    if (firstMs === 0) firstMs = performance.now();
     while (batch.receive(onDatagram) === BATCH);
     lastMs = performance.now();
-    if (firstMs === 0) firstMs = lastMs;
   }
   const report: UdpReceiverReport = { received, seconds: (lastMs - firstMs) / 1000 };
   console.log(JSON.stringify(report));
