@@ -200,6 +200,9 @@ test('segmentation is not reported as tested if broken coalescing prevented its 
     isSingle(sent) || isUdp(sent) ? completed(sent) : flipped(sent);
   verifyTapOffloads(offloads, { sendToPlainTap, sendToOffloadingTap: completed });
   const passed = offloads.status().filter(({ reason }) => reason === 'passed the self-test');
-  assert.deepEqual(passed.map(({ name }) => name), ['tap-checksum', 'tap-udp']);
+  assert.deepEqual(
+    passed.map(({ name }) => name),
+    ['tap-checksum', 'tap-udp'],
+  );
   assert.deepEqual(off(offloads), ['tap-join']);
 });
