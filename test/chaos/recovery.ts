@@ -8,7 +8,7 @@ import type { Environment } from './environment.js';
  */
 export const TIMERS = {
   gossip: [1, 'docs/protocol.md', 'One second after a change, it also compares digests'],
-  reconcile: [5, 'host/README.md', '`reconcile()` runs every five seconds.'],
+  reconcile: [5, 'host/README.md', 'It runs within five seconds of any netlink event'],
   pathTimeout: [5, 'docs/protocol.md', 'but at least 750 ms and at most 5 seconds'],
   pathProbe: [5, 'docs/protocol.md', 'Path probes continue at least every 5 seconds.'],
   nameRemoval: [5, 'dns/README.md', '5 s after it leaves the topology'],
