@@ -201,7 +201,7 @@ export class DataPlane {
       preciseMs,
       log: deps.log ?? silentLogger,
       onEvent: (event) => this.#events.push(event),
-      onLinksChange: () => this.#invalidateFlowCaches(),
+      onLinksChange: () => this.#dispatcher.invalidateFlowCache(),
     });
     const activePeers = this.#activePeers;
     const arpConverter = options.floodsArp === true || lane > 0 ? null : new ArpUnicastConverter();
@@ -262,7 +262,7 @@ export class DataPlane {
   }
 
   setForwarding(tables: ForwardingTables): void {
-    this.#invalidateFlowCaches();
+    this.#dispatcher.invalidateFlowCache();
     this.#routes.setTables(tables);
     this.#shortIds = tables.shortIds ?? this.#shortIds;
     this.#bpfMacMirror?.setShortIds(this.#shortIds);
@@ -359,7 +359,7 @@ export class DataPlane {
    * is still a neighbour.
    */
   forgetPeer(peer: PeerName): void {
-    this.#invalidateFlowCaches();
+    this.#dispatcher.invalidateFlowCache();
     this.#bpfMacMirror?.onPeerForgotten(peer, this.#nowMs);
     this.#macs.forgetPeer(peer);
     this.#activePeers.forget(peer);
@@ -659,15 +659,6 @@ export class DataPlane {
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
       this.#forwarder.broadcast(frame, this.#localPeer, null, nowMs);
     }
-  }
-
-  /**
-   * Invalidates the cached forwarding decisions for inbound and outbound frames. Call this whenever
-   * a peer, route or link changes.
-   */
-  #invalidateFlowCaches(): void {
-    this.#dispatcher.invalidateFlowCache();
-    this.#outbound.invalidateFlowCache();
   }
 
   /**

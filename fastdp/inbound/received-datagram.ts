@@ -14,7 +14,7 @@ export class ReceivedDatagram {
   buffer: Uint8Array = EMPTY;
   offset = 0;
   bytes = 0;
-  /** For a run of pieces, the size of each but the last. Otherwise the same as `bytes`. */
+  /** The size of each piece except the last. Equals `bytes` if there is only one piece. */
   pieceBytes = 0;
   from = NOWHERE;
   nowMs = 0;

@@ -8,9 +8,8 @@ import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { MacLookup } from '../mac-table.js';
-import { Frame, parseFrame } from '../packet/frame.js';
+import { Frame } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { OutboundFlowCache } from './flow-cache.js';
 import type { FrameForwarder } from './frame-forwarder.js';
 import { GsoSegmentRateLimiter } from './gso-segment-rate-limiter.js';
 import { parseCapturedFrame } from './parse-captured-frame.js';
@@ -34,9 +33,7 @@ export class OutboundPipeline {
   readonly #counters: DataPlaneCounters;
   readonly #loopDetector: ForwardingLoopDetector;
   readonly #frame = new Frame();
-  readonly #flowCache = new OutboundFlowCache();
   readonly #segmentLimiter = new GsoSegmentRateLimiter();
-  /** Destination of the cached flow. */
   readonly #target = new SendTarget();
 
   constructor(options: { readonly localPeer: PeerName }, deps: OutboundPipelineDeps) {
@@ -48,31 +45,17 @@ export class OutboundPipeline {
     this.#loopDetector = deps.loopDetector;
   }
 
-  /** Call this before peers or addresses change. */
-  invalidateFlowCache(): void {
-    this.#flowCache.invalidate();
-  }
-
   /** Forwards a captured frame. Returns `none` on success, or the drop reason. */
   handleFrame(buffer: Uint8Array, offset: number, frameBytes: number, nowMs: number): DropReason {
     const frame = this.#frame;
-    const target = this.#target;
     this.#counters.framesCaptured += 1;
-    if (this.#flowCache.matches(buffer, offset, frameBytes, nowMs, this.#macs.changeCount)) {
-      parseFrame(frame, buffer, offset, frameBytes);
-      frame.mayHavePartialChecksum = true;
-      return this.#forwarder.sendTo(target, frame);
-    }
-    this.#flowCache.invalidate();
     let reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     if (reason === DropReason.macReflected && this.#hasSourceMacMoved(frame, nowMs)) {
       this.#macs.moveToLocalPeer?.(frame.sourceMac, nowMs);
       reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     }
     if (reason !== DropReason.none) return this.#counters.countDrop(reason);
-    const result = this.#forwarder.forward(target, frame, nowMs);
-    if (target.link !== null) this.#flowCache.store(buffer, offset, nowMs, this.#macs.changeCount);
-    return result;
+    return this.#forwarder.forward(this.#target, frame, nowMs);
   }
 
   /**
@@ -103,16 +86,9 @@ export class OutboundPipeline {
     const { buffer, offset, headerBytes, segmentBytes, payloadBytes } = gsoFrame;
     const frameBytes = headerBytes + Math.min(segmentBytes, payloadBytes);
     const target = this.#target;
-    if (this.#flowCache.matches(buffer, offset, frameBytes, nowMs, this.#macs.changeCount)) {
-      parseFrame(frame, buffer, offset, frameBytes);
-      frame.mayHavePartialChecksum = true;
-    } else {
-      this.#flowCache.invalidate();
-      const reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
-      if (reason !== DropReason.none) return 0;
-      if (!this.#forwarder.findLink(target, frame.destinationMac, nowMs)) return 0;
-      this.#flowCache.store(buffer, offset, nowMs, this.#macs.changeCount);
-    }
+    const reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+    if (reason !== DropReason.none) return 0;
+    if (!this.#forwarder.findLink(target, frame.destinationMac, nowMs)) return 0;
     if (!this.#forwarder.sendGsoFrameTo(target, frame, gsoFrame)) return 0;
     this.#counters.framesCaptured += gsoFrame.segmentCount;
     return gsoFrame.segmentCount;
