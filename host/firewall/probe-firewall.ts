@@ -221,10 +221,10 @@ class HostTopologyLookup {
       return link === undefined ? null : { device: link.name, destinationMac: link.mac };
     }
     const { sysctl, netns } = this.#deps;
-    const isFiltered =
-      links.find(({ name }) => name === bridge)?.filtersPackets === true ||
-      sysctl.read(netns.host, BRIDGE_FILTERS[ipFamily(to)]) === '1';
-    if (!isFiltered) return 'unfiltered';
+    // The sysctl exists only while br_netfilter is loaded. Without it, the bridge's option is inert.
+    const setting = sysctl.read(netns.host, BRIDGE_FILTERS[ipFamily(to)]);
+    const hasOption = links.find(({ name }) => name === bridge)?.filtersPackets === true;
+    if (setting === null || (setting !== '1' && !hasOption)) return 'unfiltered';
     // If the sender is not a local workload, the packet enters the bridge through the TAP or VXLAN
     // device.
     const ports = links.filter(({ master, carrier }) => master === bridge && carrier);

@@ -114,6 +114,14 @@ async function checkNetwork(t: TestContext, x86: Machine, arm: Arm64Machine): Pr
     await waitFor('the rule', DEADLINE_MS, async () => !(await pings('other')));
     assert.equal(await pings('web'), true);
   });
+
+  await t.test('doctor asks for br_netfilter, which the unit may not load', async () => {
+    const { stdout } = await arm.sh('weave doctor');
+    assert.doesNotMatch(stdout, /FAULT/);
+    await arm.ok(/run "(modprobe br_netfilter)"/.exec(stdout)?.[1] ?? assert.fail(stdout));
+    const isCured = async () => !(await arm.ok('weave doctor')).includes('br_netfilter');
+    await waitFor('the warning to end', DEADLINE_MS, isCured);
+  });
 }
 
 async function checkDependencies(arm: Arm64Machine): Promise<void> {
