@@ -27,7 +27,7 @@ import {
 } from './udp.js';
 
 const WARM_UP_SECONDS = 3;
-/** With the time that two routers need to connect, this covers their first ten seconds. */
+/** Covers the rest of the routers' first ten seconds, after they have connected. */
 const START_SECONDS = 8;
 const PACED_SHARE = 0.8;
 /** The maximum time to wait for the CPUs to become idle before a measurement starts. */

@@ -21,7 +21,7 @@ import {
 } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { holdFor, waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 60_000;
 const HOST_PORT = 18_080;
@@ -95,5 +95,22 @@ test('pods start at the first attempt after a reboot, and their network settings
     await waitFor('the Service', LIMIT_MS, async () => (await query('client')).by === 'server');
     t.diagnostic(`the server sees the client as ${(await query('client')).client}`);
     assert.equal((await query('limited')).by, '');
+
+    const status = async () => {
+      const exec = ['exec', '-n', 'kube-system', await cluster.podOn(node), '--'];
+      return (await cluster.kubectl(...exec, 'weave', '--local', 'status')).stdout;
+    };
+    const warning = /removed the host ports of these pods: default\/limited\b/;
+    // The router warns after two checks, which are 30 s apart.
+    await holdFor(65_000);
+    assert.doesNotMatch(await status(), warning);
+    assert.equal((await node.exec(['nft', 'flush', 'ruleset'])).code, 0);
+    await waitFor('the warning', 2 * LIMIT_MS, async () => warning.test(await status()), 5000);
+    await cluster.kubectlOk('delete', 'pod', 'limited');
+    await cluster.apply([limited]);
+    await readyPods(cluster, ['limited']);
+    await waitFor('the repair', LIMIT_MS, async () => !warning.test(await status()), 5000);
+    const again = await queryWebServer((argv) => cluster.run(argv), node.address, HOST_PORT);
+    assert.equal(again.by, 'limited');
   });
 });

@@ -44,7 +44,7 @@ interface SpecReport {
   readonly ContainerHierarchyTexts: readonly string[] | null;
   readonly LeafNodeText: string;
   readonly State: string;
-  /** For a test that skipped itself, the message is its reason. */
+  /** The reason why the test failed or skipped itself. */
   readonly Failure?: { readonly Message: string };
 }
 

@@ -3,50 +3,17 @@
  * libcni caches for each attachment. Once our CNI configuration is gone, the runtime never calls
  * the chained plugins for those pods again, so their rules would leak. A stale portmap rule would
  * keep forwarding a host port to a pod that no longer exists.
- * Source: containernetworking/cni, libcni/api.go.
  */
 
-import { readdir, readFile, rm } from 'node:fs/promises';
-import { join } from 'node:path';
-import * as z from 'zod';
-import { CNI_PLUGIN_NAMES } from '../../../lib/api/cni-conflist.js';
+import { rm } from 'node:fs/promises';
+import { basename, join } from 'node:path';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import { type CachedAttachment, readCachedAttachments } from './cni-cache.js';
 import type { HostCommandRunner } from './host-command-runner.js';
+import { PORTMAP_CHAIN, PORTMAP_FAMILIES, PORTMAP_TABLE } from './host-port-check.js';
 
-/**
- * The directory in which container runtimes cache the configuration and result of each CNI ADD
- * (through libcni). The path is relative to the host's root directory.
- */
-const CACHE_DIRECTORY = 'var/lib/cni/results';
-const PORTMAP_CHAIN = 'CNI-HOSTPORT-';
-/** The nftables table that newer versions of portmap use on hosts without iptables. */
-const PORTMAP_TABLE = 'cni_hostport';
-const FAMILIES = [
-  ['iptables', 'ip'],
-  ['ip6tables', 'ip6'],
-] as const;
 /** The CNI_PATH in which plugins look for other plugins that they delegate to. */
 const DEFAULT_CNI_PATH = '/opt/cni/bin:/usr/lib/cni';
-
-const pluginSchema = z.looseObject({
-  type: z.string(),
-  capabilities: z.record(z.string(), z.boolean()).default({}),
-});
-const listSchema = z.object({
-  cniVersion: z.string(),
-  name: z.string(),
-  plugins: z.array(pluginSchema),
-});
-const cacheSchema = z.object({
-  containerId: z.string(),
-  ifName: z.string(),
-  config: z.string(),
-  netns: z.string().default(''),
-  cniArgs: z.array(z.tuple([z.string(), z.string()])).nullish(),
-  capabilityArgs: z.record(z.string(), z.unknown()).nullish(),
-  result: z.unknown(),
-});
 
 /**
  * Runs CNI DEL for every pod on the Weave network.
@@ -58,17 +25,16 @@ export async function detachAllPods(
   pluginDirectory: string,
 ): Promise<void> {
   if (!host.canRun) return;
-  const directory = join(host.root, CACHE_DIRECTORY);
   const errors: string[] = [];
-  for (const name of await readdir(directory).catch(() => [])) {
-    const path = join(directory, name);
+  for (const attachment of await readCachedAttachments(host.root)) {
     try {
-      if (await detach(await readFile(path, 'utf8'), host, pluginDirectory)) await rm(path);
+      await detach(attachment, host, pluginDirectory);
+      await rm(attachment.path);
     } catch (error) {
-      errors.push(`${name}: ${errorText(error)}`);
+      errors.push(`${basename(attachment.path)}: ${errorText(error)}`);
     }
   }
-  for (const [tool, family] of FAMILIES) {
+  for (const [tool, family] of PORTMAP_FAMILIES) {
     try {
       await removePortmapChains(tool, host);
       await removePortmapTable(family, host);
@@ -83,23 +49,13 @@ export async function detachAllPods(
   );
 }
 
-/**
- * Runs CNI DEL for one pod interface. `text` is the contents of the interface's file in the
- * container runtime's CNI cache. Returns false, and does nothing, if the interface does not belong
- * to Weave Net.
- */
 async function detach(
-  text: string,
+  attachment: CachedAttachment,
   host: HostCommandRunner,
   pluginDirectory: string,
-): Promise<boolean> {
-  const cached = cacheSchema.safeParse(parseJsonOrNull(text));
-  if (!cached.success) return false;
-  const { config, containerId, ifName, netns, cniArgs, capabilityArgs, result } = cached.data;
-  const list = listSchema.safeParse(JSON.parse(Buffer.from(config, 'base64').toString('utf8')));
-  const usesWeave = list.data?.plugins.some(({ type }) => type === CNI_PLUGIN_NAMES[0]);
-  if (list.data === undefined || usesWeave !== true) return false;
-  const { cniVersion, name, plugins } = list.data;
+): Promise<void> {
+  const { containerId, ifName, netns, cniArgs, capabilityArgs, result } = attachment;
+  const { cniVersion, name, plugins } = attachment;
   const env = {
     CNI_COMMAND: 'DEL',
     CNI_CONTAINERID: containerId,
@@ -116,7 +72,6 @@ async function detach(
     const stdin = { ...plugin, cniVersion, name, runtimeConfig, prevResult: result };
     await host.runFile(join(pluginDirectory, plugin.type), { env, stdin: JSON.stringify(stdin) });
   }
-  return true;
 }
 
 /**

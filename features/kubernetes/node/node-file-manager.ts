@@ -42,6 +42,7 @@ import {
 } from './cni-precedence.js';
 import { detachAllPods } from './detach-all-pods.js';
 import { HostCommandRunner } from './host-command-runner.js';
+import { HostPortCheck } from './host-port-check.js';
 import type { NodeConfig } from './router-services.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
@@ -118,6 +119,7 @@ export async function createNodeFileManager(
 }
 
 export class NodeFileManager {
+  readonly hostPorts: HostPortCheck;
   readonly #options: NodeFileManagerOptions;
   readonly #hostRunner: HostCommandRunner;
   readonly #plugins: CniPluginDirectory;
@@ -129,6 +131,7 @@ export class NodeFileManager {
     this.#options = options;
     const { hostRoot, cniDirectories, pluginPath, dbPrefix } = options;
     this.#hostRunner = new HostCommandRunner(join(hostRoot, 'proc'));
+    this.hostPorts = new HostPortCheck(this.#hostRunner);
     const usual = mountedDirectories(hostRoot).pluginDirectory;
     this.#plugins = new CniPluginDirectory(cniDirectories, usual, pluginPath, this.#hostRunner);
     this.#configDirectory = cniDirectories.configDirectory;

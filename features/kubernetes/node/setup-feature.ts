@@ -180,7 +180,11 @@ export class SetupFeature {
       env,
     });
     const { podRange, config } = this.#components;
-    const checks = { ...(config.ipam && podRange.checks(config.ipam)), ...maintenance.checks };
+    const checks = {
+      ...(config.ipam && podRange.checks(config.ipam)),
+      ...maintenance.checks,
+      'check the host ports': () => host.hostPorts.run(),
+    };
     for (const [name, check] of Object.entries(checks)) {
       signal.throwIfAborted();
       const run = watchCheck(health, name, check);

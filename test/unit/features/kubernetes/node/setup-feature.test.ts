@@ -14,6 +14,7 @@ import { waitFor } from '../../../../support/wait.js';
 const succeed = async () => null;
 const HOST = {
   conflistProblems: succeed,
+  hostPorts: { run: succeed },
   installForMultus: succeed,
   installPlugin: succeed,
   writeConflist: succeed,
