@@ -24,14 +24,15 @@ interface StartingInstance {
 
 export function createRouterTakeOver(
   run: StartingInstance,
-  processEnv: RouterDeps['processEnv'],
+  { processEnv, kubernetes }: Pick<RouterDeps, 'processEnv' | 'kubernetes'>,
 ): RouterTakeOver {
   const { config, env } = run.context;
   let probeOptions: HandshakeProbeOptions | null = null;
   return new RouterTakeOver(config, {
     env,
     dryRun: () => tryDryRun(run, processEnv),
-    newPeers: () => newPeers(run.context),
+    // The node list is not a setting that could be wrong, and its nodes may all be behind NAT.
+    newPeers: () => (kubernetes?.connectsToNodes ? [] : newPeers(run.context)),
     probePeer: (address) => {
       probeOptions ??= buildProbeOptions(run.context);
       return probeHandshake(address, probeOptions, { random: env.random });

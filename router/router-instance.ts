@@ -99,7 +99,7 @@ export class RouterInstance {
    * @throws {WeaveError} With a message for the user.
    */
   async start(): Promise<RunningComponents> {
-    const takeOver = createRouterTakeOver(this, this.#deps.processEnv);
+    const takeOver = createRouterTakeOver(this, this.#deps);
     await lockAndLoadState(this.context, takeOver, () => this.#wasReset);
     const { config, members, store } = this.context;
     if (!members.isEncrypted) assertNoSavedRules(store.state, formatResetCommand(config.dbPrefix));

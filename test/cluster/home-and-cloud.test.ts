@@ -395,5 +395,11 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
         await expectNoProblems();
       },
     );
+
+    await check('a rollout finishes, although the cloud cannot dial the newer nodes', async () => {
+      await cluster.kubectlOk('-n', 'kube-system', 'rollout', 'restart', 'daemonset/weave-net');
+      await cluster.waitRollout();
+      await eventually('pod three', async () => (await ask('one', ipOf('three'))).by === 'three');
+    });
   });
 });

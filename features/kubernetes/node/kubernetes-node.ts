@@ -58,6 +58,11 @@ export class KubernetesNode {
     return this.#components.environmentVariables;
   }
 
+  /** Whether the router's peers come from the cluster's node list instead of from a setting. */
+  get connectsToNodes(): boolean {
+    return this.#components.kubernetes.connectsToNodes;
+  }
+
   /**
    * The IP families (IPv4, IPv6 or both) in which pods get addresses. A family is included if the
    * node or the `kubernetes` Service has an address in it. Both families are included if the node's
