@@ -118,6 +118,10 @@ async function explainAddresses(
   }
   if (miss?.isClusterIp) return { allowed: false, lines: [`refused: ${miss.reason}`], delivery };
   if (miss !== null) return { ...doubtAllowed(explainDirect(), miss.reason), delivery };
+  if (node === null && isOutside(source) && isOutside(target)) {
+    const reason = `no pod, node or Service has the address ${target}; if NAT forwards it to a node, ask about that node's InternalIP`;
+    return doubtAllowed(explainDirect(), reason);
+  }
   if (node !== null || !isInPodRange(context, target)) return explainDirect();
   const reason = `no pod has the address ${target}; it is unused, or belongs to a host or workload outside the cluster`;
   return doubtAllowed(explainDirect(), reason);

@@ -335,3 +335,11 @@ test("a DNS query has no verdict if NodeLocal DNSCache runs on the client's node
   assert.match(await text('x/client', '169.254.20.10', '53/udp'), /unknown: if x\/n1 listens on/);
   assert.equal(await verdict('x/client', '169.254.20.10', '80'), false);
 });
+
+test('a public address that NAT may forward to a node port is not reported as allowed', async () => {
+  const world = createWorld();
+  world.serve([FAR]);
+  world.admit(CLIENT);
+  assert.match(await world.text(OUTSIDE, '198.51.100.1', '30080'), /unknown: .* InternalIP/);
+  assert.equal(await world.verdict('x/client', '198.51.100.1'), true);
+});
