@@ -124,8 +124,8 @@ const EXTRAS = {
     buildInGoModule(
       'flannel',
       'github.com/flannel-io/flannel@v0.28.4',
-      // Leave out a cloud's back end, whose SDK is not on every Go proxy.
-      'sed -i /tencentvpc/d main.go; go build -o $out/flanneld',
+      // Leave out two back ends: one needs an SDK that some Go proxies lack, and one needs cgo.
+      'sed -i -e /tencentvpc/d -e /backend.udp/d main.go; go build -o $out/flanneld',
     ),
   // This is the last version of the reference plugins that includes Flannel's.
   flannel: () =>
