@@ -89,11 +89,11 @@ async function runConcurrently(
   const perCpu = (...queues: TestJob[][]) =>
     Array.from({ length: availableParallelism() }, () => work(...queues));
   const cpuWorkers = perCpu(computing);
-  const helpers = [...cpuWorkers, Promise.race(cpuWorkers)];
   await Promise.all([
     work(clusters),
     ...perCpu(hosts, computing),
-    ...helpers.map((done) => done.then(() => work(hosts, clusters))),
+    ...cpuWorkers.map((done) => done.then(() => work(hosts, clusters))),
+    Promise.race(cpuWorkers).then(() => work(hosts)),
   ]);
   await work(queueOf('alone'));
 }

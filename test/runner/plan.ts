@@ -10,6 +10,7 @@ import { DEFAULT_GROUPS, OTHER_GROUPS, type RunOptions } from './run-options.js'
  * come first, so that they overlap with CPU-bound files.
  */
 const SLOWEST_TEST_FILES: readonly string[] = [
+  'cluster/newcomer',
   'e2e/documents/examples',
   'e2e/router/debian-package',
   'e2e/docker/compose',
@@ -111,7 +112,7 @@ export function planJobs(files: readonly string[], { share }: { share: boolean }
 
 function kindOf(name: string): TestJob['kind'] {
   if (/^(e2e|interop|boot)\//.test(name)) return 'hosts';
-  if (/^(arm64|chaos|fuzz)\//.test(name)) return 'alone';
+  if (/^(arm64|chaos|fuzz)\/|^cluster\/(upstream|policy-conformance)$/.test(name)) return 'alone';
   return name.startsWith('cluster/') ? 'cluster' : 'computing';
 }
 
