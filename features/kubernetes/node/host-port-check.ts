@@ -26,7 +26,7 @@ export class HostPortCheck {
     this.#host = host;
   }
 
-  /** Warns about rules that are missing twice in a row, because a pod that stops also lacks them. */
+  /** Warns only if rules are missing twice in a row, because a stopping pod also lacks them. */
   async run(): Promise<Problem | null> {
     const previous = this.#previous;
     this.#previous = new Map();
