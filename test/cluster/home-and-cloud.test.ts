@@ -43,6 +43,7 @@ import { projectRoot } from '../support/vectors.js';
 import { holdFor, waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 20_000;
+const ROLLOUT_LIMIT_MS = 300_000;
 const PUBLIC_IP = '198.51.100.1';
 const CLOUD_IP = '10.0.0.4';
 const MANIFEST = manifestText('base/weave-net.yaml');
@@ -397,9 +398,15 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
     );
 
     await check('a rollout finishes, although the cloud cannot dial the newer nodes', async () => {
-      await cluster.kubectlOk('-n', 'kube-system', 'rollout', 'restart', 'daemonset/weave-net');
-      await cluster.waitRollout();
-      await eventually('pod three', async () => (await ask('one', ipOf('three'))).by === 'three');
+      const daemonSet = ['-n', 'kube-system', 'daemonset/weave-net'];
+      await cluster.kubectlOk('rollout', 'restart', ...daemonSet);
+      await waitFor('the rollout', ROLLOUT_LIMIT_MS, () =>
+        cluster.kubectlOk('rollout', 'status', ...daemonSet, '--timeout=10s'),
+      );
+      // Pod three has had a new address since its node rebooted.
+      const address = (await readyPods(cluster, ['three'])).get('three')?.status.podIP ?? '';
+      for (const from of ['one', 'two'])
+        await eventually('pod three', async () => (await ask(from, address)).by === 'three');
     });
   });
 });
