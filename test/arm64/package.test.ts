@@ -71,6 +71,8 @@ async function checkNetwork(t: TestContext, x86: Machine, arm: Arm64Machine): Pr
       assert.match(await x86.ok('weave status connections'), pattern);
       return arm.ok('ip netns exec db ping -c 1 -W 2 web');
     });
+  const countForged = async (): Promise<number> =>
+    JSON.parse(await arm.ok('weave report')).WeaveNet.DataPlane.Drops.forged ?? assert.fail();
   await x86.ok('ip netns add web; ip netns add other; weave attach --name other other');
   const web = (await x86.ok('weave attach --name web web')).split(/\s/)[0] ?? '';
   await arm.ok('ip netns add db; weave attach --name db db');
@@ -91,9 +93,10 @@ async function checkNetwork(t: TestContext, x86: Machine, arm: Arm64Machine): Pr
       // Like Weave Net 2, the status does not name NaCl.
       const named = cipher === 'nacl' ? '(?!.*cipher=)' : `.*cipher=${cipher}`;
       await waitConnection(new RegExp(`established +encrypted${named}`));
+      // While the connection is replaced, a datagram may meet the other connection's key.
+      const before = await countForged();
       await checkTransfer(x86, arm, web);
-      const report = await arm.ok('weave report');
-      assert.equal(JSON.parse(report).WeaveNet.DataPlane.Drops.forged, 0);
+      assert.equal(await countForged(), before);
     });
   }
 
