@@ -111,6 +111,7 @@ export function planJobs(files: readonly string[], { share }: { share: boolean }
 }
 
 function kindOf(name: string): TestJob['kind'] {
+  if (name === 'e2e/docker/engines') return 'alone';
   if (/^(e2e|interop|boot)\//.test(name)) return 'hosts';
   if (/^(arm64|chaos|fuzz)\/|^cluster\/(upstream|policy-conformance)$/.test(name)) return 'alone';
   return name.startsWith('cluster/') ? 'cluster' : 'computing';

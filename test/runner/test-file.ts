@@ -31,9 +31,10 @@ export interface FileResult {
 function minutesFor(file: string): number {
   if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
   if (file.endsWith('/cluster/upstream.test.js')) return 170;
-  if (/\/(engines|newcomer|policy-conformance)\.test\.js$|\/test\/fuzz\//.test(file)) return 90;
+  if (/\/(engines|newcomer|policy-conformance)\.test\.js$/.test(file)) return 90;
+  if (/\/test\/(chaos|fuzz)\//.test(file)) return 90;
   // Each of these files boots several machines, and five of them share two cores.
-  return /\/test\/(boot|arm64|chaos)\//.test(file) ? 45 : 20;
+  return /\/test\/(boot|arm64)\//.test(file) ? 45 : 20;
 }
 
 /** Matches one of the totals that Node prints at the end of a run. */

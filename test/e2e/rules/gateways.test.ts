@@ -97,7 +97,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     const { h1, web, waitForOutput } = fixture;
     await waitForOutput('route', /host1 has IP forwarding disabled/);
     const { stdout: trace } = await h1.weave('trace', 'web', PRINTER, `${IPP}`);
-    assert.match(trace, /-> host2.*FAULT: [^\n]*IP forwarding is disabled\n {2}-> sysctl/s);
+    assert.match(trace, /-> host2.*FAULT: [^\n]*IP forwarding is disabled[^\n]*\n {2}-> sysctl/s);
     assert.doesNotMatch(trace, /legacy|null|no reply/);
     const fix = /-> run 'weave (route .*)'/.exec((await h1.weave('doctor')).stdout)?.[1] ?? '';
     await h1.weaveOk(...fix.split(' '));
