@@ -35,7 +35,8 @@ export const buildDnsRateLimitChain = (ip: string): NftChains => ({
       `ether saddr . ${ip} saddr != @dns-clients ${dropOver('dns-other-clients', 150, 300)}`,
       // A few large datagrams would fill the receive buffer. No real query is fragmented.
       'meta l4proto 17 meta length > 1500 counter drop',
-      `meta l4proto 17 ${dropOver('dns-datagrams', 10_000, 2000)}`,
+      // A busy router on a slow CPU reads about twice this rate.
+      `meta l4proto 17 ${dropOver('dns-datagrams', 3000, 2000)}`,
       `tcp flags & (syn | ack) == syn ${dropOver('dns-connections', 1000, 200)}`,
     ],
   },

@@ -19,7 +19,7 @@ export const PORTMAP_FAMILIES = [
 
 export class HostPortCheck {
   readonly #host: Pick<HostCommandRunner, 'root' | 'run'>;
-  /** For each container with host ports, whether the previous check found its rules. */
+  /** Maps each container that has host ports to whether the previous check found its rules. */
   #previous = new Map<string, boolean>();
 
   constructor(host: Pick<HostCommandRunner, 'root' | 'run'>) {

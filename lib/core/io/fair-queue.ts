@@ -37,7 +37,7 @@ export class FairQueue {
    */
   waitForTurn(source: string): Promise<boolean> {
     const flow = this.#flows.get(source) ?? { waiting: [], creditMs: 0 };
-    if (this.#flows.size === 0) setImmediate(() => this.#runSlice());
+    if (this.#flows.size === 0) this.#scheduleSlice();
     this.#flows.set(source, flow);
     const turn = new Promise<boolean>((resolve) => flow.waiting.push(resolve));
     if (++this.#waitingCount > MAX_WAITING) this.#dropFromLongest(flow);
@@ -52,11 +52,19 @@ export class FairQueue {
     longest.waiting.shift()?.(false);
   }
 
+  /**
+   * A slice must not run in a timer's callback. Node polls for I/O only when no timer is due, so two
+   * busy queues would take turns and starve every socket.
+   */
+  #scheduleSlice(): void {
+    setImmediate(() => this.#runSlice());
+  }
+
   async #runSlice(): Promise<void> {
     const endMs = performance.now() + SLICE_MS;
     // The loop also visits the flows that it moves to the end of the map.
     for (const [source, flow] of this.#flows) {
-      if (performance.now() >= endMs) return void setTimeout(() => this.#runSlice(), SLICE_MS);
+      if (performance.now() >= endMs) return void setTimeout(() => this.#scheduleSlice(), SLICE_MS);
       flow.creditMs += QUANTUM_MS;
       while (flow.creditMs > 0 && flow.waiting.length > 0) {
         const startedMs = performance.now();

@@ -1,6 +1,7 @@
 /** Tests that the fair queue shares the thread by cost. Only simulated work advances the clock. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import { FairQueue } from '../../../../../lib/core/io/fair-queue.js';
 
 function createRig(t: TestContext) {
@@ -55,4 +56,21 @@ test('the backlog is limited, and only the sources with the most requests lose a
   const results = await Promise.all(counts.map((count, index) => requests(count, `${index}`, 0)));
   const served = results.map((all) => all.filter((atMs) => atMs !== null).length);
   assert.deepEqual(served, [50, 974, 974, 50]);
+});
+
+test('the event loop keeps turning while the pause of one queue ends in the slice of another', async () => {
+  let served = 0;
+  const request = async (queue: FairQueue): Promise<void> => {
+    await queue.waitForTurn('a');
+    // Timers follow the real clock, so this work must take real time.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 8);
+    served++;
+  };
+  for (const queue of [new FairQueue(), new FairQueue()]) {
+    for (let count = 0; count < 10; count++) void request(queue);
+  }
+  for (let before = 0; served < 20; before = served) {
+    await setImmediate();
+    assert.ok(served - before <= 4, `${served - before} requests were served in one turn`);
+  }
 });
