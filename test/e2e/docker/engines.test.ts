@@ -38,7 +38,7 @@ async function assertPasses(t: TestContext, file: string, engine: EngineName): P
 
 const engines = ENGINE_NAMES.filter((name) => name !== 'system');
 
-// Three copies of the Compose test send more requests than two cores can serve.
+// Three copies of the Compose test at once raised the load of two cores above 80.
 test('the Docker tests pass on other engines', { concurrency: 2 }, async (t) => {
   // Install everything here, because the files cannot reach the machine's network.
   if (!engines.every((engine) => requireDocker(t, engine)) || requireCompose(t) === null) return;
