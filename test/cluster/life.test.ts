@@ -5,7 +5,6 @@
  *   outside ── br0 ┬─ node-1: kubelet, containerd, kube-proxy, router
  *                  └─ node-2: likewise
  *
- *
  * @suite ci
  * @tools busybox iptables kubernetes openssl
  */
@@ -34,13 +33,12 @@ import { underLoad, waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 120_000;
 const MANIFEST = manifestText('base/weave-net.yaml');
-/** Maximum interruption of traffic between nodes while a router is upgraded. */
-const UPDATE_PAUSE_MS = 3000;
 /**
- * After a crash, the interruption is the start time of a router, which depends on the CPU. This
- * limit, scaled by the load, only shows that nothing waits for a session's timeout (60 s).
+ * How long a crash or an upgrade interrupts traffic depends on the pod's share of the CPU, so bench/
+ * measures it. This limit, scaled by the load, only shows that nothing waits for a session's
+ * timeout (60 s).
  */
-const CRASH_PAUSE_MS = 8000;
+const PAUSE_LIMIT_MS = 8000;
 
 interface Fixture {
   readonly cluster: Cluster;
@@ -304,7 +302,7 @@ step('a killed router restarts immediately without a container restart', async (
   await waitFor('traffic', LIMIT_MS, () => (ping.answered().at(-1) ?? 0) > last + 500);
   ping.stop();
   log(`no answer for ${ping.longestPauseMs()} ms`);
-  assert.ok(ping.longestPauseMs() <= underLoad(CRASH_PAUSE_MS));
+  assert.ok(ping.longestPauseMs() <= underLoad(PAUSE_LIMIT_MS));
   assert.equal(await cluster.podOn(first), pod);
   // Every child is a zombie until its parent gets to run, but a leaked one never disappears.
   await waitFor('the zombies to be reaped', LIMIT_MS, async () => {
@@ -337,8 +335,15 @@ step('a Helm upgrade and rollback interrupt traffic only briefly', async (curren
   const system = (kind: string, args: readonly string[], path: string): Promise<string> =>
     cluster.kubectlOk('get', kind, '-n', 'kube-system', ...args, '-o', `jsonpath=${path}`);
   const password = (): Promise<string> => system('secret', ['weave-password'], '{.data}');
-  const mtu = (): Promise<string> =>
-    system('pods', ['-l', 'name=weave-net'], '{..env[?(@.name=="WEAVE_MTU")].value}');
+  /** Checks that each node's new router replaced a running one, instead of starting after it. */
+  const assertTakenOver = async (mtu: number): Promise<void> => {
+    await cluster.waitRollout();
+    const pods = ['-l', 'name=weave-net'];
+    const mtus = await system('pods', pods, '{..env[?(@.name=="WEAVE_MTU")].value}');
+    assert.equal(mtus, `${mtu} ${mtu}`);
+    const logs = await cluster.kubectlOk('logs', '-n', 'kube-system', ...pods, '--tail=-1');
+    assert.equal(logs.match(/taking over from the running router/g)?.length, 2, logs);
+  };
   await cluster.delete(MANIFEST);
   await cluster.helmOk('install', CHART, '--set-string', 'env.WEAVE_MTU=1300');
   await cluster.waitRollout();
@@ -347,14 +352,12 @@ step('a Helm upgrade and rollback interrupt traffic only briefly', async (curren
   // The pods being pinged were created before the Helm installation.
   const ping = await pingAcross(current, 'ping-update');
   await cluster.helmOk('upgrade', CHART, '--set-string', 'env.WEAVE_MTU=1310');
-  await cluster.waitRollout();
-  assert.equal(await mtu(), '1310 1310');
+  await assertTakenOver(1310);
   await cluster.helmOk('rollback');
-  await cluster.waitRollout();
-  assert.equal(await mtu(), '1300 1300');
+  await assertTakenOver(1300);
   ping.stop();
   log(`no answer for ${ping.longestPauseMs()} ms`);
-  assert.ok(ping.longestPauseMs() <= underLoad(UPDATE_PAUSE_MS));
+  assert.ok(ping.longestPauseMs() <= underLoad(PAUSE_LIMIT_MS));
   assert.equal(await password(), created, 'the first node had filled it in');
   uninstall = () => cluster.helmOk('uninstall', '--wait');
 });
