@@ -141,6 +141,9 @@ function summarise({ mode }: RunOptions): boolean {
     console.log(`FLAKY (${retried.has(test) ? 'retried' : 'not retried'}) ${test}: ${cause}`);
   }
   for (const test of failed) console.log(`FAILED ${test}`);
+  for (const [name, { errors }] of results) {
+    for (const error of errors) console.log(`ERROR in ${name}: ${error}`);
+  }
   for (const [name, result] of refused) {
     const reason = result.skipped.find((other) => !EXPECTED_SKIPS.includes(other));
     console.log(

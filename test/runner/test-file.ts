@@ -15,6 +15,8 @@ export interface FileResult {
   passed: number;
   /** The titles of the failed tests, without parents that failed only because of a subtest. */
   readonly failed: string[];
+  /** The first line of each failure's message. */
+  readonly errors: string[];
   /** The reason for each skipped test. */
   readonly skipped: string[];
   /** The titles of the flaky tests that failed in an earlier attempt. */
@@ -61,7 +63,7 @@ export async function runTestFile(file: string): Promise<FileResult> {
   const startedMs = performance.now();
   const result: FileResult = {
     ...{ seconds: 0, cpuSeconds: 0, passed: 0 },
-    ...{ failed: [], skipped: [], retried: [], reads: [], evidence: [], output: '' },
+    ...{ failed: [], errors: [], skipped: [], retried: [], reads: [], evidence: [], output: '' },
   };
   const controller = new AbortController();
   const minutes = minutesFor(file);
@@ -105,6 +107,7 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     const { name, details } = event.data;
     const isParent = Reflect.get(details.error, 'failureType') === 'subtestsFailed';
     if (!isParent || result.failed.length === 0) result.failed.push(name);
+    if (!isParent) result.errors.push(details.error.message.split('\n', 1).join());
   } else if (event.type === 'test:pass') {
     const { name, details } = event.data;
     const skip = event.data.skip ?? event.data.todo;

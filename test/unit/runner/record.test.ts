@@ -31,7 +31,7 @@ const READS: Record<string, string[]> = {
 };
 const PASSED: FileResult = {
   ...{ seconds: 1, cpuSeconds: 1, passed: 1 },
-  ...{ failed: [], skipped: [], retried: [], reads: [], evidence: [], output: '' },
+  ...{ failed: [], errors: [], skipped: [], retried: [], reads: [], evidence: [], output: '' },
 };
 
 function createProject(t: TestContext) {
