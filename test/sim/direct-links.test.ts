@@ -3,6 +3,8 @@
  * events, with only brief outages.
  *
  *   [h1] ═ NAT ══ [h2, h3: relays] ══ NAT ═ [h4]         h1 and h4 can't connect over TCP
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

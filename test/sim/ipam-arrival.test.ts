@@ -2,6 +2,8 @@
  * Tests hosts that join a network after running workloads on their own. The joining host must not
  * send traffic from an address that another host uses, and existing hosts must keep all of their
  * addresses. Set `SIM_SEED` to repeat a run.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Tests that a host in a large network allocates from a donated range before it has heard from
  * every peer, and that this never causes a duplicate address. Set `SIM_SEED` to repeat a run.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

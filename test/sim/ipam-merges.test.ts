@@ -2,6 +2,8 @@
  * Tests IPAM startup and ring merges while hosts allocate continuously. Connected hosts must never
  * allocate the same address, they must converge on one ring, and earlier duplicates must be
  * reported. Set `SIM_SEED` to repeat a run, or `IPAM_SIM_SEEDS` to change the number of seeds.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

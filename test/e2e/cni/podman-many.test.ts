@@ -4,6 +4,7 @@
  *
  *   containers ── [h1]
  *
+ * @suite release
  * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';

@@ -3,6 +3,7 @@
  *
  *   vm ── [h1] ── [h2] ── [h3]
  *
+ * @suite release
  * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';

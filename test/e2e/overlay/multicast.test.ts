@@ -5,6 +5,8 @@
  *   w1 ── [h1] ─┐
  *   …           ├── switch
  *   w5 ── [h5] ─┘
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import {

@@ -3,6 +3,7 @@
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
  *
+ * @suite release
  * @tools dig iptables ufw
  */
 

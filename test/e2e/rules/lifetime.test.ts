@@ -4,6 +4,7 @@
  *
  *   web, evil ── [h1] ── [h2] ── db, evil
  *
+ * @suite release
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
