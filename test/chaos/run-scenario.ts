@@ -149,6 +149,10 @@ class ScenarioRun {
     for (const fix of due.filter(isReadOnly)) await this.#execute(this.fixes.paste(fix));
     const changes = due.filter((fix) => !isReadOnly(fix));
     const commands = changes.map((fix) => this.fixes.paste(fix));
+    // The advice says that VMs get a default route only with their next lease.
+    if (changes.some(({ command }) => /route accept|ip_forward=1/.test(command))) {
+      commands.push('renew_leases');
+    }
     const returns = listReturns(model, changes).filter(([start]) => findStep(model, start));
     for (const [start, stop] of returns) {
       await this.#perform(start, commands.splice(0));

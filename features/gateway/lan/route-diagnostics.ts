@@ -100,7 +100,7 @@ export function findRouteProblems(status: LanRouteStatus): Problem[] {
     problems.push(LAN_SILENT.create(subject, message));
   }
   if (status.forwardingFix === null) return problems;
-  const effect = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
+  const effect = `workloads on this host cannot reach ${network}, because IP forwarding is disabled; once it is enabled, any VMs must renew their DHCP leases to get a default route`;
   return [ROUTE_NOT_USABLE.create(subject, effect, status.forwardingFix), ...problems];
 }
 
