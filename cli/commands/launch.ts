@@ -242,12 +242,20 @@ export async function launchRouter(
   if (isCheckOnly) return null;
   const peers = requested.givenPeers.map(normalizeTargetAddress);
   const isRunning = await context.router.isRunning();
-  if (isRunning && !isSwitchOn('take-over', request.options))
-    return await updateRouter(request, requested, peers, context);
+  const isTakeOver = isSwitchOn('take-over', request.options);
+  if (isRunning && !isTakeOver) return await updateRouter(request, requested, peers, context);
   const timeoutMs = isRunning ? TAKE_OVER_TIMEOUT_MS : START_TIMEOUT_MS;
   const launched = startRouter(request, requested, context);
-  const router = await finishLaunch(launched, request, peers, timeoutMs, context);
-  return { router, action: isRunning ? 'restarted' : 'started' };
+  try {
+    const router = await finishLaunch(launched, request, peers, timeoutMs, context);
+    return { router, action: isRunning ? 'restarted' : 'started' };
+  } catch (error) {
+    // A router that restarts itself with a new key or name briefly has no API. If that hid it from
+    // the check above, the second router has exited because the state is locked.
+    const hasExited = error instanceof CliCommandError && error.exitCode === EXIT_CODES.failed;
+    if (isTakeOver || !hasExited || !(await context.router.isRunning())) throw error;
+    return await updateRouter(request, requested, peers, context);
+  }
 }
 
 /**

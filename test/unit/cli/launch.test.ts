@@ -276,6 +276,22 @@ test('weave launch fails on invalid options, without root, or if the router exit
   assert.equal((await weave(['launch', '--password'])).code, 2);
 });
 
+test('weave launch changes nothing if it missed a router that was restarting itself', async (t) => {
+  const { control, host, weave, startRouter } = await fixture(t, false);
+  setRouterPid(control, 7);
+  let hasExited = false;
+  host.launched = { pid: 42, logTailIfExited: () => (hasExited ? { log: 'state-in-use' } : null) };
+  host.onSleep = async () => {
+    if (!hasExited) await startRouter();
+    hasExited = true;
+  };
+  const { code, stdout, stderr } = await weave(['launch']);
+  assert.equal(code, 0, stderr);
+  assert.match(stdout, /pid 7$/m);
+  assert.match(stderr, /already running; nothing was changed/);
+  assert.equal(host.launches.length, 1);
+});
+
 test('weave launch times out if no router responds or the responding router has a different PID', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   assert.equal((await weave(['launch'])).code, 28);
