@@ -64,6 +64,13 @@ async function checkRollout({ testbed, model }: Situation): Promise<Violation[]>
 function listTrafficChecks({ testbed, model, versionsOf }: Situation): Check[] {
   const { machines, readyPods, prober } = testbed;
   const judge = new TrafficJudge(machines, versionsOf);
+  // The kube-proxy of a node that is cut off still uses the endpoints that it last saw.
+  const wasBackend = ({ title, from, via }: Path, podId: string): boolean =>
+    versionsOf(via?.id ?? from.node ?? '')
+      .flatMap((version) => listPaths(version, machines))
+      .some(
+        (earlier) => earlier.title === title && earlier.backends.some(({ id }) => id === podId),
+      );
   const check = async (path: Path): Promise<Violation[]> => {
     const { kind, title, from, address, port, backends } = path;
     const mustAnswer = judge.mustAnswer(path, model, readyPods);
@@ -74,7 +81,8 @@ function listTrafficChecks({ testbed, model, versionsOf }: Situation): Check[] {
     if (receiver !== null && judge.judge(path, receiver) === 'denied') {
       return [violation(`not-blocked:${kind}`, title, detail)];
     }
-    if (receiver !== null && !backends.some(({ id }) => id === receiver)) {
+    const isBackend = backends.some(({ id }) => id === receiver);
+    if (receiver !== null && !isBackend && !wasBackend(path, receiver)) {
       return [violation(`wrong-receiver:${kind}`, title, detail)];
     }
     return unless(isAnswered || !mustAnswer, `unreachable:${kind}`, title, detail);
