@@ -12,6 +12,7 @@ import {
   isRunning,
   isWhole,
   type Model,
+  mayHaveExpired,
   members,
   publicAddress,
   type Rule,
@@ -1100,10 +1101,14 @@ const HOST_FAULTS: Record<string, Operation> = {
   })),
   'delete-bridge': onAnyHost((host) => ({ commands: [on(host, 'ip link del weave')] })),
   'set-bridge-down': onAnyHost((host) => ({ commands: [on(host, 'ip link set weave down')] })),
-  'fill-disk': onAnyHost((host) => ({
-    commands: [on(host, '! cat /dev/zero >/var/lib/weave/filler 2>/dev/null')],
-    apply: () => Object.assign(host, { isDiskFull: true }),
-  })),
+  /** An expired host cannot rejoin until it and its admin can save the result. */
+  'fill-disk': (model) =>
+    model.hosts.some((host) => mayHaveExpired(model, host))
+      ? []
+      : onAnyHost((host) => ({
+          commands: [on(host, '! cat /dev/zero >/var/lib/weave/filler 2>/dev/null')],
+          apply: () => Object.assign(host, { isDiskFull: true }),
+        }))(model),
 };
 
 const partition = (model: Model, host: Host, side: readonly Host[]): Step => ({
