@@ -14,6 +14,7 @@
  * through a `MeshEvent`, and `#dispatch` lists the consequences of each event.
  */
 import { strict as assert } from 'node:assert';
+import { fromHex, toHex } from '../lib/core/bytes.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { RateLimitedLog } from '../lib/core/rate-limited-log.js';
@@ -713,14 +714,19 @@ export class Mesh {
     this.#neighbours.dialer.restoreNeighbours(peers);
   }
 
-  /** Returns the hosts that have announced that they left the network. */
-  listLeftHosts(): PeerName[] {
-    return this.#peerStates.listLeftHosts();
+  /** Returns the signed announcements of the hosts that have left, as gossip messages in hex. */
+  listDepartures(): string[] {
+    return [...encodeSignedRecords(this.#peerStates.listDepartures())].map(toHex);
   }
 
-  /** Restores the hosts that had left before this router restarted. Call before `start`. */
-  rememberLeftHosts(hosts: readonly PeerName[]): void {
-    this.#peerStates.restoreLeftHosts(hosts);
+  /**
+   * Restores the result of `listDepartures`. The announcements are verified and gossiped like any
+   * others, so hosts that join later learn of them too. Call before `start`.
+   * @throws {DecodeError} If a message is malformed.
+   */
+  restoreDepartures(messages: readonly string[]): void {
+    for (const hex of messages)
+      this.records.onGossip(fromHex(hex), this.#options.name, this.#nowMs);
   }
 
   /**

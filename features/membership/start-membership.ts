@@ -102,10 +102,8 @@ export function startMembership(
   });
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'members that left', () => {
-    const leftKeys = connectionService.mesh
-      .listLeftHosts()
-      .flatMap((name) => members.store.holderOf(name)?.keyId ?? []);
-    if (leftKeys.join() !== store.state.leftKeys.join()) store.update({ leftKeys });
+    const departures = connectionService.mesh.listDepartures();
+    if (departures.join() !== store.state.departures.join()) store.update({ departures });
   });
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
     membersStore.updatePasswordFile();

@@ -18,7 +18,7 @@
  */
 import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub, type SignedRecord } from './signed-record.js';
 
 /**
  * The presence of a peer:
@@ -51,7 +51,7 @@ const MAX_CALLED = 5_000;
 interface HostStateRecord {
   readonly uid: bigint;
   readonly state: AnnouncedHostState;
-  readonly version: number;
+  readonly record: SignedRecord;
   /** The time at which this record was received. */
   readonly receivedAtMs: number;
 }
@@ -104,10 +104,10 @@ export class PeerPresenceTracker {
       onChange();
     };
     records.subscribe(HOST_RECORD_TYPE.host, {
-      decode: (content, { version }): HostStateRecord => {
+      decode: (content, record): HostStateRecord => {
         const reader = new ByteReader(content);
         const uid = reader.u64be();
-        return { uid, state: STATES[reader.u8()] ?? 'here', version, receivedAtMs: nowMs() };
+        return { uid, state: STATES[reader.u8()] ?? 'here', record, receivedAtMs: nowMs() };
       },
       onRecords: (host, [record]) => keep(this.#announcedStates, host, record),
     });
@@ -163,18 +163,11 @@ export class PeerPresenceTracker {
     );
   }
 
-  /** Returns the hosts whose latest announcement says that they left, so that they can be saved. */
-  listLeftHosts(): PeerName[] {
-    return [...this.#announcedStates.keys()].filter(
-      (host) =>
-        this.#announcedStates.get(host)?.state === 'left' && this.presenceOf(host) !== 'here',
-    );
-  }
-
-  /** Restores the result of `listLeftHosts` at startup. Any announcement by a host replaces it. */
-  restoreLeftHosts(hosts: readonly PeerName[]): void {
-    for (const host of hosts)
-      this.#announcedStates.set(host, { ...UNKNOWN, state: 'left', version: 0 });
+  /** Returns the signed announcements of the hosts that have left. */
+  listDepartures(): SignedRecord[] {
+    return [...this.#announcedStates]
+      .filter(([host, { state }]) => state === 'left' && this.presenceOf(host) !== 'here')
+      .map(([, { record }]) => record);
   }
 
   /** Publishes the state of the local host. */
@@ -189,7 +182,7 @@ export class PeerPresenceTracker {
    * Records that the local operator has run `weave forget` or `weave rmpeer` for an absent host.
    */
   recordDeparture(host: PeerName, kind: PeerDepartureKind): void {
-    const version = this.#announcedStates.get(host)?.version ?? 0;
+    const version = this.#announcedStates.get(host)?.record.version ?? 0;
     const others = [...this.#localDismissals].filter(([name]) => name !== host);
     this.#publishDismissals([...others, [host, { kind, version }]]);
   }
@@ -232,7 +225,7 @@ export class PeerPresenceTracker {
     // The announcement may have expired. It may also still be on its way, so another host's
     // dismissal, which could be outdated, is not enough.
     if (announced === undefined && origin === this.#deps.localPeer) return true;
-    return dismissal.version === (announced?.version ?? 0);
+    return dismissal.version === (announced?.record.version ?? 0);
   }
 }
 

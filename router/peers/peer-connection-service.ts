@@ -7,7 +7,7 @@
 import type { MembershipStore } from '../../features/membership/index.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
-import { WeaveError } from '../../lib/core/errors.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
 import { cidrContains, formatCidr, parseEndpointIp } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
@@ -112,9 +112,14 @@ export class PeerConnectionService {
     this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
-    const { leftKeys } = context.store.state;
-    const left = context.members.members?.list().filter(({ keyId }) => leftKeys.includes(keyId));
-    this.mesh.rememberLeftHosts(left?.map(({ name }) => name) ?? []);
+    try {
+      this.mesh.restoreDepartures(context.store.state.departures);
+    } catch (error) {
+      context.env.log.warn(
+        'the saved list of hosts that have left is damaged; they may be reported as missing',
+        { error: errorText(error) },
+      );
+    }
     this.runner = this.#makeRunner();
     this.hostnameResolver = new PeerHostnameResolver({
       log: context.env.log,

@@ -198,21 +198,22 @@ test('the old address of a configured peer that moved is still attributed to it 
   });
 });
 
-test('a host that left is still known to have left after all routers restart, until it returns', () => {
+test('old and new hosts know that a host left after all routers restart, until it returns', () => {
   forSeeds(924, 2, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [first, second, leaver] = nodes as [SimNode, SimNode, SimNode];
     stop(leaver, true);
     network.run(MINUTE);
     leaver.kill();
-    const saved = first.mesh.listLeftHosts();
+    const saved = first.mesh.listDepartures();
     const again = [first, second].map((node) => network.restart(node));
-    for (const node of again) node.mesh.rememberLeftHosts(saved);
-    again[1]?.connect([first]);
+    again[0]?.mesh.restoreDepartures(saved);
+    again.push(network.addNode({ name: 9 as PeerName }));
+    for (const node of again.slice(1)) node.connect([first]);
     network.run(HOUR + MINUTE);
     for (const node of again) {
       assert.ok(node.mesh.hasLeftPermanently(leaver.name));
-      assert.deepEqual(node.mesh.listLeftHosts(), [leaver.name]);
+      assert.deepEqual(node.mesh.listDepartures(), saved);
     }
     const returned = network.restart(leaver);
     returned.connect([first]);
