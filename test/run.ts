@@ -73,8 +73,8 @@ async function runJob(job: TestJob): Promise<FileResult> {
 
 /**
  * Runs two jobs per CPU: one that computes and one that has hosts. The latter spend half their time
- * waiting, so more of them run once the others have finished. A cluster uses little CPU, so one
- * always runs alongside.
+ * waiting, so more of them run once the others have finished. Clusters have a stage of their
+ * own, in which one more than the number of CPUs run at a time.
  */
 async function runConcurrently(
   jobs: readonly TestJob[],

@@ -137,8 +137,7 @@ test('a Weave Net 2 cluster can be migrated node by node and rolled back', async
     for (const node of cluster.nodes) installLegacyPlugin(node, weaveutil);
     await cluster.apply([legacy, pod('a', first.name), pod('b', second.name)]);
     // `kubectl rollout status` does not support the OnDelete strategy, so wait for each pod.
-    for (const node of cluster.nodes)
-      await waitFor('Weave Net 2', LIMIT_MS, () => cluster.podOn(node));
+    for (const node of cluster.nodes) await cluster.podOn(node);
     const before = await addressesOf(cluster);
     const [a = '', b = ''] = ['a', 'b'].map((name) => before.get(name));
     const ping = async (from: string, to: string): Promise<boolean> =>
@@ -166,7 +165,7 @@ test('a Weave Net 2 cluster can be migrated node by node and rolled back', async
       const sinceMs = Date.now();
       const old = await cluster.podOn(node);
       await cluster.kubectlOk('delete', 'pod', '-n', 'kube-system', old);
-      await waitFor(`pod on ${node.name}`, LIMIT_MS, () => cluster.podOn(node));
+      await cluster.podOn(node);
       await waitFor('b from a', LIMIT_MS, () => ping('a', b));
       const { ms } = stream.longestPause(sinceMs);
       t.diagnostic(`${what} on ${node.name}: no answer for ${ms} ms`);

@@ -127,11 +127,7 @@ async function freezeRouter(cluster: Cluster, t: TestContext): Promise<void> {
     await healthy.exec(['pkill', '-CONT', '-x', 'containerd']);
     await cluster.startApiServer();
   }
-  const log = await cluster.kubectlOk(
-    'logs',
-    ...SYSTEM,
-    await until('the pod', () => cluster.podOn(frozen)),
-  );
+  const log = await cluster.kubectlOk('logs', ...SYSTEM, await cluster.podOn(frozen));
   assert.match(log, /killed the router/);
 }
 
@@ -163,7 +159,7 @@ async function rejectToken(cluster: Cluster, t: TestContext): Promise<void> {
   assert.doesNotMatch(await weave(cluster, first, 'doctor'), /FAULT/);
   // The other router needs a new token too.
   await cluster.kubectlOk('delete', 'pod', ...SYSTEM, await cluster.podOn(second));
-  await until('the other router', () => cluster.podOn(second));
+  await cluster.podOn(second);
 }
 
 test('a Ready pod is reachable, and a router that cannot serve pods says so or is restarted', async (t) => {

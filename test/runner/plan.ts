@@ -3,7 +3,7 @@ import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { COMPILED_TESTS, readDeclarations, SUITES } from './declarations.js';
 import { ImportGraph } from './imports.js';
-import { DEFAULT_GROUPS, OTHER_GROUPS, type RunOptions } from './run-options.js';
+import { OTHER_GROUPS, type RunOptions } from './run-options.js';
 
 /**
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait
@@ -70,14 +70,13 @@ export function declaredTools(files: readonly string[]): string[] {
 }
 
 /**
- * Splits files into stages that run one after another: the default groups, and then each other
- * group, because two of those would overload a machine.
+ * Splits files into stages that run one after another: first the light groups, and then each heavy
+ * group, because two of those would overload a machine. A cluster never runs beside other groups,
+ * because its pods would starve and fail their probes.
  */
 export function splitIntoStages(files: readonly string[]): string[][] {
   const stageOf = (name: string): string =>
-    DEFAULT_GROUPS.includes(name)
-      ? ''
-      : (OTHER_GROUPS.find((group) => name.startsWith(`${group}/`)) ?? '');
+    OTHER_GROUPS.find((group) => name.startsWith(`${group}/`)) ?? '';
   return ['', ...OTHER_GROUPS].map((stage) => files.filter((name) => stageOf(name) === stage));
 }
 

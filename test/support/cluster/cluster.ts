@@ -275,12 +275,16 @@ export class Cluster {
     return (JSON.parse(text) as { items: PodView[] }).items;
   }
 
-  /** Returns the name of the DaemonSet's ready pod on a node. Throws if there is none. */
-  async podOn(node: ClusterNode, name = 'weave-net'): Promise<string> {
-    const pods = await this.pods('kube-system', `name=${name}`);
-    const found = pods.find((pod) => pod.spec.nodeName === node.name && isReady(pod));
-    if (found === undefined) throw new Error(`${name} is not ready on ${node.name}`);
-    return found.metadata.name;
+  /**
+   * Waits until the DaemonSet has a ready pod on a node, and returns its name. The API server's
+   * view lags behind the router by up to a probe period, so traffic may flow before that.
+   */
+  podOn(node: ClusterNode, name = 'weave-net'): Promise<string> {
+    const find = async (): Promise<string | undefined> => {
+      const pods = await this.pods('kube-system', `name=${name}`);
+      return pods.find((pod) => pod.spec.nodeName === node.name && isReady(pod))?.metadata.name;
+    };
+    return waitFor(`a ready ${name} on ${node.name}`, START_LIMIT_MS, find, KUBECTL_INTERVAL_MS);
   }
 
   /** Returns the IDs of the containers that the API server lists for a node. */
