@@ -4,6 +4,7 @@
  */
 
 import type { LanProber } from '../../../host/linux/lan-prober.js';
+import type { LinkState } from '../../../host/linux/link-state.js';
 import { nextBackoffMs } from '../../../lib/core/backoff.js';
 import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import type { Gateway } from './gateway-selector.js';
@@ -32,9 +33,10 @@ export class LanSurvey {
   readonly #nowMs: () => number;
   readonly #states = new Map<string, SurveyState>();
   /**
-   * The addresses that each network's interface has failed to resolve since it last had a reply.
+   * The machines last seen on each network's interface, and since when all of them have failed to
+   * resolve, or Infinity if they have not.
    */
-  readonly #unansweredByNetwork = new Map<string, { sinceMs: number; addresses: Ip[] }>();
+  readonly #machines = new Map<string, { silentSinceMs: number; addresses: Ip[] }>();
 
   constructor(prober: LanProber, nowMs: () => number) {
     this.#prober = prober;
@@ -47,26 +49,24 @@ export class LanSurvey {
 
   /** Returns whether this host asks for machines on the network's interface, and none answers. */
   isSilent(network: string): boolean {
-    return (
-      this.#nowMs() - (this.#unansweredByNetwork.get(network)?.sinceMs ?? Infinity) >= SILENCE_MS
-    );
+    return this.#nowMs() - (this.#machines.get(network)?.silentSinceMs ?? Infinity) >= SILENCE_MS;
   }
 
   /** Discards the results for a network that this host no longer offers. */
   forget(network: string): void {
     this.#states.delete(network);
-    this.#unansweredByNetwork.delete(network);
+    this.#machines.delete(network);
   }
 
   /**
    * Probes a LAN, unless the next probe is not due yet.
-   * @param device The interface through which this host reaches the network.
+   * @param link The interface through which this host reaches the network.
    * @param others The other gateways that advertise a route to the same subnet.
    * @param suggested Further machines to ping while another gateway is lost (see lan-monitor.ts).
    */
   async run(
     network: string,
-    device: string,
+    link: Pick<LinkState, 'name' | 'addresses'>,
     others: readonly { readonly offer: Pick<Gateway['offer'], 'nic'> }[],
     suggested: readonly Ip[] | null,
   ): Promise<void> {
@@ -75,13 +75,17 @@ export class LanSurvey {
     const known = this.probeTargets(network);
     // Gateways are not pinged, so the ARP entry of one that has stopped answering stays resolved.
     const ignored = suggested === null ? [] : gatewayAddresses;
-    const neighbours = this.#readNeighbours(network, device, ignored);
-    const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])]
-      .filter(
-        (address) =>
-          cidrContains(parseCidr(network), address) && !gatewayAddresses.includes(address),
-      )
-      .slice(0, MAX_CANDIDATES);
+    const isInside = (address: Ip): boolean => cidrContains(parseCidr(network), address);
+    // A resolved entry shows that the LAN works only if a ping would notice when it stops answering.
+    const cached = this.#prober
+      .neighbours(link.name)
+      .filter(({ address }) => !ignored.includes(address))
+      .filter(({ address: ip }) => isInside(ip) || link.addresses.some((a) => cidrContains(a, ip)));
+    const neighbours = this.#trackMachines(network, cached);
+    const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])].filter(
+      (address) => isInside(address) && !gatewayAddresses.includes(address),
+    );
+    const outsiders = known.length === 0 ? neighbours.filter((address) => !isInside(address)) : [];
     const inputsKey = JSON.stringify([
       gatewayAddresses,
       suggested,
@@ -90,31 +94,31 @@ export class LanSurvey {
     const isUnchanged = last?.inputsKey === inputsKey;
     if (isUnchanged && this.#nowMs() < last.nextProbeAtMs) return;
 
-    const probeTargets = (await this.#prober.ping(candidates)).slice(0, MAX_PROBE_TARGETS);
+    const answered = await this.#prober.ping(
+      [...candidates, ...outsiders].slice(0, MAX_CANDIDATES),
+    );
+    const probeTargets = answered.filter(isInside).slice(0, MAX_PROBE_TARGETS);
     const intervalMs = nextBackoffMs(PROBE_BACKOFF, isUnchanged ? last.intervalMs : 0);
     const nextProbeAtMs = this.#nowMs() + intervalMs;
     this.#states.set(network, { inputsKey, intervalMs, nextProbeAtMs, probeTargets });
   }
 
-  /** Returns the neighbours to ping. Those of a silent LAN are kept, to notice when it recovers. */
-  #readNeighbours(network: string, device: string, ignored: readonly Ip[]): Ip[] {
-    const cached = this.#prober
-      .neighbours(device)
-      .filter(({ address }) => !ignored.includes(address));
+  /**
+   * Returns the neighbours to ping. They are remembered, because the kernel deletes entries at any
+   * time, so an empty cache shows neither that the LAN works nor that it has failed.
+   */
+  #trackMachines(network: string, cached: ReturnType<LanProber['neighbours']>): Ip[] {
     const resolved = cached.flatMap(({ address, isResolved }) => (isResolved ? address : []));
     if (resolved.length > 0) {
-      this.#unansweredByNetwork.delete(network);
+      this.#machines.set(network, { silentSinceMs: Infinity, addresses: resolved });
       return resolved;
     }
-    // The kernel soon deletes failed entries, so an empty cache does not mean that the LAN is back.
-    const { sinceMs = this.#nowMs(), addresses = [] } =
-      this.#unansweredByNetwork.get(network) ?? {};
+    const { silentSinceMs = Infinity, addresses = [] } = this.#machines.get(network) ?? {};
     const asked = [...new Set([...addresses, ...cached.map(({ address }) => address)])];
-    if (asked.length > 0)
-      this.#unansweredByNetwork.set(network, {
-        sinceMs,
-        addresses: asked.slice(0, MAX_CANDIDATES),
-      });
-    return this.isSilent(network) ? asked : [];
+    this.#machines.set(network, {
+      silentSinceMs: Math.min(silentSinceMs, cached.length > 0 ? this.#nowMs() : Infinity),
+      addresses: asked.slice(0, MAX_CANDIDATES),
+    });
+    return asked;
   }
 }

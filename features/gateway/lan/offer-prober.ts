@@ -90,7 +90,7 @@ export class OfferProber {
         );
         store.update({ routes });
       }
-      await this.#survey.run(network, link.name, otherGateways, monitor.suggestedTargets);
+      await this.#survey.run(network, link, otherGateways, monitor.suggestedTargets);
     }
   }
 

@@ -1,13 +1,15 @@
 /** Tests how a gateway notices that its LAN has stopped answering. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import fc from 'fast-check';
 import { LanSurvey, SILENCE_MS } from '../../../../../features/gateway/lan/lan-survey.js';
 import { findRouteProblems } from '../../../../../features/gateway/lan/route-diagnostics.js';
 import type { LanProber } from '../../../../../host/linux/lan-prober.js';
-import type { Ip } from '../../../../../lib/core/ip.js';
+import { type Ip, parseCidr } from '../../../../../lib/core/ip.js';
 
 const NETWORK = '192.168.1.0/24';
 const PRINTER = '192.168.1.9' as Ip;
+const LINK = { name: 'eth1', addresses: [parseCidr('192.168.1.2/16')] };
 
 test('a LAN is silent while no ARP request is answered, and is probed until it answers', async () => {
   const lan = { isWorking: true, cache: [] as { address: Ip; isResolved: boolean }[] };
@@ -24,7 +26,7 @@ test('a LAN is silent while no ARP request is answered, and is probed until it a
   const isSilentAfter = async (durationMs: number): Promise<boolean> => {
     for (const endMs = nowMs + durationMs; nowMs < endMs; nowMs += 1000) {
       const before = lan.cache;
-      await survey.run(NETWORK, 'eth1', [], null);
+      await survey.run(NETWORK, LINK, [], null);
       if (lan.cache.length === 0) lan.cache = before;
     }
     return survey.isSilent(NETWORK);
@@ -57,12 +59,49 @@ test('a LAN is silent although a lost gateway still has a stale ARP entry', asyn
   let nowMs = 0;
   const survey = new LanSurvey(prober, () => nowMs);
   const isSilentWith = async (suggested: Ip[] | null): Promise<boolean> => {
-    await survey.run(NETWORK, 'eth1', [{ offer: { nic } }], suggested);
+    await survey.run(NETWORK, LINK, [{ offer: { nic } }], suggested);
     nowMs += SILENCE_MS;
     return survey.isSilent(NETWORK);
   };
   assert.equal(await isSilentWith(null), false, 'the other gateway answers');
   assert.equal(await isSilentWith([PRINTER]), true);
+});
+
+test('a broken LAN is silent and a working one is not, whatever the ARP cache held', async () => {
+  const [outsideNetwork, offLink] = ['192.168.7.9', '172.16.0.9'] as [Ip, Ip];
+  const lans = fc.record({
+    others: fc.subarray([outsideNetwork, offLink]),
+    isWorking: fc.boolean(),
+    /** The second at which the kernel collects its entries. */
+    flushAt: fc.nat(70),
+    /** The second at which a workload sends a packet to the printer. */
+    trafficAt: fc.option(fc.nat(70)),
+  });
+  const check = fc.asyncProperty(lans, async ({ others, isWorking, flushAt, trafficAt }) => {
+    // An entry stays resolved until it is used, and packets for an off-link address go elsewhere.
+    const cache = new Map([PRINTER, ...others].map((address) => [address, true]));
+    let second = -60;
+    const answers = (address: Ip): boolean => {
+      assert.notEqual(address, offLink);
+      cache.set(address, isWorking || second < 0);
+      return isWorking || second < 0;
+    };
+    const prober: LanProber = {
+      neighbours: () => [...cache].map(([address, isResolved]) => ({ address, isResolved })),
+      ping: async (addresses) => addresses.filter(answers),
+      openArp: () => assert.fail('the survey uses the kernel for ARP'),
+    };
+    const survey = new LanSurvey(prober, () => second * 1000);
+    for (; second < 120; second++) {
+      if (second === flushAt) cache.clear();
+      if (second === trafficAt) answers(PRINTER);
+      await survey.run(NETWORK, LINK, [], null);
+      if (isWorking) assert.equal(survey.isSilent(NETWORK), false);
+    }
+    assert.equal(survey.isSilent(NETWORK), !isWorking);
+    assert.deepEqual(survey.probeTargets(NETWORK), isWorking ? [PRINTER] : []);
+  });
+  await fc.assert(check, { numRuns: 200 });
 });
 
 test('a host warns if no machine answers the gateway that it uses', () => {
