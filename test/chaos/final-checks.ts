@@ -4,8 +4,11 @@ import type { Sandbox } from './sandbox.js';
 import { type Check, violation } from './violation.js';
 
 const IDLE_SAMPLE_SECONDS = 4;
-/** A router that polls or retries in a loop uses far more than this, even on a slow machine. */
-const MAX_IDLE_CPU_PERCENT = 5;
+/**
+ * A router that polls or retries in a loop uses far more than this. On a slow machine, a healthy one
+ * with a VM and a rule uses 4% to 7% in its first minute. bench/ measures the idle cost itself.
+ */
+const MAX_IDLE_CPU_PERCENT = 12;
 
 /** Prints everything that a router could leave on a host, except the log, lock and password. */
 const LIST_LEFTOVERS = [
