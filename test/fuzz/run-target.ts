@@ -39,10 +39,15 @@ function liveBytes(): number {
   return heapUsed + external;
 }
 
+/**
+ * Returns the milliseconds that `run` took. Elapsed time includes other processes, and CPU time
+ * includes V8's helper threads, so the lower of the two is closer.
+ */
 function timeOf(run: () => void): number {
-  const startedMs = performance.now();
+  const [startedMs, usageBefore] = [performance.now(), process.cpuUsage()];
   run();
-  return performance.now() - startedMs;
+  const { user, system } = process.cpuUsage(usageBefore);
+  return Math.min(performance.now() - startedMs, (user + system) / 1000);
 }
 
 async function work(job: FuzzJob): Promise<FuzzResult> {
