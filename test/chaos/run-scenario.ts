@@ -174,8 +174,15 @@ class ScenarioRun {
   async #settle(timers: readonly Timer[], ...stages: Stage[]): Promise<Setback | null> {
     const isReported = (found: Violation): boolean => this.#isReported(found);
     const hasBrokenLan = this.#model.hosts.some(({ brokenLans }) => brokenLans.length > 0);
-    const limitMs = ({ kind }: Violation): number =>
-      recoveryLimitMs(hasBrokenLan && kind.endsWith('false-ok') ? SILENT_LAN_TIMERS : timers);
+    // The checks need not send traffic over every link to a host that has lost power. See "names of
+    // a host that loses power" in docs/guides/names.md.
+    const mayAwaitIdleLink =
+      timers.includes('pathTimeout') && members(this.#model).some(({ isPowered }) => !isPowered);
+    const limitMs = ({ kind }: Violation): number => {
+      if (hasBrokenLan && kind.endsWith('false-ok')) return recoveryLimitMs(SILENT_LAN_TIMERS);
+      const isLate = mayAwaitIdleLink && kind === 'wrong-name';
+      return recoveryLimitMs(isLate ? ['idleLink', ...timers] : timers);
+    };
     const setback = await settle(stages, limitMs, isReported);
     if (!setback?.isFinal) return setback;
     const when = `after ${Math.round(setback.atMs / 1000)} s`;
