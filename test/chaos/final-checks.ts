@@ -5,8 +5,8 @@ import { type Check, violation } from './violation.js';
 
 const IDLE_SAMPLE_SECONDS = 4;
 /**
- * A router that polls or retries in a loop uses far more than this. On a slow machine, a healthy one
- * with a VM and a rule uses 4% to 7% in its first minute. bench/ measures the idle cost itself.
+ * A router that polls or retries in a loop uses far more than this. On a slow machine, a healthy
+ * one with a VM and a rule uses 4% to 7% in its first minute. bench/ measures the idle cost.
  */
 const MAX_IDLE_CPU_PERCENT = 12;
 

@@ -76,7 +76,7 @@ export class LanSurvey {
     // Gateways are not pinged, so the ARP entry of one that has stopped answering stays resolved.
     const ignored = suggested === null ? [] : gatewayAddresses;
     const isInside = (address: Ip): boolean => cidrContains(parseCidr(network), address);
-    // A resolved entry shows that the LAN works only if a ping would notice when it stops answering.
+    // A ping to an off-link address goes elsewhere, so its entry would stay resolved forever.
     const cached = this.#prober
       .neighbours(link.name)
       .filter(({ address }) => !ignored.includes(address))
