@@ -339,18 +339,17 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
   if (program === null) return;
   const { page, errors } = await openSyntheticNetwork(t, program, 8, { lossy: 6 });
   const name = '<img src=x onerror=alert(1)>';
-  await page.route('**/overview', async (route) => {
-    const original = await (await route.fetch()).text();
-    const json: NetworkOverview = {
-      ...JSON.parse(original.replaceAll(nicknameOf(6), name)),
-      rules: [{ rule: name, origin: name, unmatchedReason: name }],
-      denied: [{ flow: name, packets: 1 }],
-      routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
-      flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
-      groups: [{ group: '239.0.0.1', from: [name], to: [name] }],
-    };
-    await route.fulfill({ json });
-  });
+  // The page polls until the test ends, so a request from the handler could outlast the server.
+  const original = await page.evaluate<string>("fetch('overview').then((reply) => reply.text())");
+  const json: NetworkOverview = {
+    ...JSON.parse(original.replaceAll(nicknameOf(6), name)),
+    rules: [{ rule: name, origin: name, unmatchedReason: name }],
+    denied: [{ flow: name, packets: 1 }],
+    routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
+    flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
+    groups: [{ group: '239.0.0.1', from: [name], to: [name] }],
+  };
+  await page.route('**/overview', (route) => route.fulfill({ json }));
   await page.reload();
   await page.locator('#hosts').getByText(name).click();
   for (const id of [
