@@ -5,7 +5,7 @@ import { UNDERLAYS } from '../support/lab/underlay.js';
 import type { Suite } from './declarations.js';
 
 /** The test groups that run by default. */
-export const DEFAULT_GROUPS: readonly string[] = [
+const DEFAULT_GROUPS: readonly string[] = [
   'structure',
   'unit',
   'sim',
