@@ -5,13 +5,7 @@ import { UNDERLAYS } from '../support/lab/underlay.js';
 import type { Suite } from './declarations.js';
 
 /** The test groups that run by default. */
-const DEFAULT_GROUPS: readonly string[] = [
-  'structure',
-  'unit',
-  'sim',
-  'e2e',
-  'cluster/life',
-];
+const DEFAULT_GROUPS: readonly string[] = ['structure', 'unit', 'sim', 'e2e', 'cluster/life'];
 /** Groups that run only on request, because they are very slow or need additional software. */
 export const OTHER_GROUPS: readonly string[] = [
   'interop',
