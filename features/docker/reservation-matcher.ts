@@ -10,6 +10,11 @@ import { type DockerLease, getOwnerKey, type LeaseOwnerContainer } from './lease
 
 /** How long to wait for the other containers that are starting to leave a single candidate. */
 const NARROWING_TIMEOUT_MS = 1000;
+/**
+ * How much longer to wait for a running container. It is rarely the requester, but the engine locks
+ * it while writing the result of a health check, which can take seconds on a busy host.
+ */
+const RUNNING_TIMEOUT_MS = 10_000;
 /** How long the last candidate must stay locked, in case the request came from another engine. */
 const CONFIRMATION_MS = 50;
 /** Maximum number of containers to inspect for one request. */
@@ -97,6 +102,8 @@ export class ReservationMatcher {
       }
     });
     await waitAtMost(isDecided, NARROWING_TIMEOUT_MS + 10 * all.length);
+    if ([...locked].some(({ state }) => state === 'running'))
+      await waitAtMost(isDecided, RUNNING_TIMEOUT_MS);
     if (owners.size > 0) await delay(CONFIRMATION_MS);
     return owners.size === 0 ? [] : [...locked];
   }

@@ -5,6 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setTimeout as delay } from 'node:timers/promises';
 import { DeferredStarts } from '../../../../features/docker/deferred-starts.js';
 import type {
   DockerContainerConfig,
@@ -109,6 +110,8 @@ class PluginRig {
   automaticSubnet = '10.52.0.0/24';
   startingId: string | null = null;
   foreignNetwork: { Name: string; Driver: string } | null = null;
+  /** How long the engine takes to answer about a container that is not starting, by ID. */
+  readonly inspectMs = new Map<string, number>();
   nowMs = 0;
   isPresent = async (_: Ip): Promise<boolean> => false;
   readonly ipam: IpamDriver;
@@ -124,7 +127,8 @@ class PluginRig {
         engines: {
           isSilent: async () => this.isRestoring,
           listContainers: async () => [...this.containers.values()],
-          waitUntilUnlocked: ({ id }) => new Promise((resolve) => this.locked.has(id) || resolve()),
+          waitUntilUnlocked: ({ id }) =>
+            this.locked.has(id) ? new Promise(() => {}) : delay(this.inspectMs.get(id) ?? 0),
         },
         isWatched: () => false,
         deferredStarts: this,
@@ -398,8 +402,7 @@ test('containers that start together share reservations only within one service'
   await rig.halt('shop-app-1', 'shop-app-2', 'shop-db-1');
   rig.lock('shop-app-2');
   assert.deepEqual((await rig.up('shop-app-1', 'shop-app-2')).sort(), [1, 2]);
-  // A running container is locked while it is being connected to a network.
-  const other = rig.lock('other', 'running');
+  const other = rig.lock('other');
   assert.deepEqual(await rig.up('shop-db-1'), [4]);
   rig.locked.delete(other);
   await rig.halt('shop-db-1');
@@ -407,6 +410,24 @@ test('containers that start together share reservations only within one service'
   await rig.expireAfter(0);
   await rig.expireAfter(61);
   assert.deepEqual(await rig.up('new'), [3]);
+});
+
+test('a replica keeps its address while the engine is slow to answer about a running container', async () => {
+  const rig = new PluginRig();
+  await rig.up('shop-app-1', 'shop-db-1');
+  await rig.down('shop-app-1');
+  rig.inspectMs.set(container('shop-db-1').id, 1500);
+  assert.deepEqual(await rig.up('shop-app-1.b'), [1]);
+});
+
+test('a running container that is being connected to a network does not take a reservation', async () => {
+  const rig = new PluginRig();
+  await rig.up('shop-app-1');
+  await rig.halt('shop-app-1');
+  rig.inspectMs.set(container('shop-app-1').id, 1500);
+  rig.lock('other', 'running');
+  const reply = await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL, Address: '' });
+  assert.equal(reply['Address'], '10.36.0.2/16');
 });
 
 test('an engine that names the container makes parallel starts and its own start exact', async () => {
