@@ -47,6 +47,8 @@ const GRACE_MS = 3600_000;
 const MAX_DISMISSED = 256;
 /** Maximum number of hosts in a roll call, which must fit in one record. */
 const MAX_CALLED = 5_000;
+/** Maximum size of an announcement that is saved. Later versions may add fields to its 9 bytes. */
+const MAX_SAVED_BYTES = 64;
 
 interface HostStateRecord {
   readonly uid: bigint;
@@ -167,7 +169,8 @@ export class PeerPresenceTracker {
   listDepartures(): SignedRecord[] {
     return [...this.#announcedStates]
       .filter(([host, { state }]) => state === 'left' && this.presenceOf(host) !== 'here')
-      .map(([, { record }]) => record);
+      .map(([, { record }]) => record)
+      .filter(({ content }) => content.length <= MAX_SAVED_BYTES);
   }
 
   /** Publishes the state of the local host. */

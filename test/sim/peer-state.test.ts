@@ -198,6 +198,20 @@ test('the old address of a configured peer that moved is still attributed to it 
   });
 });
 
+test('a host cannot make the others save a padded announcement that it left', () => {
+  forSeeds(925, 1, (random) => {
+    const { network, nodes } = mesh(random, 2);
+    const [first, leaver] = nodes as [SimNode, SimNode];
+    const padded = new ByteWriter().u64be(1n).u8(2).bytes(new Uint8Array(10_000)).finish();
+    leaver.mesh.records.publish(HOST_RECORD_TYPE.host, 0, padded);
+    network.run(MINUTE);
+    leaver.kill();
+    network.run(2 * MINUTE);
+    assert.ok(first.mesh.hasLeftPermanently(leaver.name));
+    assert.deepEqual(first.mesh.listDepartures(), []);
+  });
+});
+
 test('old and new hosts know that a host left after all routers restart, until it returns', () => {
   forSeeds(924, 2, (random) => {
     const { network, nodes } = mesh(random, 3);
