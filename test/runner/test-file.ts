@@ -8,6 +8,9 @@ import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
 import { FLAKY_TESTS } from './exceptions.js';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
 
+/** Maximum number of characters of a failure's message that the summary repeats. */
+const MAX_ERROR_LENGTH = 600;
+
 export interface FileResult {
   seconds: number;
   /** The CPU time of the test process and of the child processes that it waited for. */
@@ -15,7 +18,7 @@ export interface FileResult {
   passed: number;
   /** The titles of the failed tests, without parents that failed only because of a subtest. */
   readonly failed: string[];
-  /** The first line of each failure's message. */
+  /** One line about each failure. */
   readonly errors: string[];
   /** The reason for each skipped test. */
   readonly skipped: string[];
@@ -107,7 +110,7 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     const { name, details } = event.data;
     const isParent = Reflect.get(details.error, 'failureType') === 'subtestsFailed';
     if (!isParent || result.failed.length === 0) result.failed.push(name);
-    if (!isParent) result.errors.push(details.error.message.split('\n', 1).join());
+    if (!isParent) result.errors.push(summariseError(details.error));
   } else if (event.type === 'test:pass') {
     const { name, details } = event.data;
     const skip = event.data.skip ?? event.data.todo;
@@ -116,4 +119,11 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     else if (details.type !== 'suite' && name !== file) result.passed += 1;
   }
   return event.type !== 'test:diagnostic' || !TOTAL.test(event.data.message);
+}
+
+/** Returns the start of a failure's message, and its place in the compiled test file. */
+function summariseError({ message, cause }: Error): string {
+  const stack = cause instanceof Error ? (cause.stack ?? '') : '';
+  const [place = 'an unknown place'] = /[\w-]+\.test\.js:\d+/.exec(stack) ?? [];
+  return `at ${place}: ${message.replace(/\s+/g, ' ').slice(0, MAX_ERROR_LENGTH)}`;
 }
