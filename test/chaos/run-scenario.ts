@@ -50,7 +50,7 @@ export interface RunOptions {
   /** @param setback The last failure before the network settled, if there was one. */
   readonly onStep?: (step: StepReference, elapsedMs: number, setback: Setback | null) => void;
   /** Called while the hosts still exist, so that they can be inspected. */
-  readonly onViolation?: (sandbox: Sandbox, failure: RunResult) => void;
+  readonly onViolation?: (sandbox: Sandbox, failure: RunResult) => Promise<void>;
 }
 
 export interface RunResult {
@@ -315,7 +315,7 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
   } catch (error) {
     if (!(error instanceof ViolationsFound)) throw error;
     const failure = { steps, commands, violations: error.violations, fixes: run.fixes.counts };
-    options.onViolation?.(sandbox, failure);
+    await options.onViolation?.(sandbox, failure);
     return failure;
   } finally {
     await sandbox.close();

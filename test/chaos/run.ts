@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /** Implements `npm run chaos`. See README.md in this directory. */
 import { randomInt } from 'node:crypto';
-import { resolve } from 'node:path';
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { dirname, resolve } from 'node:path';
 import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { isolation } from '../runner/isolation.js';
 import { projectRoot } from '../support/vectors.js';
@@ -75,6 +76,17 @@ function printProgress(text: string): void {
   console.log(`${new Date(performance.now()).toISOString().slice(11, 19)} ${text}`);
 }
 
+/** Saves each router's log and diagnosis in one file, and returns its path. */
+async function saveLogs(sandbox: Sandbox, seed: number): Promise<string> {
+  const { output } = await sandbox.run(`cd "$LAB"; for host in host?; do
+      echo "=== $host"; cat $host/log/weave.log; on $host weave doctor
+    done`);
+  const path = resolve(projectRoot, `.tmp/chaos-${seed}.log`);
+  mkdirSync(dirname(path), { recursive: true });
+  writeFileSync(path, `${output}\n`);
+  return path;
+}
+
 async function runScenarios(): Promise<void> {
   while (nextSeed < endSeed && performance.now() < deadlineMs) {
     const scenario = generateScenario(nextSeed++, length);
@@ -93,8 +105,9 @@ async function runScenarios(): Promise<void> {
           `seed ${seed}: ${operation} ${title}${isRepeated ? ', repeated' : ''}${wait} (${seconds} s)`,
         );
       },
-      onViolation(sandbox, failure) {
+      async onViolation(sandbox, failure) {
         console.log(formatFailure(seed, failure));
+        console.log(`The routers' logs are in ${await saveLogs(sandbox, seed)}.`);
         if (values.inspect) sandbox.runInteractiveShell();
       },
     });
