@@ -35,6 +35,8 @@ interface PeerRecord {
   connectedAtMs: number;
   /** The peer's latest handshake message since then. */
   latest: RangeHandshakeMessage | null;
+  /** The peer's latest handshake message, which may predate the connection. */
+  latestEver: RangeHandshakeMessage | null;
   heardAtMs: number;
   /** The donated ranges for which a donor has passed on the peer's confirmation. */
   confirmedDonations: AddressRange[];
@@ -203,7 +205,8 @@ export class IpamProofChecker {
   #isCurrent(from: PeerName, { claim, number }: RangeHandshakeMessage): boolean {
     const starts = this.#topology.get(from);
     if (starts !== undefined && claim.uid !== BigInt(starts)) return false;
-    return number > (this.#recordOf(from).latest?.number ?? 0n);
+    const { latestEver } = this.#recordOf(from);
+    return latestEver?.claim.uid !== claim.uid || number > latestEver.number;
   }
 
   #recordMessage(from: PeerName, message: RangeHandshakeMessage): void {
@@ -214,6 +217,7 @@ export class IpamProofChecker {
       record.confirmedDonations = [];
     } else record.unconfirmedSinceMs ??= record.latest === null ? record.connectedAtMs : nowMs;
     record.latest = message;
+    record.latestEver = message;
     if (message.transfer === null) return;
     for (const peer of message.confirmedBy ?? [])
       this.#recordOf(peer).confirmedDonations.push(message.transfer);
@@ -240,6 +244,7 @@ export class IpamProofChecker {
       unconfirmedSinceMs: nowMs,
       connectedAtMs: nowMs,
       latest: null,
+      latestEver: null,
       heardAtMs: Number.NEGATIVE_INFINITY,
       confirmedDonations: [],
     };
