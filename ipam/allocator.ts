@@ -635,6 +635,7 @@ export class Allocator implements IpamStateMachine {
     const owners = this.#allocationState.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
+    this.#departures.handleRingChanged();
     if (isDisputed) this.#handshakes.restartAllHandshakes(nowMs);
     else this.#handshakes.retryUnfinished(nowMs);
     // A host that returns after an expiry may learn of the loss of its ranges only after its check.

@@ -108,6 +108,10 @@ export class PeerDepartureHandler {
     this.#takeOver.handleBallot(from, ballot, nowMs);
   }
 
+  handleRingChanged(): void {
+    this.#takeOver.handleRingChanged();
+  }
+
   handleTick(nowMs: number): void {
     this.#takeOver.handleTick(nowMs);
   }

@@ -208,15 +208,22 @@ export class RangeTakeover {
    * while a takeover of those ranges is in progress.
    */
   mayConfirm(peer: PeerName): boolean {
-    if (this.#attempts.has(peer)) return false;
-    const promise = this.#promises.get(peer);
-    if (promise === undefined) return true;
-    // Check whether the local IPAM ring shows that the agreed takeover has happened. After that, it
-    // is safe to confirm any ranges that `peer` still owns.
-    const taken = this.#deps.ring.rangesOf(promise.candidate);
-    const isDone = promise.ranges.some((lost) => taken.some((range) => rangesOverlap(range, lost)));
-    if (isDone) this.#promises.delete(peer);
-    return isDone;
+    return !this.#attempts.has(peer) && (this.#promises.get(peer)?.ranges.length ?? 0) === 0;
+  }
+
+  /**
+   * Drops the promises whose takeover has happened, or has nothing left to take after another one.
+   * An empty promise may be due to an outdated ring, so it continues to exclude other candidates.
+   */
+  handleRingChanged(): void {
+    for (const [target, { candidate, ranges }] of this.#promises) {
+      const ownsAny = (owner: PeerName): boolean =>
+        this.#deps.ring
+          .rangesOf(owner)
+          .some((range) => ranges.some((lost) => rangesOverlap(range, lost)));
+      if (ranges.length > 0 && (ownsAny(candidate) || !ownsAny(target)))
+        this.#promises.delete(target);
+    }
   }
 
   /**

@@ -131,6 +131,32 @@ for (const voters of ['keep running', 'restart', 'learn of the revocation later'
   });
 }
 
+for (const voter of ['has', 'lacks'] as const) {
+  test(`a second takeover does not delay the host's return if the voter ${voter} the result of the first`, () => {
+    forSeedsOfBothSizes(93_000, SEEDS, (random) => {
+      const options = { hosts: 6, admins: [1, 2, 3], tuning: ipamTuningFor(random) };
+      const { world, host } = makeWorld(options, random);
+      host(4).allocate();
+      world.run(1_000);
+      world.stop(host(4));
+      world.split(2, (name) => Number(name === 3 || (name === 5 && voter === 'lacks')));
+      world.revoke(host(2), host(4));
+      world.run(2 * MINUTE);
+      assert.ok(!ownersSeenBy(host(2)).includes(4));
+      // The third admin learns of the revocation before it receives the current ring.
+      world.heal();
+      world.revoke(host(3), host(4));
+      host(3).removeAsAdvised('host4');
+      world.run(1_000);
+      for (const { revoked } of world.hosts) revoked.clear();
+      world.start(host(4));
+      world.run(10_000);
+      assert.equal(host(4).status().pauseReason, null);
+      expectNoLeakedAddresses(world);
+    });
+  });
+}
+
 test('a range that the revoked host donated stays with a recipient that only just reconnected', () => {
   forSeeds(90_000, SEEDS, (random) => {
     const { world, host } = makeWorld({ hosts: 3, admins: [1] }, random);
