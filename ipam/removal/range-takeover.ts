@@ -205,7 +205,8 @@ export class RangeTakeover {
 
   /**
    * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
-   * while a takeover of those ranges is in progress.
+   * while a takeover of those ranges is in progress. A promise that covers no ranges is ignored,
+   * because no change to the ring would ever fulfil it.
    */
   mayConfirm(peer: PeerName): boolean {
     return !this.#attempts.has(peer) && (this.#promises.get(peer)?.ranges.length ?? 0) === 0;
@@ -213,7 +214,8 @@ export class RangeTakeover {
 
   /**
    * Drops the promises whose takeover has happened, or has nothing left to take after another one.
-   * An empty promise may be due to an outdated ring, so it continues to exclude other candidates.
+   * A promise that covers no ranges is kept: the local ring may have been outdated, so this peer
+   * must still refuse other candidates.
    */
   handleRingChanged(): void {
     for (const [target, { candidate, ranges }] of this.#promises) {
