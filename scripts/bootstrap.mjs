@@ -62,6 +62,15 @@ async function installAndBuild() {
   if (!build()) fail('The build failed; see the errors above.');
 }
 
+/** Runs the linters of `npm run check`, and exits if one fails. */
+function lint() {
+  for (const [linter, ...args] of [['biome', 'check', '.'], ['knip']]) {
+    const argv = [join(root, 'node_modules/.bin', linter), ...args];
+    const { status } = spawnSync(process.execPath, argv, { cwd: root, stdio: 'inherit' });
+    if (status !== 0) fail(`No tests were run, because ${linter} failed; see the errors above.`);
+  }
+}
+
 /**
  * Installs the tools that the selected test files require. Large tools are only installed with the
  * user's consent.
@@ -79,7 +88,6 @@ async function installTestTools(args) {
     if (error instanceof UsageError) return;
     throw error;
   }
-  if (options.mode === 'status') return;
   const names = declaredTools(selectFiles(options));
   const needsAegis = names.includes('aegis');
   const small = { ...NETWORK_TOOLS, ...requiredPackages(names, 'small') };
@@ -190,18 +198,18 @@ const STOP_HELP = `npm stop [-- --purge]
 const TEST_HELP = `npm test [-- OPTION...]
   Builds, installs a few small tools, and runs the short suite, which takes a few minutes.
   Without root it uses a user namespace. Tests that cannot run here are skipped with the reason.
-npm run test:all [-- OPTION...]
-  Also runs the slow tests. It lists the large packages that they need and asks before installing.
-npm run verify [-- GROUP... | --only TEXT | --status]
-  Runs the files of every group that have no current result in test/verification.jsonl, and records
-  their results. It takes hours, but can be interrupted. --status only prints what is missing.
 npm test -- [GROUP...] [--only TEXT] [OPTION...]
-  Runs all files of these groups whose path contains TEXT, and installs only their tools. GROUP is
-  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster, boot, arm64,
-  chaos or fuzz.
+  Runs the files that \`npm run verify\` has in these groups, or any file whose path contains TEXT.
+  GROUP is structure, unit, sim, e2e, interop, cluster, boot, arm64, chaos or fuzz.
+  It lists the large packages that they need, and asks before installing them.
+npm run verify [-- GROUP... | --only TEXT]
+  Runs the release check, which takes over two hours, and writes a report in .tmp/verify/.
+  After an interruption, it continues with the files that have no result for this commit.
+npm run explore [-- GROUP... | --only TEXT] [--minutes 60]
+  Looks for new bugs with new seeds, other Docker engines and the remaining files, in rotation.
 
 Options:
-  --ci                 Run the suite of .ci/run, and fail if a test is skipped unexpectedly.
+  --ci                 Run the linters and the tests of .ci/run. An unexpected skip fails.
   --all-tools          Also install the large tools that a few tests of the short suite need.
   --yes                Install large tools without asking. Setting CI has the same effect.
   --verbose            Print every test.
@@ -212,7 +220,7 @@ Options:
 test/README.md has the details.`;
 
 const RELEASE_HELP = `npm run release
-  Builds all release artefacts in dist-release/, if \`npm run verify\` has a complete record. Set
+  Builds all release artefacts in dist-release/, if \`npm run verify\` passed on this code. Set
   IMAGE_REPOSITORY to the name under which the image will be published.
   docs/development/releasing.md has the details, and shows how to sign the files.`;
 
@@ -271,6 +279,7 @@ if (asksHelp) {
   runBuilt('scripts/stop.js', rest);
 } else if (verb === 'test') {
   await installAndBuild();
+  if (rest.includes('--ci') || rest.includes('--verify')) lint();
   await installTestTools(rest);
   runBuilt('test/run.js', rest);
 } else if (verb === 'chaos') {

@@ -25,18 +25,14 @@ function git(root, ...args) {
   return status === 0 ? stdout : null;
 }
 
-/**
- * Lists the tracked files and the new source files that differ from the commit. The output of `npm
- * run verify` does not count, because it names the version that it tested.
- */
+/** Lists the tracked files and the new source files that differ from the commit. */
 function listChangedFiles(root, sources) {
   const status = git(root, 'status', '--porcelain', '-z', '--no-renames', '--untracked-files=all');
   if (status === null) return sources;
   return status
     .split('\0')
     .filter((entry) => entry !== '' && (entry[0] !== '?' || sources.includes(entry.slice(3))))
-    .map((entry) => entry.slice(3))
-    .filter((file) => file !== 'test/verification.jsonl' && file !== 'docs/verification.md');
+    .map((entry) => entry.slice(3));
 }
 
 /** Returns when a file was last changed or deleted, in Unix seconds. */

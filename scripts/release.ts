@@ -51,8 +51,18 @@ function run(command: string, isShown = true): string {
   return isShown ? '' : stdout.toString();
 }
 
+/** Throws unless only documents have changed since the commit that passed the release check. */
+function assertVerified(): void {
+  const page = readFileSync(join(root, 'docs/verification.md'), 'utf8');
+  const commit = /`npm run verify` passed on commit `(\w[\w.-]*)`/.exec(page)?.[1];
+  if (commit === undefined || run(`git diff --name-only ${commit} -- ':!*.md'`, false) !== '') {
+    throw new Error('run npm run verify on this code, and copy its result to docs/verification.md');
+  }
+}
+
 function release(): void {
-  run('npm run verify -- --status && npm run check');
+  assertVerified();
+  run('npm run check');
   for (const [command, source] of Object.entries(TOOLS)) {
     if (spawnSync('sh', ['-c', command]).status !== 0) throw new Error(`install ${source} first`);
   }

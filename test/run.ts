@@ -3,51 +3,49 @@
  * Selects test files, runs them concurrently with Node's test runner, and prints a summary. `npm
  * test -- --help` lists the arguments.
  */
-import { execFileSync } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { EXPECTED_SKIPS, FLAKY_TESTS } from './runner/exceptions.js';
+import { type Attempt, chooseRetries, decisiveAttempts, hasFailed } from './runner/attempts.js';
+import { explore } from './runner/explore.js';
 import { isolation } from './runner/isolation.js';
 import {
   compiledTestPath,
+  declaredTools,
   planJobs,
+  STAGES,
   selectFiles,
-  splitIntoStages,
   type TestJob,
 } from './runner/plan.js';
-import { WATCH_READS_VARIABLE } from './runner/preload-protocol.js';
-import { PAGE_PATH, RECORD_PATH, VerificationRecord } from './runner/record.js';
+import { describeResult, describeTotals, listExceptions, listIncomplete } from './runner/report.js';
 import { GROUPS, parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
+import { SavedRun } from './runner/saved-run.js';
 import { sharedProcessSource } from './runner/shared-process.js';
-import { type FileResult, prepareTestProcesses, runTestFile } from './runner/test-file.js';
-import { renderVerificationPage } from './runner/verification-page.js';
+import { prepareTestProcesses, runTestFile } from './runner/test-file.js';
+import { requirePrograms } from './support/cluster/programs.js';
+import { defaultEngineName, type EngineName, findEngine } from './support/lab/docker-engines.js';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.js';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.js';
 import { projectRoot } from './support/vectors.js';
 
-const SUITE_NAMES = { short: 'the short suite', ci: 'the CI suite', release: 'tests' };
 const ISOLATION_NOTES = {
   root: '',
   'user-namespace': ', in a user namespace',
   none: ', without network namespaces (they need the ip tool, and root or user namespaces)',
 };
-/** Variables that make a test check less, or something else, than the record would claim. */
+/** Variables that would make a gate check less, or something else, than it claims. */
 const NARROWING_VARIABLES = [
   /^(SIM|IPAM)_|^(UPDATE_GOLDEN|CONFORMANCE_TESTS|PODMAN_CONTAINERS|WRONG_SETTINGS)$/,
-  /^(DEBIAN_RELEASE|KUBERNETES_VERSION|DOCKER_ENGINE)$/,
+  /^(DEBIAN_RELEASE|KUBERNETES_VERSION|DOCKER_ENGINE|SEED_OFFSET)$/,
   /^WEAVE_(LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
 ];
-/** The maximum number of missing files that the summary of the record names. */
-const MISSING_SHOWN = 20;
+/** The engine for the stages that `npm run verify` adds to CI, which has no time to build it. */
+const CURRENT_DOCKER: EngineName = '29';
 
-const results = new Map<string, FileResult>();
 /** The directory of the generated files that run several test files in one process. */
 const sharedEntries = mkdtempSync(join(tmpdir(), 'wt-'));
 process.on('exit', () => rmSync(sharedEntries, { recursive: true }));
 
-const hasUnexpectedSkip = ({ skipped }: FileResult): boolean =>
-  skipped.some((reason) => !EXPECTED_SKIPS.includes(reason));
 const countFiles = (count: number): string => `${count} ${count === 1 ? 'file' : 'files'}`;
 
 /** Returns the path of the test file that runs a job. */
@@ -58,17 +56,12 @@ function entryFileOf({ name, files }: TestJob): string {
   return path;
 }
 
-/** Runs a job, and runs it once more if only tests that are marked as flaky failed. */
-async function runJob(job: TestJob): Promise<FileResult> {
-  const first = await runTestFile(entryFileOf(job));
-  const isFlaky = first.failed.length > 0 && first.failed.every((test) => FLAKY_TESTS.has(test));
-  if (!isFlaky) return first;
-  console.log(`${first.output}\nRetrying ${job.name}, because only flaky tests failed.`);
-  const second = await runTestFile(entryFileOf(job));
-  return {
-    ...(second.skipped.length > first.skipped.length ? first : second),
-    retried: first.failed,
-  };
+/** Builds the large programs that the files share, so that several files do not build them at once. */
+function buildSharedTools(files: readonly string[]): void {
+  if (isolation().kind !== 'root') return;
+  if (declaredTools(files).includes('docker')) findEngine(defaultEngineName());
+  // The files report a missing program themselves.
+  if (files.some((name) => name.startsWith('cluster/'))) requirePrograms({ skip: () => {} });
 }
 
 /**
@@ -98,133 +91,91 @@ async function runConcurrently(
   await work(queueOf('alone'));
 }
 
-async function runFiles(
+/** Runs the files in stages, and appends each result to `attempts`. */
+async function runStages(
   files: readonly string[],
-  { verbose }: RunOptions,
-  record: VerificationRecord | null,
+  attempts: Attempt[],
+  { verbose, mode }: RunOptions,
+  saved: SavedRun | null,
 ): Promise<void> {
-  // A recorded result must not depend on the other files in a process.
-  const stages = splitIntoStages(files).map((stage) => planJobs(stage, { share: record === null }));
   let finishedFiles = 0;
-  const run = async (job: TestJob): Promise<void> => {
-    const result = await runJob(job);
-    results.set(job.name, result);
-    finishedFiles += job.files.length;
-    const hasFailed = result.failed.length > 0;
-    if (verbose || hasFailed) console.log(`\n${result.output.trimEnd()}`);
-    const verdict = hasFailed ? 'FAIL' : result.skipped.length > 0 ? 'ok, with skips,' : 'ok';
-    const times = `${result.seconds.toFixed(1)} s, ${result.cpuSeconds.toFixed(1)} s of CPU time`;
-    console.log(`${finishedFiles}/${files.length} ${verdict} ${job.name} (${times})`);
-    const isConclusive = hasFailed || !hasUnexpectedSkip(result);
-    const changed = isConclusive ? (record?.save(job.name, result) ?? null) : null;
-    if (changed !== null)
-      console.log(`${job.name} is not recorded, because ${changed} has changed.`);
+  const run = async (job: TestJob, isRetry = false): Promise<void> => {
+    const result = await runTestFile(entryFileOf(job));
+    attempts.push({ ...result, job, isRetry });
+    if (!isRetry) finishedFiles += job.files.length;
+    if (verbose || hasFailed(result)) console.log(`\n${result.output.trimEnd()}`);
+    console.log(`${finishedFiles}/${files.length} ${describeResult(job.name, result)}`);
+    saved?.save(attempts);
   };
-  for (const jobs of stages) await runConcurrently(jobs, run);
+  const planned = planJobs(files);
+  for (const stage of STAGES) {
+    const jobs = planned.filter((job) => job.stage === stage);
+    if (mode === 'verify' && stage === 'e2e') process.env['DOCKER_ENGINE'] = CURRENT_DOCKER;
+    if (mode !== 'test' && jobs.length > 0) console.log(`Starting the stage "${stage}".`);
+    buildSharedTools(jobs.flatMap((job) => job.files));
+    await runConcurrently(jobs, run);
+    for (const job of chooseRetries(attempts).filter((job) => job.stage === stage)) {
+      console.log(`Retrying ${job.name} alone.`);
+      await run(job, true);
+    }
+    const failures = decisiveAttempts(attempts).filter(hasFailed);
+    if (mode !== 'test' && failures.some(({ job }) => job.stage === 'short')) {
+      console.log('The short suite failed, so the other stages do not run.');
+      return;
+    }
+  }
 }
 
-/** Prints the skipped, flaky and failed tests, and the totals. Returns whether the run passed. */
-function summarise({ mode }: RunOptions): boolean {
-  const all = [...results.values()];
-  const passed = all.reduce((sum, result) => sum + result.passed, 0);
-  const cpuSeconds = all.reduce((sum, result) => sum + result.cpuSeconds, 0);
-  const skipped = all.flatMap((result) => result.skipped);
-  const failed = [...results].flatMap(([name, { failed }]) => failed.map((t) => `${name}: ${t}`));
-  const retried = new Set(all.flatMap((result) => result.retried));
-  const refused = [...results].filter(([, result]) => mode !== 'test' && hasUnexpectedSkip(result));
-  console.log();
-  for (const reason of new Set(skipped.toSorted())) {
-    console.log(`SKIPPED ${skipped.filter((other) => other === reason).length}: ${reason}`);
-  }
-  for (const [test, cause] of FLAKY_TESTS) {
-    if (mode !== 'ci' && !retried.has(test)) continue;
-    console.log(`FLAKY (${retried.has(test) ? 'retried' : 'not retried'}) ${test}: ${cause}`);
-  }
-  for (const test of failed) console.log(`FAILED ${test}`);
-  for (const [name, { errors }] of results) {
-    for (const error of errors) console.log(`ERROR in ${name}: ${error}`);
-  }
-  for (const [name, result] of refused) {
-    const reason = result.skipped.find((other) => !EXPECTED_SKIPS.includes(other));
-    console.log(
-      `INCOMPLETE ${name}: test/runner/exceptions.ts does not allow the skip "${reason}"`,
-    );
-  }
+/** Returns where to save the results. CI gives `npm run verify` a start, but never overwrites it. */
+function openSavedRun({ mode }: RunOptions): SavedRun | null {
+  if (mode === 'test') return null;
+  const all = selectFiles({ groups: GROUPS, only: '', suite: 'release' });
+  const saved = new SavedRun(projectRoot, all.length);
+  return mode === 'verify' || saved.load().length === 0 ? saved : null;
+}
+
+/** Runs the files that have no saved result, and prints a summary. Returns whether all passed. */
+async function runAndSummarise(selected: readonly string[], options: RunOptions): Promise<boolean> {
+  const { mode, suite } = options;
+  const saved = openSavedRun(options);
+  const attempts = saved?.load() ?? [];
+  const finished = new Set(attempts.flatMap(({ job }) => job.files));
+  const files = selected.filter((name) => !finished.has(name));
+  if (finished.size > 0) console.log(`This code has results for ${countFiles(finished.size)}.`);
+  console.log(`Running ${countFiles(files.length)}${ISOLATION_NOTES[isolation().kind]}.`);
+  await runStages(files, attempts, options, saved);
+  const incomplete = mode === 'test' ? [] : listIncomplete(attempts);
   console.log(
-    `${passed + failed.length + skipped.length} tests: ${passed} passed, ${failed.length} failed, ` +
-      `${skipped.length} skipped, ${retried.size} retried, ` +
-      `in ${process.uptime().toFixed(0)} s (${cpuSeconds.toFixed(0)} s of CPU time)`,
+    ['', ...listExceptions(attempts), ...incomplete, describeTotals(attempts)].join('\n'),
   );
-  return failed.length === 0 && refused.length === 0;
+  if (suite === 'short') console.log('This was the short suite. test/README.md lists the others.');
+  if (mode === 'verify') console.log(`The report is in ${saved?.reportPath}.`);
+  return incomplete.length === 0 && !decisiveAttempts(attempts).some(hasFailed);
 }
 
-/** Prints what the record says about the files. Returns whether all of them have passed. */
-function summariseRecord(files: readonly string[]): boolean {
-  const record = new VerificationRecord(projectRoot);
-  const entries = files.map((name) => record.find(name));
-  const missing = files.filter((_, index) => entries[index] === null);
-  const failed = entries
-    .filter((entry) => entry !== null)
-    .filter(({ failed }) => failed.length > 0);
-  for (const { name, skipped, retried } of entries.filter((entry) => entry !== null)) {
-    for (const reason of new Set(skipped)) console.log(`SKIPPED in ${name}: ${reason}`);
-    for (const test of retried) console.log(`RETRIED in ${name}: ${test}`);
+function setTestVariables({ mode, thorough, inKernel, underlay }: RunOptions): void {
+  for (const name of mode === 'test' ? [] : Object.keys(process.env)) {
+    if (NARROWING_VARIABLES.some((pattern) => pattern.test(name))) delete process.env[name];
   }
-  for (const name of missing.slice(0, MISSING_SHOWN)) console.log(`MISSING ${name}`);
-  for (const { name, version, failed: tests } of failed) {
-    console.log(`FAILED ${name}, in ${version}: ${tests.join('; ')}`);
-  }
-  const passed = files.length - missing.length - failed.length;
-  console.log(
-    `${RECORD_PATH}: of ${countFiles(files.length)}, ${passed} passed, ${failed.length} failed ` +
-      `and ${missing.length} must still run.`,
-  );
-  return passed === files.length;
-}
-
-function writeVerificationPage(): void {
-  const record = new VerificationRecord(projectRoot);
-  const files = selectFiles({ groups: GROUPS, only: '', suite: 'release' }).map((name) => {
-    return { name, entry: record.findLatest(name), isCurrent: record.find(name) !== null };
-  });
-  writeFileSync(join(projectRoot, PAGE_PATH), renderVerificationPage(files));
+  if (thorough) process.env[THOROUGH_VARIABLE] = '1';
+  if (inKernel) process.env[IN_KERNEL_VARIABLE] = '1';
+  process.env[UNDERLAY_VARIABLE] = underlay;
+  // An ordinary user's PATH lacks the directories of nft and sysctl.
+  process.env['PATH'] += ':/usr/sbin:/sbin';
 }
 
 /** Runs the selected tests. Returns whether they passed. */
-async function main(options: RunOptions): Promise<boolean> {
-  const { groups, only, suite, mode } = options;
+function main(options: RunOptions): Promise<boolean> {
+  const { groups, only, mode, minutes } = options;
   const selected = selectFiles(options);
   if (selected.length === 0) {
-    throw new UsageError(`no test file of ${groups.join(', ')} has "${only}" in its path`);
-  }
-  if (mode === 'status') return summariseRecord(selected);
-  const record = mode === 'verify' ? new VerificationRecord(projectRoot) : null;
-  // The record has hashed the sources, which may have changed since the build began.
-  if (record !== null) execFileSync(process.execPath, [join(projectRoot, 'scripts/build.mjs')]);
-  const files = selected.filter((name) => !record?.find(name));
-  if (record !== null) {
-    for (const name of Object.keys(process.env)) {
-      if (NARROWING_VARIABLES.some((pattern) => pattern.test(name))) delete process.env[name];
-    }
-    process.env[WATCH_READS_VARIABLE] = '1';
-    console.log(
-      `The record has results for ${selected.length - files.length} of ${countFiles(selected.length)}.`,
+    throw new UsageError(
+      `this command has no file in ${groups.join(', ')} with "${only}" in its path`,
     );
   }
-  if (options.thorough) process.env[THOROUGH_VARIABLE] = '1';
-  if (options.inKernel) process.env[IN_KERNEL_VARIABLE] = '1';
-  process.env[UNDERLAY_VARIABLE] = options.underlay;
-  // An ordinary user's PATH lacks the directories of nft and sysctl.
-  process.env['PATH'] += ':/usr/sbin:/sbin';
-  const note = ISOLATION_NOTES[isolation().kind];
-  console.log(`Running ${SUITE_NAMES[suite]}: ${countFiles(files.length)}${note}.`);
+  setTestVariables(options);
   prepareTestProcesses();
-  await runFiles(files, options, record);
-  const hasPassed = summarise(options);
-  if (suite === 'short') console.log('`npm run test:all` also runs the slow tests.');
-  if (record === null) return hasPassed;
-  writeVerificationPage();
-  return summariseRecord(selected);
+  return mode === 'explore' ? explore(selected, minutes) : runAndSummarise(selected, options);
 }
 
 try {

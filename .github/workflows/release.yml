@@ -49,6 +49,8 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
+          # The release is compared with the commit that passed `npm run verify`.
+          fetch-depth: 0
           persist-credentials: false
       # The arm64 packages are cross-compiled, and the arm64 image is built under emulation. With
       # containerd's image store, Docker builds for both without downloading a BuildKit image.

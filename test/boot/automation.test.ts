@@ -7,6 +7,7 @@
  *      └───────────────┴─ bridge ┴─────────┘
  *                    192.0.2.100
  *
+ * @suite explore
  * @tools aegis ansible openssl systemd-nspawn
  */
 import assert from 'node:assert/strict';

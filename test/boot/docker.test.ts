@@ -4,7 +4,7 @@
  *
  *   [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2]
  *
- *
+ * @suite explore
  * @tools aegis busybox rpm systemd-nspawn
  */
 import assert from 'node:assert/strict';

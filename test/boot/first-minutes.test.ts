@@ -8,7 +8,6 @@
  *                        192.0.2.80
  *                        web server
  *
- *
  * @tools aegis apt-ftparchive busybox createrepo_c gpg rpm systemd-nspawn
  */
 import assert from 'node:assert/strict';

@@ -2,6 +2,7 @@
  * Tests `weave launch` on a host where the systemd unit is installed: options, environment
  * variables, reboots, failed launches and reset.
  *
+ * @suite explore
  * @tools systemd-nspawn
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,6 @@
  *
  *   w ── [p1] 192.0.2.1 ── gateway ── 198.51.100.2 [p2] ── w
  *
- *
  * @tools aegis busybox firewalld iptables rpm systemd-nspawn ufw
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,7 @@
  *
  *   w ── [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2] ── w       p2 is a copy of p1's disk
  *
- *
+ * @suite explore
  * @tools aegis rpm systemd-nspawn
  */
 import assert from 'node:assert/strict';

@@ -2,6 +2,7 @@
  * Tests deploy/weave.service under a real systemd: start, reload, journal logging, watchdog and
  * stop.
  *
+ * @suite explore
  * @tools systemd-nspawn
  */
 import assert from 'node:assert/strict';

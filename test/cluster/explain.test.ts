@@ -5,6 +5,7 @@
  *   outside ── br0 ┬─ node-1 (kube-proxy with iptables): pods a, near
  *                  └─ node-2 (kube-proxy with nftables): pods b, far, host (on the host's network)
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,6 @@
  *   outside ── br0 ┬─ node-1: pods a, near
  *                  └─ node-2: pods far, host (on the host's network)
  *
- *
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

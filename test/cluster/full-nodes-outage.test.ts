@@ -5,6 +5,7 @@
  *   br0 ┬─ node-1: pods weave-net and web-node-1; waiter-node-1 is pending
  *       └─ node-2: pods weave-net and web-node-2; waiter-node-2 is pending
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -4,6 +4,7 @@
  *
  *   control plane ── node-1: pods weave-net, web and filler; the pod waiter is pending
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,6 @@
  *   outside ── br0 ┬─ node-1: kubelet, containerd, kube-proxy, router
  *                  └─ node-2: likewise
  *
- * @suite ci
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

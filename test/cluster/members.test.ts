@@ -6,7 +6,6 @@
  *                   ├─ node-2: pod b; replaced while its router keeps running
  *                   └─ a spare machine, which registers as node-2
  *
- *
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -7,6 +7,7 @@
  *       ├─ node-2   the controller chooses which node gets the new pod first
  *       └─ node-3
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

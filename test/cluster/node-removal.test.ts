@@ -5,7 +5,7 @@
  *                   ├─ node-2: pod b
  *                   └─ node-3: deleted while its router keeps running
  *
- *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -6,6 +6,7 @@
  *                   ├─ node-2: pod b
  *                   └─ outside: a host that joins, with the workload "client"
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

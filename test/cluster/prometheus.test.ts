@@ -5,6 +5,7 @@
  *   control plane with Prometheus ─┬─ node-1
  *                                  └─ node-2
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl prometheus
  */
 import assert from 'node:assert/strict';

@@ -5,6 +5,7 @@
  *   control plane ┬─ node-1: pod a, a static pod, and pod late
  *                 └─ node-2: pod b
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,7 @@
  *
  *   control plane ── node-1: pods client and server
  *
- *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -3,6 +3,7 @@
  * second network with kubectl. Afterwards, no object in the API may report that it is still there.
  * Both times, a pod is still attached.
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

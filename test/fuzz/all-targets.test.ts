@@ -1,6 +1,7 @@
 /**
- * Runs the fuzzer at the length of `npm run fuzz` for `npm run verify`.
+ * Runs the fuzzer at the length of `npm run fuzz` for `npm run explore`.
  *
+ * @suite explore
  * @tools aegis
  */
 import assert from 'node:assert/strict';
@@ -8,6 +9,7 @@ import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { requireAegis } from '../support/requirements.js';
+import { SEED_OFFSET } from '../support/seed.js';
 import { loadTargets } from './load-targets.js';
 
 const FUZZER = fileURLToPath(new URL('./run.js', import.meta.url));
@@ -16,6 +18,8 @@ test('a million mutated inputs make no decoder crash, hang or leak', async (t) =
   if (!requireAegis(t)) return;
   const skipped = (await loadTargets()).filter(({ skip }) => skip);
   assert.deepEqual(skipped, []);
-  const { status, stdout } = spawnSync(process.execPath, [FUZZER], { encoding: 'utf8' });
+  const { status, stdout } = spawnSync(process.execPath, [FUZZER, `--seed=${1 + SEED_OFFSET}`], {
+    encoding: 'utf8',
+  });
   assert.equal(status, 0, stdout);
 });

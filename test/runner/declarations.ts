@@ -1,6 +1,6 @@
 /**
  * Reads what a test file declares in its header comment: the tools that it uses (`@tools dig
- * socat`) and the smallest suite that runs it (`@suite short`).
+ * socat`), the smallest suite that runs it (`@suite short`), and `@safety`.
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -10,20 +10,22 @@ import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.js';
 /** The directory of the compiled tests. */
 export const COMPILED_TESTS = dirname(dirname(fileURLToPath(import.meta.url)));
 
-/** The suites, each of which includes those before it: `npm test`, `.ci/run` and all files. */
-export const SUITES = ['short', 'ci', 'release'] as const;
+/** The suites of `npm test`, `.ci/run`, `npm run verify` and `npm run explore`, smallest first. */
+export const SUITES = ['short', 'ci', 'release', 'explore'] as const;
 export type Suite = (typeof SUITES)[number];
 
 export interface Declarations {
   /** The declared tools, as keys of `TOOLS`. */
   readonly tools: readonly string[];
   readonly suite: Suite;
+  /** Whether any failed assertion may mean a leak or a duplicate address. */
+  readonly checksSafety: boolean;
 }
 
 /** Returns the suite of a file that declares none. */
 function defaultSuite(name: string): Suite {
-  if (/^(sim|e2e)\//.test(name)) return 'ci';
-  return /^(cluster|interop|boot|arm64|chaos|fuzz)\//.test(name) ? 'release' : 'short';
+  if (name.startsWith('sim/')) return 'ci';
+  return name.includes('/') && !name.startsWith('unit/') ? 'release' : 'short';
 }
 
 /**
@@ -46,7 +48,7 @@ export function parseDeclarations(name: string, source: string): Declarations {
   if (suite === undefined) {
     throw new Error(`${name} declares the unknown suite "${declared}"; use ${SUITES.join(', ')}`);
   }
-  return { tools, suite };
+  return { tools, suite, checksSafety: /^ \* @safety$/m.test(header) };
 }
 
 /**

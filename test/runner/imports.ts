@@ -5,18 +5,13 @@ import { dirname, join } from 'node:path';
 const IMPORT =
   /^(?:import|export)\b(?:[^'";]*\bfrom)? ?['"]([^'"]+)['"]|\bimport\(['"]([^'"]+)['"]/gm;
 
-export interface CompiledModule {
-  readonly code: string;
-  /** The project's modules that it imports, as absolute paths. */
-  readonly imports: readonly string[];
-}
-
 /** Reads each compiled module at most once. */
 export class ImportGraph {
-  readonly #modules = new Map<string, CompiledModule>();
+  readonly #imports = new Map<string, readonly string[]>();
 
-  module(path: string): CompiledModule {
-    const known = this.#modules.get(path);
+  /** Returns the project's modules that a module imports, as absolute paths. */
+  #importsOf(path: string): readonly string[] {
+    const known = this.#imports.get(path);
     if (known !== undefined) return known;
     const code = readFileSync(path, 'utf8');
     const imports = [...code.matchAll(IMPORT)]
@@ -25,21 +20,15 @@ export class ImportGraph {
       .map((specifier) => join(dirname(path), specifier))
       // Scripts inside string literals have imports too.
       .filter((imported) => existsSync(imported));
-    this.#modules.set(path, { code, imports });
-    return { code, imports };
+    this.#imports.set(path, imports);
+    return imports;
   }
 
-  /**
-   * Returns the given modules and all modules that they import, directly or indirectly.
-   * @param alsoLoads Returns further modules that a module loads.
-   */
-  closure(
-    entries: readonly string[],
-    alsoLoads: (path: string) => readonly string[] = () => [],
-  ): string[] {
+  /** Returns the given modules and all modules that they import, directly or indirectly. */
+  closure(entries: readonly string[]): string[] {
     const found = new Set(entries);
     for (const path of found) {
-      for (const next of [...this.module(path).imports, ...alsoLoads(path)]) found.add(next);
+      for (const next of this.#importsOf(path)) found.add(next);
     }
     return [...found];
   }

@@ -10,13 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setCertificatesAside, withOuterNetwork } from '../support/outer-network.js';
 import { isolation } from './isolation.js';
-import {
-  ISOLATED_VARIABLE,
-  PRELOAD_OPTION,
-  sendToRunner,
-  WATCH_READS_VARIABLE,
-} from './preload-protocol.js';
-import { watchReads } from './watch-reads.js';
+import { ISOLATED_VARIABLE, PRELOAD_OPTION, sendToRunner } from './preload-protocol.js';
 
 /** USER_HZ, which is 100 on every Linux platform that Node supports. */
 const CLOCK_TICKS_PER_SECOND = 100;
@@ -44,10 +38,13 @@ async function restartInNamespaces(): Promise<never> {
   const [program = '', ...args] = [...isolation().prefix, ...node];
   const folder = mkdtempSync(join(tmpdir(), 'wt-'));
   const child = spawn(program, args, {
+    // A new session gets its own share of the CPUs (sched(7), "The autogroup feature"). Otherwise
+    // one file's routers, which run at nice -15, would starve the other files.
+    detached: true,
     stdio: ['ignore', 'inherit', 'inherit', openSync('/proc/self/ns/net', 'r')],
     env: { ...withOuterNetwork(env, 3), TMPDIR: folder, [ISOLATED_VARIABLE]: '1' },
   });
-  for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) {
+  for (const signal of ['SIGINT', 'SIGQUIT', 'SIGTERM', 'SIGHUP'] as const) {
     process.on(signal, () => child.kill('SIGKILL'));
   }
   const [code] = (await once(child, 'exit')) as [number | null];
@@ -64,6 +61,5 @@ if (/\.test\.m?js$/.test(process.argv[1] ?? '')) {
     process.once('beforeExit', () => sendToRunner('end'));
     // Forked processes must not inherit the preload either.
     process.execArgv = process.execArgv.filter((option) => option !== PRELOAD_OPTION);
-    if (process.env[WATCH_READS_VARIABLE] !== undefined) watchReads();
   }
 }

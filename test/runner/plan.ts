@@ -3,7 +3,7 @@ import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { COMPILED_TESTS, readDeclarations, SUITES } from './declarations.js';
 import { ImportGraph } from './imports.js';
-import { OTHER_GROUPS, type RunOptions } from './run-options.js';
+import type { RunOptions } from './run-options.js';
 
 /**
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait
@@ -44,10 +44,28 @@ const FILES_PER_PROCESS = 25;
 /** Matches the files that test settings of a whole process, such as V8's flags and its priority. */
 const CHANGES_PROCESS = /^unit\/(lib\/sys|router\/process)\//;
 
+/**
+ * The stages, which run one after another. The first two are the suites of those names. Each heavy
+ * group has its own, because two would overload a machine. `e2e` has all remaining files.
+ */
+export const STAGES = [
+  'short',
+  'ci',
+  'e2e',
+  'interop',
+  'cluster',
+  'boot',
+  'arm64',
+  'chaos',
+] as const;
+
 /** One test process. */
 export interface TestJob {
   readonly name: string;
   readonly files: readonly string[];
+  readonly stage: (typeof STAGES)[number];
+  /** Whether the file declares `@safety`. */
+  readonly checksSafety: boolean;
   /**
    * `computing` jobs are CPU-bound, `hosts` jobs start routers in network namespaces, `cluster`
    * jobs start Kubernetes, and `alone` jobs keep every CPU busy.
@@ -70,21 +88,10 @@ export function declaredTools(files: readonly string[]): string[] {
 }
 
 /**
- * Splits files into stages that run one after another: first the light groups, and then each heavy
- * group, because two of those would overload a machine. A cluster never runs beside other groups,
- * because its pods would starve and fail their probes.
- */
-export function splitIntoStages(files: readonly string[]): string[][] {
-  const stageOf = (name: string): string =>
-    OTHER_GROUPS.find((group) => name.startsWith(`${group}/`)) ?? '';
-  return ['', ...OTHER_GROUPS].map((stage) => files.filter((name) => stageOf(name) === stage));
-}
-
-/**
  * Assigns files to processes, and returns those in the order in which they should start.
- * @param share Whether short unit test files that need nothing from the machine share processes.
+ * Short unit test files that need nothing from the machine share processes.
  */
-export function planJobs(files: readonly string[], { share }: { share: boolean }): TestJob[] {
+export function planJobs(files: readonly string[]): TestJob[] {
   const graph = new ImportGraph();
   const requirements = join(COMPILED_TESTS, 'support/requirements.js');
   const canShare = (name: string): boolean =>
@@ -92,7 +99,7 @@ export function planJobs(files: readonly string[], { share }: { share: boolean }
     !CHANGES_PROCESS.test(name) &&
     readDeclarations(name).suite === 'short' &&
     !graph.closure([compiledTestPath(name)]).includes(requirements);
-  const sharing = share ? files.filter(canShare) : [];
+  const sharing = files.filter(canShare);
   const rank = (name: string): number =>
     SLOWEST_TEST_FILES.includes(name)
       ? SLOWEST_TEST_FILES.indexOf(name)
@@ -105,25 +112,24 @@ export function planJobs(files: readonly string[], { share }: { share: boolean }
   return batches.map((batch) => {
     const [first = ''] = batch;
     const name = batch.length === 1 ? first : `${first} and ${batch.length - 1} more`;
-    return { name, files: batch, kind: kindOf(first) };
+    const { suite, checksSafety } = readDeclarations(first);
+    const stage = STAGES.find((known) => known === suite || first.startsWith(`${known}/`)) ?? 'e2e';
+    return { name, files: batch, stage, checksSafety, kind: kindOf(first) };
   });
 }
 
 function kindOf(name: string): TestJob['kind'] {
-  if (name === 'e2e/docker/engines') return 'alone';
   if (/^(e2e|interop|boot)\//.test(name)) return 'hosts';
-  if (/^(arm64|chaos|fuzz)\/|^cluster\/(upstream|policy-conformance)$/.test(name)) return 'alone';
+  if (/^(arm64|chaos)\/|^cluster\/(upstream|policy-conformance)$/.test(name)) return 'alone';
   return name.startsWith('cluster/') ? 'cluster' : 'computing';
 }
 
 /** Returns the sorted names of a group's test files, such as `unit/core/text`. */
 function listTestFiles(group: string): string[] {
   if (group === 'structure') return ['documents', 'structure'];
-  const [folder = ''] = group.split('/');
-  return readdirSync(join(COMPILED_TESTS, folder), { recursive: true, encoding: 'utf8' })
+  return readdirSync(join(COMPILED_TESTS, group), { recursive: true, encoding: 'utf8' })
     .filter((file) => file.endsWith('.test.js'))
-    .map((file) => join(folder, file.slice(0, -'.test.js'.length)))
-    .filter((name) => name.startsWith(group))
+    .map((file) => join(group, file.slice(0, -'.test.js'.length)))
     .sort();
 }
 

@@ -1,13 +1,15 @@
-/** Parses the arguments of `npm test`, `npm run test:all` and `npm run verify`. */
+/** Parses the arguments of `npm test`, `npm run verify` and `npm run explore`. */
 import { parseArgs } from 'node:util';
 import { errorText } from '../../lib/core/errors.js';
 import { UNDERLAYS } from '../support/lab/underlay.js';
 import type { Suite } from './declarations.js';
 
-/** The test groups that run by default. */
-const DEFAULT_GROUPS: readonly string[] = ['structure', 'unit', 'sim', 'e2e', 'cluster/life'];
-/** Groups that run only on request, because they are very slow or need additional software. */
-export const OTHER_GROUPS: readonly string[] = [
+/** The directories of test files. `structure` stands for the files at the top of `test/`. */
+export const GROUPS: readonly string[] = [
+  'structure',
+  'unit',
+  'sim',
+  'e2e',
   'interop',
   'cluster',
   'boot',
@@ -15,7 +17,7 @@ export const OTHER_GROUPS: readonly string[] = [
   'chaos',
   'fuzz',
 ];
-export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
+const DEFAULT_EXPLORE_MINUTES = 60;
 
 export interface RunOptions {
   readonly groups: readonly string[];
@@ -23,11 +25,10 @@ export interface RunOptions {
   readonly only: string;
   /** The largest suite to run. Each suite includes the smaller ones. */
   readonly suite: Suite;
-  /**
-   * `ci` fails on unexpected skips. `verify` does too, and runs only the files that the record
-   * lacks. `status` only checks the record.
-   */
-  readonly mode: 'test' | 'ci' | 'verify' | 'status';
+  /** `ci` and `verify` fail on unexpected skips, and `verify` continues an earlier run. */
+  readonly mode: 'test' | 'ci' | 'verify' | 'explore';
+  /** The time after which `explore` starts no more files. */
+  readonly minutes: number;
   /** Whether large tools are installed as well as small ones. */
   readonly allTools: boolean;
   /** Whether the user has already agreed to installing large tools. */
@@ -44,9 +45,10 @@ export class UsageError extends Error {}
 
 const SWITCH = { type: 'boolean', default: false } as const;
 const OPTIONS = {
-  ...{ all: SWITCH, ci: SWITCH, verify: SWITCH, status: SWITCH, 'all-tools': SWITCH, yes: SWITCH },
+  ...{ ci: SWITCH, verify: SWITCH, explore: SWITCH, 'all-tools': SWITCH, yes: SWITCH },
   ...{ verbose: SWITCH, thorough: SWITCH, 'in-kernel': SWITCH },
   only: { type: 'string', default: '' },
+  minutes: { type: 'string' },
   underlay: { type: 'string', default: '4' },
 } as const;
 
@@ -74,18 +76,21 @@ export function parseRunOptions(args: string[]): RunOptions {
   if (!UNDERLAYS.includes(underlay)) {
     throw new UsageError(`--underlay must be one of ${UNDERLAYS.join(', ')}`);
   }
-  const mode = (['status', 'verify', 'ci'] as const).find((name) => values[name]) ?? 'test';
-  const usesRecord = mode === 'verify' || mode === 'status';
-  if (usesRecord && (thorough || inKernel || underlay !== '4')) {
-    throw new UsageError(
-      'the record is only for runs without --thorough, --in-kernel or --underlay',
-    );
+  const mode = (['explore', 'verify', 'ci'] as const).find((name) => values[name]) ?? 'test';
+  if (mode !== 'test' && (thorough || inKernel || underlay !== '4')) {
+    throw new UsageError('--thorough, --in-kernel and --underlay are only for a plain npm test');
   }
-  const isEverything = values.all || usesRecord || groups.length > 0 || only !== '';
-  const suite = mode === 'ci' ? 'ci' : isEverything ? 'release' : 'short';
+  if (mode !== 'explore' && values.minutes !== undefined) {
+    throw new UsageError('--minutes is only for npm run explore');
+  }
+  const minutes = Number(values.minutes ?? DEFAULT_EXPLORE_MINUTES);
+  if (!(minutes > 0)) throw new UsageError('--minutes must be a positive number');
+  // A whole group leaves out its exploration, which takes hours. `--only` finds any file.
+  const test = only !== '' ? 'explore' : groups.length > 0 ? 'release' : 'short';
+  const suite = ({ test, ci: 'ci', verify: 'release', explore: 'explore' } as const)[mode];
   return {
-    groups: groups.length > 0 ? groups : usesRecord ? GROUPS : DEFAULT_GROUPS,
+    groups: groups.length > 0 ? groups : GROUPS,
     allTools: suite !== 'short' || values['all-tools'],
-    ...{ only, suite, mode, yes, verbose, thorough, inKernel, underlay },
+    ...{ only, suite, mode, minutes, yes, verbose, thorough, inKernel, underlay },
   };
 }

@@ -5,13 +5,14 @@ import { run } from 'node:test';
 import { spec, type TestEvent } from 'node:test/reporters';
 import { setCertificatesAside } from '../support/outer-network.js';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
-import { FLAKY_TESTS } from './exceptions.js';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
 
 /** Maximum number of characters of a failure's message that the summary repeats. */
 const MAX_ERROR_LENGTH = 600;
 
 export interface FileResult {
+  /** Unix time in milliseconds. */
+  readonly startedAtMs: number;
   seconds: number;
   /** The CPU time of the test process and of the child processes that it waited for. */
   cpuSeconds: number;
@@ -22,10 +23,10 @@ export interface FileResult {
   readonly errors: string[];
   /** The reason for each skipped test. */
   readonly skipped: string[];
-  /** The titles of the flaky tests that failed in an earlier attempt. */
-  readonly retried: string[];
-  /** The project paths that the test process read, if it was asked to watch them. */
-  readonly reads: string[];
+  /** Whether the process ran to its end, without crashing or exceeding its time limit. */
+  hasEnded: boolean;
+  /** Whether an assertion failed, as opposed to a command or a wait. */
+  hasFailedAssertion: boolean;
   /** The facts that the test passed to `reportEvidence`. */
   readonly evidence: string[];
   /** The output of Node's `spec` reporter. */
@@ -36,7 +37,7 @@ export interface FileResult {
 function minutesFor(file: string): number {
   if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
   if (file.endsWith('/cluster/upstream.test.js')) return 170;
-  if (/\/(engines|newcomer|policy-conformance)\.test\.js$/.test(file)) return 90;
+  if (/\/(newcomer|policy-conformance)\.test\.js$/.test(file)) return 90;
   if (/\/test\/(chaos|fuzz)\//.test(file)) return 90;
   // Each of these files boots several machines, and five of them share two cores.
   return /\/test\/(boot|arm64)\//.test(file) ? 45 : 20;
@@ -65,30 +66,22 @@ export function prepareTestProcesses(): void {
 export async function runTestFile(file: string): Promise<FileResult> {
   const startedMs = performance.now();
   const result: FileResult = {
-    ...{ seconds: 0, cpuSeconds: 0, passed: 0 },
-    ...{ failed: [], errors: [], skipped: [], retried: [], reads: [], evidence: [], output: '' },
+    ...{ startedAtMs: Date.now(), seconds: 0, cpuSeconds: 0, passed: 0 },
+    ...{ hasEnded: false, hasFailedAssertion: false },
+    ...{ failed: [], errors: [], skipped: [], evidence: [], output: '' },
   };
   const controller = new AbortController();
   const minutes = minutesFor(file);
   const deadline = setTimeout(() => controller.abort(), minutes * 60_000);
   running.add(controller);
   const shown: TestEvent[] = [];
-  let hasEnded = false;
-  let earlierFailures = 0;
   for await (const event of run({ files: [file], signal: controller.signal })) {
-    hasEnded ||=
-      event.type === 'test:stderr' && RUNNER_MESSAGE.exec(event.data.message)?.[1] === 'end';
     if (tally(result, event, file)) shown.push(event);
-    if (event.type !== 'test:fail' || event.data.nesting > 0) continue;
-    // The failures of a flaky test's subtests count as one failure of that test.
-    const { name } = event.data;
-    if (FLAKY_TESTS.has(name)) result.failed.splice(earlierFailures, Infinity, name);
-    earlierFailures = result.failed.length;
   }
   running.delete(controller);
   clearTimeout(deadline);
   if (controller.signal.aborted) result.failed.push(`${file} took over ${minutes} minutes`);
-  else if (!hasEnded) result.failed.push(`${file} exited before its end`);
+  else if (!result.hasEnded) result.failed.push(`${file} exited before its end`);
   else if (result.passed + result.failed.length + result.skipped.length === 0) {
     result.failed.push(`${file} reported no tests`);
   }
@@ -102,7 +95,7 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
   if (event.type === 'test:stderr') {
     const [, kind, value = ''] = RUNNER_MESSAGE.exec(event.data.message) ?? [];
     if (kind === 'cpu') result.cpuSeconds = Number(value);
-    if (kind === 'read') result.reads.push(value);
+    if (kind === 'end') result.hasEnded = true;
     if (kind === 'evidence' && !result.evidence.includes(value)) result.evidence.push(value);
     return kind === undefined;
   }
@@ -110,6 +103,7 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     const { name, details } = event.data;
     const isParent = Reflect.get(details.error, 'failureType') === 'subtestsFailed';
     if (!isParent || result.failed.length === 0) result.failed.push(name);
+    result.hasFailedAssertion ||= isAssertion(details.error);
     if (!isParent) result.errors.push(summariseError(details.error));
   } else if (event.type === 'test:pass') {
     const { name, details } = event.data;
@@ -119,6 +113,12 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     else if (details.type !== 'suite' && name !== file) result.passed += 1;
   }
   return event.type !== 'test:diagnostic' || !TOTAL.test(event.data.message);
+}
+
+/** Reports whether an error, or one of its causes, comes from `node:assert`. */
+function isAssertion(error: unknown): boolean {
+  if (!(error instanceof Error)) return false;
+  return Reflect.get(error, 'code') === 'ERR_ASSERTION' || isAssertion(error.cause);
 }
 
 /** Returns the start of a failure's message, and its place in the compiled test file. */

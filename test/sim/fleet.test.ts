@@ -12,6 +12,7 @@ import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { MAX_EXPIRED_KEYS } from '../../mesh/members/trust-store.js';
 import { SHORT_ID_COUNT } from '../../mesh/topology/short-id-registry.js';
+import { SEED_OFFSET } from '../support/seed.js';
 import { measureTables } from '../support/table-sizes.js';
 import { searchSize } from '../support/thoroughness.js';
 import { addExpiry, addNames, SimAllocator } from './world/machines.js';
@@ -67,7 +68,9 @@ function equip(node: MemberNode, disk: IpamSnapshot | null = null): FleetHost {
 }
 
 class Fleet {
-  readonly world = new MembersWorld(new SeededRandom(Number(process.env['SIM_SEED'] ?? 1)));
+  readonly world = new MembersWorld(
+    new SeededRandom(Number(process.env['SIM_SEED'] ?? 1 + SEED_OFFSET)),
+  );
   readonly admins = ADMINS.map((name) => equip(this.world.launch(name, STAR)));
   /** The addresses of the running workloads, by host. */
   readonly #addresses = new Map<PeerName, readonly Ipv4[]>();

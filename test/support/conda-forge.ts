@@ -1,4 +1,4 @@
-/** Installs programs that Debian lacks, or has only in an old version, in `.tmp/`. */
+/** Installs programs that Debian lacks, or has only in an old version, in the tool cache. */
 import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import {
@@ -12,7 +12,7 @@ import {
 } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { inOuterNetwork } from './outer-network.js';
-import { projectRoot } from './vectors.js';
+import { TOOL_CACHE } from './tool-cache.js';
 
 const MICROMAMBA = ['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'];
 const INSTALL_TIMEOUT_MS = 45 * 60_000;
@@ -103,7 +103,7 @@ export function debianMirror(): string[] {
 }
 
 /**
- * Runs a command that fills a directory, which then becomes `.tmp/NAME-HASH`, unless that exists.
+ * Runs a command that fills a directory, which is then cached as `NAME-HASH`, unless that exists.
  * The hash is that of the command, so that a directory with other packages is never reused.
  */
 function installOnce(
@@ -111,7 +111,7 @@ function installOnce(
   command: (prefix: string, finalPrefix: string) => readonly string[],
 ): string[] {
   const hash = createHash('sha256').update(command('', '').join(' ')).digest('hex').slice(0, 8);
-  const folder = join(projectRoot, '.tmp', `${name}-${hash}`);
+  const folder = join(TOOL_CACHE, `${name}-${hash}`);
   if (!existsSync(folder)) {
     mkdirSync(dirname(folder), { recursive: true });
     const started = mkdtempSync(`${folder}.`);

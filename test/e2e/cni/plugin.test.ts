@@ -3,6 +3,7 @@
  *
  *   pods ── [h1] ──── [h2] ── pods
  *
+ * @suite ci
  * @tools cni-plugins
  */
 import assert from 'node:assert/strict';

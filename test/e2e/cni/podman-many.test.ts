@@ -4,7 +4,7 @@
  *
  *   containers ── [h1]
  *
- * @suite release
+ * @suite explore
  * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';

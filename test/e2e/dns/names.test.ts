@@ -6,6 +6,7 @@
  *
  * Each host is exposed at the address shown, and its workloads send DNS queries there.
  *
+ * @suite ci
  * @tools busybox dig
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,7 @@
  *
  *   /w/w ── waits for ── ethwe <── attached by the v3 router
  *
- * @suite release
+ * @suite ci
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

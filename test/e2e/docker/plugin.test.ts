@@ -4,6 +4,7 @@
  *
  *   c1, c2, … (--net=weave) ── [h1] router <── plugin ── dockerd
  *
+ * @suite ci
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

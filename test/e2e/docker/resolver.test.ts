@@ -3,6 +3,7 @@
  *
  *   containers ── dockerd ── [h1] router ══ [h2] router ── remote
  *
+ * @suite ci
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

@@ -8,6 +8,8 @@
  *
  *   attacker, bystander, VMs ── [h1] ── switch ── [h2] ── remote attacker
  *                                                 also the outsider, and h1's upstream resolver
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';

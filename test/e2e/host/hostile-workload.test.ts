@@ -4,6 +4,8 @@
  * host and of other workloads. A frame that no bridge hook sees can be found only by its effects.
  *
  *   attackers, near, friend ── [h1] ──── [h2] ── far
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { closeSync, readFileSync, readSync, truncateSync, writeSync } from 'node:fs';

@@ -1,7 +1,5 @@
 /**
  * `npm start` and `npm stop` without a terminal, on hosts with their own network and files.
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';

@@ -3,6 +3,8 @@
  * addresses of deleted workloads.
  *
  *   w1, w2, … ── [h1]
+ *
+ * @suite ci
  */
 
 import assert from 'node:assert/strict';

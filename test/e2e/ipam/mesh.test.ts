@@ -4,8 +4,6 @@
  *   [h1] ──┐
  *   [h2] ──┼── switch
  *   [h3] ──┘
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';

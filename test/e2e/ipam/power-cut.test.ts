@@ -5,8 +5,6 @@
  *   [h1] ──┐
  *    …     ├── switch
  *   [h7] ──┘   does not come back
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';

@@ -6,8 +6,6 @@
  *   [h2] ──┼── switch
  *   [h3] ──┤
  *   [h4] ──┘
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';

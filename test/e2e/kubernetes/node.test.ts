@@ -2,6 +2,8 @@
  * Tests the container entrypoint on a Kubernetes node: initial setup, and take-over between pods.
  *
  *   API server, [h1 node-a] 198.51.100.1 ── switch
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';

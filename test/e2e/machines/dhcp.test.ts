@@ -3,7 +3,7 @@
  *
  *   vm ── [h1] ── [h2] ── [h3]
  *
- * @suite release
+ * @suite ci
  * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';

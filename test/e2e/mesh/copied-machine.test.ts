@@ -3,6 +3,8 @@
  * snapshot is restored.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

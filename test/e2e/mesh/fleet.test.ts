@@ -3,8 +3,6 @@
  * lose power. The admin must clean up without help. `--thorough` runs sixty workers.
  *
  *   [admin] ── switch ── [worker], [worker], …
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import { readFileSync, statSync, writeFileSync } from 'node:fs';

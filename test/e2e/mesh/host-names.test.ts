@@ -4,6 +4,8 @@
  *   db ── [host1, admin] ── switch ── [host2, worker]
  *                              ├───── [host3, a hostile worker]
  *                              └───── [a worker that joins with the hostname "db"]
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';

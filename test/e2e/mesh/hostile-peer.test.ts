@@ -3,6 +3,8 @@
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *                   └── hostile 198.51.100.66
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';

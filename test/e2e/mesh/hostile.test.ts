@@ -4,6 +4,8 @@
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *                   └── attacker 198.51.100.66
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs';

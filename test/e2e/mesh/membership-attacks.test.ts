@@ -5,6 +5,8 @@
  *
  *   db ── [host1] ── switch ── [host2] ── web, guest
  *                      └────── [host3], which is stolen
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';

@@ -2,6 +2,8 @@
  * Tests passwords, join tokens, and trusted subnets that skip encryption.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';

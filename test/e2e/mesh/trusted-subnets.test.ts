@@ -6,6 +6,7 @@
  *                     or 2001:db8:1::1           2001:db8:1::2   │
  *                                                 192.0.2.2 container, behind NAT
  *
+ * @suite ci
  * @tools tcpdump
  */
 import assert from 'node:assert/strict';

@@ -10,6 +10,7 @@ import { test } from 'node:test';
 import { PolicyChurnTest } from '../../../bench/npc/churn.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 
 test('network policies allow and deny the right connections while they are being changed rapidly', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
@@ -25,7 +26,7 @@ test('network policies allow and deny the right connections while they are being
       longLivedConnections: 20,
       // Allow for slow convergence on a busy machine. The soak test uses a strict limit.
       graceMs: 20_000,
-      seed: 3,
+      seed: 3 + SEED_OFFSET,
     });
     const result = await churn.run((line) => t.diagnostic(line));
     t.diagnostic(JSON.stringify({ ...result, late: result.late.length }));

@@ -3,6 +3,8 @@
  * the API server or router is down, and reporting of dropped packets.
  *
  *   [a], [b] ── bridge of h1 ── weaver ── list, watch ── API server
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -7,6 +7,8 @@
  * The `victim` pods and `silent` are isolated in both directions, and no policy selects the others.
  * The `friend` pods are controls, which show that a blocked packet would otherwise have been
  * delivered.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, e2eWithSharedFixture } from '../../support/e2e.js';
@@ -14,6 +16,7 @@ import { Workload } from '../../support/lab/workload.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';
 import { fuzzPolicyBypass } from '../../support/policies/kernel/frame-search.js';
 import { PolicyRouters, type TestPod } from '../../support/policies/kernel/routers.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 import { searchSize } from '../../support/thoroughness.js';
 import {
   advertisement,
@@ -260,7 +263,10 @@ e2e(
 // Run `npm run soak -- isolation --seed N` to try other frames.
 e2e('randomly generated frames cannot bypass a network policy', [], async (lab) => {
   const cluster = await PolicyRouters.start(lab);
-  const { arrived, faults } = await fuzzPolicyBypass(cluster, { frames: SEARCHED_FRAMES, seed: 1 });
+  const { arrived, faults } = await fuzzPolicyBypass(cluster, {
+    frames: SEARCHED_FRAMES,
+    seed: 1 + SEED_OFFSET,
+  });
   assert.deepEqual(faults, []);
   assert.ok(arrived > 0);
 });

@@ -4,6 +4,8 @@
  *   near, mallory, victim ── bridge weave, with the tables of the router and of weave-npc
  *
  * A policy isolates `victim` for ingress. Its egress is unrestricted.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';

@@ -8,8 +8,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
+import { fc } from '../../support/fast-check.js';
 import { Lab } from '../../support/lab/lab.js';
 import { type ConnectionAttempt, PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import {
@@ -22,6 +22,7 @@ import {
 } from '../../support/policies/model/clusters.js';
 import { allowed, type ClusterModel } from '../../support/policies/model/specification.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 import { searchSize } from '../../support/thoroughness.js';
 
 const PODS = 6;
@@ -72,7 +73,9 @@ function triesOf(world: ClusterModel): ConnectionAttempt[] {
 function worldsWithDenials(seed: number): ClusterModel[] {
   const model =
     seed % 2 === 0 ? arbitraryTieredClusterModel(PLACES, [OUTSIDE]) : arbitraryClusterModel(PLACES);
-  const worlds = fc.sample(model, { seed, numRuns: CANDIDATES }).map(withOneFinished);
+  const worlds = fc
+    .sample(model, { seed: seed + SEED_OFFSET, numRuns: CANDIDATES })
+    .map(withOneFinished);
   const withDenials = worlds.filter((world) => triesOf(world).some(({ expected }) => !expected));
   assert.ok(
     withDenials.length >= WORLDS_EACH,

@@ -2,7 +2,6 @@
  * Tests NAT traversal. Hosts behind NATs connect directly where possible, and otherwise report why
  * they are relayed. See test/support/lab/homes.ts for the topology.
  *
- * @suite release
  * @tools conntrack miniupnpd
  */
 import assert from 'node:assert/strict';

@@ -6,7 +6,6 @@
  *
  * WEAVE_TRANSFER_BYTES sets the length of each TCP stream; `npm run soak -- transfers` sends more.
  *
- * @suite release
  * @tools socat tcpdump
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,6 @@
  *   w1 ── [h1] ═══ switch ═══ [h2] ── w2
  *                   [h3]
  *
- * @suite release
  * @tools iperf3
  */
 import assert from 'node:assert/strict';

@@ -5,8 +5,6 @@
  *   w1 ── [h1] ─┐
  *   …           ├── switch
  *   w5 ── [h5] ─┘
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import {

@@ -1,7 +1,5 @@
 /**
  * Runs the scenarios of paths.test.ts with kernel forwarding.
- *
- * @suite release
  */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
 import { e2eWithSharedFixture } from '../../support/e2e.js';

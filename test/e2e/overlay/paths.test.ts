@@ -1,7 +1,5 @@
 /**
  * Tests that traffic fails over within two seconds when a path breaks. See support/broken-paths.ts.
- *
- * @suite release
  */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
 import { e2eWithSharedFixture } from '../../support/e2e.js';

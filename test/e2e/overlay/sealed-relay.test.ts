@@ -3,6 +3,7 @@
  *
  *   w1 ── [h1] ── [h2: tcpdump] ── [h3] ── w3            h1 and h3 have no path to each other
  *
+ * @suite ci
  * @tools tcpdump
  */
 import assert from 'node:assert/strict';

@@ -1,7 +1,7 @@
 /**
  * Runs a short version of `npm run soak`. See test/soak/run.ts.
  *
- * @suite release
+ * @suite explore
  * @tools iperf3
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,6 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *                  [h3]                      a relay, in some of the tests
  *
- * @suite release
  * @tools dig socat
  */
 import assert from 'node:assert/strict';

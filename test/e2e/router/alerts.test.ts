@@ -4,7 +4,6 @@
  *
  *   prometheus in [h1] ── switch ── [h2], [h3]
  *
- * @suite release
  * @tools prometheus
  */
 import assert from 'node:assert/strict';

@@ -2,6 +2,8 @@
  * Tests how the router responds to environment variables, options and signals.
  *
  *   w1, w2 ── [h1] ── switch
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -1,7 +1,6 @@
 /**
  * Builds the real Debian packages, and checks them as a Debian maintainer would.
  *
- * @suite release
  * @tools aegis binutils cross-compiler lintian
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
  *
- * @suite release
  * @tools dig iptables ufw
  */
 

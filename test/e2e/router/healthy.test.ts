@@ -2,7 +2,6 @@
  * Checks for false alarms. In each healthy topology, `weave doctor`, `weave status`, the dashboard
  * and the alerting metrics must report no problems on any host.
  *
- * @suite release
  * @tools conntrack
  */
 import assert from 'node:assert/strict';

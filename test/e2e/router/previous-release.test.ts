@@ -53,7 +53,7 @@ e2e(
       return Workload.join(host, name, '--name', name);
     };
     await startNamed(hosts, { password: PASSWORD });
-    assert.match(readFileSync(`/proc/${h1.router?.pid}/maps`, 'utf8'), /\.tmp\/release-/);
+    assert.match(readFileSync(`/proc/${h1.router?.pid}/maps`, 'utf8'), /weave-net\/release-/);
     const web = await attach(h1, 'web');
     const db = await attach(h2, 'db');
     const mail = await attach(h3, 'mail');

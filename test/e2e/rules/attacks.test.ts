@@ -4,6 +4,7 @@
  *   web, near ── [h1] ── [h2] ── db, beside
  *                  └─ [h3] ─┘── far, a virtual machine
  *
+ * @suite ci
  * @tools dhcp-clients iptables
  */
 import assert from 'node:assert/strict';

@@ -3,6 +3,8 @@
  * `internet` is directly connected to both hosts, so it also acts as their LAN neighbour.
  *
  *   web ── [h1] client ── [internet] ── [h2] exit node ── db
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import type { Socket } from 'node:net';

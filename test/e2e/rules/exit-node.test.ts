@@ -5,7 +5,7 @@
  *   web ── [h1] ── home: resolver ── [internet] ─┬─ [h2] exit node
  *                                     servers    └─ [h3] second exit node, over IPv6
  *
- * @suite release
+ * @suite ci
  * @tools dig dnsmasq tcpdump
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,7 @@
  *   web ── [h1] ─┬─ underlay ─┬─ [h2] .2 ── office: 192.168.1.9, 169.254.169.254, 198.18.0.9
  *                             └─ [h3] .3 ── branch: another 192.168.1.9
  *
- * @suite release
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { e2e, e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';

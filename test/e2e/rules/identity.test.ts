@@ -4,7 +4,7 @@
  *
  *   the project shop, hostile containers, VMs ── [h1] ══ [h2] ── admin, outsider, store
  *
- * @suite release
+ * @suite ci
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

@@ -5,6 +5,8 @@
  *
  *   containers ── bridges ── [h1] ── underlay ── [h2] ── LAN: printer
  *                    near ────┘                   └──── far
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';

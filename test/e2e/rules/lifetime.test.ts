@@ -4,7 +4,7 @@
  *
  *   web, evil ── [h1] ── [h2] ── db, evil
  *
- * @suite release
+ * @suite ci
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';

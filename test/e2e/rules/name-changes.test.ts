@@ -6,7 +6,6 @@
  *                             ├─ [h3, publishes names]                       with the printer
  *                             └─ [h4, a gateway that joins late]
  *
- * @suite release
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';

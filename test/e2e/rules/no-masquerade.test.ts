@@ -5,7 +5,7 @@
  *   db, evil ── [h1] ─┬─ underlay ─┬─ [h2] .2 ─┬─ LAN: laptop .9, neighbour .10
  *                                  └─ [h3] .3 ─┘
  *
- * @suite release
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';

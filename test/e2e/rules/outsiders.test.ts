@@ -4,6 +4,8 @@
  *
  *   outsider ── [h1] ── underlay ── [h2] ── LAN: printer
  *        near ───┘                   └──── far
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { formatStatusSummary } from '../../../cli/status-summary.js';

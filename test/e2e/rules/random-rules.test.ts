@@ -8,7 +8,6 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import fc from 'fast-check';
 import type {
   LabelSelector,
   PolicyPeer,
@@ -20,9 +19,11 @@ import type { Protocol } from '../../../host/filter/filter-rule.js';
 import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
+import { fc } from '../../support/fast-check.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
@@ -182,7 +183,7 @@ e2eOnEitherPath(
       return wrong.map(({ from, to, protocol, port }) => `${from} > ${to} ${protocol} ${port}`);
     };
     const sets = fc.sample(fc.uniqueArray(rule, { minLength: 1, maxLength: 5, selector: textOf }), {
-      seed: 53,
+      seed: 53 + SEED_OFFSET,
       numRuns: searchSize(12, 200),
     });
     let [before, refused]: [readonly string[], number] = [[], 0];

@@ -4,8 +4,6 @@
  *
  *   printer 192.168.1.9 ── LAN ─┬─ .1 [h1] ─┬─ underlay ─┬─ [h3] ── web, app
  *                               └─ .2 [h2] ─┘            └─ [h4] .4 ── its own 192.168.1.9
- *
- * @suite release
  */
 import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';

@@ -4,6 +4,8 @@
  *
  *   web, evil ── [h1, admin] ── [h2] ── db, cache
  *                       └─ [h3] ─┘
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';

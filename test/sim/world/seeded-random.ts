@@ -3,6 +3,7 @@
  * algorithm.
  */
 import type { Random } from '../../../lib/core/random.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 
 export class SeededRandom implements Random {
   #a: number;
@@ -53,15 +54,14 @@ export class SeededRandom implements Random {
 
 /**
  * Runs a simulation once per seed, and includes the seed in any error. Set `SIM_SEED` to run a
- * single seed, or `SIM_SKIP` to offset the seeds when splitting the work across processes.
+ * single seed.
  * @param first The first seed. Use a different value in each test to vary the random sequences.
  */
 export function forSeeds(first: number, count: number, run: (random: SeededRandom) => void): void {
   const wanted = process.env['SIM_SEED'];
-  const skipped = Number(process.env['SIM_SKIP'] ?? 0);
   const seeds =
     wanted === undefined
-      ? Array.from({ length: count }, (_, i) => first + skipped + i)
+      ? Array.from({ length: count }, (_, i) => first + SEED_OFFSET + i)
       : [Number(wanted)];
   for (const seed of seeds) {
     try {

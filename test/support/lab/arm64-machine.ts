@@ -12,12 +12,13 @@ import { text } from 'node:stream/consumers';
 import type { TestContext } from 'node:test';
 import { errorText } from '../../../lib/core/errors.js';
 import { type RunResult, runOk } from '../shell.js';
+import { TOOL_CACHE } from '../tool-cache.js';
 import { waitFor } from '../wait.js';
 import { provideTree, treeScript } from './machine.js';
 
 const ARM64_ADDRESS = '192.0.2.64';
 const SHELL_PORT = 23;
-const IMAGE = '/var/cache/weave-net/trixie-arm64';
+const IMAGE = `${TOOL_CACHE}/trixie-arm64`;
 /** systemd, the package's declared dependencies, and two programs that generate traffic. */
 const PACKAGES = 'systemd-sysv,udev,iproute2,nftables,iputils-ping,socat';
 const BOOT_DEADLINE_MS = 300_000;

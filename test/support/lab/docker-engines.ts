@@ -1,4 +1,4 @@
-/** Selects the Docker engine that a test runs, and installs it in `.tmp/` on first use. */
+/** Selects the Docker engine that a test runs, and installs it on first use. */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { buildContainerd } from '../cluster/programs.js';

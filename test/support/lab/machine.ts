@@ -12,14 +12,15 @@ import { reportEvidence } from '../../runner/preload-protocol.js';
 import { debianMirror } from '../conda-forge.js';
 import { inOuterNetwork } from '../outer-network.js';
 import { type RunResult, run, runOk, runSync } from '../shell.js';
+import { TOOL_CACHE } from '../tool-cache.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
 
 /** The Debian release that the machines run: `trixie` (Debian 13) or `bookworm` (Debian 12). */
 const RELEASE = process.env['DEBIAN_RELEASE'] ?? 'trixie';
-const TREE = `/var/cache/weave-net/${RELEASE}-host`;
+const TREE = `${TOOL_CACHE}/${RELEASE}-host`;
 /** A copy of TREE with the additions of a cloud image. */
-const CLOUD_TREE = `/var/cache/weave-net/${RELEASE}-cloud`;
+const CLOUD_TREE = `${TOOL_CACHE}/${RELEASE}-cloud`;
 const CLOUD_PACKAGES = 'cloud-init openssh-server python3-apt sudo';
 const PACKAGES = 'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps';
 /** Download tools. Debian installs only wget by default, and some other distributions only curl. */

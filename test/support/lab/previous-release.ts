@@ -4,6 +4,7 @@ import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { inOuterNetwork } from '../outer-network.js';
 import { run, runOk } from '../shell.js';
+import { TOOL_CACHE } from '../tool-cache.js';
 import { projectRoot } from '../vectors.js';
 
 const BUILD_MS = 600_000;
@@ -20,7 +21,7 @@ export async function findPreviousReleaseTag(root: string): Promise<string | nul
 
 /**
  * Returns the previous release's tag and the path of its `weaver`. Skips the test and returns null
- * if there is no such tag. The first build takes about a minute and is cached in `.tmp/`.
+ * if there is no such tag. The first build takes about a minute and is cached.
  */
 export async function requirePreviousRelease(
   t: Pick<TestContext, 'skip'>,
@@ -31,7 +32,7 @@ export async function requirePreviousRelease(
     return null;
   }
   const commit = (await runOk([...GIT, 'rev-parse', '--short', `${tag}^{commit}`])).trim();
-  const folder = join(projectRoot, '.tmp', `release-${commit}`);
+  const folder = join(TOOL_CACHE, `release-${commit}`);
   if (!existsSync(folder)) await build(commit, folder);
   return { tag, weaver: join(folder, 'dist/router/main.js') };
 }
@@ -41,8 +42,7 @@ async function build(commit: string, folder: string): Promise<void> {
   mkdirSync(dirname(folder), { recursive: true });
   const started = mkdtempSync(`${folder}.`);
   const script = `git -C "$1" archive "$2" | tar -x -C "$3"; cd "$3"
-    npm ci --prefer-offline --no-audit --no-fund; npm run build
-    rm biome.json # The linter refuses a second one in this tree.`;
+    npm ci --prefer-offline --no-audit --no-fund; npm run build`;
   try {
     const argv = ['sh', '-ec', script, 'sh', projectRoot, commit, started];
     await runOk(inOuterNetwork(argv), { timeoutMs: BUILD_MS });

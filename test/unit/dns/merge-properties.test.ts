@@ -1,7 +1,6 @@
 /** Property tests showing that merging DNS entries is commutative, associative and idempotent. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
 import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import {
@@ -11,6 +10,7 @@ import {
 } from '../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../dns/name-table.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import { fc } from '../../support/fast-check.js';
 
 /** Each field has only a few possible values, so that generated entries often collide. */
 const entries = fc.array(

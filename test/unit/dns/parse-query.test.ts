@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Answer, decode, encode } from 'dns-packet';
-import fc from 'fast-check';
 import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.js';
 import { ipFromBytes } from '../../../lib/core/ip.js';
+import { fc } from '../../support/fast-check.js';
 import { buildPointerQuery } from '../../support/traffic/floods.js';
 
 const name = fc.domain();

@@ -1,7 +1,6 @@
 /** Tests ECN in the tunnel (RFC 6040), and the congestion signals of a relay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../../fastdp/forwarding-loop-detector.js';
 import { Ecn, markCongestion, readEcn } from '../../../fastdp/packet/ecn.js';
@@ -19,6 +18,7 @@ import {
 } from '../../sim/world/data-planes.js';
 import { ipv6Packet, MAC_B, vlanTaggedFrame } from '../../sim/world/frames.js';
 import { arp, exchangeArp, KEY, NAME_A, NAME_B, NAME_C, pair } from '../../sim/world/two-planes.js';
+import { fc } from '../../support/fast-check.js';
 import { buildGsoFrame } from './io/offload/frames.js';
 import { flowFrame } from './queue/frames.js';
 

@@ -1,7 +1,6 @@
 /** Tests GSO frames and partial checksums between data planes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { GsoFrameSegmenter } from '../../../fastdp/io/offload/gso-frame-segmenter.js';
 import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.js';
 import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
@@ -16,6 +15,7 @@ import {
   NAME_C,
   pair,
 } from '../../sim/world/two-planes.js';
+import { fc } from '../../support/fast-check.js';
 import {
   buildGsoFrame,
   buildIpFrame,

@@ -1,7 +1,6 @@
 /** Tests MAC learning, moves, ageing and table size limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import {
   type BpfMacMapOperations,
   BpfMacTableMirror,
@@ -9,6 +8,7 @@ import {
 import { MAC_MOVE_HOLD_DOWN_MS, MacTable } from '../../../fastdp/mac-table.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
+import { fc } from '../../support/fast-check.js';
 
 const LOCAL = 1 as PeerName;
 const P = 2 as PeerName;

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { LinkControlMessageType } from '../../../fastdp/link/reachability-monitor.js';
 import { Ecn, readEcn } from '../../../fastdp/packet/ecn.js';
 import { GsoFrame } from '../../../fastdp/packet/gso-frame.js';
@@ -20,6 +19,7 @@ import { TCP } from '../../../fastdp/packet/transport-protocol.js';
 import type { DataCipher } from '../../../mesh/overlay-transport.js';
 import type { DataPlaneNetwork, DataPlaneNode } from '../../sim/world/data-planes.js';
 import { type DataPlanePair, exchangeArp, NAME_A, pair } from '../../sim/world/two-planes.js';
+import { fc } from '../../support/fast-check.js';
 import { buildGsoFrame, buildIpFrame, type GsoFrameSpec } from './io/offload/frames.js';
 
 const payloadOf = (bytes: number, seed = 0): Uint8Array =>

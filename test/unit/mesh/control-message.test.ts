@@ -1,7 +1,6 @@
 /** Tests encoding and decoding of control messages against Weave Net 2 test vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.js';
 import { DecodeError } from '../../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
@@ -12,6 +11,7 @@ import {
   encodeGossip,
   encodeOverlayControl,
 } from '../../../mesh/control-message.js';
+import { fc } from '../../support/fast-check.js';
 import { loadVectors } from '../../support/vectors.js';
 
 interface Case {

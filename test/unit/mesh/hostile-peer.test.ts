@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import * as fc from 'fast-check';
+import { fc } from '../../support/fast-check.js';
 import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
 import { MAX_PEERS } from '../../../lib/core/limits.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';

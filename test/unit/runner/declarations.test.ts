@@ -3,10 +3,11 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { EXPECTED_SKIPS } from '../../runner/attempts.js';
 import { isDeclared, parseDeclarations } from '../../runner/declarations.js';
-import { EXPECTED_SKIPS, FLAKY_TESTS } from '../../runner/exceptions.js';
-import { declaredTools, planJobs, selectFiles, splitIntoStages } from '../../runner/plan.js';
-import { GROUPS, parseRunOptions } from '../../runner/run-options.js';
+import { trialsOf } from '../../runner/explore.js';
+import { declaredTools, planJobs, selectFiles } from '../../runner/plan.js';
+import { parseRunOptions } from '../../runner/run-options.js';
 import { TOOLS } from '../../runner/tools.js';
 import { requireAegis, requireTool } from '../../support/requirements.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -19,7 +20,7 @@ test('a unit test file belongs to the short suite unless its header says otherwi
   const suiteOf = (name: string, line: string) => parseDeclarations(name, header(line)).suite;
   assert.equal(suiteOf('unit/a', 'Text.'), 'short');
   assert.equal(suiteOf('unit/a', '@suite ci'), 'ci');
-  assert.equal(suiteOf('e2e/a', 'Text.'), 'ci');
+  assert.equal(suiteOf('sim/a', 'Text.'), 'ci');
   assert.equal(suiteOf('e2e/a', '@suite short'), 'short');
   assert.equal(suiteOf('boot/a', 'Text.'), 'release');
 });
@@ -31,31 +32,49 @@ test("the test runner reads required tools from a file's header and rejects miss
   assert.throws(() => parseDeclarations('unit/a', header('@suite shrt')), /unknown suite "shrt"/);
 });
 
-test('npm run verify runs every test file exactly once, and CI includes the short suite', () => {
-  const all = readdirSync(join(projectRoot, 'test'), { recursive: true, encoding: 'utf8' })
-    .filter((file) => file.endsWith('.test.ts'))
-    .map((file) => file.slice(0, -'.test.ts'.length));
-  for (const share of [true, false]) {
-    const jobs = splitIntoStages(filesOf('--verify')).flatMap((stage) =>
-      planJobs(stage, { share }),
-    );
-    assert.deepEqual(jobs.flatMap((job) => job.files).sort(), all.sort());
-  }
+const SOURCES = readdirSync(join(projectRoot, 'test'), {
+  recursive: true,
+  encoding: 'utf8',
+}).filter((file) => file.endsWith('.ts'));
+const readSource = (file: string): string => readFileSync(join(projectRoot, 'test', file), 'utf8');
+
+test('every test file is either run once by npm run verify, or in the rotation of npm run explore', () => {
+  const all = SOURCES.flatMap((file) => /^(.*)\.test\.ts$/.exec(file)?.[1] ?? []);
+  const verified = planJobs(filesOf('--verify')).flatMap((job) => job.files);
+  const explored = filesOf('--explore').filter(
+    (name) => !verified.includes(name) && trialsOf(name).length > 0,
+  );
+  assert.deepEqual([...verified, ...explored].sort(), all.sort());
   const inCi = filesOf('--ci');
   assert.ok(filesOf().every((name) => inCi.includes(name)));
 });
 
-test('every flaky test and every expected skip still exists', () => {
-  const sources = readdirSync(join(projectRoot, 'test'), { recursive: true, encoding: 'utf8' })
-    .filter((file) => file.endsWith('.ts') && file !== 'runner/exceptions.ts')
-    .map((file) => readFileSync(join(projectRoot, 'test', file), 'utf8'));
-  const listed = [...FLAKY_TESTS.keys(), ...EXPECTED_SKIPS];
-  const stale = listed.filter((text) => !sources.some((source) => source.includes(text)));
+test('CI runs the end-to-end files that the security guide cites, and npm run verify the others', () => {
+  const guide = readFileSync(join(projectRoot, 'docs/concepts/security.md'), 'utf8');
+  const cited = filesOf('--explore').filter((name) => guide.includes(`test/${name}.test.ts`));
+  assert.ok(cited.length > 0);
+  const [inCi, inVerify] = [filesOf('--ci'), filesOf('--verify')];
+  assert.deepEqual(
+    cited.filter((name) => !(name.startsWith('e2e/') ? inCi : inVerify).includes(name)),
+    [],
+  );
+});
+
+test('properties import fast-check only through the module that fixes its seed', () => {
+  const importers = SOURCES.filter((file) =>
+    /^import (?!type).* from 'fast-check'/m.test(readSource(file)),
+  );
+  assert.deepEqual(importers, ['support/fast-check.ts']);
+});
+
+test('every expected skip still exists', () => {
+  const sources = SOURCES.filter((file) => file !== 'runner/attempts.ts').map(readSource);
+  const stale = EXPECTED_SKIPS.filter((text) => !sources.some((source) => source.includes(text)));
   assert.deepEqual(stale, []);
 });
 
 test('every test file has a valid header, and every tool that the runner knows is required by some test', () => {
-  assert.deepEqual(declaredTools(filesOf(...GROUPS)), Object.keys(TOOLS).sort());
+  assert.deepEqual(declaredTools(filesOf('--explore')), Object.keys(TOOLS).sort());
 });
 
 test('running a subset of the tests requires only the tools that those test files declare', () => {

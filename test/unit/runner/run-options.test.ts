@@ -10,7 +10,8 @@ test('npm test accepts groups, --only and --thorough in any order', () => {
   assert.deepEqual(parseRunOptions(['--only', 'gob', 'unit', '--thorough', 'sim']), {
     groups: ['unit', 'sim'],
     only: 'gob',
-    suite: 'release',
+    suite: 'explore',
+    minutes: 60,
     mode: 'test',
     allTools: true,
     yes: false,
@@ -20,7 +21,7 @@ test('npm test accepts groups, --only and --thorough in any order', () => {
     underlay: '4',
   });
   assert.ok(parseRunOptions([]).groups.includes('e2e'));
-  assert.ok(!parseRunOptions([]).groups.includes('interop'));
+  assert.throws(() => parseRunOptions(['--explore', '--minutes', 'ten']), UsageError);
   assert.equal(parseRunOptions(['--underlay', '6', 'e2e']).underlay, '6');
   assert.throws(() => parseRunOptions(['--verify', '--in-kernel']), UsageError);
   assert.throws(() => parseRunOptions(['--only']), UsageError);
@@ -34,7 +35,8 @@ test('npm test runs only the short suite unless tests are selected explicitly', 
   };
   assert.deepEqual(scopeOf(), ['short', false]);
   assert.deepEqual(scopeOf('--all-tools'), ['short', true]);
-  assert.deepEqual(scopeOf('--only', 'docker'), ['release', true]);
+  assert.deepEqual(scopeOf('--only', 'docker'), ['explore', true]);
+  assert.deepEqual(scopeOf('cluster'), ['release', true]);
   assert.deepEqual(scopeOf('--ci'), ['ci', true]);
 });
 

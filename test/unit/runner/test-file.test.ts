@@ -1,16 +1,20 @@
 /** Runs small test files through the runner, to check that no kind of failure looks like a pass. */
 import assert from 'node:assert/strict';
-import { mkdtempSync, readlinkSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  existsSync,
+  mkdtempSync,
+  readFileSync,
+  readlinkSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { FLAKY_TESTS } from '../../runner/exceptions.js';
-import { WATCH_READS_VARIABLE } from '../../runner/preload-protocol.js';
 import { sharedProcessSource } from '../../runner/shared-process.js';
 import type { FileResult } from '../../runner/test-file.js';
 import { requireRoot } from '../../support/requirements.js';
 import { run, runOk } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
 after(() => rmSync(folder, { recursive: true }));
@@ -46,13 +50,12 @@ test('a result counts passed, failed and skipped tests, but not the parent of a 
   assert.match(output, /the cause/);
 });
 
-test("a flaky test's mark covers its subtests, but no other test", async () => {
-  for (const title of FLAKY_TESTS.keys()) {
-    const failIn = (parent: string, child: string) =>
-      `test(${JSON.stringify(parent)}, (t) => t.test('${child}', () => { throw new Error(); }));`;
-    const { failed } = await resultOf(failIn('a', 'b') + failIn(title, 'c') + failIn('d', 'e'));
-    assert.deepEqual(failed, ['b', title, 'e']);
-  }
+test('a result distinguishes a failed assertion, even a wrapped one, from other errors', async () => {
+  const failWith = (cause: string) =>
+    resultOf(`import assert from 'node:assert';
+    test('a', (t) => t.test('b', () => { throw new Error('c', { cause: ${cause} }); }));`);
+  assert.equal((await failWith('new assert.AssertionError({})')).hasFailedAssertion, true);
+  assert.equal((await failWith('new Error()')).hasFailedAssertion, false);
 });
 
 for (const [what, source] of Object.entries({
@@ -77,18 +80,13 @@ test('files that share a process have separate hooks, and fail if they leave it 
   assert.deepEqual([passed, failed], [3, [files[1], files[2]]]);
 });
 
-test('a test that runs the CLI depends on the document that it reads, and not on the others', async (t) => {
-  process.env[WATCH_READS_VARIABLE] = '1';
-  t.after(() => delete process.env[WATCH_READS_VARIABLE]);
-  const { reads, passed } = await resultOf(`import { readFileSync } from 'node:fs';
-    import yargs from '${import.meta.resolve('yargs')}';
-    process.chdir('${projectRoot}');
-    test('a', () => { yargs([]).parse(); readFileSync('README.md'); });`);
-  assert.equal(passed, 1);
-  assert.deepEqual(
-    reads.filter((path) => !/^(dist\/|package\.json)/.test(path)),
-    ['README.md'],
-  );
+test('each file gets its own share of the CPUs', async (t) => {
+  if (!existsSync('/proc/self/autogroup')) return t.skip('this kernel has no scheduler autogroups');
+  const { output } = await resultOf(`import { readFileSync } from 'node:fs';
+    test('a', (t) => t.diagnostic(readFileSync('/proc/self/autogroup', 'utf8')));`);
+  const groupIn = (text: string) => /autogroup-\d+/.exec(text)?.[0];
+  assert.ok(groupIn(output));
+  assert.notEqual(groupIn(output), groupIn(readFileSync('/proc/self/autogroup', 'utf8')));
 });
 
 test('plain node --test runs a file that needs privileges in its own namespaces', async (t) => {

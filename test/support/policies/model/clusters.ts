@@ -1,6 +1,5 @@
 /** Clusters for policy tests, either loaded from the test vectors or generated randomly. */
 import assert from 'node:assert/strict';
-import fc from 'fast-check';
 import type { Pod } from '../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { parseClusterPolicy } from '../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
@@ -15,6 +14,7 @@ import type { Protocol } from '../../../../host/filter/filter-rule.js';
 import { type Ip, parseIp } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { fc } from '../../fast-check.js';
 import { loadVectors } from '../../vectors.js';
 import {
   type ClusterModel,

@@ -5,7 +5,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
@@ -15,6 +14,7 @@ import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.j
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
+import { fc } from '../../../support/fast-check.js';
 import { RecordingAead } from '../fake-aead.js';
 
 const aead = loadAesGcmBackend();

@@ -1,8 +1,8 @@
 /** Checks the NaCl replay window against Weave Net 2 test vectors and a simple reference model. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { NaclReplayWindow } from '../../../../fastdp/keys/nacl-replay-window.js';
+import { fc } from '../../../support/fast-check.js';
 import { sleeveVectors } from '../bytes.js';
 
 function offer(window: NaclReplayWindow, sequence: bigint): boolean {

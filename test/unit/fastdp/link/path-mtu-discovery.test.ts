@@ -1,9 +1,9 @@
 /** Tests path MTU discovery, both against Weave Net 2 test vectors and on simulated paths. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { PathMtuDiscovery } from '../../../../fastdp/link/path-mtu-discovery.js';
 import type { Family } from '../../../../lib/core/ip.js';
+import { fc } from '../../../support/fast-check.js';
 import { sleeveVectors } from '../bytes.js';
 
 /**

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DataPlaneCounters } from '../../../../fastdp/counters.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../../fastdp/inbound/open-datagram.js';
@@ -15,6 +14,7 @@ import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { DataCipher } from '../../../../mesh/overlay-transport.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
+import { fc } from '../../../support/fast-check.js';
 import { makeReceivedDatagram } from '../bytes.js';
 
 const LOCAL = 0x8200_0000_00ff as PeerName;

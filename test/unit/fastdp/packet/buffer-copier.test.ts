@@ -1,8 +1,8 @@
 /** Tests copying between views of the same ArrayBuffer and of different ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { BufferCopier } from '../../../../fastdp/packet/buffer-copier.js';
+import { fc } from '../../../support/fast-check.js';
 
 test('the buffer copier copies exactly the requested bytes within and between ArrayBuffers', () => {
   const memory = new ArrayBuffer(4096);

@@ -3,9 +3,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
 import { ethernet, ipv4Packet, ipv6Packet } from '../../../sim/world/frames.js';
+import { fc } from '../../../support/fast-check.js';
 import { buildIpFrame, pseudoHeaderSum } from '../io/offload/frames.js';
 
 const shape = fc.record({

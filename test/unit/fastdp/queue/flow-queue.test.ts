@@ -1,12 +1,12 @@
 /** Tests the scheduling, the drops and the memory management of the flow queue. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DataPlaneCounters } from '../../../../fastdp/counters.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { Ecn } from '../../../../fastdp/packet/ecn.js';
 import { FlowQueue, MAX_QUEUED_FRAMES } from '../../../../fastdp/queue/flow-queue.js';
 import { NO_ENTRY } from '../../../../fastdp/queue/frame-ring.js';
+import { fc } from '../../../support/fast-check.js';
 import { ecnOf, flowFrame, flowOf, MIN_FRAME_BYTES, numberOf } from './frames.js';
 
 const PING = 99;

@@ -1,7 +1,6 @@
 /** Tests parsing `weave allow` rules from user input and from the form that hosts exchange. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import {
   formatAllowRule,
   formatCanonicalRule,
@@ -9,6 +8,7 @@ import {
   parseCanonicalRule,
   parseRule,
 } from '../../../../features/rules/rule.js';
+import { fc } from '../../../support/fast-check.js';
 
 const parse = (text: string) => parseRule(...(text.split(' ') as [string, string]), 'weave.local.');
 
@@ -58,6 +58,6 @@ test('every valid allow rule survives a round trip through its wire format', () 
       })();
       if (rule !== null) assert.deepEqual(parseCanonicalRule(formatCanonicalRule(rule)), rule);
     }),
-    { numRuns: 20_000, seed: 53 },
+    { numRuns: 20_000 },
   );
 });

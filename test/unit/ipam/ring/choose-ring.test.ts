@@ -1,8 +1,8 @@
 /** Tests which ring is kept when networks with different rings merge. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { chooseIpamRingToKeep } from '../../../../ipam/ring/choose-ring.js';
+import { fc } from '../../../support/fast-check.js';
 
 const NONE: ReadonlySet<bigint> = new Set();
 

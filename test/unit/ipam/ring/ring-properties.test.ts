@@ -1,7 +1,6 @@
 /** Property tests for the ring and for range sets, using random event histories. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import type { RingState } from '../../../../ipam/allocator-types.js';
 import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js';
 import {
@@ -14,6 +13,7 @@ import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js
 import { RangeSet } from '../../../../ipam/space/range-set.js';
 import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { fc } from '../../../support/fast-check.js';
 import { formatRingEntries } from './ring-vectors.js';
 
 const RANGE: AddressRange = { start: 64, end: 128 };

@@ -1,7 +1,6 @@
 /** Tests validation of host addresses and generation of interface names. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import {
   deriveWorkloadVethName,
   isValidInterfaceName,
@@ -9,6 +8,7 @@ import {
 } from '../../../../host/linux/interface-names.js';
 import { formatUniqueSubnets, parseInterfaceCidr } from '../../../../lib/core/cidr-validation.js';
 import { formatCidr, parseCidr } from '../../../../lib/core/ip.js';
+import { fc } from '../../../support/fast-check.js';
 
 test('parseInterfaceCidr returns a usable host address unchanged', () => {
   for (const text of [

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import { isIPv4, isIPv6 } from 'node:net';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import {
   cidrContains,
   cidrsOverlap,
@@ -19,6 +18,7 @@ import {
   parseIp,
   parseIpOrNull,
 } from '../../../../lib/core/ip.js';
+import { fc } from '../../../support/fast-check.js';
 
 test('parseIp normalises an address to its canonical form', () => {
   const cases: readonly (readonly [string, string])[] = [

@@ -1,7 +1,6 @@
 /** Tests parsing of the peer addresses that users enter. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { parseUnicastIpOrNull } from '../../../../lib/core/cidr-validation.js';
 import { RequestError } from '../../../../lib/core/errors.js';
 import { formatEndpoint, parseIp } from '../../../../lib/core/ip.js';
@@ -10,6 +9,7 @@ import {
   parseTargetAddress,
   parseTargetPort,
 } from '../../../../lib/core/peer-target-address.js';
+import { fc } from '../../../support/fast-check.js';
 
 test('peer addresses may be a host, host:port, host:service, or IPv6 with or without brackets', () => {
   const cases: readonly (readonly [string, string, string | null])[] = [

@@ -1,7 +1,6 @@
 /** Tests the dialer with a fake clock that jumps from one timer to the next. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { parseIp } from '../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import {
@@ -23,6 +22,7 @@ import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbou
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
 import type { LinkSelection } from '../../../../mesh/topology/link-selector.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
+import { fc } from '../../../support/fast-check.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
 const REFUSED = { code: 'econnrefused', text: 'connection refused' };

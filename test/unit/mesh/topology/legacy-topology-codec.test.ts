@@ -1,12 +1,12 @@
 /** Tests the topology codec against Weave Net 2 payloads and invalid input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { fromHex, toHex } from '../../../../lib/core/bytes.js';
 import { DecodeError } from '../../../../lib/core/errors.js';
 import { GobEncoder, gob } from '../../../../lib/core/gob/index.js';
 import { splitGobValues } from '../../../../lib/core/gob/split-stream.js';
 import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
+import { fc } from '../../../support/fast-check.js';
 import {
   comparable,
   entry,

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { fromHex } from '../../../../lib/core/bytes.js';
 import { DecodeError, ProtocolError } from '../../../../lib/core/errors.js';
 import { MAX_PEERS } from '../../../../lib/core/limits.js';
@@ -12,6 +11,7 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/co
 import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
+import { fc } from '../../../support/fast-check.js';
 import {
   comparable,
   entry,

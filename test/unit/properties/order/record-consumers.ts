@@ -1,6 +1,6 @@
 /** The consumers of each type of host record, with generators of conflicting records. */
 
-import fc, { type Arbitrary } from 'fast-check';
+import type { Arbitrary } from 'fast-check';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
@@ -44,6 +44,7 @@ import { ContainerDirectory } from '../../../../workloads/containers/container-d
 import { encodeContainerSummaries } from '../../../../workloads/containers/container-summary.js';
 import { selectReplicas } from '../../../../workloads/containers/select-replicas.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
+import { fc } from '../../../support/fast-check.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 import { type Consumer, PUBLISHERS, type Published, type Replica, SELF } from './replica.js';
 

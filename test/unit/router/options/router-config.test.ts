@@ -5,7 +5,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
-import fc from 'fast-check';
 import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/default-addresses-and-paths.js';
 import { decodeUtf8 } from '../../../../lib/core/bytes.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
@@ -18,6 +17,7 @@ import {
   parseStartupAction,
   type StartupAction,
 } from '../../../../router/options/router-config.js';
+import { fc } from '../../../support/fast-check.js';
 
 const YAML = '/etc/weave/weave.yaml';
 

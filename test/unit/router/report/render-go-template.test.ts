@@ -1,10 +1,10 @@
 /** Tests `weave report -f` templates, including malicious ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { RequestError } from '../../../../lib/core/errors.js';
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../lib/core/report-json.js';
 import { renderReportTemplate } from '../../../../router/report/render-go-template.js';
+import { fc } from '../../../support/fast-check.js';
 
 const MAX_CHARS = 16 * 1024 * 1024;
 const report = {

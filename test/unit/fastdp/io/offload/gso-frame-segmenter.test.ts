@@ -1,10 +1,10 @@
 /** Tests software segmentation of GSO frames and completion of partial checksums. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-segmenter.js';
 import { onesComplementSum } from '../../../../../fastdp/packet/checksum.js';
 import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
+import { fc } from '../../../../support/fast-check.js';
 import {
   buildIpFrame,
   pseudoHeaderSum,

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-segmenter.js';
 import {
   type CoalescedFrame,
@@ -12,6 +11,7 @@ import {
   SegmentCoalescer,
 } from '../../../../../fastdp/io/offload/segment-coalescer.js';
 import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
+import { fc } from '../../../../support/fast-check.js';
 import { buildIpFrame, hexList, type IpFrameSpec, transportChecksum } from './frames.js';
 
 interface Result {

@@ -1,7 +1,6 @@
 /** Tests how hosts agree on the subnets of Docker networks, and what they do if they don't. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import {
   chooseSubnet,
   type SubnetChoiceInput,
@@ -23,6 +22,7 @@ import { formatIpv4, type Ipv4, parseIpv4 } from '../../../../../lib/core/numeri
 import type { PeerName } from '../../../../../lib/core/peer-name.js';
 import { formatProblem } from '../../../../../lib/core/problem.js';
 import { MAX_RECORD_CONTENT_BYTES } from '../../../../../mesh/records/signed-record.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const [A, B] = [1, 2] as [PeerName, PeerName];
 const START = parseIpv4('10.32.0.0');

@@ -1,7 +1,6 @@
 /** Tests how the nodes' own lists of pod addresses override the API server's. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { explainConnection } from '../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import { parseClusterPolicy } from '../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
@@ -24,6 +23,7 @@ import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../../mesh/records/signed-record.js';
 import { testEnv } from '../../../../support/env.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const [X, Y, SERVER] = ['10.32.0.1', '10.32.0.2', '10.32.0.9'].map(parseIp) as [Ip, Ip, Ip];
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));

@@ -1,9 +1,9 @@
 /** Tests the node list and the peer addresses derived from it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { NodeList } from '../../../../../features/kubernetes/node/node-list.js';
 import { parseIp } from '../../../../../lib/core/ip.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const address = (type: string, text: string) => ({ type, address: text });
 const node = (name: string, ...addresses: object[]) => ({

@@ -1,7 +1,6 @@
 /** Tests the join protocol, in which a new host exchanges a token for the network secrets. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import {
   JOIN_GREETING,
   JoinExchange,
@@ -30,6 +29,7 @@ import type { X25519KeyPair } from '../../../../../lib/core/crypto/x25519-key-pa
 import { ProtocolError } from '../../../../../lib/core/errors.js';
 import { peerNameFromNumber } from '../../../../../lib/core/peer-name.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const SECRETS: NetworkSecrets = {
   grant: null,

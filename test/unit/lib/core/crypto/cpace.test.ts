@@ -5,7 +5,6 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
 import {
   Cpace,
@@ -15,6 +14,7 @@ import {
 } from '../../../../../lib/core/crypto/cpace.js';
 import { scalarMult } from '../../../../../lib/core/crypto/nacl.js';
 import { DecodeError } from '../../../../../lib/core/errors.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const sessionId = fromHex('7e4b4791d6a8ef019b936c79fb7f2c57');
 const channel = fromHex('0b415f696e69746961746f720b425f726573706f6e646572');

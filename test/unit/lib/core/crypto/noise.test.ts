@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
 import {
   KeyDerivationLabel,
@@ -18,6 +17,7 @@ import {
 import { X25519KeyPair } from '../../../../../lib/core/crypto/x25519-key-pair.js';
 import { DecodeError } from '../../../../../lib/core/errors.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';
+import { fc } from '../../../../support/fast-check.js';
 import { loadVectors } from '../../../../support/vectors.js';
 
 type Inputs = 'prologue' | 'psks' | 'static' | 'ephemeral' | 'remote_static';

@@ -3,7 +3,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { ByteWriter, concatBytes, fromHex } from '../../../../../lib/core/bytes.js';
 import { GobMessageDecoder } from '../../../../../lib/core/gob/decoder.js';
 import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../../../../lib/core/gob/index.js';
@@ -12,6 +11,7 @@ import {
   writeSmallInt,
   writeUint,
 } from '../../../../../lib/core/gob/reader.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const point = gob.struct('Point', { X: gob.int64, Y: gob.int32 });
 const everything = gob.struct('Everything', {

@@ -3,10 +3,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DecodeError } from '../../../../../lib/core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../../../../lib/core/gob/index.js';
 import { splitGobList, splitGobValues } from '../../../../../lib/core/gob/split-stream.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const item = gob.struct('Item', { Name: gob.string, Count: gob.uint64 });
 const items = gob.slice(item, 'Items');

@@ -6,7 +6,6 @@
 import assert from 'node:assert/strict';
 import { type CipherGCMTypes, createDecipheriv, randomBytes } from 'node:crypto';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import type { AeadFactory } from '../../../../../lib/core/crypto/datagram-ciphers.js';
 import type { OpensslCipher } from '../../../../../lib/sys/crypto/aead.js';
 import { loadAegisBackend } from '../../../../../lib/sys/crypto/aegis.js';
@@ -14,6 +13,7 @@ import { loadAesGcmBackend, loadChaChaBackend } from '../../../../../lib/sys/cry
 import { NativeCallBatch } from '../../../../../lib/sys/crypto/native-call-batch.js';
 import { createNodeCryptoBackend } from '../../../../../lib/sys/crypto/node-crypto-aead.js';
 import { loadOpensslBackend } from '../../../../../lib/sys/crypto/openssl-aead.js';
+import { fc } from '../../../../support/fast-check.js';
 import { openAegis } from './libaegis.js';
 
 const KEY = new Uint8Array(32).fill(1);

@@ -1,7 +1,6 @@
 /** Tests that every secretbox library produces the same bytes in place and detects forgeries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import type { Secretbox } from '../../../../../lib/core/crypto/datagram-ciphers.js';
 import { secretboxSeal } from '../../../../../lib/core/crypto/nacl.js';
 import {
@@ -9,6 +8,7 @@ import {
   loadSodiumNativeSecretbox,
   loadWasmSecretbox,
 } from '../../../../../lib/sys/crypto/secretbox.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const OFFSET = 37;
 

@@ -1,7 +1,6 @@
 /** Tests encoding and decoding of netlink messages, including malformed input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DecodeError } from '../../../../../lib/core/errors.js';
 import {
   NetlinkWriter,
@@ -11,6 +10,7 @@ import {
   parseNetlinkMessages,
   parseStringAttribute,
 } from '../../../../../lib/sys/netlink/netlink-message.js';
+import { fc } from '../../../../support/fast-check.js';
 
 test('a netlink request to bring a link up is encoded as described in rtnetlink(7)', () => {
   const writer = new NetlinkWriter(16, NLM_F_REQUEST | NLM_F_ACK);

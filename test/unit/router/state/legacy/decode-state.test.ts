@@ -1,7 +1,6 @@
 /** Tests reading recorded Weave Net 2 databases, including corrupt ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { DecodeError } from '../../../../../lib/core/errors.js';
 import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../lib/core/numeric-ipv4.js';
 import { formatPeerName } from '../../../../../lib/core/peer-name.js';
@@ -10,6 +9,7 @@ import {
   type LegacyRouterState,
   readLegacyRouterState,
 } from '../../../../../router/state/legacy/decode-state.js';
+import { fc } from '../../../../support/fast-check.js';
 import { legacyDatabase } from '../../../../support/original-database.js';
 
 /** Byte offsets of the two BoltDB meta records in the recorded files. */

@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { CniError, type CniReply, type CniRequest } from '../../../../../lib/api/cni-endpoint.js';
 import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../../../lib/api/limits.js';
 import {
   type CniPluginDeps,
   runCniPlugin,
 } from '../../../../../workloads/cni/plugin/run-cni-plugin.js';
+import { fc } from '../../../../support/fast-check.js';
 
 const ENV = {
   CNI_COMMAND: 'ADD',

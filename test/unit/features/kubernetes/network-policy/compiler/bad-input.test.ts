@@ -1,7 +1,6 @@
 /** Tests the handling of malformed Kubernetes objects and out-of-order events. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
 import {
@@ -10,6 +9,7 @@ import {
   parsePolicy,
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import { parseCidr } from '../../../../../../lib/core/ip.js';
+import { fc } from '../../../../../support/fast-check.js';
 
 const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
 const from = (peer: object) => policy({ podSelector: {}, ingress: [{ from: [peer] }] });

@@ -1,8 +1,8 @@
 /** Tests how the ports of one policy rule are merged into the ranges of an nftables rule. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { compilePolicyRule } from '../../../../../../features/kubernetes/network-policy/compiler/compile-policy.js';
+import { fc } from '../../../../../support/fast-check.js';
 
 const portRange = fc
   .tuple(fc.integer({ min: 1, max: 20 }), fc.nat(10))
@@ -22,6 +22,6 @@ test('merges nested, overlapping and adjacent port ranges without gaining or los
         [...requested].sort((a, b) => a - b),
       );
     }),
-    { seed: 1, numRuns: 200 },
+    { numRuns: 200 },
   );
 });

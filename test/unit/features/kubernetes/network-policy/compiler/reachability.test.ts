@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import {
   compileNodeRuleset,
@@ -15,6 +14,7 @@ import { explainConnection } from '../../../../../../features/kubernetes/network
 import { parsePod } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import type { ConnectionAttempt } from '../../../../../../host/filter/filter-rule.js';
 import { parseIp } from '../../../../../../lib/core/ip.js';
+import { fc } from '../../../../../support/fast-check.js';
 import {
   type AddressPlan,
   arbitraryClusterModel,
