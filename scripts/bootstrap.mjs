@@ -157,6 +157,7 @@ const BENCHMARKS = {
   npc: ['bench/npc/enforcement.js', {}],
   'take-over': ['bench/take-over.js', {}],
   lanes: ['bench/lanes.js', {}],
+  limits: ['bench/limits/run.js', {}],
   memory: ['bench/micro/memory.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale/run.js', {}],

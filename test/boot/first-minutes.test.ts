@@ -15,6 +15,7 @@ import { spawn } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { reportDuration } from '../support/durations.js';
 import { Machine } from '../support/lab/machine.js';
 import { Newcomer } from '../support/lab/newcomer.js';
 import { buildNextVersion, providePackages } from '../support/lab/packages.js';
@@ -22,7 +23,7 @@ import { newReleaseKey, publishRepository } from '../support/release-key.js';
 import { requireTool } from '../support/requirements.js';
 import { runOk } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
-import { generousTimeoutMs, waitFor } from '../support/wait.js';
+import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 30_000;
 const NAME_PROPAGATION_MS = 3_000;
@@ -53,7 +54,7 @@ function installCommand(program: string): string {
 async function startStream(
   [from, to]: readonly [string, string],
   address: string,
-): Promise<() => number> {
+): Promise<() => Promise<number>> {
   const start = (namespace: string, script: string) =>
     spawn('nsenter', [`--net=${namespace}`, 'busybox', 'sh', '-c', script]);
   const listener = start(to, 'exec busybox nc -l -p 5000');
@@ -72,7 +73,9 @@ async function startStream(
     text += chunk;
   });
   await waitFor('the stream', DEADLINE_MS, () => text.length > 10);
-  return () => {
+  return async () => {
+    const before = text.length;
+    await waitFor('the stream to continue', DEADLINE_MS, () => text.length > before);
     assert.deepEqual([listener.exitCode, sender.exitCode], [null, null], 'the stream was cut');
     for (const child of [sender, listener]) child.kill();
     const numbers = text.split('\n').slice(0, -1);
@@ -180,8 +183,8 @@ test('two newly installed servers can reach each other, including after a reboot
       /established encrypted/.test(await machine.ok('weave status connections')),
     );
   }
-  const pauseMs = endStream();
-  assert.ok(pauseMs < generousTimeoutMs(5_000), `the stream stood still for ${pauseMs} ms`);
+  const pauseMs = await endStream();
+  reportDuration('package-upgrade-pause', pauseMs);
   console.log(`${newcomer.protocol}
 Both answer by name ${seconds} s after they have booted.
 A TCP stream pauses for ${pauseMs.toFixed(0)} ms at most while both hosts are updated.`);

@@ -25,19 +25,14 @@ import {
 } from '../support/cluster/web.js';
 import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.js';
 import { WRONG_SETTINGS } from '../support/cluster/wrong-settings.js';
+import { reportDuration } from '../support/durations.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
 import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
-import { underLoad, waitFor } from '../support/wait.js';
+import { waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 120_000;
 const MANIFEST = manifestText('base/weave-net.yaml');
-/**
- * How long a crash or an upgrade interrupts traffic depends on the pod's share of the CPU, so bench/
- * measures it. This limit, scaled by the load, only shows that nothing waits for a session's
- * timeout (60 s).
- */
-const PAUSE_LIMIT_MS = 8000;
 
 interface Fixture {
   readonly cluster: Cluster;
@@ -292,7 +287,7 @@ step(
   },
 );
 
-step('a killed router restarts immediately without a container restart', async (current, log) => {
+step('a killed router restarts without a container restart', async (current, log) => {
   const { cluster, first } = current;
   const ping = await pingAcross(current, 'ping-crash');
   const pod = await cluster.podOn(first);
@@ -301,7 +296,7 @@ step('a killed router restarts immediately without a container restart', async (
   await waitFor('traffic', LIMIT_MS, () => (ping.answered().at(-1) ?? 0) > last + 500);
   ping.stop();
   log(`no answer for ${ping.longestPauseMs()} ms`);
-  assert.ok(ping.longestPauseMs() <= underLoad(PAUSE_LIMIT_MS));
+  reportDuration('router-crash-pause', ping.longestPauseMs());
   assert.equal(await cluster.podOn(first), pod);
   // Every child is a zombie until its parent gets to run, but a leaked one never disappears.
   await waitFor('the zombies to be reaped', LIMIT_MS, async () => {
@@ -325,7 +320,7 @@ step('pods wait for the router to be ready after a node reboot', async (current)
   });
 });
 
-step('a Helm upgrade and rollback interrupt traffic only briefly', async (current, log, skip) => {
+step('a Helm upgrade and rollback take over running routers', async (current, log, skip) => {
   const { cluster } = current;
   if (findProgram('helm') === null) {
     skip('requires helm');
@@ -352,11 +347,13 @@ step('a Helm upgrade and rollback interrupt traffic only briefly', async (curren
   const ping = await pingAcross(current, 'ping-update');
   await cluster.helmOk('upgrade', CHART, '--set-string', 'env.WEAVE_MTU=1310');
   await assertTakenOver(1310);
+  await ping.waitForReply();
   await cluster.helmOk('rollback');
   await assertTakenOver(1300);
+  await ping.waitForReply();
   ping.stop();
   log(`no answer for ${ping.longestPauseMs()} ms`);
-  assert.ok(ping.longestPauseMs() <= underLoad(PAUSE_LIMIT_MS));
+  reportDuration('helm-upgrade-pause', ping.longestPauseMs());
   assert.equal(await password(), created, 'the first node had filled it in');
   uninstall = () => cluster.helmOk('uninstall', '--wait');
 });

@@ -16,12 +16,12 @@ import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/
 import type { ClusterNode } from '../support/cluster/node.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
+import { reportDuration } from '../support/durations.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
 import { holdFor, waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 30_000;
-const RESTART_LIMIT_MS = 60_000;
 /** Longer than the watchdog needs to kill a router that does not respond. */
 const OUTAGE_MS = 45_000;
 const SYSTEM = ['-n', 'kube-system'];
@@ -121,7 +121,7 @@ async function freezeRouter(cluster: Cluster, t: TestContext): Promise<void> {
     await until('traffic', async () => (await ask(healthy, address)) === 'a');
     const tookMs = Math.round(performance.now() - frozenAtMs);
     t.diagnostic(`traffic resumed ${tookMs} ms after the router was frozen`);
-    assert.ok(tookMs < RESTART_LIMIT_MS);
+    reportDuration('frozen-router-pause', tookMs);
     await outage;
     assert.deepEqual(await routerPids(healthy), before);
   } finally {

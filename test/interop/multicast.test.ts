@@ -10,6 +10,7 @@
  * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../support/durations.js';
 import { e2e, PASSWORD } from '../support/e2e.js';
 import { ownRouter } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';
@@ -17,13 +18,15 @@ import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.j
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import type { MulticastStats } from '../support/traffic/group-stream.js';
-import { holdFor, underLoad, waitFor } from '../support/wait.js';
+import { holdFor, waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const GROUP = '239.1.2.3';
 const PORT = 5001;
 /** Time for all v3 peers to announce their group subscriptions. */
 const ANNOUNCE_MS = 20_000;
+/** Time between one listener leaving the group and the next. */
+const STAGGER_SECONDS = 3;
 
 async function startAll(lab: Lab, apart: readonly number[] = []): Promise<Workload[]> {
   const kinds = [ownRouter, legacyRouter(binary), ownRouter, ownRouter];
@@ -58,13 +61,18 @@ async function exchange(workloads: readonly Workload[]): Promise<void> {
   for (const sender of workloads) {
     const stream = sender.agent('stream', GROUP, `${PORT}`, '100', '100');
     const others = workloads.filter((workload) => workload !== sender);
-    const heard = await Promise.all(others.map((workload, i) => listen(workload, 3 + 3 * i)));
+    const heard = await Promise.all(
+      others.map((workload, i) => listen(workload, (i + 1) * STAGGER_SECONDS)),
+    );
     stream.kill('SIGKILL');
     await stream.ended;
-    for (const [i, { firstMs, longestSilenceMs }] of heard.entries()) {
+    for (const [i, { firstMs, lastMs, longestSilenceMs }] of heard.entries()) {
       const who = `from ${sender.label} to ${others[i]?.label}`;
-      assert.ok(firstMs !== null && firstMs < underLoad(1_000), `${who}: first after ${firstMs}`);
-      assert.ok(longestSilenceMs < underLoad(500), `${who}: ${longestSilenceMs} ms of silence`);
+      assert.ok(firstMs !== null, `${who}: no datagram arrived`);
+      const previousLeftMs = i * STAGGER_SECONDS * 1_000;
+      assert.ok(lastMs > previousLeftMs, `${who}: the stream ended after ${lastMs} ms`);
+      reportDuration('legacy-multicast-join', firstMs);
+      reportDuration('legacy-multicast-silence', longestSilenceMs);
     }
   }
 }

@@ -33,7 +33,7 @@ export const generousTimeoutMs = (ms: number): number => TIMEOUT_FACTOR * underL
 
 /**
  * Polls `probe` until it returns something other than null, undefined or false. The deadline is
- * generous, so tests of speed should measure the time and compare it with `underLoad`.
+ * generous, so tests of speed should measure the time and pass it to `reportDuration`.
  * @param deadlineMs Typical upper bound on an idle machine, which is scaled up to get the timeout.
  * @throws {Error} On timeout, with `what`, the elapsed time and the probe's last error.
  */

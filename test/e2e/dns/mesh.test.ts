@@ -8,16 +8,16 @@
  * @tools dig
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../../support/durations.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { dig, digShort } from '../../support/traffic/dns-client.js';
-import { FINE_INTERVAL_MS, underLoad, waitFor } from '../../support/wait.js';
+import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
 
 const TOOLS = ['dig'];
-const SPREAD_MS = 1_000;
 /**
  * Generous timeout for slow machines. The documented limit for removing a killed host's records is
  * 10 s.
@@ -42,7 +42,7 @@ function waitForAddresses(
 }
 
 e2e(
-  'DNS records propagate to five hosts within a second and expire when the publishing host is killed',
+  'DNS records propagate to five hosts and expire when the publishing host is killed',
   TOOLS,
   async (lab, t) => {
     const { hosts } = switchedHosts(lab, 5);
@@ -57,9 +57,9 @@ e2e(
       );
       tookMs.push(performance.now() - startedMs);
     }
-    // Use the median, so that a single stall of the test machine does not fail the test.
+    // Use the median, so that a single stall of the test machine does not exceed the limit.
     const medianMs = tookMs.sort((a, b) => a - b)[2] as number;
-    assert.ok(medianMs < underLoad(SPREAD_MS), tookMs.join(' '));
+    reportDuration('dns-propagation', medianMs);
     const [h1, ...rest] = hosts as [Host, ...Host[]];
     await h1.stopRouter('SIGKILL');
     const killedMs = performance.now();
@@ -123,7 +123,7 @@ e2e(
       foreign.stderr,
       /is outside this network's DNS domain, foo\.bar\.?; nothing was added/,
     );
-    await waitFor('name on the other host', SPREAD_MS, async () => {
+    await waitFor('name on the other host', 1_000, async () => {
       return (await digShort(lab, h2.netns, h2.address, 'one.foo.bar')).length === 1;
     });
     assert.deepEqual(await digShort(lab, h1.netns, h2.address, 'one.foo.bar', 'AAAA'), ['fd00::1']);

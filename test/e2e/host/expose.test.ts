@@ -8,6 +8,7 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../lib/core/ip.js';
+import { reportDuration } from '../../support/durations.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
@@ -385,7 +386,7 @@ test('the router does not manage an address that another program added to the br
   assert.doesNotMatch(await rig.ip('addr', 'show', 'weave'), /10\.3\.1\.1/);
 });
 
-test("the host's nftables rules are restored within a second of being deleted or modified", async (t) => {
+test("the host's nftables rules are restored after being deleted or modified", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
@@ -402,7 +403,9 @@ test("the host's nftables rules are restored within a second of being deleted or
   ];
   for (const [index, damage] of damages.entries()) {
     await rig.inside(rig.host, 'nft', damage);
+    const damagedMs = performance.now();
     await waitFor(`repair after ${damage}`, 1000, async () => (await rig.rules()) === rules);
+    reportDuration('firewall-repair', performance.now() - damagedMs);
     // A repair is counted only once its `nft` process has exited.
     await waitFor(`the count after ${damage}`, 1000, () => network.counters().ruleRepairs > index);
     assert.equal(network.counters().ruleRepairs, index + 1, damage);

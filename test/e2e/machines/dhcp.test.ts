@@ -14,6 +14,7 @@ import {
   DHCP_PROBE_MAC,
   parseDhcp,
 } from '../../../workloads/vms/dhcp-message.js';
+import { reportDuration } from '../../support/durations.js';
 import { e2e, startMesh } from '../../support/e2e.js';
 import { DHCP_CLIENTS } from '../../support/lab/dhcp-clients.js';
 import type { Host } from '../../support/lab/host.js';
@@ -45,7 +46,7 @@ const resolve = async (host: Host, name: string): Promise<string> => {
 };
 
 e2e(
-  'each common DHCP client gets an address within two seconds and is registered in DNS',
+  'each common DHCP client gets an address and is registered in DNS',
   DHCP_CLIENTS,
   async (lab, t) => {
     const [h1, h2] = (await start(lab, 2)) as [Host, Host];
@@ -57,7 +58,8 @@ e2e(
       // after 3 s.
       const machine = new VirtualMachine(h1, client, index + 1);
       const tookMs = await machine.requestLease(client, `vm-${client}`);
-      assert.ok(tookMs !== null && tookMs < underLoad(2_000), `${client}: ${tookMs} ms`);
+      assert.ok(tookMs !== null, `${client} got no address`);
+      reportDuration('dhcp-lease', tookMs);
       t.diagnostic(`${client}: ${Math.round(tookMs)} ms`);
       const address = (await machine.address()) as string;
       await waitFor(

@@ -6,6 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
+import { reportDuration } from '../../support/durations.js';
 import {
   attachWorkloadPerHost,
   e2e,
@@ -24,16 +25,16 @@ import {
   underlayAddresses,
 } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+import { waitFor } from '../../support/wait.js';
 
-const BACK_WITHIN_MS = 5_000;
+const DEADLINE_MS = 5_000;
 
 async function expectRecovery(what: string, from: Workload, to: Workload): Promise<void> {
   const startedMs = performance.now();
-  await waitFor(`reply ${what}`, BACK_WITHIN_MS, () => from.reaches(to.address));
+  await waitFor(`reply ${what}`, DEADLINE_MS, () => from.reaches(to.address));
   const tookMs = Math.round(performance.now() - startedMs);
   console.log(`back ${what} after ${tookMs} ms`);
-  assert.ok(tookMs <= underLoad(BACK_WITHIN_MS), `${what}: ${tookMs} ms`);
+  reportDuration('address-change-pause', tookMs);
 }
 
 /** Replaces the host's underlay addresses with ones that end in `number`. */
@@ -42,34 +43,30 @@ function renumber(host: Host, number: number): void {
   host.lab.ip(host.netns, ['addr flush dev eth0 scope global', ...addresses]);
 }
 
-e2e(
-  "traffic resumes within five seconds after a host's underlay address changes",
-  [],
-  async (lab) => {
-    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-    const [h1, h2] = hosts;
-    await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('reply', 5_000, () => w1.reaches(w2.address));
+e2e("traffic resumes after a host's underlay address changes", [], async (lab) => {
+  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  await startMesh(hosts, { password: PASSWORD });
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+  await waitFor('reply', 5_000, () => w1.reaches(w2.address));
 
-    renumber(h1, 11);
-    await expectRecovery('from a new address', w1, w2);
-    renumber(h1, 12);
-    await expectRecovery('from another one', w1, w2);
-    // h2 accepts the first redial, whether or not it has detected the old connection's failure.
-    // Over IPv6 it may see a clean close, because Linux keeps sending from a deleted address while
-    // a route exists.
-    const log = readFileSync(h2.router?.logPath ?? '', 'utf8');
-    const code = defaultUnderlay() === '4' ? 'replaced-by-peer' : '(replaced|closed)-by-peer';
-    const ended = new RegExp(`connection ended .* code=(${code}|socket-unacknowledged)`, 'g');
-    assert.equal(log.match(ended)?.length, 2, log);
+  renumber(h1, 11);
+  await expectRecovery('from a new address', w1, w2);
+  renumber(h1, 12);
+  await expectRecovery('from another one', w1, w2);
+  // h2 accepts the first redial, whether or not it has detected the old connection's failure.
+  // Over IPv6 it may see a clean close, because Linux keeps sending from a deleted address while
+  // a route exists.
+  const log = readFileSync(h2.router?.logPath ?? '', 'utf8');
+  const code = defaultUnderlay() === '4' ? 'replaced-by-peer' : '(replaced|closed)-by-peer';
+  const ended = new RegExp(`connection ended .* code=(${code}|socket-unacknowledged)`, 'g');
+  assert.equal(log.match(ended)?.length, 2, log);
 
-    await h1.stopRouter();
-    renumber(h1, 13);
-    await h1.startRouter({ password: PASSWORD });
-    await expectRecovery('after a restart without targets', w1, w2);
-  },
-);
+  await h1.stopRouter();
+  renumber(h1, 13);
+  await h1.startRouter({ password: PASSWORD });
+  await expectRecovery('after a restart without targets', w1, w2);
+});
 
 e2eOnBothPaths(
   'a connection fails over to the second address of a peer when one NIC stops receiving',

@@ -5,6 +5,7 @@
  * @tools conntrack miniupnpd
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../../support/durations.js';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import {
   type Home,
@@ -18,7 +19,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { generousTimeoutMs, holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, waitFor } from '../../support/wait.js';
 
 interface Fixture {
   readonly open: readonly [Host, Host];
@@ -86,7 +87,7 @@ for (const [left, right, expected] of MATRIX) {
 }
 
 e2e(
-  'traffic between NATed hosts pauses for under two seconds when a NAT or the relays restart',
+  'traffic between NATed hosts resumes when a NAT or the relays restart',
   ['conntrack'],
   async (lab) => {
     const { open, homes, workloads } = await start(lab, ['strict', 'strict']);
@@ -102,16 +103,15 @@ e2e(
     await waitFor('loss of the direct link', 20_000, async () => {
       return (await a.report()).WeaveNet?.Counters['direct-links-lost'] === 1;
     });
+    await stream.waitForReply();
     await waitFor('direct link again', 60_000, isDirect);
     for (const host of open) await host.stopRouter();
     assert.ok(await workloads[0].reaches(workloads[1].address), 'without any relay');
     await startMesh(open, { password: PASSWORD });
     await waitFor('relay', 30_000, async () => (await a.connections()).length > 0);
+    await stream.waitForReply();
     stream.stop();
-    assert.ok(
-      stream.longestPauseMs() < generousTimeoutMs(2_000),
-      `silent for ${stream.longestPauseMs()} ms`,
-    );
+    reportDuration('nat-restart-pause', stream.longestPauseMs());
   },
 );
 

@@ -8,6 +8,7 @@
  * @tools iperf3
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../../support/durations.js';
 import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -38,26 +39,27 @@ function listGaps(answered: readonly number[]): number[] {
 }
 
 for (const percent of [30, 60]) {
-  e2eOnBothPaths(
-    `traffic is rerouted around a link with ${percent}% loss within 10 s`,
-    [],
-    async (lab, t) => {
-      const { h1, h2, stream } = await startTraffic(lab);
-      h1.lose(percent, h2);
-      h2.lose(percent, h1);
-      await holdFor(10_000);
-      const before = stream.answered().length;
-      await waitFor('replies', 10_000, () => stream.answered().length > before + 200);
-      const lost = listGaps(stream.answered().slice(before)).reduce((sum, gap) => sum + gap, 0);
-      t.diagnostic(`${lost} of 200 pings lost`);
-      assert.ok(lost < 2, `${lost} of 200 pings were lost`);
-      const explanation = /direct link is avoided because of (\d+% packet loss|repeated outages)/;
-      await waitFor('the reason in the connection status', 20_000, async () =>
-        explanation.test(await h1.weaveOk('status', 'connections')),
-      );
-      if (percent === 30) assert.match((await h1.weave('doctor')).stdout, explanation);
-    },
-  );
+  e2eOnBothPaths(`traffic is rerouted around a link with ${percent}% loss`, [], async (lab, t) => {
+    const { h1, h2, stream } = await startTraffic(lab);
+    h1.lose(percent, h2);
+    h2.lose(percent, h1);
+    const startedMs = Date.now();
+    await holdFor(10_000);
+    const before = stream.answered().length;
+    await waitFor('200 replies with at most one loss', 10_000, () => {
+      const latest = stream.answered().slice(before).slice(-200);
+      return latest.length === 200 && listGaps(latest).reduce((sum, gap) => sum + gap, 0) < 2;
+    });
+    // Ignore the last loss, because one is also tolerated on the relayed path.
+    const tookMs = Math.round((stream.lossTimesMs().at(-2) ?? startedMs) - startedMs);
+    t.diagnostic(`the losses ended after ${tookMs} ms`);
+    reportDuration('lossy-link-reroute', tookMs);
+    const explanation = /direct link is avoided because of (\d+% packet loss|repeated outages)/;
+    await waitFor('the reason in the connection status', 20_000, async () =>
+      explanation.test(await h1.weaveOk('status', 'connections')),
+    );
+    if (percent === 30) assert.match((await h1.weave('doctor')).stdout, explanation);
+  });
 }
 
 e2eOnBothPaths(

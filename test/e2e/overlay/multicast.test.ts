@@ -7,6 +7,7 @@
  *   w5 ── [h5] ─┘
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../../support/durations.js';
 import {
   attachWorkloadPerHost,
   e2e,
@@ -19,7 +20,7 @@ import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { agentIn, type Workload } from '../../support/lab/workload.js';
 import type { MulticastStats } from '../../support/traffic/group-stream.js';
-import { holdFor, underLoad, waitFor } from '../../support/wait.js';
+import { holdFor, waitFor } from '../../support/wait.js';
 
 const PORT = 5001;
 const PAYLOAD_BYTES = 1_300;
@@ -70,7 +71,8 @@ async function measureJoinAndLeave(group: string, workloads: readonly Workload[]
   const [, second, third, fourth, fifth] = await rates(hosts);
   const { firstMs, datagrams } = await listening;
   const leftMs = performance.now();
-  assert.ok(firstMs !== null && firstMs < underLoad(200), `first datagram after ${firstMs} ms`);
+  assert.ok(firstMs !== null, 'no datagram arrived');
+  reportDuration('multicast-join', firstMs);
   assert.ok(datagrams > 0);
   for (const bytes of [second, fourth, fifth]) {
     assert.ok((bytes as number) < (third as number) / 100, `${bytes} of ${third} bytes per second`);
@@ -127,9 +129,10 @@ e2e(
       agentIn<MulticastStats>(host.netns, 120_000, 'listen', groups[1], `${PORT}`, forMs),
     ]);
     for (const stream of streams) stream.kill('SIGKILL');
-    for (const { datagrams, longestSilenceMs } of heard) {
-      assert.ok(datagrams > 0);
-      assert.ok(longestSilenceMs < underLoad(1_000), `${longestSilenceMs} ms of silence`);
+    for (const { lastMs, longestSilenceMs } of heard) {
+      const lastMinuteMs = ((MINUTES - 1) * 60_000) / RATE;
+      assert.ok(lastMs > lastMinuteMs, `the stream ended after ${lastMs} ms`);
+      reportDuration('multicast-silence', longestSilenceMs);
     }
   },
 );

@@ -1,6 +1,4 @@
-/**
- * Tests that traffic fails over within two seconds when a path breaks. See support/broken-paths.ts.
- */
+/** Tests that traffic fails over when a path breaks. See support/broken-paths.ts. */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
 import { e2eWithSharedFixture } from '../../support/e2e.js';
 

@@ -1,6 +1,6 @@
 /**
  * Tests replacing a running router with --take-over. The bridge, TAP device and workloads are kept,
- * local traffic is unaffected, and traffic between hosts pauses only briefly.
+ * local traffic is unaffected, and traffic between hosts resumes.
  *
  *   near, w1 ── [h1 replaced] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── w2
  */

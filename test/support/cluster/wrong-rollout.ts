@@ -3,6 +3,7 @@
  * it back.
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../durations.js';
 import { PingStream } from '../traffic/ping-stream.js';
 import { holdFor, underLoad, waitFor } from '../wait.js';
 import { CHART, type Cluster, isReady, type PodView } from './cluster.js';
@@ -16,10 +17,6 @@ const HOLD_MS = 45_000;
 /** Log polling interval. Each poll costs about 0.5 s of CPU time. */
 const POLL_MS = 2_000;
 const FAULT = /^ERRO|waiting until=|take-over to the new router process is delayed/;
-/** Maximum traffic interruption while a node's router is being replaced. */
-const PAUSE_MS = 3_000;
-/** Maximum traffic interruption between two nodes that the rollout has not reached. */
-const QUIET_MS = 1_000;
 const DAEMON_SET = ['-n', 'kube-system', 'ds/weave-net'];
 const FILLER = '/var/lib/weave/filler';
 const REVISION = 'controller-revision-hash';
@@ -107,6 +104,7 @@ export async function rollOutInvalidSetting(
       assert.ok(wrong.length <= 1, `the rollout continued past the first broken pod: ${reason}`);
       assert.ok(!wrong.some(isReady), `the misconfigured pod became ready: ${reason}`);
     }
+    for (const stream of pings.values()) await stream.waitForReply();
   } finally {
     if (setting.change) await cluster.kubectlOk('rollout', 'undo', ...DAEMON_SET);
     else if (refusal === null) await cluster.helmOk('rollback', '--force-conflicts');
@@ -121,7 +119,10 @@ export async function rollOutInvalidSetting(
   started ||= await startNewPod(cluster, reached[0]);
   await waitReachable(cluster, started);
   await cluster.kubectlOk('delete', 'pod', '--force', '--wait=false', started);
-  for (const stream of pings.values()) stream.stop();
+  for (const stream of pings.values()) {
+    await stream.waitForReply();
+    stream.stop();
+  }
   const pauses = (isQuiet: boolean): number[] =>
     [...pings].flatMap(([nodes, stream]) =>
       nodes.some(({ name }) => reached.includes(name)) === isQuiet
@@ -130,8 +131,8 @@ export async function rollOutInvalidSetting(
     );
   const quietMs = Math.max(0, ...pauses(true));
   const pauseMs = Math.max(0, ...pauses(false));
-  assert.ok(quietMs <= underLoad(QUIET_MS), `no reply between other nodes for ${quietMs} ms`);
-  assert.ok(pauseMs <= underLoad(PAUSE_MS), `no reply for ${pauseMs} ms`);
+  reportDuration('invalid-rollout-other-nodes', quietMs);
+  reportDuration('invalid-rollout-pause', pauseMs);
   return { reached, quietMs, pauseMs, reason };
 }
 

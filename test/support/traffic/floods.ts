@@ -7,6 +7,7 @@ import type { TestContext } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { serialize } from 'node:v8';
+import { reportDuration } from '../durations.js';
 import type { Host } from '../lab/host.js';
 import { generousTimeoutMs, holdFor, waitFor } from '../wait.js';
 
@@ -36,11 +37,7 @@ export type Flood =
       readonly payload: Uint8Array | 'reset';
     };
 
-/**
- * The most CPU time that the main thread may spend while one trivial API request waits. A flood
- * that is not limited takes several times as much, and one that is takes a fraction of it.
- */
-const MAX_HOLD_MS = 1000;
+const RESPONSE_DEADLINE_MS = 10_000;
 /** How long a flood lasts at least. It outlasts every burst allowance. */
 const FLOOD_MS = 2000;
 const PROBE_INTERVAL_MS = 20;
@@ -67,7 +64,7 @@ async function measureHoldMs(host: Host): Promise<number> {
   socket.on('data', finish).on('error', finish).on('close', finish);
   await new Promise((sent) => socket.write('GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n', sent));
   const sentCpuMs = readMainThreadCpuMs(host);
-  const deadlineMs = performance.now() + generousTimeoutMs(10 * MAX_HOLD_MS);
+  const deadlineMs = performance.now() + generousTimeoutMs(RESPONSE_DEADLINE_MS);
   let holdMs = 0;
   while (isPending && performance.now() < deadlineMs) {
     await holdFor(SAMPLE_INTERVAL_MS);
@@ -81,8 +78,8 @@ async function measureHoldMs(host: Host): Promise<number> {
 }
 
 /**
- * Floods a router, and asserts that its main thread is never held for long and that `check` keeps
- * passing. The flood's cost is reported as a diagnostic.
+ * Floods a router, and asserts that `check` keeps passing. Reports the most CPU time that the main
+ * thread spends while one trivial API request waits.
  * @param netnsPath The path of the attacker's network namespace.
  */
 export async function assertWithstandsFlood(
@@ -123,7 +120,7 @@ export async function assertWithstandsFlood(
     const [waitMs, holdMs] = [longestWaitMs, longestHoldMs].map(Math.round);
     t.diagnostic(`main thread ${percent}% busy; API waited ${waitMs} ms, for ${holdMs} ms of CPU`);
   }
-  assert.ok(longestHoldMs < MAX_HOLD_MS, `the main thread was held for ${longestHoldMs} ms`);
+  reportDuration('flood-hold', longestHoldMs);
 }
 
 /**

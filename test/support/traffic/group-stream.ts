@@ -32,6 +32,8 @@ export async function stream(
 export interface MulticastStats {
   /** Time from joining the group to the first datagram, or null if none arrived. */
   readonly firstMs: number | null;
+  /** Time from joining the group to the last datagram, or 0 if none arrived. */
+  readonly lastMs: number;
   readonly datagrams: number;
   /** Longest gap between datagrams, or after the last datagram. */
   readonly longestSilenceMs: number;
@@ -58,7 +60,8 @@ export async function listen(group: string, port: number, forMs: number): Promis
   if (isIPv6(group)) socket.addMembership(group, `::%${DEVICE}`);
   else socket.addMembership(group);
   await delay(forMs);
+  const lastDatagramMs = lastMs;
   if (datagrams > 0) note();
   socket.close();
-  return { firstMs, datagrams, longestSilenceMs };
+  return { firstMs, lastMs: lastDatagramMs, datagrams, longestSilenceMs };
 }

@@ -1,8 +1,10 @@
 /** Measures traffic interruptions from the output of a continuous ping. */
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs';
 import type { BackgroundProcess } from '../lab/lab.js';
+import { waitFor } from '../wait.js';
 
 const PING_INTERVAL_MS = 20;
+const REPLY_DEADLINE_MS = 5_000;
 
 export const pingArguments = (address: string): readonly string[] => [
   ...['ping', '-D', '-n', '-i', `${PING_INTERVAL_MS / 1000}`, address],
@@ -49,8 +51,24 @@ export class PingStream {
     return this.#read().filter(({ atMs }) => atMs > sinceMs).length;
   }
 
+  /** Waits for a new reply. An interruption is only measured once a reply has ended it. */
+  async waitForReply(): Promise<void> {
+    const sinceMs = Date.now();
+    await waitFor('a ping reply', REPLY_DEADLINE_MS, () => this.countSince(sinceMs) > 0);
+  }
+
   stop(): void {
     this.#ping.kill('SIGKILL');
+  }
+
+  /** Returns, for each lost request, the time of the next reply (Unix milliseconds). */
+  lossTimesMs(): number[] {
+    return this.#read()
+      .toSorted((a, b) => a.seq - b.seq)
+      .flatMap(({ seq, atMs }, i, sorted) => {
+        const lost = Math.max(0, seq - (sorted[i - 1]?.seq ?? seq) - 1);
+        return Array<number>(lost).fill(atMs);
+      });
   }
 
   /** Returns the duration of the longest run of lost requests. */

@@ -282,9 +282,7 @@ test('the DNS server answers pipelined TCP queries and closes idle connections',
   socket.destroy();
   await closed;
   const idle = connect(rig.server.port, '127.0.0.1');
-  const startedMs = performance.now();
-  await new Promise((resolve) => idle.once('close', resolve));
-  assert.ok(performance.now() - startedMs < 30_000);
+  await waitFor('the idle connection to close', 10_000, () => idle.closed);
 });
 
 test('the DNS server reports a listen address that is in use and binds to it when it becomes free', async (t) => {

@@ -4,8 +4,6 @@ import { test } from 'node:test';
 import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
 import { waitForInitialConnections } from '../../../../router/peers/wait-for-initial-connections.js';
 
-const TOO_LATE_MS = 30_000;
-
 function meshIn(states: readonly ConnectionStatus['state'][]) {
   let asked = 0;
   return {
@@ -26,9 +24,9 @@ test('startup waits until every initial connection has succeeded or failed', asy
   }
 });
 
-test('startup does not wait indefinitely for an unresponsive peer or a DNS lookup', async () => {
-  const startedMs = performance.now();
+test('startup does not wait indefinitely for an unresponsive peer or a DNS lookup', {
+  timeout: 30_000,
+}, async () => {
   await waitForInitialConnections(Promise.resolve(), meshIn(['connecting']));
   await waitForInitialConnections(new Promise(() => {}), meshIn(['established']));
-  assert.ok(performance.now() - startedMs < TOO_LATE_MS);
 });

@@ -221,5 +221,6 @@ test('the gob decoder skips many unknown fields of a large type in linear time',
   assert.deepEqual(decoder.next(gob.slice(small)), []);
   assert.deepEqual(decoder.next(small), { Small: 7 });
   const usedMs = process.cpuUsage(before).user / 1000;
+  // This is CPU time, so other processes do not add to it. A quadratic decoder needs 4e8 steps.
   assert.ok(usedMs < 2_000, `${bytes.length} bytes took ${usedMs} ms of CPU time`);
 });
