@@ -398,7 +398,7 @@ const withstands =
     );
   };
 
-e2eWithSharedFixture('no flood holds the main thread or starves other clients', prepare, {
+e2eWithSharedFixture('no flood starves other clients', prepare, {
   ...Object.fromEntries(Object.entries(ATTACKS).map(([title, plan]) => [title, withstands(plan)])),
   'a hundred clients behind one MAC address are not mistaken for a flood': assertServesManyClients,
 });
