@@ -239,6 +239,27 @@ e2eWithSharedFixture<Fixture>(
       assert.deepEqual(intrusions(db), []);
     },
 
+    'a DHCP or DHCPv6 source port does not open the ports of a protected workload': async ({
+      web,
+      db,
+      attackers,
+    }) => {
+      const sendFromDhcpPorts = (sender: Member, label: string): string[] =>
+        (['ipv4', 'ipv6'] as const).flatMap((way) =>
+          [67, 68, 546, 547].map((port) => {
+            const text = `${label} from ${sender[way]} port ${port}`;
+            sender.sendFrame(frame([sender.mac, db.mac], [sender[way], db[way]], [port, DB], text));
+            return text;
+          }),
+        );
+      await waitFor('the same datagrams from an allowed workload', 10_000, () =>
+        sendFromDhcpPorts(web, 'allowed').every((text) => db.heard.has(text)),
+      );
+      for (const attacker of attackers) sendFromDhcpPorts(attacker, 'intrusion');
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+    },
+
     'a workload cannot use masquerading to pass as its allowed host': async ({
       hosts,
       web,

@@ -318,6 +318,21 @@ test('the ranges of an unreachable peer are reclaimed after the timeout if a maj
   assert.deepEqual(rig.ringOf(1), rig.ringOf(2));
 });
 
+test('exactly half of the range owners cannot reclaim the ranges of the other half', () => {
+  for (const owners of [
+    [1, 2],
+    [1, 2, 3, 4],
+  ]) {
+    const rig = new IpamRig(owners, { reclaimAfterMs: 5 * MINUTE });
+    rig.gossip();
+    rig.pass(3 * MINUTE);
+    const before = rig.ringOf(1);
+    for (const name of owners.slice(owners.length / 2)) rig.down.add(rig.get(name).name);
+    rig.pass(15 * MINUTE);
+    assert.deepEqual(rig.ringOf(1), before);
+  }
+});
+
 test('with automatic reclaim enabled, a peer in a minority partition pauses IP allocation and reports why', () => {
   const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
