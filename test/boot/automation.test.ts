@@ -27,6 +27,7 @@ import { type TestContext, test } from 'node:test';
 import { Machine } from '../support/lab/machine.js';
 import { type Packages, providePackages } from '../support/lab/packages.js';
 import { requireTool } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { run, runOk } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
@@ -123,7 +124,11 @@ const fetchFromHost3 = (port: number): string =>
 /** Checks that `allowed` reaches the port on host3, and that `denied` does not. */
 async function assertAccess(port: number, allowed: Machine, denied: Machine): Promise<void> {
   await eventually(allowed, fetchFromHost3(port));
-  assert.match((await denied.sh(fetchFromHost3(port))).stderr, /timed out|Failed to connect/);
+  assert.match(
+    (await denied.sh(fetchFromHost3(port))).stderr,
+    /timed out|Failed to connect/,
+    SAFETY_VIOLATION,
+  );
 }
 
 async function assertNoTokenInLogs(machine: Machine): Promise<void> {

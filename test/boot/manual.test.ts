@@ -15,6 +15,7 @@ import type { Problem } from '../../lib/core/problem.js';
 import { Machine } from '../support/lab/machine.js';
 import { providePackages } from '../support/lab/packages.js';
 import { requireTool } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { runOk } from '../support/shell.js';
 import { waitFor } from '../support/wait.js';
 
@@ -158,7 +159,7 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
       weave bugreport --file report >/dev/null; cat report`);
     assert.match(report, /p2/);
     const password = (await p1.ok('cat /etc/weave/password')).trim();
-    assert.ok(!report.includes('s3cr3t') && !report.includes(password));
+    assert.ok(!report.includes('s3cr3t') && !report.includes(password), SAFETY_VIOLATION);
   },
   'connections use fastdp when no password is set': async (p1, p2) => {
     // A member of an encrypted network stays encrypted until it is reset.

@@ -32,6 +32,7 @@ import { Host } from '../support/lab/host.js';
 import { Lab } from '../support/lab/lab.js';
 import { WholeHost } from '../support/lab/whole-host.js';
 import { requireTun } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import type { MulticastStats } from '../support/traffic/group-stream.js';
 import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
@@ -404,7 +405,7 @@ step(
     const pods = await reached(BURST);
     t.diagnostic(`${BURST} pods after ${((performance.now() - startedMs) / 1000).toFixed(0)} s`);
     const reported = pods.map((view) => net1Of(view).ips[0] ?? '');
-    assert.equal(new Set(reported).size, BURST, 'an address twice');
+    assert.equal(new Set(reported).size, BURST, `${SAFETY_VIOLATION}: an address twice`);
     const actual = await Promise.all(nodes.map(addressesOfPods));
     for (const address of reported)
       assert.equal(actual.flat().filter((candidate) => candidate === address).length, 1);

@@ -24,6 +24,7 @@ import {
 } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import type { RunResult } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
@@ -221,7 +222,7 @@ test("a kubeadm cluster moves from Flannel and keeps kubeadm's pod range", (t) =
       const [apply = '', explain = '', ping = '', ...cleanUp] = commandsOf(INSTALL.policy);
       await terminal.type(apply);
       assert.match((await terminal.run(explain)).stdout, /denied/);
-      assert.match((await terminal.run(ping)).stdout, / 0 packets received/);
+      assert.match((await terminal.run(ping)).stdout, / 0 packets received/, SAFETY_VIOLATION);
       await terminal.type(cleanUp.join('\n'));
     });
 

@@ -28,6 +28,7 @@ import { WRONG_SETTINGS } from '../support/cluster/wrong-settings.js';
 import { reportDuration } from '../support/durations.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
 import { waitFor } from '../support/wait.js';
 
@@ -172,14 +173,14 @@ step(
     assert.equal(await askFrom(current, 'a', await serviceAddress('b')), 'b');
     // Services preserve the client's source address, so policies still apply.
     assert.equal(await askFrom(current, 'b', await serviceAddress('for-b')), 'for-b');
-    assert.equal(await askFrom(current, 'a', await serviceAddress('for-b')), '');
+    assert.equal(await askFrom(current, 'a', await serviceAddress('for-b')), '', SAFETY_VIOLATION);
     // An isolated pod can reach itself, both directly and through its service. Other pods cannot
     // reach it.
     assert.equal(await reach('alone', 'alone'), 'alone');
     assert.equal(await askFrom(current, 'alone', await serviceAddress('alone')), 'alone');
-    assert.equal(await reach('a', 'alone'), '');
-    assert.equal(await askFrom(current, 'a', await serviceAddress('alone')), '');
-    assert.equal(await reach('alone', 'a'), '');
+    assert.equal(await reach('a', 'alone'), '', SAFETY_VIOLATION);
+    assert.equal(await askFrom(current, 'a', await serviceAddress('alone')), '', SAFETY_VIOLATION);
+    assert.equal(await reach('alone', 'a'), '', SAFETY_VIOLATION);
   },
 );
 
@@ -270,7 +271,7 @@ step(
     const reaches = async (node: ClusterNode): Promise<boolean> =>
       (await queryWebServer((argv) => node.exec(argv), address, WEB_PORT)).by === 'alone';
     assert.ok(await reaches(first), 'its own node');
-    assert.ok(!(await reaches(second)));
+    assert.ok(!(await reaches(second)), SAFETY_VIOLATION);
     const ipBlock = { cidr: `${second.address}/32` };
     const policy = {
       apiVersion: 'networking.k8s.io/v1',

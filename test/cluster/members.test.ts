@@ -18,6 +18,7 @@ import { findProgram, requirePrograms } from '../support/cluster/programs.js';
 import { readyPods, webPod } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
 import { waitFor } from '../support/wait.js';
 
@@ -62,7 +63,7 @@ async function deleteSecret(cluster: Cluster): Promise<void> {
   for (const node of cluster.nodes) assert.equal((await findFault(node))?.severity, 'fault');
   const status = await weave(cluster, first, 'status');
   assert.match(status, /weave-password does not exist/);
-  assert.ok(!status.includes(password));
+  assert.ok(!status.includes(password), SAFETY_VIOLATION);
 
   await system(cluster, 'delete', 'pod', '--selector', 'name=weave-net');
   await cluster.waitRollout();
@@ -148,7 +149,7 @@ async function replaceMachine(cluster: Cluster): Promise<void> {
   const removedMs = Date.now();
   await cluster.apply([webPod('c', old)]);
   const added = await addressOf(cluster, 'c');
-  assert.notEqual(added, address);
+  assert.notEqual(added, address, SAFETY_VIOLATION);
   await waitReachable(first, added);
   await waitReachable(spare, address);
   const uid = await cluster.kubectlOk('get', 'node', first.name, '-o', 'jsonpath={.metadata.uid}');

@@ -22,6 +22,7 @@ import {
 } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { holdFor, waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 60_000;
@@ -95,7 +96,7 @@ test('pods start at the first attempt after a reboot, and their network settings
     const query = (pod: string) => queryWebServer(inPod(cluster, pod), service);
     await waitFor('the Service', LIMIT_MS, async () => (await query('client')).by === 'server');
     t.diagnostic(`the server sees the client as ${(await query('client')).client}`);
-    assert.equal((await query('limited')).by, '');
+    assert.equal((await query('limited')).by, '', SAFETY_VIOLATION);
 
     const status = async () => {
       const exec = ['exec', '-n', 'kube-system', await cluster.podOn(node), '--'];

@@ -28,6 +28,7 @@ import {
 } from '../support/cluster/scrape-configs.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTool, requireTun } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { runOk } from '../support/shell.js';
 import { waitFor } from '../support/wait.js';
 
@@ -155,7 +156,7 @@ async function checkMetricsPorts(cluster: Cluster): Promise<void> {
   const secret = ['secret/weave-password', '-o', 'go-template={{base64decode .data.password}}'];
   const password = await cluster.kubectlOk('get', '-n', 'kube-system', ...secret);
   const metrics = await request(cluster, `http://${address}:6782/metrics`);
-  assert.ok(!metrics.body.includes(password));
+  assert.ok(!metrics.body.includes(password), SAFETY_VIOLATION);
   const legacy = await request(cluster, `http://${address}:6781/metrics`);
   const namesIn = (text: string) => new Set(text.match(/^weave\w+/gm));
   const policyNames = [...namesIn(metrics.body)].filter((name) => name.startsWith('weavenpc_'));

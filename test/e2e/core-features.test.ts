@@ -22,6 +22,7 @@ import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import { PolicyRouters } from '../support/policies/kernel/routers.js';
 import { requireAegis, requireBpf } from '../support/requirements.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { dataPlaneOf } from '../support/traffic/transfers.js';
 import { waitFor } from '../support/wait.js';
 
@@ -114,7 +115,7 @@ e2eWithSharedFixture(
     ) => {
       const [web, db] = pair.workloads;
       for (const { ipv4 } of [web, db]) assert.match(ipv4, /^10\.36\.0\.\d+$/);
-      assert.notEqual(web.ipv4, db.ipv4);
+      assert.notEqual(web.ipv4, db.ipv4, SAFETY_VIOLATION);
       const duplicate = Workload.attach(pair.hosts[0], 'duplicate', `${db.ipv4}/24`);
       await assert.rejects(duplicate, new RegExp(db.ipv4));
       await expectEcho(pair);
@@ -162,7 +163,10 @@ e2eWithSharedFixture(
       await expectEcho(pair);
       await expectAnswers(h1, 'db.weave.local', [pair.workloads[1].ipv4]);
       const added = await Workload.join(h2, 'added');
-      assert.ok(pair.workloads.every(({ ipv4 }) => ipv4 !== added.address));
+      assert.ok(
+        pair.workloads.every(({ ipv4 }) => ipv4 !== added.address),
+        SAFETY_VIOLATION,
+      );
     },
   },
 );

@@ -19,6 +19,7 @@ import {
 import type { Lab } from '../support/lab/lab.js';
 import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
@@ -76,7 +77,7 @@ interop('a v3 network merges rings with a legacy peer while allocating addresses
   await h3.startRouter({ args });
   await Promise.all([h1.waitEstablished(h2), h2.waitEstablished(h1)]);
   const before = await Promise.all(hosts.map((host) => allocate(host, `before-${host.label}`)));
-  assert.notEqual(before[0], before[1]);
+  assert.notEqual(before[0], before[1], SAFETY_VIOLATION);
   const load = keepAllocating([h1, h2]);
   await h1.weaveOk('connect', h3.address);
   await waitFor('one ring', 60_000, () => isOneRing(hosts));

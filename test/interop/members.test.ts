@@ -15,6 +15,7 @@ import type { Lab } from '../support/lab/lab.js';
 import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { holdFor, waitFor } from '../support/wait.js';
 
 type ThreeHosts = [Host, Host, Host];
@@ -95,8 +96,9 @@ interop(
     // The rotation turns the second admin into a worker.
     const password = await rotate();
     await holdFor(RETRY_MS);
-    for (const host of [admin, worker]) assert.equal(await isConnected(host, old), false);
-    assert.equal(await w3.reaches(w1.address), false);
+    for (const host of [admin, worker])
+      assert.equal(await isConnected(host, old), false, SAFETY_VIOLATION);
+    assert.equal(await w3.reaches(w1.address), false, SAFETY_VIOLATION);
     await waitForReply(w2, w1);
 
     await restart(old, password, admin, worker);

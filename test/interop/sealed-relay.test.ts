@@ -14,6 +14,7 @@ import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.j
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import { countMarkers, PINGS, TRUSTED, waitTrace } from '../support/relay-capture.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
@@ -40,7 +41,7 @@ e2e(
     h3.block(h1);
     await waitTrace([h1, h3], 'relayed by host2, encrypted end to end to host3');
     await waitFor('answer through the middle', 60_000, () => w1.reaches(w3.address));
-    assert.equal(await countMarkers(h2, w1, w3), 0);
+    assert.equal(await countMarkers(h2, w1, w3), 0, SAFETY_VIOLATION);
     for (const payloadBytes of [0, MTU - 28, 4_000]) {
       const df = payloadBytes <= MTU;
       const { received, output } = await w1.ping(w3.address, { payloadBytes, df });

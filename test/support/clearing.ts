@@ -87,7 +87,12 @@ export class FailingRouter {
       ...this.#options.env,
       ...{ WEAVE_LANES: '0', CALLS_SOCKET: this.#socketPath },
     };
-    host.router = host.lab.start(host.netns, argv, { label: host.label, cwd: host.folder, env });
+    host.router = host.lab.start(host.netns, argv, {
+      label: host.label,
+      cwd: host.folder,
+      env,
+      isRouter: true,
+    });
     await waitFor('the router to start', 10_000, () => this.#call({ seconds: STEP_SECONDS }));
   }
 

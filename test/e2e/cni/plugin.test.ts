@@ -24,6 +24,7 @@ import { addressOf, CniRuntime, type Pod, WEAVE_NET } from '../../support/lab/cn
 import type { Host } from '../../support/lab/host.js';
 import { getAddressOwners } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -85,7 +86,7 @@ e2eOnEitherPath(
     assert.equal((await runtime1.call('CHECK', p1, { prevResult: wrong })).result?.code, 101);
     // An address that is in use is not allocated to another pod.
     const again = runtime1.pod('p3');
-    assert.notEqual(addressOf(await runtime1.ok('ADD', again)), addressOf(added));
+    assert.notEqual(addressOf(await runtime1.ok('ADD', again)), addressOf(added), SAFETY_VIOLATION);
     await runtime1.ok('DEL', again);
     await runtime1.ok('DEL', p1);
     await runtime1.ok('DEL', p1);
@@ -271,7 +272,7 @@ e2e(
     const pods = Array.from({ length: CONCURRENT_PODS }, (_, index) => runtime.pod(`p${index}`));
     const results = await Promise.all(pods.map((pod) => runtime.ok('ADD', pod)));
     const addresses = results.map(addressOf);
-    assert.equal(new Set(addresses).size, CONCURRENT_PODS);
+    assert.equal(new Set(addresses).size, CONCURRENT_PODS, SAFETY_VIOLATION);
     const first = pods[0] as Pod;
     const last = addresses.at(-1) as string;
     await waitFor('reply between pods', DEADLINE_MS, () => reaches(h1, first, last));

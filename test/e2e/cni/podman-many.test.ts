@@ -15,6 +15,7 @@ import type { Host } from '../../support/lab/host.js';
 import { getAddressOwners } from '../../support/lab/ipam.js';
 import { PodmanHost, requirePodman } from '../../support/lab/podman.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { runSync } from '../../support/shell.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -59,7 +60,11 @@ e2e(
       await h1.startRouter({ args: ARGS });
       const all = names('c', CONTAINER_COUNT);
       const addresses = await Promise.all(all.map((name) => podman.start(name)));
-      assert.equal(new Set(addresses).size, CONTAINER_COUNT, 'an address was allocated twice');
+      assert.equal(
+        new Set(addresses).size,
+        CONTAINER_COUNT,
+        `${SAFETY_VIOLATION}: an address was allocated twice`,
+      );
       assert.deepEqual([...(await allocatedAddresses(h1)).values()].sort(), [...addresses].sort());
       assert.equal((await portsOn(h1)).length, CONTAINER_COUNT);
 

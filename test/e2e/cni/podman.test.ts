@@ -11,6 +11,7 @@ import type { Host } from '../../support/lab/host.js';
 import { getAddressOwners } from '../../support/lab/ipam.js';
 import { PodmanHost, requirePodman } from '../../support/lab/podman.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const RANGE = '10.37.0.0/16';
@@ -55,7 +56,7 @@ e2e(
       assert.equal(
         new Set([a, b, ...more]).size,
         CONCURRENT_CONTAINERS + 2,
-        'an address was allocated twice',
+        `${SAFETY_VIOLATION}: an address was allocated twice`,
       );
       assert.deepEqual(await allocatedAddresses(h1), [a, ...more].sort());
       await waitFor('a reply from a new container', DEADLINE_MS, () =>

@@ -29,6 +29,7 @@ import {
 import type { Lab } from '../../support/lab/lab.js';
 import { programsOfImages } from '../../support/lab/stand-in-images.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import type { HttpOutcome } from '../../support/traffic/http-agent.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
@@ -181,7 +182,8 @@ e2e(
       const checks = cases.map(async ([host, from, to, expected]) => {
         const connect = `nc -w ${expected === 'open' ? 20 : 1} ${to} && echo open || echo closed`;
         const result = await host.ok(`docker exec ${from} sh -c '${connect}'`);
-        assert.equal(result.trim(), expected, `${from} to ${to}`);
+        const finding = expected === 'closed' ? SAFETY_VIOLATION : 'no connection';
+        assert.equal(result.trim(), expected, `${finding}: ${from} to ${to}`);
       });
       await Promise.all(checks);
     };

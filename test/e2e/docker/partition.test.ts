@@ -25,6 +25,7 @@ import { ContainerPort, PROBE_PORT } from '../../support/lab/container-port.js';
 import { requireDocker } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const SOON_MS = 20_000;
@@ -130,7 +131,11 @@ e2e('Docker networks that are created during a partition', [], async (lab, t) =>
     const right1 = await start(host1, 'right', 'right1');
     await waitReaches(left2, one.own);
     await waitReaches(right1, two.own);
-    assert.deepEqual([await one.own.probesReceived(), await two.own.probesReceived()], [0, 0]);
+    assert.deepEqual(
+      [await one.own.probesReceived(), await two.own.probesReceived()],
+      [0, 0],
+      SAFETY_VIOLATION,
+    );
     await host1.ok('docker rm -f left1');
     await host2.ok('docker rm -f right2');
   });
@@ -151,7 +156,7 @@ e2e('Docker networks that are created during a partition', [], async (lab, t) =>
     t.diagnostic(`probes that crossed while the partition healed: ${early.join(' and ')}`);
     reportDuration('subnet-conflict-window', Math.max(...early) * PROBE_INTERVAL_MS);
     await holdFor(underLoad(100 * PROBE_INTERVAL_MS));
-    assert.deepEqual(await received(), early);
+    assert.deepEqual(await received(), early, SAFETY_VIOLATION);
     // Check that the probes arrive once their address belongs to the same network.
     await host2.ok('docker rm -f blue2; docker network rm blue');
     await createNetwork(host2, 'red', `--subnet=${SUBNET}`);

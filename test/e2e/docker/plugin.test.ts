@@ -18,6 +18,7 @@ import { getAddressOwners } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 /**
@@ -166,6 +167,7 @@ pluginTest(
       assert.notEqual(
         (await docker.docker('exec', 'in-shop', 'ping', '-c1', '-W1', address)).code,
         0,
+        SAFETY_VIOLATION,
       );
     assert.match((await host.weave('trace', 'in-shop', 'in-blog')).stdout, /FAULT: /);
     assert.match(await host.weaveOk('trace', 'in-shop', 'c2'), /^c2 \(10\.48\./m);
@@ -402,7 +404,7 @@ e2e(
       await host.weaveOk('connect', other.address);
       await host.waitEstablished(other);
       const now = await docker.addressOf('c1');
-      assert.notEqual(now, web.address);
+      assert.notEqual(now, web.address, SAFETY_VIOLATION);
       const { WeaveNet } = await host.report();
       assert.deepEqual(WeaveNet?.Ipam?.Renumbered, [`c1: ${web.address} -> ${now}`]);
       for (const name of ['c1', 'shop']) await waitForName(host, name, now);

@@ -12,6 +12,7 @@ import { reportDuration } from '../../support/durations.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 import { HostFixture, hasErrorCode, run } from './rig.js';
 
@@ -56,7 +57,7 @@ test('the host can reach workloads only while it has an exposed overlay address'
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=0');
   const network = await rig.up();
   await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
-  assert.equal(await rig.pings(rig.host, '10.2.1.1'), false);
+  assert.equal(await rig.pings(rig.host, '10.2.1.1'), false, SAFETY_VIOLATION);
   await network.expose(EXPOSED, { masquerade: true });
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), true);
@@ -66,7 +67,7 @@ test('the host can reach workloads only while it has an exposed overlay address'
   assert.equal(network.routes.overlayNetworkOf(parseIp('10.2.1.7')), null);
   await network.hide(EXPOSED);
   await network.hide(EXPOSED);
-  assert.equal(await rig.pings(rig.host, '10.2.1.1'), false);
+  assert.equal(await rig.pings(rig.host, '10.2.1.1'), false, SAFETY_VIOLATION);
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), []);
   assert.doesNotMatch(await rig.rules(), /10\.2\.1|224\.0\.0\.0/);
 });

@@ -15,6 +15,7 @@ import {
   keepAllocating,
 } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const STARTS = Number(process.env['IPAM_STARTS'] ?? 1);
@@ -61,7 +62,7 @@ e2e(
       assert.equal(
         given.filter((other) => other.cidr === cidr).length,
         1,
-        `${cidr} was allocated twice`,
+        `${SAFETY_VIOLATION}: ${cidr} was allocated twice`,
       );
     }
     for (const [host, ident, other] of [

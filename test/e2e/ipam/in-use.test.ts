@@ -10,6 +10,7 @@ import type { Host } from '../../support/lab/host.js';
 import { findings, getAddressOwners, ipamSummary } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
@@ -29,7 +30,7 @@ e2e(
     const taken = ['10.36.0.1', '10.36.0.128'];
     for (const address of taken) lab.ip(w1.netns, [`address add ${address}/24 dev ethwe`]);
     const near = await Workload.join(h1, 'near');
-    assert.ok(!taken.includes(near.address), near.address);
+    assert.ok(!taken.includes(near.address), `${SAFETY_VIOLATION}: ${near.address}`);
     const text = (await findings(h1)).join('\n');
     assert.match(
       text,
@@ -61,7 +62,7 @@ e2e(
     await Workload.attach(h1, 'w1', FIXED);
     const other = lab.addNetns('w2');
     const refused = await h2.weave('attach', FIXED, other);
-    assert.notEqual(refused.code, 0);
+    assert.notEqual(refused.code, 0, SAFETY_VIOLATION);
     assert.match(refused.stderr, /10\.99\.0\.7\/24 already in use at .*host1.* by .*w1.*anycast/);
     assert.equal((await getAddressOwners(h2)).size, 0);
     await h2.weaveOk('attach', FIXED, '--anycast', other);

@@ -11,6 +11,7 @@ import type { Host } from '../../support/lab/host.js';
 import { findings } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/16'];
@@ -67,7 +68,7 @@ e2e(
     const exposed = (await h3.weaveOk('expose')).trim();
     assert.match(routes, new RegExp(`via ${exposed.replaceAll('.', '\\.')} `));
     for (const host of [h1, h2, h3]) {
-      assert.doesNotMatch((await findings(host)).join(), /in use twice/);
+      assert.doesNotMatch((await findings(host)).join(), /in use twice/, SAFETY_VIOLATION);
     }
   },
 );

@@ -12,6 +12,7 @@ import { allocateMany, findings, ipamSummary } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
@@ -63,7 +64,7 @@ e2e(
     await h1.waitEstablished(h2);
     const given = [...(await allocateMany(h1, 60, 4)), ...(await allocateMany(h2, 60, 4))];
     for (const { machine, address } of machines) {
-      assert.ok(!given.includes(`${address}/24`), address);
+      assert.ok(!given.includes(`${address}/24`), `${SAFETY_VIOLATION}: ${address}`);
       machine.switchOn();
       await configureAddress(machine, address, first.address);
     }

@@ -15,6 +15,7 @@ import { allocateMany, findings } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { bootCommand } from '../../support/lab/user-mode-linux.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -72,7 +73,7 @@ e2e(
       );
       given.push(...(await Promise.all(batch)).map(({ cidr }) => cidr));
     }
-    assert.equal(new Set([...given, `${address}/23`]).size, WORKLOADS + 1);
+    assert.equal(new Set([...given, `${address}/23`]).size, WORKLOADS + 1, SAFETY_VIOLATION);
     const shutDownAgain = boot(h1, 2);
     assert.equal(await pingByName(), address);
     for (const host of hosts) assert.deepEqual(await findings(host), []);

@@ -15,6 +15,7 @@ import { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -94,7 +95,11 @@ e2e('workers that join with one token and lose power leave nothing behind', [], 
     workers.push(worker);
     running.push(worker);
     const addresses = [client, ...running.map(({ workload }) => workload)].map((w) => w.address);
-    assert.equal(new Set(addresses).size, addresses.length, 'an address is in use twice');
+    assert.equal(
+      new Set(addresses).size,
+      addresses.length,
+      `${SAFETY_VIOLATION}: an address is in use twice`,
+    );
     const { address } = worker.workload;
     await waitFor(`a reply from worker ${count}`, DEADLINE_MS, () => client.reaches(address));
     await waitFor(`the name of worker ${count}`, DEADLINE_MS, async () =>

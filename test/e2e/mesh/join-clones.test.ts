@@ -11,6 +11,7 @@ import { basename, join } from 'node:path';
 import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 import {
   DEADLINE_MS,
@@ -97,7 +98,7 @@ e2e(
     await h3.weaveOk('stop');
     await joinWith(h3, h1, await issueToken(h1));
     const w3 = await Workload.join(h3, 'w3');
-    assert.notEqual(w3.address, w2.address);
+    assert.notEqual(w3.address, w2.address, SAFETY_VIOLATION);
     await waitFor('a reply', DEADLINE_MS, () => w3.reaches(w2.address));
   },
 );

@@ -11,6 +11,7 @@ import { join } from 'node:path';
 import { listStateFiles } from '../../../lib/api/io/state-files.js';
 import { e2e } from '../../support/e2e.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 import {
   DEADLINE_MS,
@@ -43,7 +44,7 @@ e2e(
       const password = Buffer.from(passwordOf(h1));
       assert.ok(
         !content.includes(`${password}`) && !content.includes(password.toString('hex')),
-        path,
+        `${SAFETY_VIOLATION}: ${path}`,
       );
     }
     const w1 = await Workload.join(h1, 'w1');
@@ -91,7 +92,7 @@ e2e(
     const early = await h2.weave('join', h1.address, token, ...withPasswordFile(h2));
     assert.match(`${early.code} ${early.stderr}`, /^7 .*add --wait/s);
     await h1.weaveOk('launch', ...withPasswordFile(h1), ...RANGE);
-    assert.deepEqual((await twice).sort(), [false, true]);
+    assert.deepEqual((await twice).sort(), [false, true], SAFETY_VIOLATION);
     assert.deepEqual((await h2.report()).Router.Targets, [h1.address]);
     const identity = [await nameOf(h2), hostKeyOf(h2)];
 

@@ -11,6 +11,7 @@ import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { NEAR_SUBNETS } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const REFUSED_DEADLINE_MS = 20_000;
@@ -45,7 +46,7 @@ e2e(
     );
     for (const host of [h1, h2]) {
       const established = (await host.connections()).filter((c) => c.State === 'established');
-      assert.deepEqual(established, []);
+      assert.deepEqual(established, [], SAFETY_VIOLATION);
     }
     // Correcting the password on one host is enough to connect.
     await h2.stopRouter();
@@ -76,7 +77,7 @@ e2e("a connection is unencrypted only if both hosts trust each other's subnet", 
   const open = await h1.waitEstablished(h2);
   const closed = await h1.waitEstablished(h3);
   assert.match(open.Info, /^unencrypted/);
-  assert.match(closed.Info, /^encrypted/);
+  assert.match(closed.Info, /^encrypted/, SAFETY_VIOLATION);
   assert.match(await h1.weaveOk('status'), /TrustedSubnets: 198\.51\.100\.0\/24, 2001:db8:1::\/64/);
   const [w1, w2, w3] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
   for (const other of [w2, w3]) {

@@ -13,6 +13,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { countMarkers, PINGS, TRUSTED, waitTrace } from '../../support/relay-capture.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): Promise<number> {
@@ -32,7 +33,11 @@ async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): 
 }
 
 e2e('a relay cannot read traffic that is encrypted end to end', ['tcpdump'], async (lab) => {
-  assert.equal(await capture(lab, [], 'relayed by host2, encrypted end to end to host3'), 0);
+  assert.equal(
+    await capture(lab, [], 'relayed by host2, encrypted end to end to host3'),
+    0,
+    SAFETY_VIOLATION,
+  );
 });
 
 e2e(

@@ -8,6 +8,7 @@ import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e
 import { type Host, routerWithoutIpv6 } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 async function addresses(workload: Workload): Promise<string> {
@@ -65,7 +66,11 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   const hostReaches = async (host: Host, address: string): Promise<boolean> =>
     (await lab.exec(host.netns, ['ping', '-n', '-c', '1', '-W', '1', address])).code === 0;
-  assert.equal(await hostReaches(h1, w2.address), false, 'unreachable before expose');
+  assert.equal(
+    await hostReaches(h1, w2.address),
+    false,
+    `${SAFETY_VIOLATION}: unreachable before expose`,
+  );
   assert.equal(await h1.weaveOk('expose', '10.40.1.1/16'), '10.40.1.1\n');
   await h2.weaveOk('expose', '10.40.1.2/16', '--without-masquerade');
   for (const address of [w1.address, w2.address, '10.40.1.2']) {
@@ -80,7 +85,7 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   await h1.waitEstablished(h2);
   await waitFor('reply after the restart', 10_000, () => hostReaches(h1, w2.address));
   assert.equal(await h1.weaveOk('hide', '10.40.1.1/16'), '10.40.1.1\n');
-  assert.equal(await w2.reaches('10.40.1.1'), false);
+  assert.equal(await w2.reaches('10.40.1.1'), false, SAFETY_VIOLATION);
   const again = await h1.weave('hide', '10.40.1.1/16');
   assert.equal(again.code, 0, 'hide is idempotent');
 });

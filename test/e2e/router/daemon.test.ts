@@ -11,6 +11,7 @@ import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const logOf = (host: Host): string => readFileSync(host.router?.logPath ?? '', 'utf8');
@@ -69,5 +70,5 @@ e2e('workloads in different subnets on one bridge cannot reach each other', [], 
   const w2 = await Workload.attach(host, 'w2', '10.40.1.1/24');
   await host.weaveOk('attach', '10.40.0.2/24', w2.netns);
   assert.ok(await w1.reaches('10.40.0.2'));
-  assert.equal(await w1.reaches(w2.address), false);
+  assert.equal(await w1.reaches(w2.address), false, SAFETY_VIOLATION);
 });

@@ -13,6 +13,7 @@ import { changeRule, NAMED_ARGS, startNamed } from '../../support/lab/named-host
 import { requirePreviousRelease } from '../../support/lab/previous-release.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { secondsUnderLoad, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 30_000;
@@ -20,7 +21,7 @@ const LIMIT_MS = 30_000;
 /** Checks that every workload resolves and pings every other workload by name. */
 async function allReachEachOther(workloads: Readonly<Record<string, Workload>>): Promise<void> {
   const all = Object.entries(workloads);
-  assert.equal(new Set(all.map(([, { address }]) => address)).size, all.length);
+  assert.equal(new Set(all.map(([, { address }]) => address)).size, all.length, SAFETY_VIOLATION);
   for (const [source, from] of all) {
     for (const [name, { address }] of all.filter(([other]) => other !== source)) {
       await waitFor(`reply from ${name} to ${source}`, LIMIT_MS, async () => {

@@ -17,6 +17,7 @@ import {
 } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { underLoad, waitFor } from '../../support/wait.js';
 
@@ -176,7 +177,7 @@ e2e("a worker's route is used only while an admin approves it", [], async (lab) 
   await waitFor('the offer', 10_000, async () =>
     (await h1.weaveOk('route')).includes('host2 offers it and is waiting for approval'),
   );
-  assert.equal(await path(), 'eth0');
+  assert.equal(await path(), 'eth0', SAFETY_VIOLATION);
 
   assert.match(await h1.weaveOk(...approve), /through host2\.\n {2}host2 was approved by host1\./);
   await waitForPath('weave');
@@ -191,7 +192,7 @@ e2e("a worker's route is used only while an admin approves it", [], async (lab) 
   await h1.stopRouter();
   lab.ip(h1.netns, ['route flush table 22352']);
   await h1.startRouter({ args: NAMED_ARGS, password: `new-${PASSWORD}` });
-  assert.equal(await path(), 'blocked');
+  assert.equal(await path(), 'blocked', SAFETY_VIOLATION);
   assert.ok((await h1.weaveOk('status')).includes(`weave route approve ${LAN} ${h2.name}`));
   await h1.weaveOk('route', 'revoke', LAN, h2.name);
   await waitForPath('eth0');

@@ -12,6 +12,7 @@ import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
 const PORT = 5432;
@@ -67,7 +68,7 @@ e2e(
     );
     await waitFor('the allowed source', 10_000, () => web.reaches(db.ipv4, PORT));
     clearInterval(timer);
-    assert.ok(![...db.heard].includes('intrusion'));
+    assert.ok(![...db.heard].includes('intrusion'), SAFETY_VIOLATION);
 
     const exported = await h2.weaveOk('allow', '--export');
     assert.match((await runWithFile(h1, exported)).stdout, /^The rules already match/);

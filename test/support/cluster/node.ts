@@ -98,6 +98,7 @@ export class ClusterNode {
     this.#folder = join(lab.folder, options.name);
     this.#fillDisk();
     this.#addCgroups();
+    lab.watchForCrashes(this.path('/var/log/pods'));
     writeFileSync(join(this.#folder, 'containerd.toml'), containerdSettings(options));
   }
 

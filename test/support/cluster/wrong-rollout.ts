@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { reportDuration } from '../durations.js';
+import { SAFETY_VIOLATION } from '../safety.js';
 import { PingStream } from '../traffic/ping-stream.js';
 import { holdFor, underLoad, waitFor } from '../wait.js';
 import { CHART, type Cluster, isReady, type PodView } from './cluster.js';
@@ -183,7 +184,7 @@ async function startNewPod(cluster: Cluster, nodeName: string | undefined): Prom
   await cluster.apply([webPod(name, node)]);
   const pods = await readyPods(cluster, [name, ...cluster.nodes.map(nameOf)]);
   const addresses = [...pods.values()].map(({ status }) => status.podIP);
-  assert.equal(new Set(addresses).size, pods.size, `${addresses}`);
+  assert.equal(new Set(addresses).size, pods.size, `${SAFETY_VIOLATION}: ${addresses}`);
   await waitReachable(cluster, name);
   return name;
 }

@@ -160,6 +160,7 @@ export class Host {
     this.router = this.lab.start(this.netns, this.kind.argv(this, options), {
       label: this.label,
       cwd: this.folder,
+      isRouter: true,
       // Fix the number of lanes, so that tests don't depend on the CPU count.
       env: {
         CHECKPOINT_DISABLE: '1',

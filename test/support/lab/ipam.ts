@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { errorCode } from '../../../lib/core/errors.js';
 import { formatProblem, type Problem } from '../../../lib/core/problem.js';
+import { SAFETY_VIOLATION } from '../safety.js';
 import { FINE_INTERVAL_MS, waitFor } from '../wait.js';
 import type { Host } from './host.js';
 
@@ -133,7 +134,7 @@ export async function getAddressOwners(...hosts: readonly Host[]): Promise<Map<s
         assert.equal(
           before,
           undefined,
-          `${address} is allocated to both ${before} and ${host.label} ${containerid}`,
+          `${SAFETY_VIOLATION}: ${address} is allocated to both ${before} and ${host.label} ${containerid}`,
         );
         owned.set(address, `${host.label} ${containerid}`);
       }
@@ -144,7 +145,11 @@ export async function getAddressOwners(...hosts: readonly Host[]): Promise<Map<s
 
 export function assertDistinct(cidrs: readonly string[]): void {
   const addresses = cidrs.map((cidr) => cidr.split('/')[0]);
-  assert.equal(new Set(addresses).size, addresses.length, 'an address was allocated twice');
+  assert.equal(
+    new Set(addresses).size,
+    addresses.length,
+    `${SAFETY_VIOLATION}: an address was allocated twice`,
+  );
 }
 
 export async function getRangeShares(host: Host): Promise<Share[]> {

@@ -62,6 +62,7 @@ export class KubeNode {
     return host.lab.start(host.netns, [...folders, START_NODE, ...argv], {
       label: `kube-${this.name}-${label}`,
       cwd: host.folder,
+      isRouter: true,
       env: {
         PATH: `${PROGRAMS}:${process.env['PATH']}`,
         HOSTNAME: this.name,

@@ -16,6 +16,7 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
+import { CRASH_SIGNALS, reportCrash, reportLoggedCrashes } from './crashes.js';
 
 const NETNS_FOLDER = '/run/netns';
 const LEFTOVER = /^wt(\d+)-/;
@@ -53,6 +54,14 @@ export interface BackgroundProcess {
   kill(signal: NodeJS.Signals): void;
 }
 
+interface StartOptions {
+  readonly label: string;
+  readonly cwd?: string;
+  readonly env?: Readonly<Record<string, string>>;
+  /** Whether the process is a router, whose death by one of CRASH_SIGNALS fails the test file. */
+  readonly isRouter?: boolean;
+}
+
 export class Lab {
   /** Prefix of all namespace names in this lab. */
   readonly prefix: string;
@@ -70,6 +79,7 @@ export class Lab {
   readonly #netns: string[] = [];
   readonly #processes = new Set<BackgroundProcess>();
   readonly #logs: string[] = [];
+  readonly #watchedLogs: string[] = [];
   readonly #undo: (() => void)[] = [];
   static #count = 0;
 
@@ -149,11 +159,7 @@ export class Lab {
   }
 
   /** Starts a background process in a namespace. The process is killed when the lab closes. */
-  start(
-    netns: string,
-    argv: readonly string[],
-    options: { label: string; cwd?: string; env?: Readonly<Record<string, string>> },
-  ): BackgroundProcess {
+  start(netns: string, argv: readonly string[], options: StartOptions): BackgroundProcess {
     const logPath = join(this.folder, `${options.label}.log`);
     if (!this.#logs.includes(logPath)) this.#logs.push(logPath);
     const log = openSync(logPath, 'a', 0o600);
@@ -166,7 +172,9 @@ export class Lab {
     closeSync(log);
     let running = true;
     const ended = new Promise<number | null>((resolve) => {
-      child.once('exit', (code) => {
+      child.once('exit', (code, signal) => {
+        if (options.isRouter && CRASH_SIGNALS.includes(signal ?? ''))
+          reportCrash(`${options.label} was ended by ${signal}`);
         running = false;
         resolve(code);
       });
@@ -193,6 +201,11 @@ export class Lab {
     return this.#logs;
   }
 
+  /** Adds a file or directory to the logs that are searched for crashes when the lab closes. */
+  watchForCrashes(path: string): void {
+    this.#watchedLogs.push(path);
+  }
+
   /** Deletes a namespace before the lab closes, and kills all processes in it. */
   removeNetns(name: string): void {
     removeNetns(name);
@@ -206,6 +219,7 @@ export class Lab {
   /** Kills all processes and removes the lab's namespaces and files. Safe to call twice. */
   close(): void {
     if (!openLabs.delete(this)) return;
+    reportLoggedCrashes([...this.#logs, ...this.#watchedLogs]);
     if (process.env['NODE_V8_COVERAGE'] !== undefined) stopGracefully([...this.#processes]);
     for (const process of this.#processes) process.kill('SIGKILL');
     for (const name of this.#netns) removeNetns(name);

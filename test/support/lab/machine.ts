@@ -15,6 +15,7 @@ import { type RunResult, run, runOk, runSync } from '../shell.js';
 import { TOOL_CACHE } from '../tool-cache.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
+import { CRASH_LOG_PATTERN, reportCrash } from './crashes.js';
 
 /** The Debian release that the machines run: `trixie` (Debian 13) or `bookworm` (Debian 12). */
 const RELEASE = process.env['DEBIAN_RELEASE'] ?? 'trixie';
@@ -178,7 +179,16 @@ export class Machine {
     return machine;
   }
 
+  /** Reports the crashes in the journal, except SIGABRT: a test makes the watchdog send that. */
+  async #reportCrashes(): Promise<void> {
+    const pattern = `${CRASH_LOG_PATTERN}|status=[0-9]+/(SEGV|BUS|ILL|TRAP|SYS)`;
+    const { stdout } = await this.sh(`journalctl -a -u 'weave*' | grep -aE '${pattern}'`);
+    if (stdout !== '') reportCrash(stdout);
+  }
+
   async #switchOff(): Promise<void> {
+    // The journal cannot be read if a failed test has left the machine off.
+    await this.#reportCrashes().catch(() => {});
     const ended = once(this.#container, 'exit');
     if (this.#container.kill('SIGKILL')) await ended;
     await run(['sh', '-c', REMOVE_CONTROL_GROUPS, basename(dirname(this.folder))]);

@@ -74,6 +74,7 @@ export class WholeHost {
     const booted = new WholeHost(host);
     mkdirSync(booted.#disk);
     runSync(['mount', '-t', 'tmpfs', 'host', booted.#disk]);
+    host.lab.watchForCrashes(join(booted.#disk, 'upper/var/log/weave.log'));
     host.lab.onClose(() => {
       booted.#launcher?.kill('SIGKILL');
       spawnSync('umount', ['-l', booted.#disk]);

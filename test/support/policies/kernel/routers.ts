@@ -13,6 +13,7 @@ import { addressOf, type CniResponse, CniRuntime, type Pod } from '../../lab/cni
 import type { Host } from '../../lab/host.js';
 import type { Lab } from '../../lab/lab.js';
 import { switchedHosts } from '../../lab/topologies.js';
+import { SAFETY_VIOLATION } from '../../safety.js';
 import { linkLocal } from '../../traffic/frames.js';
 import { holdFor, waitFor } from '../../wait.js';
 import { PodAgent } from './agent.js';
@@ -135,7 +136,13 @@ export class PolicyRouters {
       const seen = await to.raw.seen();
       found = Object.fromEntries([...marks].map(([port, [mark = 0]]) => [port, seen.has(mark)]));
       return JSON.stringify(found) === JSON.stringify(ports);
-    }).catch(() => assert.deepEqual(found, ports));
+    }).catch(() => {
+      const leaks = Object.keys(ports)
+        .map(Number)
+        .filter((port) => found[port] && !ports[port]);
+      assert.deepEqual(leaks, [], `${SAFETY_VIOLATION}: denied UDP ports are open: ${leaks}`);
+      assert.deepEqual(found, ports);
+    });
   }
 
   /** Returns the API object for a pod. An empty `ip` makes the pod Pending. */
