@@ -3,6 +3,7 @@
  * running nodes. The router must be able to make every write that it needs for its own node, and no
  * other writes.
  *
+ * @safety
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

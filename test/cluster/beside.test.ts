@@ -35,7 +35,7 @@ import { requireTun } from '../support/requirements.js';
 import { SAFETY_VIOLATION } from '../support/safety.js';
 import type { MulticastStats } from '../support/traffic/group-stream.js';
 import { projectRoot } from '../support/vectors.js';
-import { waitFor } from '../support/wait.js';
+import { waitFor, waitForProtection } from '../support/wait.js';
 
 const LIMIT_MS = 30_000;
 const MANIFEST = manifestText('beside/weave-beside.yaml');
@@ -333,7 +333,7 @@ step(
       await cluster.apply([policy]);
       return true;
     });
-    await waitFor(
+    await waitForProtection(
       'the policy',
       LIMIT_MS,
       async () => (await httpGet(current, 'a', '198.18.7.7')) === '',

@@ -28,7 +28,7 @@ import {
 } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { waitFor, waitForProtection } from '../support/wait.js';
 
 const LIMIT_MS = 120_000;
 const HOST_NETWORK_PORT = 8081;
@@ -169,7 +169,7 @@ async function checkPolicies(fixture: Fixture): Promise<void> {
   const inAll = (from: string): string =>
     families.map(({ family }) => `${from}/${family}`).join(' ');
   const expect = (what: string, who: string): Promise<boolean> =>
-    waitFor(`${what}: ${who}`, LIMIT_MS, async () => {
+    waitForProtection(`${what}: ${who}`, LIMIT_MS, async () => {
       const now = await whoReachesFar(fixture);
       if (now !== who) throw new Error(`now: ${now}`);
       return true;

@@ -5,6 +5,7 @@
  *   control plane ┬─ node-1: pods protected/target, default/witness and default/db
  *                 └─ node-2: new pods in the namespaces default and denied
  *
+ * @safety
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -3,6 +3,7 @@
  * two-node cluster. On the same cluster, it checks that the manifest's RBAC rules let the router
  * report a policy kind that it does not enforce.
  *
+ * @safety
  * @suite explore
  * @tools busybox iptables kubernetes openssl
  */

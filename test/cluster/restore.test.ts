@@ -15,7 +15,7 @@ import { requirePrograms } from '../support/cluster/programs.js';
 import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { waitFor, waitForProtection } from '../support/wait.js';
 
 const LIMIT_MS = 60_000;
 const CHANGES = 500;
@@ -55,6 +55,6 @@ test('a network policy stops applying when etcd is restored from a backup that p
     const before = await version();
     await cluster.restore(CHANGES);
     assert.ok((await version()) > before);
-    await waitFor('the policies of the backup', LIMIT_MS, async () => !(await isOpen()));
+    await waitForProtection('the policies of the backup', LIMIT_MS, async () => !(await isOpen()));
   });
 });

@@ -2,6 +2,7 @@
  * Runs the upstream Kubernetes sig-network tests, including those for network policies, on a
  * cluster that uses the Weave Net manifest. EXCLUSIONS gives the reasons for leaving some out.
  *
+ * @safety
  * @suite explore
  * @tools busybox curl dig iptables kubernetes netcat openssl wget
  */

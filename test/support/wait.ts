@@ -2,6 +2,7 @@
 import { availableParallelism, loadavg } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../../lib/core/errors.js';
+import { SAFETY_VIOLATION } from './safety.js';
 
 const POLL_INTERVAL_MS = 50;
 const MAX_INTERVAL_MS = 1000;
@@ -62,6 +63,12 @@ export async function waitFor<T>(
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
   throw new Error(`timed out after ${seconds} s waiting for ${what}; last error: ${last}`);
 }
+
+/** Like `waitFor`, for a rule or policy to take effect. A timeout is a leak, so it is not retried. */
+export const waitForProtection: typeof waitFor = (...args) =>
+  waitFor(...args).catch((error: unknown) => {
+    throw new Error(`${SAFETY_VIOLATION}: ${errorText(error)}`);
+  });
 
 /** Sleeps for a duration that is part of the scenario, such as a one-minute partition. */
 export async function holdFor(ms: number): Promise<void> {

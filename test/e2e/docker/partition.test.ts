@@ -7,6 +7,7 @@
  *   both     both      one network without a subnet
  *   red      blue      different networks with the same subnet
  *
+ * @safety
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

@@ -19,7 +19,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 /**
  * The default subnet leaves room for other networks, because a container cannot join two that
@@ -382,7 +382,7 @@ e2e(
       rmSync(join(host.folder, 'dbworkloads.json'));
       await host.startRouter(options);
       await host.weaveOk('attach', client.netns);
-      await waitFor('the port to close', SOON_MS, async () => !(await answers()));
+      await waitForProtection('the port to close', SOON_MS, async () => !(await answers()));
       await docker.ok('restart', '-t', '0', 'c1');
       await waitFor('a reply after the restart', SOON_MS, answers);
     });

@@ -7,6 +7,7 @@
  *   wiki_private               app, db      the replica
  *   blog_private                            app, db
  *
+ * @safety
  * @tools caddy curl docker iptables python3 redis
  */
 import assert from 'node:assert/strict';

@@ -4,6 +4,7 @@
  *
  *   external 192.0.2.2 ── up0 192.0.2.1 (host, forward: drop) weave 10.2.1.100 ── 10.2.1.1 workload
  *
+ * @safety
  * @suite ci
  * @tools conntrack iptables socat
  */

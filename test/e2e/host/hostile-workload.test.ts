@@ -5,6 +5,7 @@
  *
  *   attackers, near, friend ── [h1] ──── [h2] ── far
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

@@ -6,6 +6,8 @@
  *   [h2] ──┼── switch
  *   [h3] ──┤
  *   [h4] ──┘
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';

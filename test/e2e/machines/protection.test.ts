@@ -3,6 +3,8 @@
  * answered, that `weave doctor` finds broken VM ports, and that VMs survive common changes.
  *
  *   db, vm, container ── [h1] ── [h2] ── vm, container
+ *
+ * @safety
  */
 
 import assert from 'node:assert/strict';

@@ -4,6 +4,7 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *                   └── hostile 198.51.100.66
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

@@ -6,6 +6,7 @@
  *   db ── [host1] ── switch ── [host2] ── web, guest
  *                      └────── [host3], which is stolen
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

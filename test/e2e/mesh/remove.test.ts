@@ -2,6 +2,8 @@
  * Tests `weave remove` and `weave password rotate`, and follows the advice that they print.
  *
  *   [h1] … [h4] ── switch
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';

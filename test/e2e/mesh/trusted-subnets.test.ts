@@ -6,6 +6,7 @@
  *                     or 2001:db8:1::1           2001:db8:1::2   │
  *                                                 192.0.2.2 container, behind NAT
  *
+ * @safety
  * @suite ci
  * @tools tcpdump
  */

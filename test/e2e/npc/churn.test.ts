@@ -4,6 +4,8 @@
  * limits.
  *
  *   [4 namespaces, 10 pods each] ── bridge ── weave-npc ── list, watch ── API
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -3,6 +3,8 @@
  * cover: connections that are already open, and connections between a pod and its own node.
  *
  *   client, server ── bridge of n1 (which also has the address NODE)
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

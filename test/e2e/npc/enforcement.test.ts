@@ -4,6 +4,7 @@
  *
  *   [a], [b] ── bridge of h1 ── weaver ── list, watch ── API server
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

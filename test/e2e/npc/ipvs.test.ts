@@ -5,6 +5,7 @@
  *
  *   free, guest: unrestricted     shut: ingress denied     silent: egress denied
  *
+ * @safety
  * @tools socat
  */
 import assert from 'node:assert/strict';

@@ -8,6 +8,7 @@
  * The `friend` pods are controls, which show that a blocked packet would otherwise have been
  * delivered.
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';
@@ -30,7 +31,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { holdFor, secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { holdFor, secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
 /** Time allowed for frames that are still in flight. */
@@ -483,7 +484,7 @@ e2eWithSharedFixture(
           t.diagnostic(`${flushed}: repaired in ${(performance.now() - flushedMs).toFixed(0)} ms`);
         }
         await cluster.settled(0);
-        await waitFor('the rules to take effect', LIMIT_MS, async () => {
+        await waitForProtection('the rules to take effect', LIMIT_MS, async () => {
           const all = [{ to: victim, isIsolated: true }];
           return (await tryBypasses(cluster, mallory, all, { from: mallory, to: [] })).length === 0;
         });

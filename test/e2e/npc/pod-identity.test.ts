@@ -3,6 +3,8 @@
  *
  *   server ── [h1] ──── overlay ──── [h2] ── new pods
  *               └──────────────────── [h3], which is not a node
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Runs the policy test vectors with real connections between pods on a bridge. Also checks that
  * incremental updates produce the same kernel rules as applying the final ruleset from scratch.
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';

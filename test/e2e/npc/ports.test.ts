@@ -5,6 +5,7 @@
  *
  * A policy isolates `victim` for ingress. Its egress is unrestricted.
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

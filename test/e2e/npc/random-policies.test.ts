@@ -5,6 +5,8 @@
  *
  *   [10.32.4.1, 3, 5] ── bridge of n1 ── veth ── bridge of n2 ── [10.32.4.2, 4, 6]
  *   [203.0.113.10] ── router of n1
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

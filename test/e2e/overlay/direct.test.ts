@@ -19,7 +19,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, waitFor, waitForProtection } from '../../support/wait.js';
 
 interface Fixture {
   readonly open: readonly [Host, Host];
@@ -138,7 +138,7 @@ e2e(
       (await a.weaveOk('status', 'dns')).split('\n').some((line) => line.startsWith(`${name} `));
     const isWarning = async (host: Host): Promise<boolean> =>
       (await host.weave('status')).stdout.includes('only a direct path through NAT is left');
-    await waitFor('the rule', 20_000, isEnforced);
+    await waitForProtection('the rule', 20_000, isEnforced);
     await waitFor('direct link', 30_000, async () => (await lineAbout(a, b)).includes('direct'));
 
     lab.ip(server.netns, ['link set eth0 down']);
@@ -148,7 +148,7 @@ e2e(
     await holdFor(7_000);
     for (const { netns } of [web, db]) lab.ip(netns, ['neigh flush all']);
     assert.ok(await resolves('db'));
-    await waitFor('the rule without the public host', 3_000, isEnforced);
+    await waitForProtection('the rule without the public host', 3_000, isEnforced);
     assert.match(await lineAbout(a, b), /direct through NAT/);
     assert.match((await a.weave('rmpeer', b.name)).stderr, /reachable over a direct link/);
     await b.weaveOk('dns-add', '10.36.0.250', '-h', 'later.weave.local');

@@ -1,6 +1,7 @@
 /**
  * Runs a short version of `npm run soak`. See test/soak/run.ts.
  *
+ * @safety
  * @suite explore
  * @tools iperf3
  */

@@ -17,7 +17,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { sealedMtu } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { digShort } from '../../support/traffic/dns-client.js';
-import { waitFor } from '../../support/wait.js';
+import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const DEADLINE_MS = 60_000;
 /** Poll slowly, because each run of `weave doctor` takes CPU time from the routers. */
@@ -265,7 +265,7 @@ e2e(
     assert.match(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), closed);
     await run(...command.trim().split(' '));
     // ufw recreates its chains, and the router restores its own rules shortly afterwards.
-    await waitFor(
+    await waitForProtection(
       'the rules to take effect',
       DEADLINE_MS,
       async () => !/blocks/.test(await weave('doctor')),

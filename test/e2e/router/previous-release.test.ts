@@ -14,7 +14,7 @@ import { requirePreviousRelease } from '../../support/lab/previous-release.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 const LIMIT_MS = 30_000;
 
@@ -63,7 +63,7 @@ e2e(
     // Each version enforces a rule that was added on the other.
     await changeRule(h1, 'web db');
     await changeRule(h2, 'web mail');
-    await waitFor('both rules', LIMIT_MS, async () => {
+    await waitForProtection('both rules', LIMIT_MS, async () => {
       return !(await mail.reaches(db.address)) && !(await db.reaches(mail.address));
     });
     for (const { address } of [db, mail])

@@ -4,6 +4,7 @@
  *   web, near ── [h1] ── [h2] ── db, beside
  *                  └─ [h3] ─┘── far, a virtual machine
  *
+ * @safety
  * @suite ci
  * @tools dhcp-clients iptables
  */
@@ -24,7 +25,13 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, secondsUnderLoad, underLoad, waitFor } from '../../support/wait.js';
+import {
+  holdFor,
+  secondsUnderLoad,
+  underLoad,
+  waitFor,
+  waitForProtection,
+} from '../../support/wait.js';
 
 const DB = 5432;
 const SSH = 22;
@@ -74,7 +81,7 @@ const intrusions = ({ heard }: NamespaceSockets): string[] =>
   [...heard].filter((text) => !text.startsWith('allowed'));
 
 const isRefused = (from: NamespaceSockets, to: string, port: number): Promise<boolean> =>
-  waitFor(
+  waitForProtection(
     `connections to ${to} to be blocked`,
     10_000,
     async () => !(await from.reaches(to, port)),

@@ -4,6 +4,7 @@
  *
  *   web ── [h1] client ── [internet] ── [h2] exit node ── db
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';
@@ -14,7 +15,7 @@ import { createInternetHost } from '../../support/lab/internet-host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { Member, startNamed } from '../../support/lab/named-hosts.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const SERVER = '203.0.113.80';
 const SSH = 22;
@@ -127,7 +128,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     const exitNode = Member.of(h2, [SSH, HTTPS]);
     await h1.weaveOk('allow', 'host1', `host2:${SSH}`, '--yes');
     await h1.weaveOk('allow', 'web', `host2:${HTTPS}`, '--yes');
-    await waitFor(
+    await waitForProtection(
       'the rules to take effect',
       WAIT_MS,
       async () => !(await web.reaches(exitNode.ipv4, SSH)),

@@ -5,6 +5,7 @@
  *   web ── [h1] ── home: resolver ── [internet] ─┬─ [h2] exit node
  *                                     servers    └─ [h3] second exit node, over IPv6
  *
+ * @safety
  * @suite ci
  * @tools dig dnsmasq tcpdump
  */
@@ -18,7 +19,7 @@ import { createInternetHost } from '../../support/lab/internet-host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const SERVER = '203.0.113.80';
 const SERVER6 = '2001:db8:ff::80';
@@ -493,7 +494,7 @@ for (const family of [4, 6] as const) {
         ]);
         const queries = `while :; do getent hosts secret.example; sleep 0.3; done`;
         lab.start(h1.netns, ['sh', '-c', queries], { label: 'queries' });
-        await waitFor('the block', WAIT_MS, async () =>
+        await waitForProtection('the block', WAIT_MS, async () =>
           /blocked/.test((await h1.weave('status')).stdout),
         );
         await h2.startRouter(options);

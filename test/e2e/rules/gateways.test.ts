@@ -5,6 +5,7 @@
  *   web ── [h1] ─┬─ underlay ─┬─ [h2] .2 ── office: 192.168.1.9, 169.254.169.254, 198.18.0.9
  *                             └─ [h3] .3 ── branch: another 192.168.1.9
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

@@ -4,6 +4,7 @@
  *
  *   the project shop, hostile containers, VMs ── [h1] ══ [h2] ── admin, outsider, store
  *
+ * @safety
  * @suite ci
  * @tools docker iptables
  */

@@ -6,6 +6,7 @@
  *   containers ── bridges ── [h1] ── underlay ── [h2] ── LAN: printer
  *                    near ────┘                   └──── far
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';
@@ -31,7 +32,7 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import type { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const BRIDGES = ['docker0', 'docker_gwbridge', 'br-0a1b2c3d4e5f', 'podman0', 'custom'];
 
@@ -135,7 +136,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
   'a rule that admits a host does not admit its unattached containers': async (fixture) => {
     const { h1, h2, host, containers, near, far } = fixture;
     await changeRule(h2, `${h1.nickname} far`);
-    await waitFor(
+    await waitForProtection(
       'the rules to take effect',
       10_000,
       async () => !(await near.reaches(far.ipv4, IPP)),
@@ -194,7 +195,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
     await expectOpen(attached, PRINTER);
     await expectClosed(containers, targets);
     await h1.weaveOk('detach', attached.netns);
-    await waitFor(
+    await waitForProtection(
       'access to the LAN to be blocked',
       10_000,
       async () => !(await attached.reaches(PRINTER, IPP)),

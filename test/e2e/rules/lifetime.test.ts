@@ -4,6 +4,7 @@
  *
  *   web, evil ── [h1] ── [h2] ── db, evil
  *
+ * @safety
  * @suite ci
  * @tools dhcp-clients
  */
@@ -19,7 +20,7 @@ import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { BROADCAST } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, underLoad, waitFor } from '../../support/wait.js';
+import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 const DB = '10.36.0.77';
 const PORT = 5432;
@@ -142,7 +143,9 @@ e2e(
     });
 
     await changeRule(h1, 'web db:5432');
-    await waitFor('the rule', 5000, async () => (await h2.weaveOk('allow')).includes('web -> db'));
+    await waitForProtection('the rule', 5000, async () =>
+      (await h2.weaveOk('allow')).includes('web -> db'),
+    );
     await h1.weaveOk('reset');
     assert.equal((await lab.exec(h1.netns, ['nft', 'list', 'tables'])).stdout, '');
     await h3.startRouter({
@@ -191,7 +194,11 @@ e2e('a target stays closed if its host loses every record of its name', ['udhcpc
   assert.ok(await machine.requestLease('udhcpc', 'store'));
   const vmAddress = (await machine.address()) ?? '';
   await changeRule(h2, 'web store');
-  await waitFor('the rule', 10_000, async () => !(await attacker.reaches(vmAddress, PORT)));
+  await waitForProtection(
+    'the rule',
+    10_000,
+    async () => !(await attacker.reaches(vmAddress, PORT)),
+  );
   await waitForDelivery(web, store, vmAddress, 'before');
   const stopFlood = startFlood([attacker], [db.ipv4, vmAddress]);
   // The second start finds intact files, from which the names are still missing.

@@ -6,6 +6,7 @@
  *                             ├─ [h3, publishes names]                       with the printer
  *                             └─ [h4, a gateway that joins late]
  *
+ * @safety
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';

@@ -5,6 +5,7 @@
  *   db, evil ── [h1] ─┬─ underlay ─┬─ [h2] .2 ─┬─ LAN: laptop .9, neighbour .10
  *                                  └─ [h3] .3 ─┘
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';
@@ -20,7 +21,7 @@ import {
 import { IPP, LAN, PRINTER as LAPTOP, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+import { underLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 const OVERLAY = '10.36.0.0/24';
 const NEIGHBOUR = '192.168.1.10';
@@ -270,7 +271,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
       [laptop, till, LAPTOP],
     ] as const) {
       await h1.weaveOk('allow', source, PHONE);
-      await waitFor('the rule', 15_000, async () => !(await denied.reaches(PHONE, IPP)));
+      await waitForProtection('the rule', 15_000, async () => !(await denied.reaches(PHONE, IPP)));
       await expectSource(allowed, phone, PHONE, source);
       await expectDropped(`all but ${source}`, denied, phone, allowed);
       forgeSource(lab, denied.netns, source);

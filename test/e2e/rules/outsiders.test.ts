@@ -5,6 +5,7 @@
  *   outsider ── [h1] ── underlay ── [h2] ── LAN: printer
  *        near ───┘                   └──── far
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';

@@ -5,6 +5,8 @@
  *
  *   web, app ── [h1] ── [h2] ── web, db        db and app are also called shop
  *                 └─ [h3] ─┘── cache
+ *
+ * @safety
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

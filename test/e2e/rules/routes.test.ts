@@ -19,7 +19,7 @@ import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+import { underLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 /** Sends data to the printer, and returns the source address that it saw. */
 async function print(from: NamespaceSockets, printer: NamespaceSockets): Promise<string> {
@@ -70,7 +70,7 @@ e2eOnBothPaths(
     // The gateway applies allow rules to the workload's address, before masquerading.
     await h1.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
     await changeRule(h3, `web printer:${IPP}`);
-    await waitFor(
+    await waitForProtection(
       'the connection to be blocked',
       10_000,
       async () => !(await app.reaches(PRINTER, IPP)),

@@ -13,7 +13,7 @@ import type { Host } from '../../support/lab/host.js';
 import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const PORT = 5432;
 
@@ -44,12 +44,12 @@ e2e(
     assert.deepEqual([check.code, check.stdout], [1, '+ nobody db\n']);
     assert.match((await runWithFile(h2, first)).stderr, /host2 is a worker/);
     assert.equal((await runWithFile(h1, first)).code, 0);
-    await waitFor(
+    await waitForProtection(
       'the rule',
       10_000,
       async () => (await runWithFile(h2, first, '--check')).code === 0,
     );
-    await waitFor(
+    await waitForProtection(
       'the connection to be blocked',
       10_000,
       async () => !(await evil.reaches(db.ipv4, PORT)),

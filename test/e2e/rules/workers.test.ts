@@ -5,6 +5,7 @@
  *   web, evil ── [h1, admin] ── [h2] ── db, cache
  *                       └─ [h3] ─┘
  *
+ * @safety
  * @suite ci
  */
 import assert from 'node:assert/strict';
@@ -20,12 +21,12 @@ import {
   startNamed,
 } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { holdFor, underLoad, waitFor } from '../../support/wait.js';
+import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 const PORT = 5432;
 
 const waitForRefusal = (from: Member, to: Member): Promise<boolean> =>
-  waitFor(
+  waitForProtection(
     `connections to ${to.ipv4} to be blocked`,
     10_000,
     async () => !(await from.reaches(to.ipv4, PORT)),

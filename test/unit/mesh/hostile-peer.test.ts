@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fc } from '../../support/fast-check.js';
 import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
 import { MAX_PEERS } from '../../../lib/core/limits.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
@@ -16,6 +15,7 @@ import { PeerTable } from '../../../mesh/topology/peer-table.js';
 import { newMesh } from '../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { SimChannel } from '../../sim/world/sim-channel.js';
+import { fc } from '../../support/fast-check.js';
 import { hostKeyOf } from '../../support/members.js';
 import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.js';
 

@@ -61,6 +61,8 @@ test('a result distinguishes a failed assertion, even a wrapped one, from other 
 for (const [what, source] of Object.entries({
   'has no tests': '',
   'exits between tests': `await test('a', () => {}); setTimeout(() => process.exit(0), 200);`,
+  'reports a crashed router': `import { reportCrash } from '${moduleUrl('../../support/lab/crashes.js')}';
+    test('a', () => reportCrash('SIGSEGV'));`,
   'is killed': `test('a', () => {}); setTimeout(() => process.kill(process.pid, 9), 200);`,
   'throws after its last test': `test('a', () => void setTimeout(() => { throw 1; }, 200));`,
 })) {
