@@ -56,7 +56,7 @@ function entryFileOf({ name, files }: TestJob): string {
   return path;
 }
 
-/** Builds the large programs that the files share, so that several files do not build them at once. */
+/** Builds the large programs that the files share, so that each is built only once. */
 function buildSharedTools(files: readonly string[]): void {
   if (isolation().kind !== 'root') return;
   if (declaredTools(files).includes('docker')) findEngine(defaultEngineName());

@@ -16,8 +16,7 @@ import { WholeHost } from './whole-host.js';
 
 const SOON_MS = 20_000;
 
-export const readGuide = (): string =>
-  readFileSync(join(projectRoot, 'docs/guides/docker.md'), 'utf8');
+const readGuide = (): string => readFileSync(join(projectRoot, 'docs/guides/docker.md'), 'utf8');
 
 /** Returns the commands of each block that the guide marks as tested by a file in `e2e/docker/`. */
 export function readGuideCommands(testName: string): { index: number; command: string }[][] {
