@@ -19,6 +19,12 @@ import {
   workloadsOn,
 } from './model.js';
 import { formatRule } from './operations.js';
+import {
+  compareCodes,
+  formatProblems,
+  type HealthCommand,
+  parseProblems,
+} from './problem-codes.js';
 import type { Random } from './random.js';
 import type { Sandbox } from './sandbox.js';
 import { addressOf, type Observation } from './traffic-checks.js';
@@ -31,58 +37,44 @@ const FIREWALL_COMMAND = /^(nft|iptables|ip6tables)\S* /;
 /** More than enough rounds of `weave doctor` and its fixes to open all of the router's ports. */
 const MAX_FIX_ROUNDS = 6;
 
-/** One problem, as printed for the user. */
-interface Report {
-  readonly text: string;
-  readonly fix: string;
-}
-
-function parseReports(output: string, pattern: RegExp): Report[] {
-  return [...output.matchAll(pattern)].map(([, text = '', fix = '']) => ({ text, fix }));
-}
-
-async function runDoctor(sandbox: Sandbox, host: Host) {
-  const { output } = await sandbox.query(host.id, 'doctor');
-  const reports = parseReports(output, /^(?:FAULT|warning|UNKNOWN) +(.*)(?:\n +-> (.*))?/gm);
-  return { output, reports };
-}
-
-async function runStatus(sandbox: Sandbox, host: Host) {
-  const { output } = await sandbox.query(host.id, 'status', { isTerminal: true });
-  if (output.startsWith('OK:')) return { output, reports: [] };
-  // The problems are the paragraph between the table of hosts and the settings.
-  const paragraph = output.split('\n\n').slice(2, -2).join('\n');
-  const reports = parseReports(paragraph, /^([^ …].*)(?:\n +-> (.*))?/gm);
-  return { output, reports: reports.length > 0 ? reports : [{ text: output, fix: '' }] };
+/** Runs a command with JSON output. `problems` is null if the command failed to list them. */
+async function queryProblems(sandbox: Sandbox, host: Host, command: HealthCommand) {
+  const { output } = await sandbox.query(host.id, `${command} --output=json`);
+  return { output, problems: parseProblems(output) };
 }
 
 function judge(
-  command: string,
+  command: HealthCommand,
   model: Model,
   host: Host,
-  { output, reports }: { output: string; reports: readonly Report[] },
+  { output, problems }: Awaited<ReturnType<typeof queryProblems>>,
 ): Violation[] {
-  const { problems, tolerated } = expectHealth(model, host, command);
+  if (problems === null) return [violation(`${command}-fails`, host.id, output)];
+  // Doctor also gives advice with the checks that passed.
+  const advice = command === 'doctor' ? output : formatProblems(problems);
   const found = (kind: string, detail: string): Violation =>
-    violation(`${command}-${kind}`, host.id, `${detail}\n${output}`);
-  const isTolerated = ({ text }: Report): boolean =>
-    tolerated.some(({ pattern }) => pattern.test(text));
+    violation(`${command}-${kind}`, host.id, `${detail}\n${advice}`);
   const neededRules = host.ruleSet.rules.filter((rule) => targetExists(model, rule));
   return [
-    problems.length > 0 && reports.length === 0 && found('false-ok', problems.join('; ')),
-    problems.length === 0 &&
-      !reports.every(isTolerated) &&
-      found('false-alarm', 'nothing is wrong, or something else is'),
-    !host.hasClosedPorts &&
-      reports.some(
-        ({ text, fix }) => /this host blocks/.test(text) || FIREWALL_COMMAND.test(fix),
-      ) &&
+    ...compareCodes(command, host.id, expectHealth(model, host, command), problems),
+    problems.some(({ fix }) => FIREWALL_COMMAND.test(fix?.text ?? '')) &&
       found('blames-firewall', "this host's firewall blocks nothing that the router needs"),
     host.role !== 'removed' &&
-      neededRules.some((rule) => output.includes(`--remove ${formatRule(rule)}'`)) &&
+      neededRules.some((rule) => advice.includes(`--remove ${formatRule(rule)}'`)) &&
       host.formerNames.length === 0 &&
       found('advises-removing-rule', 'the target of the rule still exists'),
   ].filter((violation) => violation !== false);
+}
+
+/** Checks the codes of `weave status`, and that its summary on a terminal agrees with them. */
+async function checkStatus(sandbox: Sandbox, model: Model, host: Host): Promise<Violation[]> {
+  const status = await queryProblems(sandbox, host, 'status');
+  const violations = judge('status', model, host, status);
+  if (violations.length > 0) return violations;
+  const { output } = await sandbox.query(host.id, 'status', { isTerminal: true });
+  return output.startsWith('OK:') === (status.problems?.length === 0)
+    ? checkHostList(model, host, output)
+    : [violation('status-contradicts-json', host.id, output)];
 }
 
 /** Checks that `weave status` lists only members, once all of them are connected. */
@@ -107,9 +99,10 @@ export async function openFirewall(
   const pasted: string[] = [];
   const hasPeers = members(model).some((other) => other !== host);
   for (let round = 0; round < MAX_FIX_ROUNDS; round++) {
-    const { output, reports } = await runDoctor(sandbox, host);
+    const { output, problems } = await queryProblems(sandbox, host, 'doctor');
+    if (problems === null) return [violation('doctor-fails', host.id, output)];
     const fixes = new Set(
-      reports.map(({ fix }) => fix).filter((fix) => FIREWALL_COMMAND.test(fix)),
+      problems.map(({ fix }) => fix?.text ?? '').filter((fix) => FIREWALL_COMMAND.test(fix)),
     );
     if (fixes.size === 0 && (round > 0 || hasPeers)) break;
     if (fixes.size === 0) {
@@ -230,14 +223,8 @@ export function listDiagnosisChecks(
   );
   const sample = random.pick(changed.length > 0 && random.chance(0.7) ? changed : hosts);
   return [
-    ...hosts.map((host) => async () => {
-      const status = await runStatus(sandbox, host);
-      return [
-        ...judge('status', model, host, status),
-        ...checkHostList(model, host, status.output),
-      ];
-    }),
-    async () => judge('doctor', model, sample, await runDoctor(sandbox, sample)),
+    ...hosts.map((host) => () => checkStatus(sandbox, model, host)),
+    async () => judge('doctor', model, sample, await queryProblems(sandbox, sample, 'doctor')),
     ...(isMember(sample) ? [checkWorkloadList(sandbox, model, sample, seen)] : []),
     ...checkTrace(sandbox, model, seen, random),
     ...checkTraceToDownHost(sandbox, model, random),

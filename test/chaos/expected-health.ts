@@ -1,26 +1,26 @@
-/** Derives from the model whether `weave status` and `weave doctor` should report a problem. */
+/** Derives from the model which codes `weave status` and `weave doctor` must and may report. */
 import { LANS, subnetOf } from './environment.js';
 import { expectInternet } from './expected-traffic.js';
 import type { Limit } from './limits.js';
 import {
   connectedTo,
   type Host,
+  hasLostRelay,
   hostById,
-  isCut,
   type Model,
+  mayHaveExpired,
   members,
   type Rule,
   reachableFrom,
-  runningMembers,
   workloadsOn,
 } from './model.js';
-
-export interface ExpectedHealth {
-  /** The problems that are present. If there are any, the host must not report "OK". */
-  readonly problems: readonly string[];
-  /** Conditions that the host may report, each with a pattern that matches such a report. */
-  readonly tolerated: readonly { readonly limit: Limit; readonly pattern: RegExp }[];
-}
+import {
+  ABSENCE_CODES,
+  type ExpectedHealth,
+  type ExpectedProblem,
+  type HealthCommand,
+  UNREACHABLE_CODES,
+} from './problem-codes.js';
 
 /** Returns whether a rule's target exists on any member, even one that is unreachable. */
 export function targetExists(model: Model, { to }: Rule): boolean {
@@ -38,79 +38,143 @@ function reachesAllMembers(model: Model, host: Host): boolean {
   return members(model).every((member) => reachable.includes(member));
 }
 
-function listProblems(model: Model, host: Host, command: string): string[] {
-  if (host.role === 'removed') return ['this host was removed'];
+const problem = (description: string, ...codes: string[]): ExpectedProblem => ({
+  description,
+  codes,
+});
+
+function listProblems(model: Model, host: Host, command: HealthCommand): ExpectedProblem[] {
+  const downPorts = workloadsOn(model, host)
+    .filter(({ isPortDown }) => isPortDown)
+    .map(({ id }) => problem(`the port of ${id} is down`, 'bridge-misconfigured'));
+  if (host.role === 'removed') {
+    // A host that missed its removal may only see that its peers refuse it.
+    return [problem('this host was removed', 'not-a-member', 'membership-mismatch'), ...downPorts];
+  }
+  // A host that knows of its expiry reports that instead of its connections.
+  const expiry = mayHaveExpired(model, host) ? ['not-a-member'] : [];
   const reachable = reachableFrom(model, host, true);
   const isUsable = (gateway: Host, lan: (typeof LANS)[number]): boolean =>
     reachable.includes(gateway) && !gateway.brokenLans.includes(lan);
   return [
-    ...(host.hasClosedPorts ? ['the firewall blocks the ports of the router'] : []),
-    ...workloadsOn(model, host)
-      .filter(({ isPortDown }) => isPortDown)
-      .map(({ id }) => `the port of ${id} is down`),
+    ...downPorts,
     // A router that was shut down on purpose is not a problem for the other hosts, and neither is
     // an ephemeral host that is absent.
     ...members(model)
       .filter(({ kind }) => kind === 'permanent')
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
-      .map(({ id }) => `${id} is unreachable`),
+      .map(({ id }) => problem(`${id} is unreachable`, ...UNREACHABLE_CODES, ...expiry)),
     ...connectedTo(model, host)
       .filter((other) => !reachableFrom(model, host).includes(other))
-      .map(({ id }) => `${id} has only a direct link`),
+      .map(({ id }) => problem(`${id} has only a direct link`, 'direct-link-only', ...expiry)),
     // While a host is absent, only doctor must mention a target that it cannot find.
     ...(command === 'doctor' || reachesAllMembers(model, host) ? host.ruleSet.rules : [])
       // A target that has stopped still needs its rule.
       .filter(({ to }) => !model.seenNames.has(to) && !to.includes('/'))
-      .map(({ to }) => `the rule target ${to} has never existed`),
+      .map(({ to }) => problem(`the rule target ${to} has never existed`, 'rule-unmatched')),
     ...LANS.filter((lan) => {
       const routes = model.routes.filter((route) => route.lan === lan && route.isApproved);
       const isNeeded = !host.lans.includes(lan) && !host.declinedLans.includes(lan);
       const gateways = routes.map(({ gateway }) => hostById(model, gateway));
       return isNeeded && routes.length > 0 && !gateways.some((gateway) => isUsable(gateway, lan));
-    }).map((lan) => `${lan} has no working gateway`),
+    }).map((lan) =>
+      problem(`${lan} has no working gateway`, 'route-blocked', 'lan-silent', 'route-unreachable'),
+    ),
     ...(['blocked', 'broken'].includes(expectInternet(model, host).result)
-      ? ['the exit node is unavailable']
+      ? [problem('the exit node is unavailable', 'exit-node-blocked')]
       : []),
   ];
 }
 
-export function expectHealth(model: Model, host: Host, command = 'doctor'): ExpectedHealth {
-  const all = members(model);
-  const others = all.filter((other) => other !== host);
+/** A documented limit, whether it applies now, and the codes that a host may then report. */
+type Tolerance = readonly [limit: Limit, applies: boolean, codes: readonly string[]];
+
+/** Lists what a host may report because it has lost other hosts, or its own membership. */
+function listAbsenceTolerances(model: Model, host: Host): Tolerance[] {
   const reachable = reachableFrom(model, host);
-  const conditions: [Limit, boolean, RegExp][] = [
+  const absent = members(model).filter((other) => !reachable.includes(other));
+  const isAbsent = (id: string | null): boolean => absent.some((other) => other.id === id);
+  const mayBeRevoked = host.role === 'removed' || mayHaveExpired(model, host);
+  const hasRules = host.ruleSet.rules.length > 0;
+  const exitCodes = ['exit-node-blocked', 'route-unreachable', 'resolver-unusable'];
+  return [
+    ['hostAbsent', absent.length > 0, ABSENCE_CODES],
     [
-      'udpBlocked',
-      all.some((candidate) => candidate.isUdpBlocked || candidate.hasClosedPorts),
-      /UDP|TCP|heartbeat/,
+      'hostAbsent',
+      model.routes.some(({ gateway }) => isAbsent(gateway)),
+      ['route-blocked', 'route-unreachable'],
     ],
-    ['narrowPath', all.some(({ mtu }) => mtu < 1500), /MTU/],
-    ['badLink', true, /avoided|packet loss/],
-    ['portTaken', host.takenPort !== null, /another program|in use/],
-    ['operatorFirewall', all.some(({ blocksInternet }) => blocksInternet), /198\.51\.100\.80/],
-    ['oldPassword', host.hasOldPassword, /not the current network password/],
-    ['diskFull', all.some(({ isDiskFull }) => isDiskFull), /space|disk|save/],
-    ['natNeedsRelay', reachable.length < runningMembers(model).length, /./],
-    ['natNeedsRelay', others.some((other) => isCut(model, host, other)), /relay/],
-    ['routerStopped', others.some(({ router }) => router !== 'running'), /./],
+    [
+      'exitBlocked',
+      isAbsent(host.exit) || expectInternet(model, host).result !== 'open',
+      exitCodes,
+    ],
+    ['natNeedsRelay', hasLostRelay(model, host), ['direct-link-only']],
     [
       'mayBeCutOff',
-      others.some((other) => other.kind !== 'permanent' && !reachable.includes(other)),
-      /absent/,
+      absent.some(({ kind }) => kind !== 'permanent'),
+      ['fleet-absent', 'host-isolated'],
     ],
-    ['targetUnchecked', !reachesAllMembers(model, host), /the rule .* could not be checked/],
-    ['renumbered', host.hasRejoined, /renumbered/],
-    ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), /former name|renamed/],
-    ['leaseReserved', model.workloads.some(({ isRunning }) => !isRunning), /rule/],
-    ['awaitsApproval', model.routes.some(({ isApproved }) => !isApproved), /approv/],
-    ['awaitsApproval', host.ruleSet.rules.some((rule) => !targetExists(model, rule)), /rule/],
-    ['needsForwarding', model.routes.length > 0, /forwarding/],
-    ['ownRouteWins', all.some(({ brokenLans }) => brokenLans.length > 0), /192\.168\./],
+    ['targetUnchecked', absent.length > 0 && hasRules, ['rule-unmatched']],
+    ['removalUnknown', mayBeRevoked, ['not-a-member', 'membership-mismatch']],
+    // A removed host has lost its addresses, and keeps routes that the model has forgotten.
+    [
+      'removalUnknown',
+      host.role === 'removed',
+      [
+        ...['no-host-address', 'dhcp-unavailable', 'fleet-absent', 'host-isolated'],
+        ...['route-blocked', 'route-not-usable', 'route-not-advertised'],
+        ...['rule-unsigned', 'route-unsigned'],
+      ],
+    ],
   ];
+}
+
+export function listTolerances(model: Model, host: Host): Tolerance[] {
+  const all = [host, ...members(model)];
+  const { rules } = host.ruleSet;
+  const hasIdleWorkload = workloadsOn(model, host).some(
+    ({ isRunning, isPortDown }) => !isRunning || isPortDown,
+  );
+  return [
+    ...listAbsenceTolerances(model, host),
+    ['udpBlocked', all.some(({ isUdpBlocked }) => isUdpBlocked), ['over-tcp', 'no-datagrams']],
+    ['narrowPath', all.some(({ mtu }) => mtu < 1500), ['path-mtu']],
+    ['badLink', model.mayHaveLostProbes, ['poor-link']],
+    [
+      'portTaken',
+      host.takenPort !== null,
+      ['dns-listen-failed', 'listener-failed', 'dhcp-unavailable'],
+    ],
+    ['operatorFirewall', host.blocksInternet, ['firewall-restricts']],
+    ['oldPassword', host.hasOldPassword, ['password-outdated']],
+    ['diskFull', host.isDiskFull, ['allocation-unsaved', 'operation-failed']],
+    ['renumbered', host.hasRejoined, ['renumbered']],
+    ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), ['rule-name-kept']],
+    [
+      'leaseReserved',
+      rules.length > 0 && model.workloads.some(({ isRunning }) => !isRunning),
+      ['rule-name-kept', 'rule-unmatched'],
+    ],
+    // Doctor cannot probe a target that holds an address but has no working port.
+    ['leaseReserved', rules.length > 0 && hasIdleWorkload, ['not-checked']],
+    [
+      'nameChanged',
+      rules.some((rule) => !targetExists(model, rule)),
+      ['rule-name-kept', 'rule-unmatched'],
+    ],
+    ['needsForwarding', model.routes.length > 0, ['route-not-usable']],
+    [
+      'ownRouteWins',
+      all.some(({ brokenLans }) => brokenLans.length > 0),
+      ['lan-silent', 'route-unreachable', 'other-site'],
+    ],
+  ];
+}
+
+export function expectHealth(model: Model, host: Host, command: HealthCommand): ExpectedHealth {
   return {
     problems: listProblems(model, host, command),
-    tolerated: conditions.flatMap(([limit, isPresent, pattern]) =>
-      isPresent ? [{ limit, pattern }] : [],
-    ),
+    tolerated: listTolerances(model, host).flatMap(([, applies, codes]) => (applies ? codes : [])),
   };
 }

@@ -1,7 +1,7 @@
-/** Checks for leaked addresses, idle CPU use and the leftovers of `weave reset`. */
-import { type Host, type Model, members, workloadsOn } from './model.js';
+/** Checks for crashes, leaked addresses, idle CPU use and the leftovers of `weave reset`. */
+import { type Host, isRunning, type Model, members, workloadsOn } from './model.js';
 import type { Sandbox } from './sandbox.js';
-import { type Check, violation } from './violation.js';
+import { type Check, type Violation, violation } from './violation.js';
 
 const IDLE_SAMPLE_SECONDS = 4;
 /**
@@ -57,4 +57,15 @@ export function checkIdleCpu(sandbox: Sandbox, { id }: Host): Check {
       ? []
       : [violation('busy-when-idle', id, `the router uses ${percent}% of a core`)];
   };
+}
+
+/** Finds the routers that should be running but have no process. Other checks see only symptoms. */
+export async function findCrashedRouters(sandbox: Sandbox, model: Model): Promise<Violation[]> {
+  const found = model.hosts.filter(isRunning).map(async ({ id }) => {
+    const { code } = await sandbox.run(`router_pid ${id}`);
+    if (code !== 1) return [];
+    const { output } = await sandbox.run(`tail -n 20 "$LAB/${id}/log/weave.log"`);
+    return [violation('router-crashed', id, `the router has exited\n${output}`)];
+  });
+  return (await Promise.all(found)).flat();
 }

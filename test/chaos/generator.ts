@@ -22,6 +22,7 @@ export interface StepReference {
 }
 
 export interface Scenario {
+  /** The seed of the steps. In a replay, it only selects the samples of the slower checks. */
   readonly seed: number;
   readonly environment: Environment;
   readonly steps: readonly StepReference[];

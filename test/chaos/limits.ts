@@ -10,6 +10,8 @@ export const LIMITS = {
   lastKnownRecords: ['docs/guides/difficult-networks.md', "use each other's last known names"],
   kernelForwards: ['docs/guides/performance.md', 'The kernel forwards frames over VXLAN'],
   routerStopped: ['docs/guides/hosts.md', 'Workloads keep their interfaces'],
+  hostAbsent: ['docs/reference/problems.md', 'A host or its router does not respond.'],
+  exitBlocked: ['docs/reference/problems.md', 'because the chosen exit node cannot be used'],
   sourceNameLapses: ['docs/guides/rules.md', 'A source matches only while its name is registered.'],
   nameChanged: [
     'docs/guides/rules.md',
@@ -40,10 +42,6 @@ export const LIMITS = {
     'A host needs forwarding for its workloads to use a route.',
   ],
   returnRoute: ['docs/guides/routes.md', 'The LAN needs a return route'],
-  awaitsApproval: [
-    'docs/guides/routes.md',
-    'a route is used only while its gateway offers it and an admin',
-  ],
   staleLease: ['docs/guides/routes.md', "Renew the VM's DHCP lease after a migration"],
   leaseReserved: ['docs/guides/workloads.md', "A VM's address stays reserved"],
   protectedVmName: [

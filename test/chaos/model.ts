@@ -109,6 +109,8 @@ export interface Model {
   serial: number;
   /** Whether a VM has been deleted without `weave detach`, so that its address is still reserved. */
   hasAbandonedLeases: boolean;
+  /** Whether a fault or a restart has ever interrupted a link, which may then count as poor. */
+  mayHaveLostProbes: boolean;
 }
 
 /** The part of a host's state that `weave reset` erases. */
@@ -146,7 +148,16 @@ export function createModel(environment: Environment): Model {
   );
   const empty = { workloads: [], routes: [], cuts: [], serial: 0, hasAbandonedLeases: false };
   const outage = { directLinks: [], lastKnownRecords: [] };
-  return { environment, hosts, tokens: [], seenNames: new Set(), ...empty, ...outage };
+  const mayHaveLostProbes = hosts.some(({ hasClosedPorts }) => hasClosedPorts);
+  return {
+    environment,
+    hosts,
+    mayHaveLostProbes,
+    tokens: [],
+    seenNames: new Set(),
+    ...empty,
+    ...outage,
+  };
 }
 
 export const hostById = (model: Model, id: string): Host =>

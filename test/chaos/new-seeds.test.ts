@@ -1,5 +1,5 @@
 /**
- * Runs the chaos test on new seeds for `npm run verify`. See README.md in this directory.
+ * Runs the chaos test on new seeds for `npm run explore`. See README.md in this directory.
  *
  * @tools busybox dnsmasq iptables socat
  */
@@ -13,10 +13,10 @@ import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../suppor
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
 
-test('thirty minutes of chaos on new seeds find no violation', (t) => {
+test('ten minutes of chaos on new seeds find no violation', (t) => {
   if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
   if (!TOOLS.every((tool) => requireTool(t, tool))) return;
-  const args = [CHAOS, '--minutes', '30', '--reduce-minutes', '5'];
+  const args = [CHAOS, '--minutes', '10', '--reduce-minutes', '5'];
   const { status, stdout } = spawnSync(process.execPath, args, {
     encoding: 'utf8',
     maxBuffer: 1e8,

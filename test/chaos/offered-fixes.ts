@@ -12,14 +12,8 @@ import {
   workloadsOn,
 } from './model.js';
 import { OPERATIONS } from './operations.js';
+import type { ReportedProblem } from './problem-codes.js';
 import type { Sandbox } from './sandbox.js';
-
-/** A problem in the JSON output of `weave doctor`. */
-export interface ReportedProblem {
-  readonly subject: string;
-  readonly message: string;
-  readonly fix: { readonly text: string; readonly command: string | null } | null;
-}
 
 export interface OfferedFix {
   readonly host: Host;

@@ -77,6 +77,15 @@ export const SILENT_LAN_TIMERS: readonly Timer[] = ['arpExpiry', 'lanSurvey', 'f
 /** The operations that may wait for more than gossip. */
 export const SLOW_OPERATIONS = RECOVERIES.flatMap(({ operations }) => operations);
 
+/** Returns whether an operation can interrupt an existing link, which a first join cannot. */
+export const mayInterruptLinks = (operation: string): boolean =>
+  !['join', 'join-with-token', 'join-fleet'].includes(operation) &&
+  RECOVERIES.some(
+    ({ operations, timers }) =>
+      operations.includes(operation) &&
+      (timers.includes('pathTimeout') || timers.includes('redial')),
+  );
+
 export function timersOf(operation: string, { usesKernelPath }: Environment): readonly Timer[] {
   const recovery = RECOVERIES.find(({ operations }) => operations.includes(operation));
   const timers = recovery?.timers ?? ['gossip'];

@@ -1,17 +1,19 @@
 /** Formats the results of the chaos test. */
 import { OPERATIONS } from './operations.js';
 import type { RunResult } from './run-scenario.js';
+import { formatSafetyNotice } from './violation.js';
 
 const MAX_VIOLATIONS_SHOWN = 6;
 
-/** @param seed Null for a scenario that was written by hand. */
+/** @param path The scenario's file, or null if it has none. */
 export function formatFailure(
-  seed: number | null,
+  path: string | null,
   { steps, commands, violations }: RunResult,
 ): string {
   const shown = violations.slice(0, MAX_VIOLATIONS_SHOWN);
   return [
-    `${seed === null ? 'The scenario' : `Seed ${seed}`} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
+    ...formatSafetyNotice(violations),
+    `${path ?? 'The scenario'} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
     '',
     ...commands.map((command) => `    ${command}`),
     '',
@@ -19,7 +21,7 @@ export function formatFailure(
       return `VIOLATION ${kind}: ${subject}: ${detail.replaceAll('\n', '\n    | ')}`;
     }),
     ...(violations.length > shown.length ? [`… and ${violations.length - shown.length} more`] : []),
-    ...(seed === null ? [] : [`To run it again: npm run chaos -- --seed ${seed} --scenarios 1`]),
+    ...(path === null ? [] : [`To run it again: npm run chaos -- --replay ${path}`]),
     '',
   ].join('\n');
 }

@@ -1,7 +1,12 @@
 /** Runs a scenario on real routers, and checks the network against the model after each step. */
 import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.js';
 import { listSetupCommands } from './environment.js';
-import { checkAllocations, checkIdleCpu, checkLeftovers } from './final-checks.js';
+import {
+  checkAllocations,
+  checkIdleCpu,
+  checkLeftovers,
+  findCrashedRouters,
+} from './final-checks.js';
 import { findStep, type Scenario, type StepReference } from './generator.js';
 import { listMembershipChecks } from './membership-checks.js';
 import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
@@ -21,7 +26,13 @@ import {
 } from './operations.js';
 import { checkFailedRequest, findDirectLinks } from './outage-checks.js';
 import { createRandom } from './random.js';
-import { recoveryLimitMs, SILENT_LAN_TIMERS, type Timer, timersOf } from './recovery.js';
+import {
+  mayInterruptLinks,
+  recoveryLimitMs,
+  SILENT_LAN_TIMERS,
+  type Timer,
+  timersOf,
+} from './recovery.js';
 import { Sandbox } from './sandbox.js';
 import { type Setback, type Stage, settle } from './settle.js';
 import {
@@ -33,9 +44,8 @@ import {
   startBeacons,
   stopBeacons,
 } from './traffic-checks.js';
-import { type Violation, violation } from './violation.js';
+import { STACK_TRACE, type Violation, violation } from './violation.js';
 
-const STACK_TRACE = /^\s+at .*\.js:\d+/m;
 const FIX_TIMERS: readonly Timer[] = ['reconcile', 'redial', 'gossip'];
 /** Lets names lapse and ephemeral hosts expire after a loss, before the checks run again. */
 const OUTLAST_TIMERS: Step = { title: 'wait', commands: ['sleep 15'] };
@@ -127,6 +137,7 @@ class ScenarioRun {
         ...this.#model.directLinks.map(([a, b]) => `# ${a} reaches ${b} directly`),
       );
     }
+    this.#model.mayHaveLostProbes ||= mayInterruptLinks(operation);
     const next = structuredClone(this.#model);
     findStep(next, name)?.apply?.();
     gossip(next);
@@ -149,6 +160,7 @@ class ScenarioRun {
     for (const fix of due.filter(isReadOnly)) await this.#execute(this.fixes.paste(fix));
     const changes = due.filter((fix) => !isReadOnly(fix));
     const commands = changes.map((fix) => this.fixes.paste(fix));
+    model.mayHaveLostProbes ||= changes.some(({ command }) => command.includes('weave launch'));
     // The advice says that VMs get a default route only with their next lease.
     if (changes.some(({ command }) => /route accept|ip_forward=1/.test(command))) {
       commands.push('renew_leases');
@@ -186,9 +198,10 @@ class ScenarioRun {
     const setback = await settle(stages, limitMs, isReported);
     if (!setback?.isFinal) return setback;
     const when = `after ${Math.round(setback.atMs / 1000)} s`;
-    throw new ViolationsFound(
-      setback.violations.map((found) => ({ ...found, subject: `${found.subject}, ${when}` })),
-    );
+    throw new ViolationsFound([
+      ...(await findCrashedRouters(this.#sandbox, this.#model)),
+      ...setback.violations.map((found) => ({ ...found, subject: `${found.subject}, ${when}` })),
+    ]);
   }
 
   /** Runs a command, and returns whether it succeeded. */
@@ -301,6 +314,7 @@ class ScenarioRun {
     );
     const hosts = model.hosts.filter(isRunning);
     for (const { id } of hosts) await this.#execute(`on ${id} "weave reset"`);
+    for (const host of hosts) host.router = 'stopped';
     await this.#settle([], () => hosts.map((host) => checkLeftovers(sandbox, host)));
   }
 }

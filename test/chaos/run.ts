@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /** Implements `npm run chaos`. See README.md in this directory. */
 import { randomInt } from 'node:crypto';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, resolve } from 'node:path';
 import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { isolation } from '../runner/isolation.js';
@@ -11,12 +11,14 @@ import { reduceSteps } from './reduce.js';
 import { formatCoverage, formatFailure } from './report.js';
 import { type RunResult, runScenario } from './run-scenario.js';
 import { Sandbox } from './sandbox.js';
+import { formatScenario, parseScenario, SCENARIO_DIRECTORY } from './scenario-file.js';
 
 const HELP = `npm run chaos [-- OPTION...]
   Runs random operations and faults on real routers, and compares the results with a model.
 
   --minutes N          Start no step after this time (default: 10).
   --seed N             The seed of the first scenario; the next has N+1 (default: random).
+  --replay FILE        Run only this saved scenario, to its end.
   --scenarios N        Stop after this many scenarios.
   --steps N            Steps in each scenario (default: 35).
   --jobs N             Scenarios that run at the same time (default: 2).
@@ -33,6 +35,7 @@ const { values } = parseProgramOptions({
   options: {
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: `${randomInt(1e9)}` },
+    replay: { type: 'string' },
     scenarios: { type: 'string', default: 'Infinity' },
     steps: { type: 'string', default: '35' },
     jobs: { type: 'string', default: '2' },
@@ -63,14 +66,16 @@ if (isolation().kind !== 'root') exitWith(2, 'The chaos test creates hosts, so r
 
 const checkout = resolve(values.checkout);
 const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore, 's');
-const firstSeed = numberOption('seed');
+const saved =
+  values.replay === undefined ? null : parseScenario(readFileSync(values.replay, 'utf8'));
+const firstSeed = saved?.seed ?? numberOption('seed');
 const length = numberOption('steps');
-const endSeed = firstSeed + numberOption('scenarios');
+const endSeed = firstSeed + (saved ? 1 : numberOption('scenarios'));
 const reduceMs = numberOption('reduce-minutes') * 60_000;
 const runs: RunResult[] = [];
 const failures: { scenario: Scenario; result: RunResult }[] = [];
 let nextSeed = firstSeed;
-let deadlineMs = numberOption('minutes') * 60_000;
+let deadlineMs = saved ? Infinity : numberOption('minutes') * 60_000;
 
 function printProgress(text: string): void {
   console.log(`${new Date(performance.now()).toISOString().slice(11, 19)} ${text}`);
@@ -81,16 +86,27 @@ async function saveLogs(sandbox: Sandbox, seed: number): Promise<string> {
   const { output } = await sandbox.run(`cd "$LAB"; for host in host?; do
       echo "=== $host"; cat $host/log/weave.log; on $host weave doctor
     done`);
-  const path = resolve(projectRoot, `.tmp/chaos-${seed}.log`);
+  return saveFile(`chaos-${seed}.log`, `${output}\n`);
+}
+
+function saveFile(name: string, text: string): string {
+  const path = resolve(projectRoot, '.tmp', name);
   mkdirSync(dirname(path), { recursive: true });
-  writeFileSync(path, `${output}\n`);
+  writeFileSync(path, text);
   return path;
+}
+
+/** Prints a failure, and saves the steps that led to it as a scenario. */
+function reportFailure(scenario: Scenario, failure: RunResult, suffix = ''): void {
+  const text = formatScenario({ ...scenario, steps: failure.steps });
+  console.log(formatFailure(saveFile(`chaos-${scenario.seed}${suffix}.json`, text), failure));
+  console.log(`To keep it as a regression test, copy that file to ${SCENARIO_DIRECTORY}/.`);
 }
 
 async function runScenarios(): Promise<void> {
   while (nextSeed < endSeed && performance.now() < deadlineMs) {
-    const scenario = generateScenario(nextSeed++, length);
-    const { seed } = scenario;
+    const seed = nextSeed++;
+    const scenario = saved ?? generateScenario(seed, length);
     const result = await runScenario(scenario, {
       checkout,
       ignore,
@@ -106,7 +122,7 @@ async function runScenarios(): Promise<void> {
         );
       },
       async onViolation(sandbox, failure) {
-        console.log(formatFailure(seed, failure));
+        reportFailure(scenario, failure);
         console.log(`The routers' logs are in ${await saveLogs(sandbox, seed)}.`);
         if (values.inspect) sandbox.runInteractiveShell();
       },
@@ -147,7 +163,7 @@ await Promise.all(Array.from({ length: numberOption('jobs') }, runScenarios));
 const searchMs = performance.now();
 const [first] = failures;
 if (first !== undefined && !values['keep-going'] && !values.inspect && reduceMs > 0) {
-  console.log(formatFailure(first.scenario.seed, await reduce(first.scenario, first.result)));
+  reportFailure(first.scenario, await reduce(first.scenario, first.result), '-reduced');
 }
 const seeds = failures.map(({ scenario }) => scenario.seed).join(', ');
 console.log(formatCoverage(runs, searchMs));

@@ -1,9 +1,11 @@
 /** The checks that must all pass together after each step. */
 import { readFileSync } from 'node:fs';
 import { isReady } from '../../support/cluster/cluster.js';
+import { compareCodes, type HealthCommand, parseProblems } from '../problem-codes.js';
 import { createRandom } from '../random.js';
 import type { Stage } from '../settle.js';
 import { type Check, type Violation, violation } from '../violation.js';
+import { expectHealth } from './expected-health.js';
 import { listPaths, type Path, TrafficJudge } from './expected-traffic.js';
 import { hasFault, isFollowing, isUp, type Model, NODES } from './model.js';
 import { addressesOf } from './probes.js';
@@ -132,39 +134,28 @@ async function checkRangeOwners({ testbed }: Situation, node: string): Promise<V
   return unless(!text.includes('unreachable'), 'range-leak', node, text);
 }
 
-/** Returns whether a node must report that all is well, or null if either answer is right. */
-function expectHealthy(model: Model, node: string): boolean | null {
-  if (model.faults.length === 0) return true;
-  const isBroken =
-    hasFault(model, 'off') ||
-    hasFault(model, 'unplugged') ||
-    hasFault(model, 'api-down') ||
-    hasFault(model, 'blocked', node) ||
-    hasFault(model, 'revoked', node);
-  return isBroken ? false : null;
+/** Returns whether a node's router must answer. A rolling update can replace it at any time. */
+const mustReport = (model: Model, node: string): boolean =>
+  isUp(model, node) && (!hasFault(model, 'upgrading') || hasFault(model, 'api-down'));
+
+function judgeHealth(command: HealthCommand, model: Model, node: string, output: string) {
+  const problems = parseProblems(output);
+  return problems === null
+    ? [violation(`${command}-fails`, node, output)]
+    : compareCodes(command, node, expectHealth(model, node), problems);
 }
 
-function listHealthChecks({ testbed, model }: Situation, node: string): Check[] {
-  const expected = expectHealthy(model, node);
-  if (expected === null) return [];
-  return [
-    orViolation('router-silent', node, async () => {
-      const [summary = ''] = (await testbed.askRouter(node, '/status')).trim().split('\n\n');
-      const kind = expected ? 'status-false-alarm' : 'status-false-ok';
-      return unless(summary.startsWith('OK:') === expected, kind, node, summary);
-    }),
-  ];
+async function checkStatus({ testbed, model }: Situation, node: string): Promise<Violation[]> {
+  const query = new URLSearchParams({ format: '{{json .}}' });
+  return judgeHealth('status', model, node, await testbed.askRouter(node, `/report?${query}`));
 }
 
 function listDoctorChecks({ testbed, model, doctorNode: node }: Situation): Check[] {
-  const expected = node === null || !isUp(model, node) ? null : expectHealthy(model, node);
-  if (node === null || expected === null) return [];
+  if (node === null || !mustReport(model, node)) return [];
   return [
     async () => {
       const { stdout, stderr } = await testbed.runDoctor(node);
-      const problems = `${stdout.replaceAll(/^ok .*\n/gm, '')}${stderr}`.trim();
-      const kind = expected ? 'doctor-false-alarm' : 'doctor-false-ok';
-      return unless((problems === 'No faults found.') === expected, kind, node, problems);
+      return judgeHealth('doctor', model, node, stdout || stderr);
     },
   ];
 }
@@ -186,9 +177,7 @@ export function listStages(situation: Situation): Stage[] {
     () => [
       ...onNodes((node) => isFollowing(model, node), checkAllocations),
       ...onNodes(() => model.faults.length === 0, checkRangeOwners),
-      ...NODES.filter((node) => isUp(model, node)).flatMap((node) =>
-        listHealthChecks(situation, node),
-      ),
+      ...onNodes((node) => mustReport(model, node), checkStatus),
     ],
     () => listTrafficChecks(situation),
     () => [...listExplainChecks(situation), ...listDoctorChecks(situation)],

@@ -1,5 +1,5 @@
 /**
- * Runs the cluster mode of the chaos test on a new seed for `npm run verify`. See ../README.md.
+ * Runs the cluster mode of the chaos test on a new seed for `npm run explore`. See ../README.md.
  *
  * @tools busybox iptables kubernetes openssl
  */
@@ -13,9 +13,9 @@ import { requireTun } from '../../support/requirements.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
 
-test('thirty minutes of chaos on a Kubernetes cluster find no violation', (t) => {
+test('ten minutes of chaos on a Kubernetes cluster find no violation', (t) => {
   if (requirePrograms(t) === null || !requireTun(t)) return;
-  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '30'], {
+  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '10'], {
     encoding: 'utf8',
     maxBuffer: 1e8,
   });

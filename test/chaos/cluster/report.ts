@@ -1,5 +1,5 @@
 /** Formats the results of the cluster mode. */
-import type { Violation } from '../violation.js';
+import { formatSafetyNotice, type Violation } from '../violation.js';
 import { NODES } from './model.js';
 import type { Step } from './operations.js';
 import type { LogLine } from './router-logs.js';
@@ -50,6 +50,7 @@ export async function formatFailure(
   });
   const hidden = violations.length - MAX_VIOLATIONS_SHOWN;
   return [
+    ...formatSafetyNotice(violations),
     ...violations.slice(0, MAX_VIOLATIONS_SHOWN).map(({ kind, subject, detail }) => {
       return `VIOLATION ${kind}: ${subject}: ${detail.replaceAll('\n', '\n    | ')}`;
     }),

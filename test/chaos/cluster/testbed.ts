@@ -137,7 +137,7 @@ export class Testbed {
     const [pid = 0] = this.routersOn(node);
     const enter = ['nsenter', '-t', `${pid}`, '-m', '-n', '-u', '-i', '-p', '-r', '-w'];
     const path = 'PATH=/usr/local/bin:/usr/sbin:/usr/bin';
-    return run([...enter, '/usr/bin/env', '-i', path, 'weave', 'doctor'], {
+    return run([...enter, '/usr/bin/env', '-i', path, 'weave', 'doctor', '--output=json'], {
       env: { PATH: searchPath() },
     });
   }

@@ -1,5 +1,5 @@
 /**
- * Runs the Docker mode of the chaos test on new seeds for `npm run verify`. See ../README.md.
+ * Runs the Docker mode of the chaos test on new seeds for `npm run explore`. See ../README.md.
  *
  * @tools docker iptables
  */
@@ -14,10 +14,10 @@ import { installCompose } from './testbed.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
 
-test("thirty minutes of generated applications agree with Docker's bridges", (t) => {
+test("ten minutes of generated applications agree with Docker's bridges", (t) => {
   if (!requireDocker(t, '26') || !requireDocker(t, '29') || !requireTun(t)) return;
   if (installCompose() === undefined) return t.skip('needs micromamba, to install Docker Compose');
-  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '30'], {
+  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '10'], {
     encoding: 'utf8',
     maxBuffer: 1e8,
   });

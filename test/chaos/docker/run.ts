@@ -8,7 +8,7 @@ import { ENGINE_NAMES, findEngine } from '../../support/lab/docker-engines.js';
 import { projectRoot } from '../../support/vectors.js';
 import { holdFor } from '../../support/wait.js';
 import { createRandom } from '../random.js';
-import type { Violation } from '../violation.js';
+import { formatSafetyNotice, type Violation } from '../violation.js';
 import { formatApplication, generateApplication, HOSTS } from './application.js';
 import { listAddresses } from './checks.js';
 import { Comparison, type Counts, type StepResult } from './comparison.js';
@@ -108,7 +108,7 @@ function formatViolations(violations: readonly Violation[]): string {
       ...(hidden > 0 ? [`… and ${hidden} more of this kind`] : []),
     ];
   });
-  return lines.join('\n');
+  return [...formatSafetyNotice(violations), ...lines].join('\n');
 }
 
 function saveLogs(seed: number): string {

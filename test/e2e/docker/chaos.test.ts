@@ -9,6 +9,7 @@ import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { installCompose } from '../../chaos/docker/testbed.js';
 import { requireDocker } from '../../support/lab/docker.js';
+import { defaultEngineName } from '../../support/lab/docker-engines.js';
 import { requireTun } from '../../support/requirements.js';
 
 const CHAOS = fileURLToPath(new URL('../../chaos/docker/run.js', import.meta.url));
@@ -17,9 +18,10 @@ const SEED = 22;
 const STEPS = ['connect', 'recreate', 'disconnect', 'kill-router', 'reboot'];
 
 test("a generated application agrees with Docker's bridges", (t) => {
-  if (!requireDocker(t, '26') || !requireTun(t)) return;
+  if (!requireDocker(t) || !requireTun(t)) return;
   if (installCompose() === undefined) return t.skip('needs micromamba, to install Docker Compose');
-  const args = [CHAOS, '--engines=26', '--minutes=0', `--seed=${SEED}`, `--first=${STEPS}`];
+  const engines = `--engines=${defaultEngineName()}`;
+  const args = [CHAOS, engines, '--minutes=0', `--seed=${SEED}`, `--first=${STEPS}`];
   const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
   assert.equal(status, 0, `${stdout}${stderr}`);
   t.diagnostic(stdout);

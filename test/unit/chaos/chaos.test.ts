@@ -4,13 +4,15 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { TIMERS as CLUSTER_TIMERS } from '../../chaos/cluster/recovery.js';
-import { generateScenario, isOutageSeed } from '../../chaos/generator.js';
+import { expectHealth, listTolerances } from '../../chaos/expected-health.js';
+import { findStep, generateScenario, isOutageSeed } from '../../chaos/generator.js';
 import { LIMITS } from '../../chaos/limits.js';
-import { createModel, hostById } from '../../chaos/model.js';
+import { createModel, gossip, hostById } from '../../chaos/model.js';
 import { readAdvice } from '../../chaos/offered-fixes.js';
-import { OPERATIONS } from '../../chaos/operations.js';
+import { foundNetwork, OPERATIONS, repeatCommandOf } from '../../chaos/operations.js';
 import { SLOW_OPERATIONS, TIMERS } from '../../chaos/recovery.js';
 import { reduceSteps } from '../../chaos/reduce.js';
+import { formatScenario, listSavedScenarios, parseScenario } from '../../chaos/scenario-file.js';
 import { settle } from '../../chaos/settle.js';
 import { type Check, violation } from '../../chaos/violation.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -38,7 +40,7 @@ test('each recovery limit quotes its timers, and names only operations that exis
 
 test('the model and the checks import no product code', () => {
   const files = readdirSync(join(projectRoot, 'test/chaos')).filter(
-    (name) => !['run.ts', 'resident-cli.ts', 'cluster', 'docker'].includes(name),
+    (name) => !['run.ts', 'resident-cli.ts', 'cluster', 'docker', 'scenarios'].includes(name),
   );
   assert.deepEqual(
     files.filter((name) => read(`test/chaos/${name}`).includes("from '../../")),
@@ -50,6 +52,35 @@ test('a seed always generates the same scenario', () => {
   assert.deepEqual(generateScenario(7, 30), generateScenario(7, 30));
   assert.notDeepEqual(generateScenario(7, 30).steps, generateScenario(8, 30).steps);
 });
+
+test('a scenario is unchanged after it is saved and read', () => {
+  const scenario = generateScenario(7, 30);
+  assert.deepEqual(parseScenario(formatScenario(scenario)), scenario);
+});
+
+for (const { path, scenario } of listSavedScenarios()) {
+  test(`each step of ${path} is possible, and expects only documented codes`, () => {
+    const model = createModel(scenario.environment);
+    foundNetwork(model).apply?.();
+    const used = new Set(
+      listTolerances(model, hostById(model, 'host1')).flatMap(([, , codes]) => codes),
+    );
+    for (const reference of scenario.steps) {
+      const step = findStep(model, reference);
+      assert.ok(step, `${reference.operation} ${reference.title} is impossible`);
+      assert.ok(!reference.isRepeated || repeatCommandOf(step) !== null, reference.title);
+      if ((step.outcome ?? 'succeeds') === 'succeeds') step.apply?.();
+      gossip(model);
+      const problems = model.hosts.flatMap((host) => expectHealth(model, host, 'doctor').problems);
+      for (const code of problems.flatMap(({ codes }) => codes)) used.add(code);
+    }
+    const page = read('docs/reference/problems.md');
+    assert.deepEqual(
+      [...used].filter((code) => !page.includes(`\`${code}\``)),
+      [],
+    );
+  });
+}
 
 test('every operation makes up at least one step in 250, in one kind of scenario', () => {
   const seeds = Array.from({ length: 268 }, (_, seed) => seed);
@@ -82,7 +113,12 @@ test('advice is pasted on the host that it names, unless it is incomplete or doe
     "run 'weave route use HOST' or 'modprobe tun'": [],
   };
   for (const [text, expected] of Object.entries(cases)) {
-    const problem = { subject: 'hosts/host3', message: 'is down', fix: { text, command: null } };
+    const problem = {
+      code: 'host-unreachable',
+      subject: 'hosts/host3',
+      message: 'is down',
+      fix: { text, command: null },
+    };
     const pasted = readAdvice(model, reader, problem).filter(({ isPasted }) => isPasted);
     assert.deepEqual(
       pasted.map(({ host, command }) => `${host.id} ${command}`),

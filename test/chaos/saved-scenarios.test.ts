@@ -1,0 +1,33 @@
+/**
+ * Replays the saved scenarios on real hosts. See README.md in this directory.
+ *
+ * @tools busybox dnsmasq iptables socat
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
+import { projectRoot } from '../support/vectors.js';
+import { formatFailure } from './report.js';
+import { runScenario } from './run-scenario.js';
+import { listSavedScenarios } from './scenario-file.js';
+
+const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
+/** Scenarios spend much of their time waiting for timers, so three can share two cores. */
+const CONCURRENCY = 3;
+
+test('the network matches the model after every step', { concurrency: CONCURRENCY }, async (t) => {
+  if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
+  if (!TOOLS.every((tool) => requireTool(t, tool))) return;
+  let pastedFixes = 0;
+  await Promise.all(
+    listSavedScenarios().map(({ path, scenario }) =>
+      t.test(path, async () => {
+        const result = await runScenario(scenario, { checkout: projectRoot });
+        pastedFixes += result.fixes.pasted;
+        assert.ok(result.violations.length === 0, formatFailure(path, result));
+        assert.deepEqual(result.steps, scenario.steps);
+      }),
+    ),
+  );
+  assert.ok(pastedFixes > 0, 'no fix of weave doctor was pasted');
+});

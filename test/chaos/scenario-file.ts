@@ -1,0 +1,39 @@
+/** Reads and writes scenarios as JSON files, whose meaning does not depend on the generator. */
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { projectRoot } from '../support/vectors.js';
+import type { Scenario } from './generator.js';
+
+export const SCENARIO_DIRECTORY = 'test/chaos/scenarios';
+const REPEATED = ' (repeated)';
+
+/** Each step is one string: its operation, its title, and possibly `REPEATED`. */
+type ScenarioFile = Omit<Scenario, 'steps'> & { readonly steps: readonly string[] };
+
+export function formatScenario({ seed, environment, steps }: Scenario): string {
+  const lines = steps.map(
+    ({ operation, title, isRepeated }) => `${operation} ${title}${isRepeated ? REPEATED : ''}`,
+  );
+  const text = JSON.stringify({ seed, environment, steps: lines } satisfies ScenarioFile, null, 2);
+  // The linter wants short arrays on one line.
+  return `${text.replace(/(?<="lans": \[)[^\]]+/g, (list) => list.trim().replace(/\s+/g, ' '))}\n`;
+}
+
+export function parseScenario(text: string): Scenario {
+  const file = JSON.parse(text) as ScenarioFile;
+  const steps = file.steps.map((line) => {
+    const [operation = '', ...words] = line.replace(REPEATED, '').split(' ');
+    return { operation, title: words.join(' '), isRepeated: line.endsWith(REPEATED) };
+  });
+  return { ...file, steps };
+}
+
+/** Returns the saved scenarios, each with its path from the project's root. */
+export function listSavedScenarios(): { path: string; scenario: Scenario }[] {
+  return readdirSync(join(projectRoot, SCENARIO_DIRECTORY))
+    .sort()
+    .map((name) => {
+      const path = join(SCENARIO_DIRECTORY, name);
+      return { path, scenario: parseScenario(readFileSync(join(projectRoot, path), 'utf8')) };
+    });
+}

@@ -1,0 +1,84 @@
+/** Tests how the chaos test judges problem codes, and which violations it marks as unsafe. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { expectHealth as expectNodeHealth } from '../../chaos/cluster/expected-health.js';
+import { createModel as createCluster } from '../../chaos/cluster/model.js';
+import { createSites } from '../../chaos/environment.js';
+import { expectHealth } from '../../chaos/expected-health.js';
+import { findStep } from '../../chaos/generator.js';
+import { createModel, gossip, hostById } from '../../chaos/model.js';
+import { foundNetwork } from '../../chaos/operations.js';
+import { compareCodes, type ExpectedHealth, parseProblems } from '../../chaos/problem-codes.js';
+import { mayInterruptLinks } from '../../chaos/recovery.js';
+import { formatFailure } from '../../chaos/report.js';
+import { violation } from '../../chaos/violation.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
+
+/** Returns what the first of two hosts should report after the given steps. */
+function expectAfter(...lines: string[]): ExpectedHealth {
+  const model = createModel(createSites([{ size: 2, isBehindNat: false }]));
+  foundNetwork(model).apply?.();
+  for (const line of ['join host2 through host1 as worker', ...lines]) {
+    const [operation = '', ...words] = line.split(' ');
+    const step = findStep(model, { operation, title: words.join(' ') });
+    assert.ok(step, line);
+    step.apply?.();
+    model.mayHaveLostProbes ||= mayInterruptLinks(operation);
+    gossip(model);
+  }
+  return expectHealth(model, hostById(model, 'host1'), 'status');
+}
+
+function judge(expected: ExpectedHealth, ...codes: string[]): string[] {
+  const reported = codes.map((code) => ({ code, subject: '', message: '', fix: null }));
+  return compareCodes('status', 'host1', expected, reported).map(({ kind }) => kind);
+}
+
+test('a poor link is a false alarm until the network has had a fault', () => {
+  assert.deepEqual(judge(expectAfter()), []);
+  assert.deepEqual(judge(expectAfter(), 'poor-link'), ['status-false-alarm']);
+  assert.deepEqual(judge(expectAfter('flap-link host2'), 'poor-link'), []);
+});
+
+test('a tolerated warning does not count as the report of a problem', () => {
+  assert.deepEqual(judge(expectAfter('kill host2'), 'poor-link'), ['status-false-ok']);
+});
+
+test('each of several problems needs its own report', () => {
+  const expected = expectAfter('attach w1 as db on host1', 'set-port-down w1', 'kill host2');
+  assert.deepEqual(judge(expected, 'router-stopped'), ['status-false-ok']);
+  assert.deepEqual(judge(expected, 'router-stopped', 'bridge-misconfigured'), []);
+});
+
+test('an absent router does not excuse an unrelated code', () => {
+  for (const step of ['stop host2', 'kill host2']) {
+    const kinds = judge(expectAfter(step), 'router-stopped', 'protection-failed');
+    assert.deepEqual(kinds, ['status-false-alarm']);
+  }
+});
+
+test('only the node that cannot reach the API server reports a failed watch', () => {
+  const model = createCluster();
+  model.faults.push({ kind: 'blocked', node: 'node-1' });
+  const blocked = expectNodeHealth(model, 'node-1');
+  const other = expectNodeHealth(model, 'node-2');
+  assert.deepEqual(judge(blocked, 'watch-failed'), []);
+  assert.deepEqual(judge(blocked, 'clock-skew'), ['status-false-ok', 'status-false-alarm']);
+  assert.deepEqual(judge(other, 'watch-failed'), ['status-false-alarm']);
+});
+
+test('output without a list of problems is not read as healthy', () => {
+  const outputs = ['no router', '{}', '{"problems":[]}', '{"WeaveNet":{"Problems":[]}}'];
+  assert.deepEqual(outputs.map(parseProblems), [null, null, [], []]);
+});
+
+test('a leak, duplicate address or crash is marked, even among too many violations to show', () => {
+  const isMarked = (last: string): boolean => {
+    const kinds = [...Array<string>(20).fill('wrong-name'), last];
+    const violations = kinds.map((kind) => violation(kind, '', ''));
+    const result = { steps: [], commands: [], violations, fixes: { pasted: 0, skipped: 0 } };
+    return formatFailure(null, result).includes(SAFETY_VIOLATION);
+  };
+  const unsafe = ['leak', 'breach', 'policy-bypassed:pod', 'duplicate-address', 'router-crashed'];
+  assert.deepEqual([...unsafe, 'status-false-ok', 'no-connection:tcp'].filter(isMarked), unsafe);
+});
