@@ -1,6 +1,7 @@
 /**
  * Runs the chaos test on new seeds for `npm run explore`. See README.md in this directory.
  *
+ * @suite explore
  * @tools busybox dnsmasq iptables socat
  */
 import assert from 'node:assert/strict';
@@ -9,6 +10,7 @@ import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { reportEvidence } from '../runner/preload-protocol.js';
 import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
+import { SEED_OFFSET } from '../support/seed.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
@@ -16,7 +18,7 @@ const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
 test('ten minutes of chaos on new seeds find no violation', (t) => {
   if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
   if (!TOOLS.every((tool) => requireTool(t, tool))) return;
-  const args = [CHAOS, '--minutes', '10', '--reduce-minutes', '5'];
+  const args = [CHAOS, `--seed=${1 + SEED_OFFSET}`, '--minutes', '10', '--reduce-minutes', '5'];
   const { status, stdout } = spawnSync(process.execPath, args, {
     encoding: 'utf8',
     maxBuffer: 1e8,

@@ -15,7 +15,6 @@ const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/router/debian-package',
   'e2e/docker/compose',
   'e2e/rules/identity',
-  'e2e/chaos',
   'e2e/router/healthy',
   'e2e/machines/dhcp',
   'e2e/overlay/link-quality',

@@ -1,6 +1,7 @@
 /**
  * Runs the cluster mode of the chaos test on a new seed for `npm run explore`. See ../README.md.
  *
+ * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
@@ -10,15 +11,20 @@ import { fileURLToPath } from 'node:url';
 import { reportEvidence } from '../../runner/preload-protocol.js';
 import { requirePrograms } from '../../support/cluster/programs.js';
 import { requireTun } from '../../support/requirements.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
 
 test('ten minutes of chaos on a Kubernetes cluster find no violation', (t) => {
   if (requirePrograms(t) === null || !requireTun(t)) return;
-  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '10'], {
-    encoding: 'utf8',
-    maxBuffer: 1e8,
-  });
+  const { status, stdout, stderr } = spawnSync(
+    process.execPath,
+    [CHAOS, `--seed=${1 + SEED_OFFSET}`, '--minutes', '10'],
+    {
+      encoding: 'utf8',
+      maxBuffer: 1e8,
+    },
+  );
   reportEvidence(`Cluster: ${/\d+ steps and .*/.exec(stdout)}`);
   assert.equal(status, 0, `${stdout}${stderr}`);
   t.diagnostic(stdout);

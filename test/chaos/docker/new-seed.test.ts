@@ -1,6 +1,7 @@
 /**
  * Runs the Docker mode of the chaos test on new seeds for `npm run explore`. See ../README.md.
  *
+ * @suite explore
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
@@ -10,6 +11,7 @@ import { fileURLToPath } from 'node:url';
 import { reportEvidence } from '../../runner/preload-protocol.js';
 import { requireDocker } from '../../support/lab/docker.js';
 import { requireTun } from '../../support/requirements.js';
+import { SEED_OFFSET } from '../../support/seed.js';
 import { installCompose } from './testbed.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
@@ -17,10 +19,14 @@ const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
 test("ten minutes of generated applications agree with Docker's bridges", (t) => {
   if (!requireDocker(t, '26') || !requireDocker(t, '29') || !requireTun(t)) return;
   if (installCompose() === undefined) return t.skip('needs micromamba, to install Docker Compose');
-  const { status, stdout, stderr } = spawnSync(process.execPath, [CHAOS, '--minutes', '10'], {
-    encoding: 'utf8',
-    maxBuffer: 1e8,
-  });
+  const { status, stdout, stderr } = spawnSync(
+    process.execPath,
+    [CHAOS, `--seed=${1 + SEED_OFFSET}`, '--minutes', '10'],
+    {
+      encoding: 'utf8',
+      maxBuffer: 1e8,
+    },
+  );
   reportEvidence(`Compose: ${/\d+ applications and .*/.exec(stdout)}`);
   assert.equal(status, 0, `${stdout}${stderr}`);
   t.diagnostic(stdout);
