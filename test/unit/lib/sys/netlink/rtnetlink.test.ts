@@ -161,6 +161,8 @@ test('a cached path MTU is not listed as a route', (t) => {
   const send =
     "const s = require('dgram').createSocket('udp4'); s.send(Buffer.alloc(1472), 9, '198.51.100.2', () => s.close())";
   withNetns(left.path, () => execFileSync(process.execPath, ['-e', send]));
+  // Some kernels list an exception only after a lookup has used it.
+  left.ip('route', 'get', '198.51.100.2');
   assert.match(left.ip('route', 'show', 'cache'), /mtu/);
   const netlink = withNetns(left.path, () => new RouteNetlink());
   t.after(() => netlink.close());
