@@ -108,7 +108,7 @@ export function generateEnvironment(random: Random): Environment {
   };
 }
 
-export interface Site {
+interface Site {
   readonly size: number;
   readonly isBehindNat: boolean;
 }

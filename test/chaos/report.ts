@@ -5,15 +5,12 @@ import { formatSafetyNotice } from './violation.js';
 
 const MAX_VIOLATIONS_SHOWN = 6;
 
-/** @param path The scenario's file, or null if it has none. */
-export function formatFailure(
-  path: string | null,
-  { steps, commands, violations }: RunResult,
-): string {
+/** @param path The scenario's file. */
+export function formatFailure(path: string, { steps, commands, violations }: RunResult): string {
   const shown = violations.slice(0, MAX_VIOLATIONS_SHOWN);
   return [
     ...formatSafetyNotice(violations),
-    `${path ?? 'The scenario'} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
+    `${path} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
     '',
     ...commands.map((command) => `    ${command}`),
     '',

@@ -77,7 +77,7 @@ test('a leak, duplicate address or crash is marked, even among too many violatio
     const kinds = [...Array<string>(20).fill('wrong-name'), last];
     const violations = kinds.map((kind) => violation(kind, '', ''));
     const result = { steps: [], commands: [], violations, fixes: { pasted: 0, skipped: 0 } };
-    return formatFailure(null, result).includes(SAFETY_VIOLATION);
+    return formatFailure('a.json', result).includes(SAFETY_VIOLATION);
   };
   const unsafe = ['leak', 'breach', 'policy-bypassed:pod', 'duplicate-address', 'router-crashed'];
   assert.deepEqual([...unsafe, 'status-false-ok', 'no-connection:tcp'].filter(isMarked), unsafe);
