@@ -99,13 +99,20 @@ async function runStages(
   saved: SavedRun | null,
 ): Promise<void> {
   let finishedFiles = 0;
+  // A failure is saved before its file ends, so that an interruption cannot erase it.
+  const failing = new Map<TestJob, Attempt>();
+  const save = () => saved?.save([...attempts, ...failing.values()]);
   const run = async (job: TestJob, isRetry = false): Promise<void> => {
-    const result = await runTestFile(entryFileOf(job));
+    const result = await runTestFile(entryFileOf(job), (partial) => {
+      failing.set(job, { ...partial, job, isRetry });
+      save();
+    });
+    failing.delete(job);
     attempts.push({ ...result, job, isRetry });
     if (!isRetry) finishedFiles += job.files.length;
     if (verbose || hasFailed(result)) console.log(`\n${result.output.trimEnd()}`);
     console.log(`${finishedFiles}/${files.length} ${describeResult(job.name, result)}`);
-    saved?.save(attempts);
+    save();
   };
   const planned = planJobs(files);
   for (const stage of STAGES) {
@@ -141,7 +148,11 @@ async function runAndSummarise(selected: readonly string[], options: RunOptions)
   const attempts = saved?.load() ?? [];
   const finished = new Set(attempts.flatMap(({ job }) => job.files));
   const files = selected.filter((name) => !finished.has(name));
-  if (finished.size > 0) console.log(`This code has results for ${countFiles(finished.size)}.`);
+  if (finished.size > 0) {
+    console.log(
+      `Keeping the results of ${countFiles(finished.size)}, which ran on the same code. To discard them, delete .tmp/verify/.`,
+    );
+  }
   console.log(`Running ${countFiles(files.length)}${ISOLATION_NOTES[isolation().kind]}.`);
   await runStages(files, attempts, options, saved);
   const incomplete = mode === 'test' ? [] : listIncomplete(attempts);
@@ -149,7 +160,7 @@ async function runAndSummarise(selected: readonly string[], options: RunOptions)
     ['', ...listExceptions(attempts), ...incomplete, describeTotals(attempts)].join('\n'),
   );
   if (suite === 'short') console.log('This was the short suite. test/README.md lists the others.');
-  if (mode === 'verify') console.log(`The report is in ${saved?.reportPath}.`);
+  if (mode === 'verify') console.log(saved?.describeReport());
   return incomplete.length === 0 && !decisiveAttempts(attempts).some(hasFailed);
 }
 

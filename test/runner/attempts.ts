@@ -1,5 +1,4 @@
 /** Decides, from the results so far, which files are retried and whether a run has passed. */
-import { SAFETY_VIOLATION } from '../support/safety.js';
 import type { TestJob } from './plan.js';
 import type { FileResult } from './test-file.js';
 
@@ -27,23 +26,23 @@ export const findUnexpectedSkip = ({ skipped }: FileResult): string | undefined 
 
 /** Returns why a failed attempt must stand, or null if a race in the test could explain it. */
 export function findRetryObstacle(attempt: Attempt): string | null {
-  const { job, output, hasEnded, hasFailedAssertion } = attempt;
+  const { job, hasCrashed, hasViolation, hasFailedAssertion } = attempt;
   if (job.kind === 'computing') return 'it has no real hosts';
-  if (!hasEnded) return 'it crashed or hung';
-  if (output.includes(SAFETY_VIOLATION)) return 'it found a leak, a duplicate address or a crash';
+  if (hasCrashed) return 'it crashed or hung';
+  if (hasViolation) return 'it found a leak, a duplicate address or a crash';
   return job.checksSafety && hasFailedAssertion ? 'an assertion failed in a @safety file' : null;
 }
 
 const findRetry = (attempts: readonly Attempt[], { job }: Attempt): Attempt | undefined =>
   attempts.find((other) => other.isRetry && other.job.name === job.name);
 
-/** Returns the jobs to run a second time, or none if they would exceed the run's limit. */
+/** Returns the jobs to run a second time, within the run's limit. */
 export function chooseRetries(attempts: readonly Attempt[]): TestJob[] {
   const due = attempts
     .filter((attempt) => hasFailed(attempt) && findRetry(attempts, attempt) === undefined)
     .filter((attempt) => findRetryObstacle(attempt) === null);
   const used = attempts.filter(({ isRetry }) => isRetry).length;
-  return used + due.length <= MAX_RETRIES ? due.map(({ job }) => job) : [];
+  return due.slice(0, MAX_RETRIES - used).map(({ job }) => job);
 }
 
 /** Returns the attempt that counts for each job. A retry that skipped more tests proves nothing. */

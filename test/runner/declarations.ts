@@ -48,7 +48,7 @@ export function parseDeclarations(name: string, source: string): Declarations {
   if (suite === undefined) {
     throw new Error(`${name} declares the unknown suite "${declared}"; use ${SUITES.join(', ')}`);
   }
-  return { tools, suite, checksSafety: /^ \* @safety$/m.test(header) };
+  return { tools, suite, checksSafety: header.includes('@safety') };
 }
 
 /**

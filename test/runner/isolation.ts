@@ -11,6 +11,8 @@ import { fileURLToPath } from 'node:url';
  */
 const PRIVATE_DIRECTORIES = '/run/netns /etc/netns /etc/weave /var/lib/weave /run/crio /run/nri';
 
+/** A file has its own session, so only this ends it when the runner's process group is killed. */
+const UNSHARE = ['setpriv', '--pdeathsig=KILL', 'unshare'];
 const NAMESPACES = ['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'];
 
 /**
@@ -30,7 +32,7 @@ export interface Isolation {
 const AS_ROOT: Isolation = {
   kind: 'root',
   prefix: [
-    ...['unshare', ...NAMESPACES],
+    ...[...UNSHARE, ...NAMESPACES],
     ...withShell(`for dir in ${PRIVATE_DIRECTORIES}; do
       mkdir -p $dir; mount -t tmpfs tmpfs $dir
     done`),
@@ -41,7 +43,7 @@ const AS_ROOT: Isolation = {
 const IN_USER_NAMESPACE: Isolation = {
   kind: 'user-namespace',
   prefix: [
-    ...['unshare', '--user', '--map-root-user', ...NAMESPACES],
+    ...[...UNSHARE, '--user', '--map-root-user', ...NAMESPACES],
     ...withShell(`mount -t tmpfs -o mode=755 tmpfs /run; mkdir /run/netns
     for dir in ${PRIVATE_DIRECTORIES}; do
       if [ -d $dir ]; then mount -t tmpfs tmpfs $dir; fi

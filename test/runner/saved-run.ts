@@ -14,7 +14,7 @@ function describeCode(version: string): string {
 }
 
 export class SavedRun {
-  readonly reportPath: string;
+  readonly #reportPath: string;
   readonly #attemptsPath: string;
   readonly #root: string;
   readonly #version: string;
@@ -26,7 +26,7 @@ export class SavedRun {
     this.#fileCount = fileCount;
     this.#version = readBuildVersion(root);
     const directory = join(root, '.tmp/verify', this.#version);
-    this.reportPath = join(directory, 'report.md');
+    this.#reportPath = join(directory, 'report.md');
     this.#attemptsPath = join(directory, 'attempts.json');
   }
 
@@ -40,15 +40,21 @@ export class SavedRun {
     return attempts.filter((attempt) => hasFailed(attempt) || !findUnexpectedSkip(attempt));
   }
 
+  /** Returns the report's verdict on the whole release check, and its path. */
+  describeReport(): string {
+    const [verdict] = readFileSync(this.#reportPath, 'utf8').split('\n');
+    return `${verdict}\nThe report is in ${this.#reportPath}.`;
+  }
+
   /** @throws {Error} If other code has been built since the run began. */
   save(attempts: readonly Attempt[]): void {
     if (readBuildVersion(this.#root) !== this.#version) {
       throw new Error('other code was built during the run; give the run a worktree of its own');
     }
-    mkdirSync(dirname(this.reportPath), { recursive: true });
+    mkdirSync(dirname(this.#reportPath), { recursive: true });
     writeFileSync(`${this.#attemptsPath}.new`, JSON.stringify(attempts));
     renameSync(`${this.#attemptsPath}.new`, this.#attemptsPath);
     const report = renderReport(describeCode(this.#version), this.#fileCount, attempts);
-    writeFileSync(this.reportPath, report);
+    writeFileSync(this.#reportPath, report);
   }
 }

@@ -3,7 +3,9 @@ import { Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
 import { run } from 'node:test';
 import { spec, type TestEvent } from 'node:test/reporters';
+import { inspect } from 'node:util';
 import { setCertificatesAside } from '../support/outer-network.js';
+import { SAFETY_VIOLATION } from '../support/safety.js';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
 
@@ -23,8 +25,10 @@ export interface FileResult {
   readonly errors: string[];
   /** The reason for each skipped test. */
   readonly skipped: string[];
-  /** Whether the process ran to its end, without crashing or exceeding its time limit. */
-  hasEnded: boolean;
+  /** Whether the test process had an uncaught error, died or exceeded its time limit. */
+  hasCrashed: boolean;
+  /** Whether a failure or a line of stderr was marked with `SAFETY_VIOLATION`. */
+  hasViolation: boolean;
   /** Whether an assertion failed, as opposed to a command or a wait. */
   hasFailedAssertion: boolean;
   /** The facts that the test passed to `reportEvidence`. */
@@ -63,11 +67,15 @@ export function prepareTestProcesses(): void {
   }
 }
 
-export async function runTestFile(file: string): Promise<FileResult> {
+/** @param onFailure Receives the result so far whenever a test fails. */
+export async function runTestFile(
+  file: string,
+  onFailure?: (partial: FileResult) => void,
+): Promise<FileResult> {
   const startedMs = performance.now();
   const result: FileResult = {
     ...{ startedAtMs: Date.now(), seconds: 0, cpuSeconds: 0, passed: 0 },
-    ...{ hasEnded: false, hasFailedAssertion: false },
+    ...{ hasCrashed: false, hasViolation: false, hasFailedAssertion: false },
     ...{ failed: [], errors: [], skipped: [], evidence: [], output: '' },
   };
   const controller = new AbortController();
@@ -75,13 +83,18 @@ export async function runTestFile(file: string): Promise<FileResult> {
   const deadline = setTimeout(() => controller.abort(), minutes * 60_000);
   running.add(controller);
   const shown: TestEvent[] = [];
+  let hasEnded = false;
   for await (const event of run({ files: [file], signal: controller.signal })) {
+    hasEnded ||=
+      event.type === 'test:stderr' && RUNNER_MESSAGE.exec(event.data.message)?.[1] === 'end';
     if (tally(result, event, file)) shown.push(event);
+    if (event.type === 'test:fail') onFailure?.(result);
   }
   running.delete(controller);
   clearTimeout(deadline);
+  result.hasCrashed ||= !hasEnded;
   if (controller.signal.aborted) result.failed.push(`${file} took over ${minutes} minutes`);
-  else if (!result.hasEnded) result.failed.push(`${file} exited before its end`);
+  else if (!hasEnded) result.failed.push(`${file} exited before its end`);
   else if (result.passed + result.failed.length + result.skipped.length === 0) {
     result.failed.push(`${file} reported no tests`);
   }
@@ -95,13 +108,16 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
   if (event.type === 'test:stderr') {
     const [, kind, value = ''] = RUNNER_MESSAGE.exec(event.data.message) ?? [];
     if (kind === 'cpu') result.cpuSeconds = Number(value);
-    if (kind === 'end') result.hasEnded = true;
+    result.hasViolation ||= event.data.message.includes(SAFETY_VIOLATION);
     if (kind === 'evidence' && !result.evidence.includes(value)) result.evidence.push(value);
     return kind === undefined;
   }
   if (event.type === 'test:fail') {
     const { name, details } = event.data;
-    const isParent = Reflect.get(details.error, 'failureType') === 'subtestsFailed';
+    const failureType = Reflect.get(details.error, 'failureType');
+    const isParent = failureType === 'subtestsFailed';
+    result.hasCrashed ||= ['uncaughtException', 'unhandledRejection'].includes(failureType);
+    result.hasViolation ||= inspect(details.error, { depth: null }).includes(SAFETY_VIOLATION);
     if (!isParent || result.failed.length === 0) result.failed.push(name);
     result.hasFailedAssertion ||= isAssertion(details.error);
     if (!isParent) result.errors.push(summariseError(details.error));

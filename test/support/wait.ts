@@ -36,7 +36,8 @@ export const generousTimeoutMs = (ms: number): number => TIMEOUT_FACTOR * underL
  * Polls `probe` until it returns something other than null, undefined or false. The deadline is
  * generous, so tests of speed should measure the time and pass it to `reportDuration`.
  * @param deadlineMs Typical upper bound on an idle machine, which is scaled up to get the timeout.
- * @throws {Error} On timeout, with `what`, the elapsed time and the probe's last error.
+ * @throws {Error} On timeout, with `what`, the elapsed time and the probe's last error. An error
+ * that is marked as a safety violation ends the wait immediately.
  */
 export async function waitFor<T>(
   what: string,
@@ -45,14 +46,15 @@ export async function waitFor<T>(
   intervalMs = POLL_INTERVAL_MS,
 ): Promise<T> {
   const startedMs = performance.now();
-  let last = 'nothing';
+  let lastError: unknown = 'nothing';
   while (performance.now() - startedMs < generousTimeoutMs(deadlineMs)) {
     const probedAtMs = performance.now();
     try {
       const value = await probe();
       if (value !== null && value !== undefined && value !== false) return value;
     } catch (error) {
-      last = errorText(error);
+      if (errorText(error).includes(SAFETY_VIOLATION)) throw error;
+      lastError = error;
     }
     // Many probes spawn a process. Back off as the wait grows, and rest for as long as the probe
     // took, so that waiting tests leave CPU time for the routers that they are waiting for.
@@ -61,7 +63,10 @@ export async function waitFor<T>(
     await delay(Math.min(Math.max(intervalMs, restMs, (nowMs - startedMs) / 20), MAX_INTERVAL_MS));
   }
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
-  throw new Error(`timed out after ${seconds} s waiting for ${what}; last error: ${last}`);
+  throw new Error(
+    `timed out after ${seconds} s waiting for ${what}; last error: ${errorText(lastError)}`,
+    { cause: lastError },
+  );
 }
 
 /** Like `waitFor`, for a rule or policy to take effect. A timeout is a leak, so it is not retried. */

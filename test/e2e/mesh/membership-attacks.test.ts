@@ -49,7 +49,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { RunResult } from '../../support/shell.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, waitFor, waitForProtection } from '../../support/wait.js';
 
 const DEADLINE_MS = 5_000;
 /** How long a forged change is given to take effect. An honest one needs less than half of this. */
@@ -150,7 +150,7 @@ class Database {
    * Waits until `web` reaches the database, which shows that the path works, and `guest` cannot.
    */
   async waitClosed(): Promise<void> {
-    await waitFor(
+    await waitForProtection(
       'the database to be reachable only by web',
       DEADLINE_MS,
       async () => (await this.#isReachedBy(this.#web)) && !(await this.#isReachedBy(this.#guest)),

@@ -166,7 +166,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
     const recognised = containers.filter((_, index) => BRIDGES[index] !== 'custom');
     for (const { address } of [h1, h2]) {
       await expectOpen(host, address, 6783);
-      await waitFor(`the mesh port of ${address} to close`, 20_000, async () => {
+      await waitForProtection(`the mesh port of ${address} to close`, 20_000, async () => {
         const attempts = recognised.map((container) => container.reaches(address, 6783, 1000));
         return !(await Promise.all(attempts)).includes(true);
       });

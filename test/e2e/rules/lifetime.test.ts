@@ -208,7 +208,11 @@ e2e('a target stays closed if its host loses every record of its name', ['udhcpc
     await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
     await h2.weaveOk('attach', unnamed.netns);
     await waitFor('the reattached workload', 10_000, () => attacker.reaches(unnamed.ipv4, PORT));
-    await waitFor('the port to close', 10_000, async () => !(await web.reaches(db.ipv4, PORT)));
+    await waitForProtection(
+      'the port to close',
+      10_000,
+      async () => !(await web.reaches(db.ipv4, PORT)),
+    );
     assert.equal(await web.reaches(vmAddress, PORT), false);
     const { stdout } = await h2.weave('status');
     assert.match(stdout, /names and options of .* access rules may block it/);

@@ -27,7 +27,7 @@ import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { SEED_OFFSET } from '../../support/seed.js';
 import { searchSize } from '../../support/thoroughness.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { holdFor, waitForProtection } from '../../support/wait.js';
 
 const PORTS = [80, 85];
 const NAMES = ['web', 'db', 'app', 'shop', 'cache', 'host1', 'host3', 'nothing'];
@@ -198,7 +198,7 @@ e2eOnEitherPath(
       const model = modelOf(members, rules);
       const expected = probes.map((trial) => isConnectionAllowed(model, 'ingress', trial));
       refused += expected.filter((isAllowed) => !isAllowed).length;
-      await waitFor(`agreement on ${texts.join(', ')}`, 10_000, async () => {
+      await waitForProtection(`agreement on ${texts.join(', ')}`, 10_000, async () => {
         assert.deepEqual((await probe(expected)).slice(0, 10), []);
         return true;
       });

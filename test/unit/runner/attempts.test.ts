@@ -1,6 +1,6 @@
 /** Checks which failures are retried, and what a saved run and its report make of them. */
 import assert from 'node:assert/strict';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -8,14 +8,13 @@ import { type Attempt, chooseRetries } from '../../runner/attempts.js';
 import type { TestJob } from '../../runner/plan.js';
 import { renderReport } from '../../runner/report.js';
 import { SavedRun } from '../../runner/saved-run.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
 
 function attempt(name: string, result: Partial<Attempt> = {}, job: Partial<TestJob> = {}): Attempt {
   return {
     job: { name, files: [name], stage: 'ci', kind: 'hosts', checksSafety: false, ...job },
     ...{ startedAtMs: 0, seconds: 60, cpuSeconds: 1, passed: 1, output: '' },
     ...{ failed: [], errors: [], skipped: [], evidence: [] },
-    ...{ isRetry: false, hasEnded: true, hasFailedAssertion: false },
+    ...{ isRetry: false, hasCrashed: false, hasViolation: false, hasFailedAssertion: false },
     ...result,
   };
 }
@@ -33,13 +32,13 @@ test('a failed file with real hosts is retried once', () => {
 test('a run retries at most three files', () => {
   const three = ['a', 'b', 'c'].map((name) => failure(name));
   assert.deepEqual(retriesOf(...three), ['a', 'b', 'c']);
-  assert.deepEqual(retriesOf(...three, attempt('a', RETRY), failure('d')), []);
+  assert.deepEqual(retriesOf(...three, attempt('a', RETRY), failure('d')), ['b', 'c']);
 });
 
 for (const [what, failed] of Object.entries({
   'a unit test': failure('a', {}, { kind: 'computing' }),
-  'a file that crashed': failure('a', { hasEnded: false }),
-  'a marked leak': failure('a', { output: `${SAFETY_VIOLATION}: a packet arrived` }),
+  'a file that crashed': failure('a', { hasCrashed: true }),
+  'a marked leak': failure('a', { hasViolation: true }),
   'an assertion in a @safety file': failure(
     'a',
     { hasFailedAssertion: true },
@@ -74,11 +73,11 @@ test('a run continues only on the same code, and repeats only the files that lac
   };
   const first = openAfterBuilding('g1234abc');
   first.save([attempt('a'), failure('b'), attempt('c', { skipped: ['needs luck'] })]);
-  assert.match(readFileSync(first.reportPath, 'utf8'), /failed on commit `1234abc`/);
+  assert.match(first.describeReport(), /failed on commit `1234abc`/);
   assert.deepEqual(openAfterBuilding('g1234abc').load(), [attempt('a'), failure('b')]);
   const modified = openAfterBuilding('m5678def');
   assert.deepEqual(modified.load(), []);
   assert.throws(() => first.save([]), /other code was built/);
   modified.save([]);
-  assert.match(readFileSync(modified.reportPath, 'utf8'), /on uncommitted changes/);
+  assert.match(modified.describeReport(), /on uncommitted changes/);
 });

@@ -14,6 +14,7 @@ import { after, test } from 'node:test';
 import { sharedProcessSource } from '../../runner/shared-process.js';
 import type { FileResult } from '../../runner/test-file.js';
 import { requireRoot } from '../../support/requirements.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { run, runOk } from '../../support/shell.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
@@ -56,6 +57,15 @@ test('a result distinguishes a failed assertion, even a wrapped one, from other 
     test('a', (t) => t.test('b', () => { throw new Error('c', { cause: ${cause} }); }));`);
   assert.equal((await failWith('new assert.AssertionError({})')).hasFailedAssertion, true);
   assert.equal((await failWith('new Error()')).hasFailedAssertion, false);
+});
+
+test('a result shows an uncaught error, and a leak that only one poll of a wait saw', async () => {
+  const { hasCrashed, hasViolation } = await resultOf(`
+    import { waitFor } from '${moduleUrl('../../support/wait.js')}';
+    let polls = 0;
+    test('a', () => waitFor('b', 1000, () => polls++ > 0 || Promise.reject(Error('${SAFETY_VIOLATION}'))));
+    test('c', () => new Promise(() => setTimeout(() => null.d)));`);
+  assert.deepEqual([hasCrashed, hasViolation], [true, true]);
 });
 
 for (const [what, source] of Object.entries({
