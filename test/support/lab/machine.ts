@@ -35,8 +35,8 @@ const SERVICES = [
   // Since Debian 13, the Docker client is a separate package.
   ...(RELEASE === 'bookworm' ? [] : ['docker-cli']),
 ].join(' ');
-/** Allows time to download about a hundred packages. */
-const TREE_TIMEOUT_MS = 15 * 60_000;
+/** The arm64 image is the slowest to build: 14 minutes of CPU time under emulation. */
+const TREE_TIMEOUT_MS = 30 * 60_000;
 const BOOT_DEADLINE_MS = 60_000;
 const COMMAND_TIMEOUT_MS = 60_000;
 
