@@ -847,6 +847,8 @@ export class Mesh {
         this.#nameConflicts.handleRival(event.rival, nowMs);
         break;
       case 'forwarding-changed':
+        // Without this, the kernel path could mistake a link that the peer avoids for a dead one.
+        this.#linkAvoidance.reviewIfRoutesChanged(nowMs);
         this.#relayedPeers.handleForwarding(event.tables, nowMs);
         this.records.scheduleRecheck();
         for (const listener of this.#peersChangedListeners) listener();

@@ -394,3 +394,27 @@ scenario('a good link carries only keepalives after the traffic has stopped', {}
   s.network.run(300 * SECOND);
   assert.ok(datagrams < 45, `${datagrams} datagrams`);
 });
+
+// The kernel path takes a relayed neighbour for an unreachable one, unless its link is avoided.
+test('the forwarding tables mark a link as avoided as soon as they route around it', () => {
+  forSeeds(8, 3, (random) => {
+    const s = new Scenario(random, { hosts: 4 });
+    const marks: boolean[] = [];
+    for (const [end, other] of [
+      [1, 2],
+      [2, 1],
+    ] as [PeerName, PeerName][]) {
+      const { path } = s.host(end);
+      const setForwarding = path.setForwarding.bind(path);
+      path.setForwarding = (tables) => {
+        if (tables.unicast.get(other) !== other) marks.push(tables.avoided?.has(other) === true);
+        setForwarding(tables);
+      };
+    }
+    // Retransmissions deliver a link's cost together with the topology update that follows it.
+    s.network.loss = 0.3;
+    s.impairOneWay(1, 2, s.loss(33));
+    s.ping(12);
+    assert.deepEqual(new Set(marks), new Set([true]));
+  });
+});
