@@ -10,15 +10,16 @@ export function formatFailure(path: string, { steps, commands, violations }: Run
   const shown = violations.slice(0, MAX_VIOLATIONS_SHOWN);
   return [
     ...formatSafetyNotice(violations),
-    `${path} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
-    '',
-    ...commands.map((command) => `    ${command}`),
-    '',
+    `${path} fails after ${steps.length} steps.`,
     ...shown.map(({ kind, subject, detail }) => {
       return `VIOLATION ${kind}: ${subject}: ${detail.replaceAll('\n', '\n    | ')}`;
     }),
     ...(violations.length > shown.length ? [`… and ${violations.length - shown.length} more`] : []),
-    ...(path === null ? [] : [`To run it again: npm run chaos -- --replay ${path}`]),
+    "To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':",
+    '',
+    ...commands.map((command) => `    ${command}`),
+    '',
+    `To run it again: npm run chaos -- --replay ${path}`,
     '',
   ].join('\n');
 }
