@@ -397,6 +397,7 @@ export class PeerConnectionService {
               );
             }
             host.routes.handleDial(remote);
+            void this.hostnameResolver.handleDial(remote.ip, env.clock.nowMs());
           },
         },
         env,

@@ -1,13 +1,14 @@
 /**
  * Resolves connection targets that are given as hostnames. Failed lookups, which are common at
  * boot, are retried until they succeed or the target is removed. Resolved names are looked up again
- * every minute in case their address changes.
+ * every minute, and whenever they are redialled, in case their address changes.
  */
 
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import { systemClock } from '../../lib/core/clock.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import type { Ip } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
@@ -50,6 +51,7 @@ export class PeerHostnameResolver {
   /** The configured peers for which a DNS lookup is in progress. */
   readonly #lookupsInProgress = new Set<string>();
   #timer: NodeJS.Timeout | null = null;
+  #lastResolvedAtMs = 0;
   #retryAtMs = 0;
   #retryDelayMs = RETRY_BACKOFF.firstMs;
 
@@ -138,6 +140,16 @@ export class PeerHostnameResolver {
     this.#scheduleLookup(0);
   }
 
+  /** Looks up the hostnames behind a dialled address, because the peer may have moved from it. */
+  async handleDial(ip: Ip, nowMs: number): Promise<void> {
+    // A new address is dialled immediately, so a name with rotating addresses would cause a loop.
+    if (nowMs < this.#lastResolvedAtMs + RETRY_BACKOFF.firstMs) return;
+    const texts = [...this.#resolvedAddresses]
+      .filter(([, ips]) => ips.split(' ').includes(ip))
+      .map(([text]) => text);
+    for (const item of await this.#lookUpAll(texts)) this.#deps.onResolved(item);
+  }
+
   stop(): void {
     this.forget(null);
     if (this.#timer !== null) clearTimeout(this.#timer);
@@ -194,6 +206,7 @@ export class PeerHostnameResolver {
   }
 
   #recordAddresses({ text, ips }: ResolvedTarget): void {
+    this.#lastResolvedAtMs = systemClock.nowMs();
     if (parseTargetAddress(text).ip === null) this.#resolvedAddresses.set(text, ips.join(' '));
   }
 

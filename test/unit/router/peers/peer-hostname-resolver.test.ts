@@ -1,6 +1,7 @@
 /** Tests retrying connection targets whose names do not resolve at startup. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
+import { systemClock } from '../../../../lib/core/clock.js';
 import { parseIp } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.js';
@@ -96,6 +97,26 @@ test('resolved hostnames are looked up with backoff only while a preferred looku
   assert.deepEqual(await listLookupSeconds(), [0, 10, 30, 70, 130]);
   targets.setPreferredLookup(null);
   assert.deepEqual(await listLookupSeconds(), [0, 60, 120]);
+});
+
+test('a redial looks up the hostname again, but the first dial of a new address does not', async (t) => {
+  let lookups = 0;
+  const changes: string[] = [];
+  const targets = new PeerHostnameResolver({
+    log: silentLogger,
+    onResolved: ({ ips }) => changes.push(...ips),
+    resolve: async (text) => ({ text, ips: [parseIp(`192.0.2.${++lookups}`)], port: null }),
+  });
+  t.after(() => targets.stop());
+  const dial = (ip: string, afterMs: number) =>
+    targets.handleDial(parseIp(ip), systemClock.nowMs() + afterMs);
+  await targets.add(['home']);
+  await dial('192.0.2.1', 0);
+  await dial('192.0.2.11', 10_000);
+  assert.equal(lookups, 1);
+  await dial('192.0.2.1', 10_000);
+  await dial('192.0.2.2', 0);
+  assert.deepEqual(changes, ['192.0.2.2']);
 });
 
 test('a hanging DNS lookup for one peer does not delay dialling the others', async (t) => {
