@@ -111,7 +111,11 @@ e2e(
     }
     const { body } = await h1.api('GET', '/metrics');
     assert.match(body, /reason="segments-too-small"\} 300\n/);
-    assert.match(body, /reason="segment-flood"\} [1-9]/);
+    // The limit is a rate, which a router reaches only while it gets enough CPU time.
+    await waitFor('the rate limit to drop small segments', 10_000, async () => {
+      await attacker.agentResult(30_000, 'segments', 'ethwe', stdout.trim(), '48', '300');
+      return /reason="segment-flood"\} [1-9]/.test((await h1.api('GET', '/metrics')).body);
+    });
   },
 );
 
