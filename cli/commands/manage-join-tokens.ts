@@ -30,6 +30,11 @@ export const listJoinTokens = defineCommand({
     printResult(context, joinLines(formatTokenTable(tokens)), { tokens });
     if (context.isJsonOutput) return;
     context.printNote('Only the tokens that this host issued are listed. Each admin has its own.');
+    if (tokens.some(({ state }) => state === 'rejoin-only')) {
+      context.printNote(
+        "A rejoin-only token admits no new hosts, but its ephemeral hosts can return with it until you run 'weave join-token revoke ID'.",
+      );
+    }
   },
 });
 

@@ -45,6 +45,7 @@ import type { NetworkMembership } from '../../mesh/members/network-membership.js
 import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
 import {
+  getListedState,
   getReturnState,
   getTokenState,
   type IssuedJoinToken,
@@ -266,7 +267,7 @@ export class JoinService {
       .map((token) => ({
         id: token.id,
         role: members && (token.isAdmin ? 'admin' : 'worker'),
-        state: getTokenState(token, context),
+        state: getListedState(token, context),
         issued: new Date(token.issuedAtMs).toISOString(),
         expires: new Date(token.expiresAtMs).toISOString(),
         uses: token.useCount,

@@ -1,5 +1,5 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
-import type { JoinTokenState } from '../../lib/api/join/join-endpoints.js';
+import type { JoinTokenState, ListedJoinToken } from '../../lib/api/join/join-endpoints.js';
 import { deriveTokenId } from '../../lib/api/join/repeated-join.js';
 import { type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.js';
 import { toHex } from '../../lib/core/bytes.js';
@@ -78,6 +78,15 @@ export function getReturnState(token: IssuedJoinToken, context: JoinTokenContext
 /** Returns whether ephemeral hosts have joined with a token, and can return with it. */
 export const letsHostsReturn = (token: IssuedJoinToken, context: JoinTokenContext): boolean =>
   token.useCount > 0 && getReturnState(token, context) === 'valid';
+
+/** Returns the state to show. A token that still admits any host must not appear to have ended. */
+export function getListedState(
+  token: IssuedJoinToken,
+  context: JoinTokenContext,
+): ListedJoinToken['state'] {
+  const state = getTokenState(token, context);
+  return state !== 'valid' && letsHostsReturn(token, context) ? 'rejoin-only' : state;
+}
 
 export interface JoinTokenLimits {
   readonly validMs: number;

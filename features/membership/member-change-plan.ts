@@ -218,8 +218,7 @@ export function planChange(
 
 /** Returns whether a token admits new hosts, or lets its ephemeral hosts return. */
 const isUsable = (token: ListedJoinToken | undefined): boolean =>
-  token?.state === 'valid' ||
-  (!!token?.removeAfterSeconds && token.uses > 0 && ['expired', 'used-up'].includes(token.state));
+  token?.state === 'valid' || token?.state === 'rejoin-only';
 
 /** Describes the given tokens, except those that this host knows to be invalid already. */
 function describeRevokedTokens(

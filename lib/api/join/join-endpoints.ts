@@ -44,7 +44,8 @@ export type JoinTokenState = 'valid' | 'used-up' | 'revoked' | 'password-changed
 
 /** Describes a token without its secret. Times are in RFC 3339 format. */
 export interface ListedJoinToken extends Pick<JoinTokenReply, 'id' | 'role' | 'expires'> {
-  readonly state: JoinTokenState;
+  /** A `rejoin-only` token admits no new hosts, but its ephemeral hosts can return with it. */
+  readonly state: JoinTokenState | 'rejoin-only';
   readonly issued: string;
   /** The number of joins so far. */
   readonly uses: number;

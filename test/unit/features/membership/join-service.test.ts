@@ -375,6 +375,22 @@ test('a host that repeats its join uses nothing up, even if the issuer has resta
   assert.throws(() => joinAs(t, start(), token, second), /expired/);
 });
 
+test('lists a token as rejoin-only for as long as its ephemeral hosts can return', (t) => {
+  const { service, members, time } = serve(t);
+  const [single, shared] = [1, 2, 3].map((uses) =>
+    tokenOf(service, { ...ONE, uses, removeAfterSeconds: 60 }),
+  );
+  assert.ok(single && shared);
+  joinAs(t, service, single, { name: HOST, hostKey: newKey() });
+  joinAs(t, service, shared, { name: peerNameFromNumber(3), hostKey: newKey() });
+  const states = () => service.listTokens().map(({ state }) => state);
+  assert.deepEqual(states(), ['rejoin-only', 'valid', 'valid']);
+  time.wallMs += ONE.validMs;
+  assert.deepEqual(states(), ['rejoin-only', 'rejoin-only', 'expired']);
+  members.prepareRotation().apply();
+  assert.deepEqual(states(), ['used-up', 'password-changed', 'password-changed']);
+});
+
 test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {
   const { service, start, members } = serve(t);
   const token = tokenOf(service);
